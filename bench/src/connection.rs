@@ -22,18 +22,18 @@ use crate::{client::Client, clock, stats::FleetStats, target::TargetOptions};
 /// connection.
 pub(crate) const READ_BUFFER_BYTES: usize = 256 * 1024;
 /// Number of loopback source addresses, from 127.0.0.2. Each has its own range of ephemeral ports.
-const SOURCE_ADDRESS_COUNT: usize = 100;
+const LOOPBACK_SOURCE_IP_COUNT: usize = 100;
 
 /// A client and its non-blocking socket.
 pub(crate) struct Connection {
     stream: TcpStream,
     /// TLS session, if the server uses TLS.
-    tls: Option<Box<ClientConnection>>,
+    tls_session: Option<Box<ClientConnection>>,
     pub(crate) client: Client,
-    /// Start of an incomplete frame.
-    partial: Vec<u8>,
+    /// Bytes received so far of a WebSocket frame that is still incomplete.
+    partial_frame: Vec<u8>,
     /// Output that the socket has not accepted yet.
-    unsent: Vec<u8>,
+    unsent_bytes: Vec<u8>,
     pub(crate) is_open: bool,
 }
 
@@ -51,14 +51,14 @@ impl Connection {
         let tls = tls
             .map(|config| ClientConnection::new(config.clone(), name))
             .transpose()?;
-        let mut stream = start_connect(source, options.target)?;
+        let mut stream = start_tcp_connect(source, options.target)?;
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Self {
             stream,
-            tls: tls.map(Box::new),
+            tls_session: tls.map(Box::new),
             client,
-            partial: Vec::new(),
-            unsent: Client::upgrade_request(options),
+            partial_frame: Vec::new(),
+            unsent_bytes: Client::encode_upgrade_request(options),
             is_open: true,
         })
     }
@@ -70,10 +70,11 @@ impl Connection {
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Sends a probe event; see `Client::encode_probe`.
-    pub(crate) fn send_probe(&mut self, event: &str, due_at: u64) -> Result<()> {
-        self.client.encode_probe(event, due_at, &mut self.unsent);
-        self.write()
+    /// Sends a probe event; see `Client::encode_latency_probe`.
+    pub(crate) fn send_latency_probe(&mut self, event: &str, due_at: u64) -> Result<()> {
+        self.client
+            .encode_latency_probe(event, due_at, &mut self.unsent_bytes);
+        self.write_unsent_bytes()
     }
 
     /// Reads until the socket is drained.
@@ -81,22 +82,22 @@ impl Connection {
     /// Readiness is edge-triggered, but a short read means that the socket is empty, which saves
     /// every second system call. The exception is EOF, which may follow the data without an event
     /// of its own; the caller signals that with `is_read_closed`.
-    pub(crate) fn read(
+    pub(crate) fn read_until_drained(
         &mut self,
         buffer: &mut Vec<u8>,
         is_read_closed: bool,
         options: &TargetOptions,
         stats: &mut FleetStats,
     ) -> Result<()> {
-        let stop_on_short_read = !is_read_closed && self.tls.is_none();
+        let stop_on_short_read = !is_read_closed && self.tls_session.is_none();
         loop {
-            let buffered = self.partial.len();
+            let buffered = self.partial_frame.len();
             if buffer.len() < buffered + READ_BUFFER_BYTES / 2 {
                 buffer.resize(buffered + READ_BUFFER_BYTES, 0);
             }
-            buffer[..buffered].copy_from_slice(&self.partial);
+            buffer[..buffered].copy_from_slice(&self.partial_frame);
             let free = &mut buffer[buffered..];
-            let read = match &mut self.tls {
+            let read = match &mut self.tls_session {
                 Some(tls) => Stream::new(tls.as_mut(), &mut self.stream).read(free),
                 None => self.stream.read(free),
             };
@@ -106,11 +107,15 @@ impl Connection {
             ensure!(count > 0, "the connection ended");
             let filled = buffered + count;
             let input = &buffer[..filled];
-            let used =
-                self.client
-                    .receive(input, clock::now(), options, stats, &mut self.unsent)?;
-            self.partial.clear();
-            self.partial.extend_from_slice(&input[used..]);
+            let used = self.client.process_input(
+                input,
+                clock::monotonic_nanos(),
+                options,
+                stats,
+                &mut self.unsent_bytes,
+            )?;
+            self.partial_frame.clear();
+            self.partial_frame.extend_from_slice(&input[used..]);
             if filled < buffer.len() && stop_on_short_read {
                 return Ok(());
             }
@@ -118,19 +123,19 @@ impl Connection {
     }
 
     /// Writes as much pending output as the socket accepts.
-    pub(crate) fn write(&mut self) -> Result<()> {
-        while !self.unsent.is_empty() {
-            let written = match &mut self.tls {
-                Some(tls) => Stream::new(tls.as_mut(), &mut self.stream).write(&self.unsent),
-                None => self.stream.write(&self.unsent),
+    pub(crate) fn write_unsent_bytes(&mut self) -> Result<()> {
+        while !self.unsent_bytes.is_empty() {
+            let written = match &mut self.tls_session {
+                Some(tls) => Stream::new(tls.as_mut(), &mut self.stream).write(&self.unsent_bytes),
+                None => self.stream.write(&self.unsent_bytes),
             };
             match none_if_not_ready(written)? {
-                Some(count) => drop(self.unsent.drain(..count)),
+                Some(count) => drop(self.unsent_bytes.drain(..count)),
                 None => return Ok(()),
             }
         }
         // Flush TLS records that are still buffered.
-        while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
+        while let Some(tls) = self.tls_session.as_mut().filter(|tls| tls.wants_write()) {
             if none_if_not_ready(tls.write_tls(&mut self.stream))?.is_none() {
                 break;
             }
@@ -156,7 +161,7 @@ fn none_if_not_ready(outcome: io::Result<usize>) -> io::Result<Option<usize>> {
 }
 
 /// Builds the TLS client config that trusts the CA certificates in the PEM file at `path`.
-pub(crate) fn tls(path: &std::path::Path) -> Result<Arc<ClientConfig>> {
+pub(crate) fn load_tls_config(path: &std::path::Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(path)? {
         roots.add(certificate?)?;
@@ -170,7 +175,7 @@ pub(crate) fn tls(path: &std::path::Path) -> Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-fn start_connect(source: usize, target: SocketAddr) -> Result<TcpStream> {
+fn start_tcp_connect(source: usize, target: SocketAddr) -> Result<TcpStream> {
     let socket = Socket::new(
         Domain::for_address(target),
         Type::STREAM,
@@ -179,7 +184,7 @@ fn start_connect(source: usize, target: SocketAddr) -> Result<TcpStream> {
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     if target.ip().is_loopback() && target.is_ipv4() {
-        let source = Ipv4Addr::new(127, 0, 0, 2 + (source % SOURCE_ADDRESS_COUNT) as u8);
+        let source = Ipv4Addr::new(127, 0, 0, 2 + (source % LOOPBACK_SOURCE_IP_COUNT) as u8);
         socket.bind(&SocketAddr::from((source, 0)).into())?;
     }
     match socket.connect(&target.into()) {

@@ -15,79 +15,83 @@ use anyhow::{Result, bail};
 use crate::{
     clock,
     emitter_pool::EmitterPool,
-    fleet::Fleet,
+    fleet::ClientFleet,
     http_emitter::RESPONSE_TIMEOUT,
-    source::{EmitOptions, EmitSource},
+    source::{EmitGenerator, EmitOptions},
     stats::LatencyHistogram,
     target::TargetOptions,
 };
 
 /// Interval at which the delivery count is polled under backpressure.
-const PROGRESS_POLL_INTERVAL: Duration = Duration::from_micros(50);
+const DELIVERY_COUNT_POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// Time without events after which no more conflated events are expected. Far longer than typical
 /// conflation intervals.
 const CONFLATION_QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// A run of emits, sent in batches. Ends after `batches` batches or `duration`, whichever comes
-/// first.
+/// A run of emits, sent in batches. Ends after `max_batches` batches or `max_duration`, whichever
+/// comes first.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Burst {
+pub(crate) struct EmitBurstPlan {
     /// Time between batches, regardless of responses (open loop). `None` sends as fast as possible.
-    pub(crate) interval: Option<Duration>,
-    pub(crate) batches: u64,
-    pub(crate) duration: Duration,
+    pub(crate) batch_interval: Option<Duration>,
+    pub(crate) max_batches: u64,
+    pub(crate) max_duration: Duration,
 }
 
 /// Results of a burst.
 #[derive(Default)]
 pub(crate) struct BurstStats {
     /// Emits that the server accepted.
-    pub(crate) count: u64,
+    pub(crate) accepted_emits: u64,
     /// Number of deliveries expected without conflation.
-    pub(crate) deliveries: u64,
+    pub(crate) expected_deliveries: u64,
     /// Time from an emit's due time to its response.
     pub(crate) response_times: LatencyHistogram,
     /// Longest delay between an emit's due time and its sending, whether caused by the emitter or
     /// the server. Latencies include this delay, since they are measured from the due time.
-    pub(crate) max_lag: Duration,
+    pub(crate) max_send_lag: Duration,
 }
 
-/// Plays the backend: generates emits and posts them to the server.
+/// The simulated backend, which generates emits and posts them to the server under test.
 pub(crate) struct Emitter {
-    pool: EmitterPool,
-    pub(crate) source: EmitSource,
+    connection_pool: EmitterPool,
+    pub(crate) emit_generator: EmitGenerator,
     /// Total number of events received by all clients.
-    progress: Arc<AtomicU64>,
-    body: String,
+    received_event_count: Arc<AtomicU64>,
+    body_buffer: String,
 }
 
-impl Burst {
+impl EmitBurstPlan {
     /// Creates a burst of `per_second` emits per second in batches of `batch`. A rate of 0 is
     /// unpaced.
-    pub(crate) fn new(per_second: f64, batch: u64, duration: Duration) -> Self {
+    pub(crate) fn new(per_second: f64, batch: u64, max_duration: Duration) -> Self {
         let batches = per_second / batch as f64;
         match Duration::try_from_secs_f64(batches.recip()) {
             Ok(interval) => Self {
-                interval: Some(interval),
-                batches: (batches * duration.as_secs_f64()).round() as u64,
-                duration: Duration::MAX,
+                batch_interval: Some(interval),
+                max_batches: (batches * max_duration.as_secs_f64()).round() as u64,
+                max_duration: Duration::MAX,
             },
             Err(_) => Self {
-                interval: None,
-                batches: u64::MAX,
-                duration,
+                batch_interval: None,
+                max_batches: u64::MAX,
+                max_duration,
             },
         }
     }
 }
 
 impl Emitter {
-    pub(crate) fn new(emits: &EmitOptions, options: &TargetOptions, fleet: &Fleet) -> Result<Self> {
+    pub(crate) fn new(
+        emits: &EmitOptions,
+        options: &TargetOptions,
+        fleet: &ClientFleet,
+    ) -> Result<Self> {
         Ok(Self {
-            pool: EmitterPool::connect(emits)?,
-            source: EmitSource::new(emits, options),
-            progress: fleet.progress.clone(),
-            body: String::new(),
+            connection_pool: EmitterPool::connect(emits)?,
+            emit_generator: EmitGenerator::new(emits, options),
+            received_event_count: fleet.received_event_count.clone(),
+            body_buffer: String::new(),
         })
     }
 
@@ -96,72 +100,79 @@ impl Emitter {
     /// `CONFLATION_QUIET_PERIOD`.
     ///
     /// Returns the results and the time of the last delivery.
-    pub(crate) fn run(
+    pub(crate) fn run_burst(
         &mut self,
-        fleet: &mut Fleet,
-        burst: Burst,
+        fleet: &mut ClientFleet,
+        burst: EmitBurstPlan,
         is_conflated: bool,
         grace: Duration,
     ) -> Result<(BurstStats, Instant)> {
-        let before = fleet.stats.events;
+        let before = fleet.stats.received_events;
         let stats = thread::scope(|scope| {
-            let emitting = scope.spawn(|| self.emit_all(burst));
-            let served = fleet.serve_until(Duration::MAX, |_| emitting.is_finished());
+            let emitting = scope.spawn(|| self.send_burst(burst));
+            let served = fleet.poll_until(Duration::MAX, |_| emitting.is_finished());
             let stats = emitting.join().unwrap_or_else(|panic| resume_unwind(panic));
             served.and(stats)
         })?;
-        let expected = before + stats.deliveries;
-        let (mut events, mut last) = (fleet.stats.events, Instant::now());
-        fleet.serve_until(grace, |fleet| {
-            if fleet.stats.events != events {
-                (events, last) = (fleet.stats.events, Instant::now());
+        let expected = before + stats.expected_deliveries;
+        let (mut events, mut last) = (fleet.stats.received_events, Instant::now());
+        fleet.poll_until(grace, |fleet| {
+            if fleet.stats.received_events != events {
+                (events, last) = (fleet.stats.received_events, Instant::now());
             }
             match is_conflated {
                 true => last.elapsed() >= CONFLATION_QUIET_PERIOD,
-                false => events >= expected || fleet.losses().is_some(),
+                false => events >= expected || fleet.disconnect_summary().is_some(),
             }
         })?;
         Ok((stats, last))
     }
 
     /// Sends the whole burst and waits for all responses. Slow responses do not slow a paced burst.
-    fn emit_all(&mut self, burst: Burst) -> Result<BurstStats> {
+    fn send_burst(&mut self, burst: EmitBurstPlan) -> Result<BurstStats> {
         let mut stats = BurstStats::default();
-        let (start, before) = (Instant::now(), self.progress.load(Ordering::Relaxed));
-        let mut due = clock::now();
+        let (start, before) = (
+            Instant::now(),
+            self.received_event_count.load(Ordering::Relaxed),
+        );
+        let mut due = clock::monotonic_nanos();
         let mut batches = 0;
-        while batches < burst.batches && start.elapsed() < burst.duration {
-            if let Some(interval) = burst.interval {
-                self.wait_until(due)?;
-                let late = Duration::from_nanos(clock::now().saturating_sub(due));
-                stats.max_lag = stats.max_lag.max(late);
-                self.emit(due, &mut stats)?;
+        while batches < burst.max_batches && start.elapsed() < burst.max_duration {
+            if let Some(interval) = burst.batch_interval {
+                self.read_responses_until(due)?;
+                let late = Duration::from_nanos(clock::monotonic_nanos().saturating_sub(due));
+                stats.max_send_lag = stats.max_send_lag.max(late);
+                self.send_batch(due, &mut stats)?;
                 due += interval.as_nanos() as u64;
             } else {
-                self.wait_for_capacity(before + stats.deliveries)?;
-                self.emit(clock::now(), &mut stats)?;
+                self.wait_for_capacity(before + stats.expected_deliveries)?;
+                self.send_batch(clock::monotonic_nanos(), &mut stats)?;
             }
             batches += 1;
         }
-        self.pool.wait_for_responses()?;
-        stats.response_times = self.pool.take_response_times();
+        self.connection_pool.wait_for_responses()?;
+        stats.response_times = self.connection_pool.take_response_times();
         Ok(stats)
     }
 
-    fn emit(&mut self, due: u64, stats: &mut BurstStats) -> Result<()> {
-        self.body.clear();
-        stats.deliveries += self.source.append_next_body(due, &mut self.body);
-        let batch = self.source.emits.batch;
-        stats.count += batch;
-        self.pool.send(&self.body, batch, due)
+    fn send_batch(&mut self, due: u64, stats: &mut BurstStats) -> Result<()> {
+        self.body_buffer.clear();
+        stats.expected_deliveries += self
+            .emit_generator
+            .append_next_body(due, &mut self.body_buffer);
+        let batch = self.emit_generator.emit_options.batch;
+        stats.accepted_emits += batch;
+        self.connection_pool.send(&self.body_buffer, batch, due)
     }
 
     /// Reads responses until `due`. Polls at least once, even if `due` has passed.
-    fn wait_until(&mut self, due: u64) -> Result<()> {
+    fn read_responses_until(&mut self, due: u64) -> Result<()> {
         loop {
-            let left = due.saturating_sub(clock::now());
-            let was_readable = self.pool.receive(Duration::from_nanos(left))?;
-            if left == 0 || (!was_readable && clock::now() >= due) {
+            let left = due.saturating_sub(clock::monotonic_nanos());
+            let was_readable = self
+                .connection_pool
+                .poll_responses(Duration::from_nanos(left))?;
+            if left == 0 || (!was_readable && clock::monotonic_nanos() >= due) {
                 return Ok(());
             }
         }
@@ -175,12 +186,12 @@ impl Emitter {
             in_flight,
             undelivered,
             ..
-        } = self.source.emits;
+        } = self.emit_generator.emit_options;
         let (mut before, mut since) = ((0, 0), Instant::now());
-        self.pool.receive(Duration::ZERO)?;
+        self.connection_pool.poll_responses(Duration::ZERO)?;
         loop {
-            let delivered = self.progress.load(Ordering::Relaxed);
-            let in_flight_now = self.pool.in_flight();
+            let delivered = self.received_event_count.load(Ordering::Relaxed);
+            let in_flight_now = self.connection_pool.emits_in_flight();
             if in_flight_now + batch <= in_flight.max(batch) && delivered + undelivered >= sent {
                 return Ok(());
             }
@@ -192,7 +203,8 @@ impl Emitter {
                     "clients got {delivered} of {sent} events and then nothing, {in_flight_now} emits have no answer"
                 );
             }
-            self.pool.receive(PROGRESS_POLL_INTERVAL)?;
+            self.connection_pool
+                .poll_responses(DELIVERY_COUNT_POLL_INTERVAL)?;
         }
     }
 }
@@ -202,14 +214,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paced_burst_is_bounded_by_count_and_unpaced_by_time() {
+    fn burst_ends_at_batch_limit_if_paced_else_at_time_limit() {
         let time = Duration::from_secs(10);
-        let paced = Burst::new(100.0, 2, time);
+        let paced = EmitBurstPlan::new(100.0, 2, time);
         assert_eq!(
-            (paced.interval, paced.batches),
+            (paced.batch_interval, paced.max_batches),
             (Some(Duration::from_millis(20)), 500)
         );
-        let unpaced = Burst::new(0.0, 2, time);
-        assert_eq!((unpaced.interval, unpaced.duration), (None, time));
+        let unpaced = EmitBurstPlan::new(0.0, 2, time);
+        assert_eq!((unpaced.batch_interval, unpaced.max_duration), (None, time));
     }
 }

@@ -24,19 +24,22 @@ impl EmitterPool {
     }
 
     /// Returns the number of emits sent that have no response yet.
-    pub(crate) fn in_flight(&self) -> u64 {
-        self.0.iter().map(|emitter| emitter.in_flight).sum()
+    pub(crate) fn emits_in_flight(&self) -> u64 {
+        self.0.iter().map(|emitter| emitter.emits_in_flight).sum()
     }
 
     /// Sends a body on the least busy connection; see `HttpEmitter::send`.
     pub(crate) fn send(&mut self, body: &str, emits: u64, due_at: u64) -> Result<()> {
-        let least_loaded = self.0.iter_mut().min_by_key(|emitter| emitter.in_flight);
+        let least_loaded = self
+            .0
+            .iter_mut()
+            .min_by_key(|emitter| emitter.emits_in_flight);
         least_loaded.map_or(Ok(()), |emitter| emitter.send(body, emits, due_at))
     }
 
     /// Waits up to `time` for data, and records all complete responses. Returns whether any
     /// connection was readable.
-    pub(crate) fn receive(&mut self, time: Duration) -> Result<bool> {
+    pub(crate) fn poll_responses(&mut self, time: Duration) -> Result<bool> {
         let fds = self
             .0
             .iter()
@@ -46,14 +49,17 @@ impl EmitterPool {
         let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
         drop(fds);
         let mut ready = self.0.iter_mut().zip(ready).filter(|(_, ready)| *ready);
-        ready.try_for_each(|(emitter, _)| emitter.read())?;
+        ready.try_for_each(|(emitter, _)| emitter.read_responses())?;
         Ok(was_readable)
     }
 
     /// Waits until every emit has a response.
     pub(crate) fn wait_for_responses(&mut self) -> Result<()> {
-        while self.in_flight() > 0 {
-            ensure!(self.receive(RESPONSE_TIMEOUT)?, "an emit was not answered");
+        while self.emits_in_flight() > 0 {
+            ensure!(
+                self.poll_responses(RESPONSE_TIMEOUT)?,
+                "an emit was not answered"
+            );
         }
         Ok(())
     }
@@ -62,7 +68,7 @@ impl EmitterPool {
     pub(crate) fn take_response_times(&mut self) -> LatencyHistogram {
         let mut all = LatencyHistogram::default();
         for emitter in &mut self.0 {
-            all.add(&std::mem::take(&mut emitter.response_times));
+            all.merge(&std::mem::take(&mut emitter.response_times));
         }
         all
     }

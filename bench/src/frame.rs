@@ -3,12 +3,12 @@
 use anyhow::{Result, ensure};
 
 /// First byte (FIN and opcode) of each kind of unfragmented frame.
-pub(crate) const TEXT: u8 = 0x81;
-pub(crate) const CLOSE: u8 = 0x88;
-pub(crate) const PING: u8 = 0x89;
-pub(crate) const PONG: u8 = 0x8a;
+pub(crate) const TEXT_FRAME_TYPE: u8 = 0x81;
+pub(crate) const CLOSE_FRAME_TYPE: u8 = 0x88;
+pub(crate) const PING_FRAME_TYPE: u8 = 0x89;
+pub(crate) const PONG_FRAME_TYPE: u8 = 0x8a;
 /// Masking key, which every client frame needs. It is fixed so that frames can be compared.
-const MASK: [u8; 4] = [0x6b, 0x1d, 0xa4, 0x92];
+const MASKING_KEY: [u8; 4] = [0x6b, 0x1d, 0xa4, 0x92];
 /// Maximum payload size accepted from the server.
 const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 
@@ -21,7 +21,10 @@ pub(crate) fn decode(input: &[u8]) -> Result<Option<(u8, &[u8], usize)>> {
         return Ok(None);
     };
     ensure!(
-        matches!(kind, TEXT | CLOSE | PING | PONG) && length & 0x80 == 0,
+        matches!(
+            kind,
+            TEXT_FRAME_TYPE | CLOSE_FRAME_TYPE | PING_FRAME_TYPE | PONG_FRAME_TYPE
+        ) && length & 0x80 == 0,
         "the server sent a frame that begins with {kind:#04x} {length:#04x}"
     );
     let found = match length {
@@ -58,8 +61,8 @@ pub(crate) fn encode(kind: u8, payload: &[u8], out: &mut Vec<u8>) {
             out.extend_from_slice(&(long as u64).to_be_bytes());
         }
     }
-    out.extend_from_slice(&MASK);
-    let mask = MASK.iter().cycle();
+    out.extend_from_slice(&MASKING_KEY);
+    let mask = MASKING_KEY.iter().cycle();
     out.extend(payload.iter().zip(mask).map(|(byte, mask)| byte ^ mask));
 }
 
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     /// Converts a client frame to a server frame by removing the mask.
-    fn unmasked(masked: &[u8]) -> Vec<u8> {
+    fn unmask_frame(masked: &[u8]) -> Vec<u8> {
         let head = match masked[1] & 0x7f {
             126 => 4,
             127 => 10,
@@ -78,7 +81,7 @@ mod tests {
         };
         let mut bytes = masked[..head].to_vec();
         bytes[1] &= 0x7f;
-        let masked = masked[head + 4..].iter().zip(MASK.iter().cycle());
+        let masked = masked[head + 4..].iter().zip(MASKING_KEY.iter().cycle());
         bytes.extend(masked.map(|(byte, mask)| byte ^ mask));
         bytes
     }
@@ -100,12 +103,12 @@ mod tests {
         fn round_trip_at_every_length(length in 0usize..70_000, next in vec(any::<u8>(), 0..4)) {
             let text = "q".repeat(length);
             let mut out = Vec::new();
-            encode(TEXT, text.as_bytes(), &mut out);
-            let mut bytes = unmasked(&out);
+            encode(TEXT_FRAME_TYPE, text.as_bytes(), &mut out);
+            let mut bytes = unmask_frame(&out);
             let frame_len = bytes.len();
             prop_assert_eq!(decode(&bytes[..frame_len - 1]).unwrap(), None);
             bytes.extend(next);
-            prop_assert_eq!(decode(&bytes).unwrap(), Some((TEXT, text.as_bytes(), frame_len)));
+            prop_assert_eq!(decode(&bytes).unwrap(), Some((TEXT_FRAME_TYPE, text.as_bytes(), frame_len)));
         }
 
         #[test]

@@ -18,8 +18,8 @@ use crate::{clock, stats::LatencyHistogram};
 /// Time after which a missing response counts as a server failure.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Marks a response in which at least one emit was rejected.
-const ERROR_MARKER: &[u8] = b"\"error\"";
+/// Bytes whose presence in a response shows that at least one emit was rejected.
+const REJECTED_EMIT_MARKER: &[u8] = b"\"error\"";
 
 /// A connection that posts emits to one URL: either one request per body, or a single streaming
 /// request with one response line per emit.
@@ -28,15 +28,15 @@ pub(crate) struct HttpEmitter {
     /// Request line and headers, up to the value of `Content-Length`. `None` in streaming mode.
     request_head: Option<String>,
     /// Whether the head of the streaming response has been received.
-    has_stream_head: bool,
+    has_streaming_response_started: bool,
     /// Output that the socket has not accepted yet.
-    unsent: Vec<u8>,
+    unsent_bytes: Vec<u8>,
     /// For each outstanding response, its due time and the number of emits it covers.
-    pending: VecDeque<(u64, u64)>,
+    pending_responses: VecDeque<(u64, u64)>,
     /// Number of emits sent that have no response yet.
-    pub(crate) in_flight: u64,
-    /// Start of an incomplete response.
-    partial: Vec<u8>,
+    pub(crate) emits_in_flight: u64,
+    /// Bytes received so far of a response that is still incomplete.
+    partial_response: Vec<u8>,
     pub(crate) response_times: LatencyHistogram,
 }
 
@@ -62,7 +62,7 @@ impl HttpEmitter {
         let request_head = format!(
             "POST /{path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\n{extra_headers}"
         );
-        let (request_head, unsent) = match is_stream {
+        let (request_head, unsent_bytes) = match is_stream {
             true => (
                 None,
                 format!("{request_head}Transfer-Encoding: chunked\r\n\r\n").into(),
@@ -72,11 +72,11 @@ impl HttpEmitter {
         Ok(Self {
             stream,
             request_head,
-            has_stream_head: false,
-            unsent,
-            pending: VecDeque::new(),
-            in_flight: 0,
-            partial: Vec::new(),
+            has_streaming_response_started: false,
+            unsent_bytes,
+            pending_responses: VecDeque::new(),
+            emits_in_flight: 0,
+            partial_response: Vec::new(),
             response_times: LatencyHistogram::default(),
         })
     }
@@ -85,32 +85,34 @@ impl HttpEmitter {
     /// time is measured from `due_at`. Reads responses while the socket is not writable.
     pub(crate) fn send(&mut self, body: &str, emits: u64, due_at: u64) -> Result<()> {
         let length = body.len();
-        self.in_flight += emits;
+        self.emits_in_flight += emits;
         match &self.request_head {
             Some(request_head) => {
-                self.pending.push_back((due_at, emits));
-                write!(self.unsent, "{request_head}{length}\r\n\r\n{body}")?;
+                self.pending_responses.push_back((due_at, emits));
+                write!(self.unsent_bytes, "{request_head}{length}\r\n\r\n{body}")?;
             }
             None => {
-                self.pending.extend((0..emits).map(|_| (due_at, 1)));
-                write!(self.unsent, "{length:x}\r\n{body}\r\n")?;
+                self.pending_responses
+                    .extend((0..emits).map(|_| (due_at, 1)));
+                write!(self.unsent_bytes, "{length:x}\r\n{body}\r\n")?;
             }
         }
-        while !self.write()? {
-            let ready = self.wait(PollFlags::IN | PollFlags::OUT, RESPONSE_TIMEOUT)?;
+        while !self.write_unsent()? {
+            let ready =
+                self.wait_for_readiness(PollFlags::IN | PollFlags::OUT, RESPONSE_TIMEOUT)?;
             ensure!(!ready.is_empty(), "the server takes no more emits");
             if ready.intersects(PollFlags::IN) {
-                self.read()?;
+                self.read_responses()?;
             }
         }
         Ok(())
     }
 
     /// Writes as much as the socket accepts, and returns whether everything was written.
-    fn write(&mut self) -> Result<bool> {
-        while !self.unsent.is_empty() {
-            match self.stream.write(&self.unsent) {
-                Ok(count) => drop(self.unsent.drain(..count)),
+    fn write_unsent(&mut self) -> Result<bool> {
+        while !self.unsent_bytes.is_empty() {
+            match self.stream.write(&self.unsent_bytes) {
+                Ok(count) => drop(self.unsent_bytes.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error).context("sending an emit"),
             }
@@ -119,45 +121,49 @@ impl HttpEmitter {
     }
 
     /// Waits up to `time` for `flags`. The timeout of `poll` is precise enough for pacing.
-    fn wait(&self, flags: PollFlags, time: Duration) -> Result<PollFlags> {
+    fn wait_for_readiness(&self, flags: PollFlags, time: Duration) -> Result<PollFlags> {
         let mut polled = [PollFd::new(&self.stream, flags)];
         poll(&mut polled, Some(&Timespec::try_from(time)?))?;
         Ok(polled[0].revents())
     }
 
     /// Reads once and records all complete responses. Fails if one is not 2xx or contains an error.
-    pub(crate) fn read(&mut self) -> Result<()> {
-        let buffered = self.partial.len();
-        self.partial.resize(buffered + READ_BUFFER_BYTES, 0);
-        let count = match self.stream.read(&mut self.partial[buffered..]) {
+    pub(crate) fn read_responses(&mut self) -> Result<()> {
+        let buffered = self.partial_response.len();
+        self.partial_response
+            .resize(buffered + READ_BUFFER_BYTES, 0);
+        let count = match self.stream.read(&mut self.partial_response[buffered..]) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             Ok(0) => bail!("the server has closed the connection for emits"),
             other => other.context("reading an emit's answer")?,
         };
-        self.partial.truncate(buffered + count);
-        let (now, mut used) = (clock::now(), 0);
-        while let Some(length) = self.response_len(&self.partial[used..])? {
-            let response = &self.partial[used..used + length];
+        self.partial_response.truncate(buffered + count);
+        let (now, mut used) = (clock::monotonic_nanos(), 0);
+        while let Some(length) = self.complete_response_len(&self.partial_response[used..])? {
+            let response = &self.partial_response[used..used + length];
             used += length;
-            if self.request_head.is_none() && !self.has_stream_head {
-                self.has_stream_head = true;
+            if self.request_head.is_none() && !self.has_streaming_response_started {
+                self.has_streaming_response_started = true;
                 continue;
             }
             let refused = response
-                .windows(ERROR_MARKER.len())
-                .any(|bytes| bytes == ERROR_MARKER);
-            ensure!(!refused, "emit refused: {}", preview(response));
-            let (due_at, emits) = self.pending.pop_front().context("an answer to nothing")?;
+                .windows(REJECTED_EMIT_MARKER.len())
+                .any(|bytes| bytes == REJECTED_EMIT_MARKER);
+            ensure!(!refused, "emit refused: {}", response_preview(response));
+            let (due_at, emits) = self
+                .pending_responses
+                .pop_front()
+                .context("an answer to nothing")?;
             self.response_times.record(now.saturating_sub(due_at));
-            self.in_flight -= emits;
+            self.emits_in_flight -= emits;
         }
-        self.partial.drain(..used);
+        self.partial_response.drain(..used);
         Ok(())
     }
 
     /// Returns the length of the response at the start of `input`, or `None` if it is incomplete.
-    fn response_len(&self, input: &[u8]) -> Result<Option<usize>> {
-        if self.has_stream_head {
+    fn complete_response_len(&self, input: &[u8]) -> Result<Option<usize>> {
+        if self.has_streaming_response_started {
             // Chunk sizes and chunks end in CRLF; the response lines inside them end in a bare LF.
             let ends = |at: &usize| input[*at] == b'\n' && (*at == 0 || input[at - 1] != b'\r');
             return Ok((0..input.len()).find(ends).map(|at| at + 1));
@@ -170,7 +176,7 @@ impl HttpEmitter {
         ensure!(
             matches!(response.code, Some(200..300)),
             "emit refused: {}",
-            preview(input)
+            response_preview(input)
         );
         if self.request_head.is_none() {
             return Ok(Some(request_head));
@@ -186,7 +192,7 @@ impl HttpEmitter {
 }
 
 /// Returns the first 400 bytes of a response, for error messages.
-fn preview(response: &[u8]) -> String {
+fn response_preview(response: &[u8]) -> String {
     String::from_utf8_lossy(&response[..response.len().min(400)]).replace("\r\n", " ")
 }
 
@@ -198,9 +204,9 @@ mod tests {
 
     /// Sends two emits to a server that replies with `responses`, and returns the number of
     /// responses recorded. Asserts that the result is the same for several chunk sizes.
-    fn emit_twice(responses: &str, is_stream: bool) -> Result<u64, String> {
+    fn count_responses_to_two_emits(responses: &str, is_stream: bool) -> Result<u64, String> {
         let outcomes: Vec<_> = [1, 7, 999]
-            .map(|chunk_size| emit_twice_chunked(responses, is_stream, chunk_size))
+            .map(|chunk_size| count_responses_read_in_chunks(responses, is_stream, chunk_size))
             .into();
         assert!(
             outcomes.iter().all(|outcome| *outcome == outcomes[0]),
@@ -209,7 +215,7 @@ mod tests {
         outcomes[0].clone()
     }
 
-    fn emit_twice_chunked(
+    fn count_responses_read_in_chunks(
         responses: &str,
         is_stream: bool,
         chunk_size: usize,
@@ -233,11 +239,11 @@ mod tests {
         let mut emit = || -> Result<u64> {
             emitter.send("{}", 1, 0)?;
             emitter.send("{}", 1, 0)?;
-            while !emitter.pending.is_empty() {
-                emitter.wait(PollFlags::IN, RESPONSE_TIMEOUT)?;
-                emitter.read()?;
+            while !emitter.pending_responses.is_empty() {
+                emitter.wait_for_readiness(PollFlags::IN, RESPONSE_TIMEOUT)?;
+                emitter.read_responses()?;
             }
-            assert_eq!(emitter.in_flight, 0);
+            assert_eq!(emitter.emits_in_flight, 0);
             Ok(emitter.response_times.count())
         };
         emit().map_err(|error| error.to_string())
@@ -246,14 +252,17 @@ mod tests {
     #[test]
     fn parses_pipelined_and_streamed_responses() {
         let one = "HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\n{}";
-        assert_eq!(emit_twice(&format!("{one}{one}"), false), Ok(2));
+        assert_eq!(
+            count_responses_to_two_emits(&format!("{one}{one}"), false),
+            Ok(2)
+        );
         let open = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
         assert_eq!(
-            emit_twice(&format!("{open}3\r\n{{}}\n\r\n3\r\n{{}}\n\r\n"), true),
+            count_responses_to_two_emits(&format!("{open}3\r\n{{}}\n\r\n3\r\n{{}}\n\r\n"), true),
             Ok(2)
         );
         assert_eq!(
-            emit_twice(&format!("{open}5\r\n{{}}\n{{}}\r\n1\r\n\n\r\n"), true),
+            count_responses_to_two_emits(&format!("{open}5\r\n{{}}\n{{}}\r\n1\r\n\n\r\n"), true),
             Ok(2)
         );
     }
@@ -269,10 +278,10 @@ mod tests {
             (error, false),
             (line, true),
         ] {
-            let error = emit_twice(responses, is_stream).unwrap_err();
+            let error = count_responses_to_two_emits(responses, is_stream).unwrap_err();
             assert!(error.starts_with("emit refused: "), "{error}");
         }
-        let unknown = emit_twice("HTTP/1.1 200 OK\r\n\r\n", false).unwrap_err();
+        let unknown = count_responses_to_two_emits("HTTP/1.1 200 OK\r\n\r\n", false).unwrap_err();
         assert_eq!(unknown, "an answer of unknown length");
     }
 }

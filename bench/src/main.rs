@@ -65,7 +65,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn arguments_are_consistent() {
+    fn cli_definition_is_valid() {
         super::Cli::command().debug_assert();
     }
 }

@@ -12,7 +12,7 @@ use anyhow::Result;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::{clock, fleet::Fleet, target::TargetOptions};
+use crate::{clock, fleet::ClientFleet, target::TargetOptions};
 
 /// Longest wait before the probe thread checks its stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ const PROBE_EVENT: &str = r#"["subscribe:probe",{}]"#;
 
 /// Number and rate of probe clients.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ProbeOptions {
+pub(crate) struct LatencyProbeOptions {
     /// Number of extra clients that receive no emits and repeatedly request an acknowledgement
     /// during the measurement.
     #[arg(long, default_value_t = 0)]
@@ -31,24 +31,29 @@ pub(crate) struct ProbeOptions {
     probe_interval_ms: u64,
 }
 
-impl ProbeOptions {
+impl LatencyProbeOptions {
     /// Connects the probe clients, numbered after the regular clients.
-    pub(crate) fn connect(&self, options: &TargetOptions) -> Result<Fleet> {
+    pub(crate) fn connect_clients(&self, options: &TargetOptions) -> Result<ClientFleet> {
         let mut probe_options = options.clone();
         (probe_options.clients, probe_options.subscribe) = (self.probes, None);
-        let mut fleet = Fleet::new(&probe_options, options.clients)?;
+        let mut fleet = ClientFleet::new(&probe_options, options.clients)?;
         fleet.connect_all(false)?;
         Ok(fleet)
     }
 
     /// Sends probes until `stop` is set, then waits up to `grace` for the pending acknowledgements.
-    pub(crate) fn run(&self, fleet: &mut Fleet, stop: &AtomicBool, grace: Duration) -> Result<()> {
-        let (start, interval) = (clock::now(), self.probe_interval_ms * 1_000_000);
+    pub(crate) fn send_probes_until_stopped(
+        &self,
+        fleet: &mut ClientFleet,
+        stop: &AtomicBool,
+        grace: Duration,
+    ) -> Result<()> {
+        let (start, interval) = (clock::monotonic_nanos(), self.probe_interval_ms * 1_000_000);
         // Stagger the probes over the interval.
         let spread =
             (0..self.probes as u64).map(|index| start + interval * index / self.probes as u64);
         let mut due: Vec<u64> = spread.collect();
-        while !stop.load(Ordering::Relaxed) && fleet.losses().is_none() {
+        while !stop.load(Ordering::Relaxed) && fleet.disconnect_summary().is_none() {
             let mut wait = STOP_POLL_INTERVAL;
             for (index, due) in due.iter_mut().enumerate() {
                 let Some(last_ack_at) = fleet
@@ -58,14 +63,14 @@ impl ProbeOptions {
                 else {
                     continue;
                 };
-                let now = clock::now();
+                let now = clock::monotonic_nanos();
                 if *due > now {
                     wait = wait.min(Duration::from_nanos(*due - now));
                     continue;
                 }
                 // A probe delayed by the previous acknowledgement is measured from its due time.
                 // Otherwise measure from now: this thread's oversleeping is not the server's fault.
-                fleet.send_probe(
+                fleet.send_latency_probe(
                     index,
                     PROBE_EVENT,
                     if last_ack_at > *due { *due } else { now },
@@ -74,17 +79,22 @@ impl ProbeOptions {
             }
             fleet.poll_once(wait)?;
         }
-        fleet.serve_until(grace, |fleet| {
-            pending_acks(fleet) == 0 || fleet.losses().is_some()
+        fleet.poll_until(grace, |fleet| {
+            count_pending_acks(fleet) == 0 || fleet.disconnect_summary().is_some()
         })
     }
 }
 
-/// Returns the probes' report, and whether every probe was acknowledged without error.
-pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
-    let (missing, refused, lost) = (pending_acks(fleet), fleet.stats.error_acks, fleet.losses());
+/// Builds the JSON report on the latency probes. Also returns whether every probe was acknowledged
+/// without error.
+pub(crate) fn build_probe_report(fleet: &ClientFleet) -> (Value, bool) {
+    let (missing, refused, lost) = (
+        count_pending_acks(fleet),
+        fleet.stats.error_ack_count,
+        fleet.disconnect_summary(),
+    );
     let is_valid = (missing, refused) == (0, 0) && lost.is_none();
-    let acks = fleet.stats.ack_latency.count();
+    let acks = fleet.stats.probe_ack_latency.count();
     (
         json!({"acks": acks, "refused": refused, "missing": missing, "lost": lost}),
         is_valid,
@@ -92,7 +102,7 @@ pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
 }
 
 /// Counts the probes that are waiting for an acknowledgement.
-fn pending_acks(fleet: &Fleet) -> usize {
+fn count_pending_acks(fleet: &ClientFleet) -> usize {
     fleet
         .clients()
         .filter(|client| client.last_ack_at().is_none())

@@ -7,89 +7,89 @@ use serde_json::{Value, json};
 
 /// CPU time of the server and of the load generator at one instant.
 pub(crate) struct CpuSample {
-    pids: Vec<u32>,
+    server_pids: Vec<u32>,
     taken_at: Instant,
-    server: CpuTime,
-    load: CpuTime,
+    server_cpu: CpuTime,
+    load_generator_cpu: CpuTime,
 }
 
 /// Wall-clock and CPU time used between two samples.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CpuDelta {
-    pub(crate) seconds: f64,
-    server: CpuTime,
-    load: CpuTime,
+    pub(crate) elapsed_secs: f64,
+    server_cpu: CpuTime,
+    load_generator_cpu: CpuTime,
 }
 
 /// CPU seconds used by all threads of a process, including exited ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct CpuTime {
     /// User time.
-    user: f64,
+    user_secs: f64,
     /// User plus system time.
-    total: f64,
+    total_secs: f64,
 }
 
 impl CpuSample {
-    /// Takes a sample. The server's time is the sum over `pids`.
-    pub(crate) fn take(pids: Vec<u32>) -> Result<Self> {
-        let mut server = CpuTime::default();
-        for pid in &pids {
-            let one = cpu_time(*pid)?;
-            server = CpuTime {
-                user: server.user + one.user,
-                total: server.total + one.total,
+    /// Takes a sample. The server's time is the sum over `server_pids`.
+    pub(crate) fn take(server_pids: Vec<u32>) -> Result<Self> {
+        let mut server_cpu = CpuTime::default();
+        for pid in &server_pids {
+            let one = read_cpu_time(*pid)?;
+            server_cpu = CpuTime {
+                user_secs: server_cpu.user_secs + one.user_secs,
+                total_secs: server_cpu.total_secs + one.total_secs,
             };
         }
-        let load = cpu_time(std::process::id())?;
+        let load_generator_cpu = read_cpu_time(std::process::id())?;
         Ok(Self {
-            pids,
+            server_pids,
             taken_at: Instant::now(),
-            server,
-            load,
+            server_cpu,
+            load_generator_cpu,
         })
     }
 
     /// Returns the CPU time used since this sample. Wall-clock time is counted only up to `end`,
     /// when the work finished.
-    pub(crate) fn delta_until(&self, end: Instant) -> Result<CpuDelta> {
-        let now = Self::take(self.pids.clone())?;
+    pub(crate) fn cpu_used_until(&self, end: Instant) -> Result<CpuDelta> {
+        let now = Self::take(self.server_pids.clone())?;
         let since = |now: CpuTime, then: CpuTime| CpuTime {
-            user: now.user - then.user,
-            total: now.total - then.total,
+            user_secs: now.user_secs - then.user_secs,
+            total_secs: now.total_secs - then.total_secs,
         };
         Ok(CpuDelta {
-            seconds: (end - self.taken_at).as_secs_f64(),
-            server: since(now.server, self.server),
-            load: since(now.load, self.load),
+            elapsed_secs: (end - self.taken_at).as_secs_f64(),
+            server_cpu: since(now.server_cpu, self.server_cpu),
+            load_generator_cpu: since(now.load_generator_cpu, self.load_generator_cpu),
         })
     }
 }
 
 impl CpuDelta {
     /// Returns the server's CPU microseconds divided by `count`.
-    pub(crate) fn cpu_us_per(&self, count: u64) -> f64 {
-        self.server.total * 1e6 / count as f64
+    pub(crate) fn server_cpu_micros_per_item(&self, count: u64) -> f64 {
+        self.server_cpu.total_secs * 1e6 / count as f64
     }
 
     /// Returns the server's user-mode CPU microseconds divided by `count`.
-    pub(crate) fn user_us_per(&self, count: u64) -> f64 {
-        self.server.user * 1e6 / count as f64
+    pub(crate) fn server_user_micros_per_item(&self, count: u64) -> f64 {
+        self.server_cpu.user_secs * 1e6 / count as f64
     }
 
     /// Reports the duration and the average number of cores used by each side. If a thread of the
     /// load generator uses nearly a whole core, it may be the bottleneck.
-    pub(crate) fn report(&self) -> Value {
+    pub(crate) fn json_report(&self) -> Value {
         json!({
-            "seconds": self.seconds,
-            "server_cores": self.server.total / self.seconds,
-            "load_cores": self.load.total / self.seconds,
+            "seconds": self.elapsed_secs,
+            "server_cores": self.server_cpu.total_secs / self.elapsed_secs,
+            "load_cores": self.load_generator_cpu.total_secs / self.elapsed_secs,
         })
     }
 }
 
 /// Reads a process's CPU time. The resolution is one clock tick, usually 10 ms.
-fn cpu_time(pid: u32) -> Result<CpuTime> {
+fn read_cpu_time(pid: u32) -> Result<CpuTime> {
     let stat = read_proc_file(pid, "stat")?;
     parse_cpu_time(&stat).with_context(|| format!("process {pid} has no CPU time"))
 }
@@ -102,15 +102,15 @@ fn parse_cpu_time(stat: &str) -> Option<CpuTime> {
     let mut time = || {
         Some(fields.next()?.parse::<f64>().ok()? / rustix::param::clock_ticks_per_second() as f64)
     };
-    let (user, system) = (time()?, time()?);
+    let (user_secs, system) = (time()?, time()?);
     Some(CpuTime {
-        user,
-        total: user + system,
+        user_secs,
+        total_secs: user_secs + system,
     })
 }
 
 /// Reads a memory field in KiB: `VmRSS` for the resident size, `VmHWM` for its peak.
-pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<f64> {
+pub(crate) fn read_memory_kib(pid: u32, field: &str) -> Result<f64> {
     let status = read_proc_file(pid, "status")?;
     let line = status
         .lines()
@@ -132,20 +132,20 @@ mod tests {
     fn parses_stat_with_parentheses_in_process_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 90 0 0 0 250 125 0 0 20 0 1 0 5 9 9";
         let found = parse_cpu_time(stat).unwrap();
-        assert_eq!(found.total / found.user, 1.5);
+        assert_eq!(found.total_secs / found.user_secs, 1.5);
         assert_eq!(parse_cpu_time("7 (a) S 1 7 7"), None);
     }
 
     #[test]
-    fn reads_own_process_and_reports_missing_one() {
+    fn reading_stats_works_for_own_pid_and_fails_for_unknown_pid() {
         let own = std::process::id();
-        let resident = memory_kib(own, "VmRSS").unwrap();
-        assert!(resident > 100.0 && memory_kib(own, "VmHWM").unwrap() >= resident / 2.0);
+        let resident = read_memory_kib(own, "VmRSS").unwrap();
+        assert!(resident > 100.0 && read_memory_kib(own, "VmHWM").unwrap() >= resident / 2.0);
         CpuSample::take(vec![own, own])
             .unwrap()
-            .delta_until(Instant::now())
+            .cpu_used_until(Instant::now())
             .unwrap();
-        let error = memory_kib(u32::MAX, "VmRSS").unwrap_err().to_string();
+        let error = read_memory_kib(u32::MAX, "VmRSS").unwrap_err().to_string();
         assert!(error.contains("/proc/4294967295/status"), "{error}");
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct RoomOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventDigest {
     pub(crate) count: u64,
-    digest: u64,
+    hash_sum: u64,
 }
 
 impl RoomOptions {
@@ -41,7 +41,7 @@ impl RoomOptions {
     }
 
     /// Picks the room for the emit with this sequence number.
-    pub(crate) fn pick_room(&self, number: u64, rng: &mut fastrand::Rng) -> u32 {
+    pub(crate) fn pick_room_for_emit(&self, number: u64, rng: &mut fastrand::Rng) -> u32 {
         match self.hot {
             0 => (number % u64::from(self.rooms)) as u32,
             hot if hot >= self.rooms || rng.f64() < self.hot_share => {
@@ -54,18 +54,18 @@ impl RoomOptions {
 
 impl EventDigest {
     /// Adds the event with this sequence number.
-    pub(crate) fn record(&mut self, number: u64) {
+    pub(crate) fn add_event(&mut self, number: u64) {
         self.count += 1;
         // Hash first: plain sums of sequence numbers would collide for many sets.
         let mixed = fastrand::Rng::with_seed(number).u64(..);
-        self.digest = self.digest.wrapping_add(mixed);
+        self.hash_sum = self.hash_sum.wrapping_add(mixed);
     }
 
     /// Returns the digest of both sets combined.
     pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             count: self.count + other.count,
-            digest: self.digest.wrapping_add(other.digest),
+            hash_sum: self.hash_sum.wrapping_add(other.hash_sum),
         }
     }
 }
@@ -74,7 +74,7 @@ impl EventDigest {
 mod tests {
     use super::*;
 
-    fn rooms(rooms: u32, rooms_per_client: u32, hot: u32) -> RoomOptions {
+    fn room_options(rooms: u32, rooms_per_client: u32, hot: u32) -> RoomOptions {
         RoomOptions {
             rooms,
             rooms_per_client,
@@ -85,9 +85,9 @@ mod tests {
 
     #[test]
     fn room_assignment_is_distinct_and_deterministic() {
-        assert_eq!(*rooms(1, 9, 0).rooms_for_client(5), [0]);
-        assert_eq!(*rooms(10, 1, 0).rooms_for_client(5), [5]);
-        let many = rooms(40, 5, 0);
+        assert_eq!(*room_options(1, 9, 0).rooms_for_client(5), [0]);
+        assert_eq!(*room_options(10, 1, 0).rooms_for_client(5), [5]);
+        let many = room_options(40, 5, 0);
         let mut members = [0; 40];
         for client in 0..8000 {
             let chosen = many.rooms_for_client(client);
@@ -105,15 +105,15 @@ mod tests {
     }
 
     #[test]
-    fn emits_go_round_robin_or_to_hot_rooms_by_share() {
+    fn emits_are_round_robin_unless_hot_rooms_are_set() {
         let mut rng = fastrand::Rng::with_seed(1);
         let drawn: Vec<u32> = (0..5)
-            .map(|number| rooms(3, 1, 0).pick_room(number, &mut rng))
+            .map(|number| room_options(3, 1, 0).pick_room_for_emit(number, &mut rng))
             .collect();
         assert_eq!(drawn, [0, 1, 2, 0, 1]);
         let mut counts = [0; 20];
         for number in 0..10_000 {
-            counts[rooms(20, 1, 2).pick_room(number, &mut rng) as usize] += 1;
+            counts[room_options(20, 1, 2).pick_room_for_emit(number, &mut rng) as usize] += 1;
         }
         assert!(
             (7_800..8_200).contains(&(counts[0] + counts[1])),
@@ -123,10 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn digest_depends_on_set_not_order() {
+    fn digest_ignores_event_order() {
         let digest_of = |numbers: [u64; 2]| {
             let mut events = EventDigest::default();
-            numbers.into_iter().for_each(|number| events.record(number));
+            numbers
+                .into_iter()
+                .for_each(|number| events.add_event(number));
             events
         };
         assert_eq!(digest_of([0, 3]), digest_of([3, 0]));

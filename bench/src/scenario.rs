@@ -5,19 +5,19 @@ use std::time::Instant;
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::{fleet::Fleet, process::CpuSample, target::TargetOptions};
+use crate::{fleet::ClientFleet, process::CpuSample, target::TargetOptions};
 
 pub(crate) mod connect;
 pub(crate) mod emit;
 pub(crate) mod idle;
 
 /// Connects all clients without retries. Returns the fleet and a report of what connecting cost.
-fn connect_fleet(options: &TargetOptions) -> Result<(Fleet, Value)> {
-    let before = CpuSample::take(options.pids())?;
-    let mut fleet = Fleet::new(options, 0)?;
+fn connect_fleet(options: &TargetOptions) -> Result<(ClientFleet, Value)> {
+    let before = CpuSample::take(options.server_pids())?;
+    let mut fleet = ClientFleet::new(options, 0)?;
     fleet.connect_all(false)?;
-    let cpu = before.delta_until(Instant::now())?;
-    let cost = json!({"seconds": cpu.seconds, "cpu_us_per_client": cpu.cpu_us_per(options.clients as u64)});
+    let cpu = before.cpu_used_until(Instant::now())?;
+    let cost = json!({"seconds": cpu.elapsed_secs, "cpu_us_per_client": cpu.server_cpu_micros_per_item(options.clients as u64)});
     Ok((fleet, cost))
 }
 

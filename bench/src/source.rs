@@ -40,41 +40,41 @@ pub(crate) struct EmitOptions {
 }
 
 /// Generator of emit bodies, with a record of what was sent to each room.
-pub(crate) struct EmitSource {
-    pub(crate) emits: EmitOptions,
-    rooms: RoomOptions,
+pub(crate) struct EmitGenerator {
+    pub(crate) emit_options: EmitOptions,
+    room_options: RoomOptions,
     rng: fastrand::Rng,
     next_seq: u64,
     /// Number of clients in each room.
-    members: Vec<u64>,
+    client_count_by_room: Vec<u64>,
     /// Digest of the events emitted to each room.
-    sent: Vec<EventDigest>,
+    sent_digest_by_room: Vec<EventDigest>,
     /// For each room, the latest sequence number plus one; 0 before the first emit.
-    pub(crate) newest: Vec<u32>,
+    pub(crate) next_seq_by_room: Vec<u32>,
 }
 
-impl EmitSource {
+impl EmitGenerator {
     pub(crate) fn new(emits: &EmitOptions, options: &TargetOptions) -> Self {
         let rooms = options.rooms.rooms as usize;
-        let mut members = vec![0; rooms];
+        let mut client_count_by_room = vec![0; rooms];
         for room in (0..options.clients).flat_map(|client| options.rooms.rooms_for_client(client)) {
-            members[room as usize] += 1;
+            client_count_by_room[room as usize] += 1;
         }
         Self {
-            emits: emits.clone(),
-            rooms: options.rooms.clone(),
+            emit_options: emits.clone(),
+            room_options: options.rooms.clone(),
             rng: fastrand::Rng::with_seed(1),
             next_seq: 0,
-            members,
-            sent: vec![EventDigest::default(); rooms],
-            newest: vec![0; rooms],
+            client_count_by_room,
+            sent_digest_by_room: vec![EventDigest::default(); rooms],
+            next_seq_by_room: vec![0; rooms],
         }
     }
 
     /// Appends the next request body, timestamped with `due`. Returns the number of deliveries it
     /// should cause.
     pub(crate) fn append_next_body(&mut self, due: u64, body: &mut String) -> u64 {
-        let EmitOptions { batch, stream, .. } = self.emits;
+        let EmitOptions { batch, stream, .. } = self.emit_options;
         let (open, separator, close) = match (stream, batch) {
             (true, _) => ("", "\n", "\n"),
             (false, 1) => ("", "", ""),
@@ -83,23 +83,30 @@ impl EmitSource {
         let mut deliveries = 0;
         for index in 0..batch {
             body.push_str(if index == 0 { open } else { separator });
-            let room = self.rooms.pick_room(self.next_seq, &mut self.rng);
-            let text = self.emits.emit_body.replace("{now}", &due.to_string());
+            let room = self
+                .room_options
+                .pick_room_for_emit(self.next_seq, &mut self.rng);
+            let text = self
+                .emit_options
+                .emit_body
+                .replace("{now}", &due.to_string());
             let text = text.replace("{seq}", &self.next_seq.to_string());
             body.push_str(&text.replace("{room}", &room.to_string()));
             let room = room as usize;
-            self.sent[room].record(self.next_seq);
+            self.sent_digest_by_room[room].add_event(self.next_seq);
             self.next_seq += 1;
-            self.newest[room] = u32::try_from(self.next_seq).unwrap_or(u32::MAX);
-            deliveries += self.members[room];
+            self.next_seq_by_room[room] = u32::try_from(self.next_seq).unwrap_or(u32::MAX);
+            deliveries += self.client_count_by_room[room];
         }
         body.push_str(close);
         deliveries
     }
 
     /// Returns the combined digest of the events emitted to `rooms`.
-    pub(crate) fn sent_to(&self, rooms: &[u32]) -> EventDigest {
-        let sent = rooms.iter().map(|room| self.sent[*room as usize]);
+    pub(crate) fn sent_digest_for_rooms(&self, rooms: &[u32]) -> EventDigest {
+        let sent = rooms
+            .iter()
+            .map(|room| self.sent_digest_by_room[*room as usize]);
         sent.fold(EventDigest::default(), EventDigest::merge)
     }
 }

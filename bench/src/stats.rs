@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 /// Largest recordable latency, one hour. Longer values are clamped.
 const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
 /// Precision of the histograms.
-const SIGNIFICANT_DIGITS: u8 = 3;
+const HISTOGRAM_SIGNIFICANT_DIGITS: u8 = 3;
 
 /// Histogram of durations in nanoseconds.
 pub(crate) struct LatencyHistogram(Histogram<u64>);
@@ -15,39 +15,39 @@ pub(crate) struct LatencyHistogram(Histogram<u64>);
 #[derive(Default)]
 pub(crate) struct FleetStats {
     /// Number of clients that are connected and subscribed.
-    pub(crate) ready: usize,
+    pub(crate) ready_clients: usize,
     /// Time from a client's first connection attempt until it was ready.
     pub(crate) time_to_ready: LatencyHistogram,
     /// Number of events received.
-    pub(crate) events: u64,
+    pub(crate) received_events: u64,
     /// Total size of the event packets, without WebSocket frame headers.
-    pub(crate) bytes: u64,
+    pub(crate) received_bytes: u64,
     /// Time from an event's timestamp until it was read.
-    pub(crate) latency: LatencyHistogram,
-    pub(crate) faults: DeliveryFaults,
+    pub(crate) delivery_latency: LatencyHistogram,
+    pub(crate) delivery_faults: DeliveryFaults,
     /// Time from a probe event to its acknowledgement.
-    pub(crate) ack_latency: LatencyHistogram,
+    pub(crate) probe_ack_latency: LatencyHistogram,
     /// Number of probe acknowledgements with `ok: false`.
-    pub(crate) error_acks: u64,
-    /// Offsets of the timestamp, sequence number and room in the previous packet; see
-    /// `find_number`.
-    pub(crate) field_offsets: [usize; 3],
+    pub(crate) error_ack_count: u64,
+    /// Byte offsets at which the previous event packet had its timestamp, sequence number and room.
+    /// They are tried first in the next packet; see `find_number_after_key`.
+    pub(crate) json_key_offset_hints: [usize; 3],
 }
 
 /// Counts of incorrectly delivered events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryFaults {
     /// Events older than the client's previous event of the same room.
-    pub(crate) out_of_order: u64,
+    pub(crate) out_of_order_events: u64,
     /// Events with the same sequence number as the client's previous event of that room.
     pub(crate) duplicates: u64,
     /// Events without a sequence number, or for a room that the client is not in.
-    pub(crate) unexpected: u64,
+    pub(crate) unexpected_events: u64,
 }
 
 impl Default for LatencyHistogram {
     fn default() -> Self {
-        let histogram = Histogram::new_with_max(MAX_LATENCY_NS, SIGNIFICANT_DIGITS);
+        let histogram = Histogram::new_with_max(MAX_LATENCY_NS, HISTOGRAM_SIGNIFICANT_DIGITS);
         Self(histogram.expect("the constants are within its limits"))
     }
 }
@@ -57,7 +57,7 @@ impl LatencyHistogram {
         self.0.saturating_record(nanos);
     }
 
-    pub(crate) fn add(&mut self, others: &Self) {
+    pub(crate) fn merge(&mut self, others: &Self) {
         // Cannot fail: both histograms have the same bounds.
         let _ = self.0.add(&others.0);
     }
@@ -83,7 +83,11 @@ impl LatencyHistogram {
 
 /// Returns the number that follows `key`, such as `"ts":`. Fast path: similar packets have the key
 /// at the same offset, so `offset_hint` is tried first and updated on a miss.
-pub(crate) fn find_number(packet: &[u8], key: &[u8], offset_hint: &mut usize) -> Option<u64> {
+pub(crate) fn find_number_after_key(
+    packet: &[u8],
+    key: &[u8],
+    offset_hint: &mut usize,
+) -> Option<u64> {
     if !packet
         .get(*offset_hint..)
         .is_some_and(|rest| rest.starts_with(key))
@@ -114,7 +118,8 @@ mod tests {
     #[test]
     fn finds_numbers_at_any_offset() {
         let mut offset_hint = 0;
-        let mut stamp = |packet: &str| find_number(packet.as_bytes(), b"\"ts\":", &mut offset_hint);
+        let mut stamp =
+            |packet: &str| find_number_after_key(packet.as_bytes(), b"\"ts\":", &mut offset_hint);
         assert_eq!(stamp(r#"42["q",{"ts":17}]"#), Some(17));
         assert_eq!(stamp(r#"42["quote",{"ts":8,"p":1}]"#), Some(8));
         assert_eq!(stamp("42"), None);

@@ -54,7 +54,7 @@ pub(crate) struct PerClientTemplate(Arc<[String]>);
 
 impl TargetOptions {
     /// Returns all processes whose CPU time counts as the server's.
-    pub(crate) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn server_pids(&self) -> Vec<u32> {
         [&[self.pid], &self.beside[..]].concat()
     }
 }

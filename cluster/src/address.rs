@@ -12,16 +12,16 @@ use futures_util::future::join_all;
 pub const DEFAULT_PORT: u16 = 7946;
 
 /// Timeout of one name lookup.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts to resolve an advertised name, which an orchestrator may publish after the start.
-const ADVERTISE_ATTEMPTS: u32 = 10;
-/// Delay between those attempts.
-const ADVERTISE_RETRY_DELAY: Duration = Duration::from_secs(1);
+const ADVERTISE_LOOKUP_ATTEMPTS: u32 = 10;
+/// Delay between attempts to resolve the advertised host name.
+const ADVERTISE_LOOKUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// An IP address or a host name, with or without a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
-    /// The address without brackets, or the name.
+    /// The IP address without brackets, or the host name.
     pub host: String,
     /// The port, if one was written.
     pub port: Option<u16>,
@@ -29,21 +29,21 @@ pub struct HostPort {
 
 /// Error choosing an address to advertise.
 #[derive(Debug, thiserror::Error)]
-pub enum AdvertiseError {
+pub enum AdvertisedAddressError {
     /// The configured name has no address that the node listens on.
     #[error("cluster.advertise = {name:?} does not resolve: {source}")]
-    Unresolved {
+    UnresolvedName {
         /// The configured host name.
         name: String,
         /// The resolver's error.
         source: io::Error,
     },
-    /// The seeds are on other hosts, and this one has no address but loopback.
+    /// The seeds are on other hosts, and this host has only a loopback address.
     #[error("no route to the seeds, and no network interface with an address")]
-    NoNetwork,
+    OnlyLoopbackAvailable,
     /// The interfaces cannot be listed, as in a sandbox without netlink.
     #[error("no route to a seed, and interfaces cannot be listed ({0}): set cluster.advertise")]
-    Interfaces(io::Error),
+    ListInterfacesFailed(io::Error),
 }
 
 impl HostPort {
@@ -77,7 +77,8 @@ impl HostPort {
         Some(Self { host, port })
     }
 
-    /// Parses a seed, in which a last group that can be a port is one.
+    /// Parses a seed address. In IPv6 without brackets, a last group that is a valid port number is
+    /// taken as the port.
     pub fn parse_seed(text: &str) -> Option<Self> {
         Self::parse(text, |_| true)
     }
@@ -90,16 +91,21 @@ impl HostPort {
     /// Resolves the host to its addresses, IPv4 first. `default_port` applies if none was given.
     pub async fn resolve(&self, default_port: u16) -> io::Result<Vec<SocketAddr>> {
         let target = (self.host.as_str(), self.port.unwrap_or(default_port));
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(target));
+        let lookup = tokio::time::timeout(DNS_LOOKUP_TIMEOUT, tokio::net::lookup_host(target));
         let timeout = |_| io::Error::new(io::ErrorKind::TimedOut, "the name server timed out");
-        let mut addresses: Vec<_> = lookup.await.map_err(timeout)??.map(canonical).collect();
+        let mut addresses: Vec<_> = lookup
+            .await
+            .map_err(timeout)??
+            .map(unmap_ipv4_address)
+            .collect();
         addresses.sort_unstable();
         addresses.dedup();
         Ok(addresses)
     }
 }
 
-/// Resolves a seed. One without a port has that of `listen`, as replicas share their settings.
+/// Resolves a seed to socket addresses. A seed without a port gets the port of `listen`, as
+/// replicas share their settings.
 pub async fn resolve_seed(seed: &str, listen: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     let seed = HostPort::parse_seed(seed).ok_or(io::ErrorKind::InvalidInput)?;
     let port = Some(listen.port()).filter(|port| *port != 0);
@@ -112,16 +118,18 @@ pub async fn advertised_address(
     configured: Option<&HostPort>,
     listen: SocketAddr,
     seeds: &[String],
-) -> Result<SocketAddr, AdvertiseError> {
+) -> Result<SocketAddr, AdvertisedAddressError> {
     if let Some(configured) = configured {
-        return resolve_advertised(configured, listen).await;
+        return resolve_advertised_address(configured, listen).await;
     }
     if !listen.ip().is_unspecified() {
         return Ok(listen);
     }
     let resolved = join_all(seeds.iter().map(|seed| resolve_seed(seed, listen))).await;
     let targets: Vec<SocketAddr> = resolved.into_iter().flatten().flatten().collect();
-    let sources = targets.iter().filter_map(|target| source_for(*target).ok());
+    let sources = targets
+        .iter()
+        .filter_map(|target| source_ip_for(*target).ok());
     // A host's own name often resolves to loopback, which says nothing about its peers.
     let is_loopback = |seed: HostPort| match seed.ip() {
         Some(ip) => ip.is_loopback(),
@@ -135,21 +143,23 @@ pub async fn advertised_address(
     let routed = sources.min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()));
     let ip = match routed {
         Some(ip) if is_local || !ip.is_loopback() => ip,
-        _ => match interface_address().map_err(AdvertiseError::Interfaces)? {
-            Some(ip) => ip,
-            None if targets.iter().any(|it| !it.ip().is_loopback()) => {
-                return Err(AdvertiseError::NoNetwork);
+        _ => {
+            match preferred_interface_ip().map_err(AdvertisedAddressError::ListInterfacesFailed)? {
+                Some(ip) => ip,
+                None if targets.iter().any(|it| !it.ip().is_loopback()) => {
+                    return Err(AdvertisedAddressError::OnlyLoopbackAvailable);
+                }
+                None => routed.unwrap_or(Ipv4Addr::LOCALHOST.into()),
             }
-            None => routed.unwrap_or(Ipv4Addr::LOCALHOST.into()),
-        },
+        }
     };
     Ok(SocketAddr::new(ip, listen.port()))
 }
 
-async fn resolve_advertised(
+async fn resolve_advertised_address(
     name: &HostPort,
     listen: SocketAddr,
-) -> Result<SocketAddr, AdvertiseError> {
+) -> Result<SocketAddr, AdvertisedAddressError> {
     let mut attempt = 1;
     loop {
         let best = name.resolve(listen.port()).await.and_then(|addresses| {
@@ -161,18 +171,18 @@ async fn resolve_advertised(
         });
         match best {
             Ok(address) => return Ok(address),
-            Err(source) if attempt == ADVERTISE_ATTEMPTS => {
+            Err(source) if attempt == ADVERTISE_LOOKUP_ATTEMPTS => {
                 let name = name.host.clone();
-                return Err(AdvertiseError::Unresolved { name, source });
+                return Err(AdvertisedAddressError::UnresolvedName { name, source });
             }
-            Err(_) => tokio::time::sleep(ADVERTISE_RETRY_DELAY).await,
+            Err(_) => tokio::time::sleep(ADVERTISE_LOOKUP_RETRY_DELAY).await,
         }
         attempt += 1;
     }
 }
 
 /// Returns the address to bind: a node that advertises IPv6 must accept it, also with `0.0.0.0`.
-pub(crate) fn bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketAddr {
+pub(crate) fn choose_bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketAddr {
     match listen.ip().is_unspecified() && advertise.is_ipv6() {
         true => (Ipv6Addr::UNSPECIFIED, listen.port()).into(),
         false => listen,
@@ -180,38 +190,42 @@ pub(crate) fn bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketA
 }
 
 /// Returns whether a node with these addresses can send to the address family of `target`.
-pub fn supports_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
-    let bound = bind_address(listen, advertise).ip();
+pub fn can_reach_address_family(
+    listen: SocketAddr,
+    advertise: SocketAddr,
+    target: SocketAddr,
+) -> bool {
+    let bound = choose_bind_address(listen, advertise).ip();
     bound == Ipv6Addr::UNSPECIFIED || bound.to_canonical().is_ipv4() == target.is_ipv4()
 }
 
 /// Returns a socket connected to `target`. This consults the routing table and sends nothing.
-pub(crate) fn route_to(target: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(wildcard_for(target))?;
+pub(crate) fn connect_udp_socket(target: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind(wildcard_address_for(target))?;
     socket.connect(target)?;
     Ok(socket)
 }
 
 /// Returns the unspecified address of the family of `target`, with port 0.
-pub(crate) fn wildcard_for(target: SocketAddr) -> SocketAddr {
+pub(crate) fn wildcard_address_for(target: SocketAddr) -> SocketAddr {
     match target {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     }
 }
 
-/// Unmaps an IPv4 address as a dual-stack socket reports it.
-pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+/// Converts an IPv4-mapped IPv6 address, as a dual-stack socket reports it, to plain IPv4.
+pub(crate) fn unmap_ipv4_address(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
 }
 
-fn source_for(target: SocketAddr) -> io::Result<IpAddr> {
-    Ok(route_to(target)?.local_addr()?.ip())
+fn source_ip_for(target: SocketAddr) -> io::Result<IpAddr> {
+    Ok(connect_udp_socket(target)?.local_addr()?.ip())
 }
 
 /// Returns an address of a running interface, preferring the default route's and then IPv4.
-fn interface_address() -> io::Result<Option<IpAddr>> {
+fn preferred_interface_ip() -> io::Result<Option<IpAddr>> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     let (v4, v6) = (read("/proc/net/route"), read("/proc/net/ipv6_route"));
     let mut interfaces = if_addrs::get_if_addrs()?;
@@ -226,7 +240,8 @@ fn interface_address() -> io::Result<Option<IpAddr>> {
     Ok(best.map(if_addrs::Interface::ip))
 }
 
-/// Searches `/proc/net/route`, whose columns begin with the interface and have the mask eighth.
+/// Returns whether `interface` has a default route in `table`, the text of `/proc/net/route`. The
+/// interface is the first column, and the mask the eighth.
 fn has_default_route_v4(table: &str, interface: &str) -> bool {
     table.lines().any(|line| {
         let mut columns = line.split_whitespace();
@@ -234,7 +249,8 @@ fn has_default_route_v4(table: &str, interface: &str) -> bool {
     })
 }
 
-/// Searches `/proc/net/ipv6_route`, which has the prefix length second and the interface last.
+/// Returns whether `interface` has a default route in `table`, the text of `/proc/net/ipv6_route`.
+/// The prefix length is the second column, and the interface the last.
 fn has_default_route_v6(table: &str, interface: &str) -> bool {
     table.lines().any(|line| {
         let mut columns = line.split_whitespace();
@@ -248,7 +264,7 @@ mod tests {
 
     use super::*;
 
-    fn address(text: &str) -> SocketAddr {
+    fn parse_address(text: &str) -> SocketAddr {
         text.parse().unwrap()
     }
 
@@ -298,18 +314,23 @@ mod tests {
         ] {
             let configured = HostPort::parse(configured, |_| false);
             let seeds = [seed.to_owned()];
-            let found = advertised_address(configured.as_ref(), address(listen), &seeds).await;
-            assert_eq!(found.unwrap(), address(expected));
+            let found =
+                advertised_address(configured.as_ref(), parse_address(listen), &seeds).await;
+            assert_eq!(found.unwrap(), parse_address(expected));
         }
     }
 
     #[test]
     fn only_wildcard_socket_is_dual_stack() {
-        let (v4, v6) = (address("10.0.0.1:1"), address("[fd00::1]:1"));
-        assert!(supports_family_of(address("[::]:1"), v4, v6));
-        assert!(supports_family_of(address("0.0.0.0:1"), v6, v6));
-        assert!(!supports_family_of(address("0.0.0.0:1"), v4, v6));
-        assert!(!supports_family_of(v6, v6, v4));
+        let (v4, v6) = (parse_address("10.0.0.1:1"), parse_address("[fd00::1]:1"));
+        assert!(can_reach_address_family(parse_address("[::]:1"), v4, v6));
+        assert!(can_reach_address_family(parse_address("0.0.0.0:1"), v6, v6));
+        assert!(!can_reach_address_family(
+            parse_address("0.0.0.0:1"),
+            v4,
+            v6
+        ));
+        assert!(!can_reach_address_family(v6, v6, v4));
     }
 
     #[test]

@@ -8,20 +8,21 @@ use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 /// Interval between aligned ticks.
-pub const ALIGNED_TICK: Duration = Duration::from_millis(500);
+pub const ALIGNED_TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time of the first tick. The clock of a test with virtual time starts here too.
-static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+static FIRST_TICK_AT: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
-/// Returns the first aligned tick after `time`, at most [`ALIGNED_TICK`] later.
+/// Returns the first aligned tick after `time`, at most [`ALIGNED_TICK_INTERVAL`] later.
 pub fn next_tick_after(time: Instant) -> Instant {
-    let origin = Instant::from_std(*ORIGIN);
-    let ticks = time.saturating_duration_since(origin).as_millis() / ALIGNED_TICK.as_millis() + 1;
-    origin + ALIGNED_TICK * ticks as u32
+    let origin = Instant::from_std(*FIRST_TICK_AT);
+    let ticks =
+        time.saturating_duration_since(origin).as_millis() / ALIGNED_TICK_INTERVAL.as_millis() + 1;
+    origin + ALIGNED_TICK_INTERVAL * ticks as u32
 }
 
 /// Returns an interval that fires on aligned ticks and skips missed ones. `period` must be a
-/// multiple of [`ALIGNED_TICK`].
+/// multiple of [`ALIGNED_TICK_INTERVAL`].
 pub fn aligned_interval(period: Duration) -> Interval {
     let mut ticks = interval_at(next_tick_after(Instant::now()), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -40,7 +41,10 @@ mod tests {
             assert_eq!(next_tick_after(tick - ms(early)), tick);
         }
         for late in [0, 1, 499] {
-            assert_eq!(next_tick_after(tick + ms(late)), tick + ALIGNED_TICK);
+            assert_eq!(
+                next_tick_after(tick + ms(late)),
+                tick + ALIGNED_TICK_INTERVAL
+            );
         }
     }
 }

@@ -8,26 +8,29 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use crate::{Cluster, proto::Lifecycle};
+use crate::{Cluster, proto::NodeLifecycle};
 
 /// Key-value pairs that a node gossips for its extension, in the order in which peers learn them.
 pub type GossipEntries = Vec<(String, String)>;
 
-/// Gossip key for the id of the data that a node holds.
-pub const DATA_ID_KEY: &str = "id";
+/// Gossip key under which a node publishes its data id, which identifies the stored data that it
+/// holds.
+pub const DATA_ID_GOSSIP_KEY: &str = "id";
 /// Gossip key for the data id of a node that has left permanently.
-pub const LAST_DATA_ID_KEY: &str = "last-id";
-/// Prefix of a gossip key that marks a data id as permanently gone. Its node is no longer listed.
-pub const FORGOTTEN_KEY_PREFIX: &str = "forgotten/";
+pub const DEPARTED_DATA_ID_GOSSIP_KEY: &str = "last-id";
+/// Prefix of a gossip key that marks a data id as permanently gone. The node that held the data is
+/// no longer shown in the cluster status.
+pub const FORGOTTEN_DATA_ID_KEY_PREFIX: &str = "forgotten/";
 
-/// This node's implementation of the extension protocol.
-pub trait Extension: Send + Sync + 'static {
+/// An application-defined protocol between nodes, whose frames the cluster's links carry without
+/// interpreting them.
+pub trait ProtocolExtension: Send + Sync + 'static {
     /// Returns the frames to send first on each new link to a peer, encoded by
-    /// [`length_prefixed`](crate::length_prefixed).
+    /// [`encode_length_prefixed`](crate::encode_length_prefixed).
     fn initial_frames(&self) -> Vec<Bytes>;
 
     /// Creates the listener for one inbound link from `peer`.
-    fn listener(&self, peer: &str) -> Box<dyn FrameListener>;
+    fn create_frame_listener(&self, peer: &str) -> Box<dyn FrameListener>;
 }
 
 /// Receives the extension frames of one link, in order.
@@ -45,14 +48,14 @@ pub struct PeerGossip {
     /// The peer's node name.
     pub name: Arc<str>,
     /// The peer's lifecycle state.
-    pub lifecycle: Lifecycle,
+    pub lifecycle: NodeLifecycle,
     /// Key-value pairs that the peer publishes for its extension.
     pub entries: BTreeMap<String, String>,
 }
 
 impl Cluster {
     /// Attaches an extension to the links, or detaches it with `None`.
-    pub fn set_extension(&self, extension: Option<Arc<dyn Extension>>) {
+    pub fn set_protocol_extension(&self, extension: Option<Arc<dyn ProtocolExtension>>) {
         self.core.set_extension(extension);
     }
 
@@ -60,8 +63,8 @@ impl Cluster {
     pub fn set_gossip_entries(&self, entries: GossipEntries) {
         let entries = Some(Arc::new(entries));
         self.core
-            .local_state
-            .send_modify(|own| own.entries = entries);
+            .local_gossip_state
+            .send_modify(|own| own.extension_entries = entries);
     }
 
     /// Subscribes to the extension entries of the live peers, ordered by name.
@@ -69,15 +72,16 @@ impl Cluster {
         self.core.peer_gossip.subscribe()
     }
 
-    /// Queues an extension frame, encoded by [`length_prefixed`](crate::length_prefixed), for a
-    /// linked peer. Delivery is not guaranteed.
-    pub fn send_frame(&self, peer: &str, frame: Bytes) {
-        self.core.send_extension(peer, frame);
+    /// Queues an extension frame, encoded by
+    /// [`encode_length_prefixed`](crate::encode_length_prefixed), for a linked peer. Delivery is
+    /// not guaranteed.
+    pub fn send_extension_frame(&self, peer: &str, frame: Bytes) {
+        self.core.send_extension_frame(peer, frame);
     }
 
     /// Returns the number of extension frames dropped because a peer did not keep up.
-    pub fn dropped_extension_frames(&self) -> u64 {
-        let dropped = &self.core.metrics.extension_dropped;
+    pub fn dropped_extension_frame_count(&self) -> u64 {
+        let dropped = &self.core.metrics.dropped_extension_frames;
         dropped.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

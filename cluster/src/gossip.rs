@@ -21,26 +21,26 @@ use chitchat::{
 };
 use tokio::sync::mpsc;
 
-use crate::net::Core;
+use crate::net::ClusterCore;
 
 /// Interval of gossip rounds and failure detection. This is most of an idle node's CPU cost.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Adapts the links to chitchat's `Transport`.
 pub(crate) struct GossipTransport {
-    core: Arc<Core>,
-    /// Incoming messages. Taken when the only socket is opened.
-    incoming: Mutex<Option<mpsc::Receiver<(SocketAddr, ChitchatMessage)>>>,
+    core: Arc<ClusterCore>,
+    /// Receiver of incoming gossip messages. It is taken when chitchat opens its only socket.
+    incoming_messages: Mutex<Option<mpsc::Receiver<(SocketAddr, ChitchatMessage)>>>,
 }
 
 impl GossipTransport {
     pub(crate) fn new(
-        core: Arc<Core>,
+        core: Arc<ClusterCore>,
         incoming: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     ) -> Self {
         Self {
             core,
-            incoming: Mutex::new(Some(incoming)),
+            incoming_messages: Mutex::new(Some(incoming)),
         }
     }
 }
@@ -48,27 +48,27 @@ impl GossipTransport {
 #[async_trait]
 impl Transport for GossipTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let incoming = self
-            .incoming
+        let incoming_messages = self
+            .incoming_messages
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take()
             .ok_or_else(|| anyhow::anyhow!("the gossip transport is already open"))?;
         Ok(Box::new(GossipSocket {
             core: self.core.clone(),
-            incoming,
-            received_at_ms: 0,
-            answered_syns: AnsweredSyns::default(),
+            incoming_messages,
+            last_received_at_ms: 0,
+            recently_answered_peers: RecentlyAnsweredPeers::default(),
         }))
     }
 }
 
 struct GossipSocket {
-    core: Arc<Core>,
-    incoming: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
+    core: Arc<ClusterCore>,
+    incoming_messages: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     /// Arrival time of the last message, which chitchat answers before it receives the next.
-    received_at_ms: u64,
-    answered_syns: AnsweredSyns,
+    last_received_at_ms: u64,
+    recently_answered_peers: RecentlyAnsweredPeers,
 }
 
 #[async_trait]
@@ -78,39 +78,40 @@ impl Socket for GossipSocket {
         let is_needed = match &message {
             // chitchat would dial every dead node that it remembers.
             ChitchatMessage::Syn { .. }
-                if !core.has_link_to(to) && core.departed().is_retired(to) =>
+                if !core.has_link_to(to) && core.departed_nodes().is_address_retired(to) =>
             {
                 false
             }
             // The node with the lower address always sends its `Syn`.
             ChitchatMessage::Syn { .. } => {
-                to > core.config.advertise
-                    || !self.answered_syns.is_up_to_date(
+                to > core.config.advertised_address
+                    || !self.recently_answered_peers.is_peer_up_to_date(
                         to,
                         core.gossip_updated_at_ms(),
-                        core.now_ms(),
+                        core.uptime_ms(),
                     )
             }
-            ChitchatMessage::Ack { .. } => has_delta(&message),
+            ChitchatMessage::Ack { .. } => has_state_changes(&message),
             _ => true,
         };
         let is_syn_ack = matches!(message, ChitchatMessage::SynAck { .. });
         let is_sent = is_needed && {
             let bytes = message.serialize_to_vec();
-            let bytes = core.departed().edit_outgoing(to, bytes);
+            let bytes = core.departed_nodes().filter_outgoing_digest(to, bytes);
             core.send_gossip(to, Bytes::from(bytes))
         };
         if is_syn_ack && is_sent {
-            self.answered_syns.add(to, self.received_at_ms);
+            self.recently_answered_peers
+                .record_answer(to, self.last_received_at_ms);
         }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let received = self.incoming.recv().await;
+        let received = self.incoming_messages.recv().await;
         let received = received.ok_or_else(|| anyhow::anyhow!("the cluster has stopped"))?;
-        self.received_at_ms = self.core.now_ms();
-        if has_delta(&received.1) {
+        self.last_received_at_ms = self.core.uptime_ms();
+        if has_state_changes(&received.1) {
             self.core.mark_gossip_updated();
         }
         Ok(received)
@@ -118,7 +119,7 @@ impl Socket for GossipSocket {
 }
 
 /// Returns whether a message carries state changes rather than only heartbeats.
-fn has_delta(message: &ChitchatMessage) -> bool {
+fn has_state_changes(message: &ChitchatMessage) -> bool {
     match message {
         ChitchatMessage::SynAck { delta, .. } | ChitchatMessage::Ack { delta } => {
             *delta != Default::default()
@@ -127,25 +128,29 @@ fn has_delta(message: &ChitchatMessage) -> bool {
     }
 }
 
-/// PURE: peers whose `Syn` this node answered recently, with its arrival time.
+/// PURE: peers whose gossip `Syn` this node answered recently, each with the arrival time of that
+/// `Syn`.
 #[derive(Debug, Default)]
-struct AnsweredSyns(HashMap<SocketAddr, u64>);
+struct RecentlyAnsweredPeers(HashMap<SocketAddr, u64>);
 
-impl AnsweredSyns {
-    fn add(&mut self, peer: SocketAddr, received_at_ms: u64) {
-        self.0.retain(|_, at_ms| is_recent(*at_ms, received_at_ms));
+impl RecentlyAnsweredPeers {
+    fn record_answer(&mut self, peer: SocketAddr, received_at_ms: u64) {
+        self.0
+            .retain(|_, at_ms| is_within_gossip_interval(*at_ms, received_at_ms));
         self.0.insert(peer, received_at_ms);
     }
 
     /// Returns whether `peer` was sent the current state so recently that it needs no `Syn`.
-    fn is_up_to_date(&self, peer: SocketAddr, updated_at_ms: u64, now_ms: u64) -> bool {
+    fn is_peer_up_to_date(&self, peer: SocketAddr, updated_at_ms: u64, now_ms: u64) -> bool {
         let at_ms = self.0.get(&peer);
-        at_ms.is_some_and(|at_ms| *at_ms > updated_at_ms && is_recent(*at_ms, now_ms))
+        at_ms.is_some_and(|at_ms| {
+            *at_ms > updated_at_ms && is_within_gossip_interval(*at_ms, now_ms)
+        })
     }
 }
 
 /// Returns whether `at_ms` is less than one gossip interval ago.
-fn is_recent(at_ms: u64, now_ms: u64) -> bool {
+fn is_within_gossip_interval(at_ms: u64, now_ms: u64) -> bool {
     now_ms < at_ms + GOSSIP_INTERVAL.as_millis() as u64
 }
 
@@ -156,12 +161,13 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, proptest},
     };
-    use tidings_test_support::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, with_random_mutations};
 
     use super::*;
 
-    /// Generates a message: magic number, version and type, then a node digest or delta blocks.
-    fn gossip_message() -> impl Strategy<Value = Vec<u8>> {
+    /// Generates the bytes of a gossip message: magic number, version and type, then a node digest
+    /// or delta blocks.
+    fn arb_gossip_message() -> impl Strategy<Value = Vec<u8>> {
         let node = ("[a-z]{0,4}", any::<[u8; 3]>()).prop_map(|(name, [a, b, c])| {
             let name = [&[name.len() as u8, 0], name.as_bytes()].concat();
             let address = [4, 10, 0, 0, 1, 0, 80];
@@ -186,36 +192,36 @@ mod tests {
     fn recently_answered_peer_needs_no_syn() {
         let peer = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let interval = GOSSIP_INTERVAL.as_millis() as u64;
-        let mut answered_syns = AnsweredSyns::default();
-        assert!(!answered_syns.is_up_to_date(peer(1), 0, 10));
-        answered_syns.add(peer(1), 10);
-        assert!(answered_syns.is_up_to_date(peer(1), 9, 9 + interval));
+        let mut answered_syns = RecentlyAnsweredPeers::default();
+        assert!(!answered_syns.is_peer_up_to_date(peer(1), 0, 10));
+        answered_syns.record_answer(peer(1), 10);
+        assert!(answered_syns.is_peer_up_to_date(peer(1), 9, 9 + interval));
         assert!(
-            !answered_syns.is_up_to_date(peer(1), 9, 10 + interval),
+            !answered_syns.is_peer_up_to_date(peer(1), 9, 10 + interval),
             "the answer is too old"
         );
         assert!(
-            !answered_syns.is_up_to_date(peer(1), 10, 20),
+            !answered_syns.is_peer_up_to_date(peer(1), 10, 20),
             "the state changed after the answer"
         );
-        assert!(!answered_syns.is_up_to_date(peer(2), 9, 20));
-        answered_syns.add(peer(2), 10 + interval);
+        assert!(!answered_syns.is_peer_up_to_date(peer(2), 9, 20));
+        answered_syns.record_answer(peer(2), 10 + interval);
         assert_eq!(answered_syns.0.len(), 1, "old answers are pruned");
     }
 
     #[test]
-    fn empty_ack_has_no_delta() {
+    fn empty_gossip_ack_has_no_state_changes() {
         let empty = ChitchatMessage::Ack {
             delta: Default::default(),
         };
         let bytes = empty.serialize_to_vec();
         let read = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
-        assert!(!has_delta(&read));
+        assert!(!has_state_changes(&read));
     }
 
     proptest! {
         #[test]
-        fn decoding_uses_bounded_memory(bytes in mutated(gossip_message())) {
+        fn decoding_uses_bounded_memory(bytes in with_random_mutations(arb_gossip_message())) {
             // chitchat allocates a buffer for decompression.
             assert_memory_bound_with_base(256 << 10, 40, &bytes, || {
                 ChitchatMessage::deserialize(&mut &bytes[..]).is_ok()

@@ -18,10 +18,11 @@ const PEM_END: &str = "-----END PRIVATE KEY-----";
 
 /// Minimum length of a random secret: 128 bits in hexadecimal.
 const MIN_SECRET_LEN: usize = 32;
-/// HKDF salt for the key of a secret. Changing it changes every such key.
+/// HKDF salt for deriving a cluster key from a random secret. Changing it changes every derived
+/// key.
 const HKDF_SALT: &[u8] = b"tidings cluster key 1";
 /// PKCS #8 encoding of an Ed25519 key up to its 32 bytes (RFC 8410, section 7).
-const ED25519_PREFIX: [u8; 16] = [
+const ED25519_PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
@@ -33,23 +34,23 @@ pub enum KeyError {
         "no private key (PKCS #8) or random secret of at least {MIN_SECRET_LEN} letters and \
          digits found; generate one with `tidings cluster key`"
     )]
-    Empty,
+    NoKeyFound,
     /// One of the keys cannot be parsed.
-    #[error("cannot parse key {number}: {problem}")]
-    Unreadable {
+    #[error("cannot parse key {key_ordinal}: {problem}")]
+    InvalidKey {
         /// Position of the key in the input, starting at 1.
-        number: usize,
+        key_ordinal: usize,
         /// Description of the problem.
         problem: &'static str,
     },
     /// A certificate could not be generated.
     #[error("cannot generate a certificate: {0}")]
-    Certificate(String),
+    CertificateGenerationFailed(String),
 }
 
 impl KeyError {
-    pub(crate) fn certificate(error: impl ToString) -> Self {
-        Self::Certificate(error.to_string())
+    pub(crate) fn from_certificate_error(error: impl ToString) -> Self {
+        Self::CertificateGenerationFailed(error.to_string())
     }
 }
 
@@ -59,7 +60,7 @@ impl KeyError {
 #[derive(Clone)]
 pub struct ClusterKey(Arc<Vec<CertAuthority>>);
 
-/// One certificate authority.
+/// The certificate authority of one cluster key: its key pair and certificate parameters.
 pub(crate) struct CertAuthority {
     pub(crate) params: CertificateParams,
     pub(crate) key: KeyPair,
@@ -68,7 +69,7 @@ pub(crate) struct CertAuthority {
 impl ClusterKey {
     /// Generates a new key in PEM format.
     pub fn generate() -> Result<String, KeyError> {
-        let key = KeyPair::generate().map_err(KeyError::certificate)?;
+        let key = KeyPair::generate().map_err(KeyError::from_certificate_error)?;
         Ok(key.serialize_pem().replace("\r\n", "\n"))
     }
 
@@ -80,14 +81,17 @@ impl ClusterKey {
         if let Some(key) = Self::from_base64(text) {
             return Ok(key);
         }
-        let secrets = Self::split_secrets(text).ok_or(KeyError::Empty)?;
-        let authorities: Result<_, _> = secrets.into_iter().map(CertAuthority::derive).collect();
+        let secrets = Self::split_secrets(text).ok_or(KeyError::NoKeyFound)?;
+        let authorities: Result<_, _> = secrets
+            .into_iter()
+            .map(CertAuthority::derive_from_secret)
+            .collect();
         Ok(Self(Arc::new(authorities?)))
     }
 
     /// Reads a key file that was encoded in base64 to fit on one line, or that has lost its
-    /// `PEM_BEGIN` and `PEM_END` lines. Taken for random secrets, either would give another key
-    /// than the file.
+    /// `BEGIN` and `END` lines. Such text must not be taken for a random secret, which
+    /// would yield a different key.
     pub fn from_base64(text: &str) -> Option<Self> {
         let bytes = decode_base64(text)?;
         match KeyPair::try_from(&bytes[..]) {
@@ -111,8 +115,11 @@ impl ClusterKey {
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
         let mut authorities = Vec::new();
         for (index, block) in text.split(PEM_BEGIN).skip(1).enumerate() {
-            let number = index + 1;
-            let unreadable = |problem| KeyError::Unreadable { number, problem };
+            let key_ordinal = index + 1;
+            let unreadable = |problem| KeyError::InvalidKey {
+                key_ordinal,
+                problem,
+            };
             let (body, _) = block
                 .split_once(PEM_END)
                 .ok_or(unreadable("the END line is missing"))?;
@@ -123,13 +130,13 @@ impl ClusterKey {
             authorities.push(CertAuthority::new(key)?);
         }
         if authorities.is_empty() {
-            return Err(KeyError::Empty);
+            return Err(KeyError::NoKeyFound);
         }
         Ok(Self(Arc::new(authorities)))
     }
 
     /// Returns the authority that signs node certificates.
-    pub(crate) fn signer(&self) -> &CertAuthority {
+    pub(crate) fn signing_authority(&self) -> &CertAuthority {
         &self.0[0]
     }
 
@@ -140,10 +147,10 @@ impl ClusterKey {
             let certificate = authority
                 .params
                 .self_signed(&authority.key)
-                .map_err(KeyError::certificate)?;
+                .map_err(KeyError::from_certificate_error)?;
             store
                 .add(certificate.der().clone())
-                .map_err(KeyError::certificate)?;
+                .map_err(KeyError::from_certificate_error)?;
         }
         Ok(store)
     }
@@ -158,21 +165,22 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
 
 impl CertAuthority {
     /// Derives an Ed25519 key from a random secret, by HKDF-SHA256 (RFC 5869).
-    fn derive(secret: &str) -> Result<Self, KeyError> {
+    fn derive_from_secret(secret: &str) -> Result<Self, KeyError> {
         let mut seed = [0; 32];
         hkdf::Salt::new(hkdf::HKDF_SHA256, HKDF_SALT)
             .extract(secret.as_bytes())
             .expand(&[], hkdf::HKDF_SHA256)
             .and_then(|output| output.fill(&mut seed))
-            .map_err(KeyError::certificate)?;
-        let der = [&ED25519_PREFIX[..], &seed].concat();
-        Self::new(KeyPair::try_from(der).map_err(KeyError::certificate)?)
+            .map_err(KeyError::from_certificate_error)?;
+        let der = [&ED25519_PKCS8_PREFIX[..], &seed].concat();
+        Self::new(KeyPair::try_from(der).map_err(KeyError::from_certificate_error)?)
     }
 
     /// Creates the authority for `key`. The CA certificate is not stored: all its other fields are
     /// the same on every node, and trust depends only on the key.
     fn new(key: KeyPair) -> Result<Self, KeyError> {
-        let mut params = CertificateParams::new(Vec::new()).map_err(KeyError::certificate)?;
+        let mut params =
+            CertificateParams::new(Vec::new()).map_err(KeyError::from_certificate_error)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params.serial_number = Some(SerialNumber::from(1_u64));
@@ -220,9 +228,9 @@ mod tests {
         );
     }
 
-    fn signing_key(text: &str) -> Vec<u8> {
+    fn signing_key_der(text: &str) -> Vec<u8> {
         let key = ClusterKey::parse(text).unwrap();
-        key.signer().key.serialize_der()
+        key.signing_authority().key.serialize_der()
     }
 
     #[test]
@@ -230,7 +238,11 @@ mod tests {
         let text = ClusterKey::generate().unwrap();
         for line_break in ["\r\n", " ", "", "\\n", "\\r\\n", "\\\\n", "\n    "] {
             let mangled = text.replace('\n', line_break);
-            assert_eq!(signing_key(&mangled), signing_key(&text), "{line_break:?}");
+            assert_eq!(
+                signing_key_der(&mangled),
+                signing_key_der(&text),
+                "{line_break:?}"
+            );
         }
     }
 
@@ -239,18 +251,19 @@ mod tests {
         let text = ClusterKey::generate().unwrap();
         let body = text.replace(PEM_BEGIN, "").replace(PEM_END, "");
         for form in [body, BASE64_STANDARD.encode(&text)] {
-            assert_eq!(signing_key(&form), signing_key(&text));
+            assert_eq!(signing_key_der(&form), signing_key_der(&text));
         }
     }
 
-    /// Nodes of all releases must derive the same key. The value is from Python's `hmac`.
+    /// Checks key derivation against a value computed with Python's `hmac`. Nodes of all releases
+    /// must derive the same key.
     #[test]
     fn key_derivation_is_stable() {
         let secret = "0123456789abcdefghijABCDEFGHIJ01";
-        let seed = BASE64_STANDARD.encode(&signing_key(secret)[ED25519_PREFIX.len()..]);
+        let seed = BASE64_STANDARD.encode(&signing_key_der(secret)[ED25519_PKCS8_PREFIX.len()..]);
         assert_eq!(seed, "BdnWTcZxJBe1ONcdulSu8z2U6Xj9MK7PG7WFyOt3HCA=");
         let both = format!("{secret}, {}\n", secret.to_lowercase());
-        assert_eq!(signing_key(&both), signing_key(secret));
+        assert_eq!(signing_key_der(&both), signing_key_der(secret));
         assert_eq!(
             ClusterKey::parse(&both)
                 .unwrap()
@@ -261,7 +274,7 @@ mod tests {
         );
         assert!(matches!(
             ClusterKey::parse(&secret[1..]),
-            Err(KeyError::Empty)
+            Err(KeyError::NoKeyFound)
         ));
     }
 
@@ -281,13 +294,13 @@ mod tests {
     fn invalid_key_error_reports_its_position() {
         assert!(matches!(
             ClusterKey::from_pem("hello"),
-            Err(KeyError::Empty)
+            Err(KeyError::NoKeyFound)
         ));
         let text = ClusterKey::generate().unwrap();
         let truncated = format!("{text}\n{PEM_BEGIN}\nAAAA\n");
         let error = ClusterKey::from_pem(&truncated).unwrap_err();
         assert!(
-            matches!(error, KeyError::Unreadable { number: 2, .. }),
+            matches!(error, KeyError::InvalidKey { key_ordinal: 2, .. }),
             "{error}"
         );
     }

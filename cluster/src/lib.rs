@@ -57,15 +57,15 @@ use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
 use gossip::GossipTransport;
-use identity::{CERT_RENEW_INTERVAL, Identity};
+use identity::{CERT_RENEW_INTERVAL, TlsIdentity};
 pub use key::{ClusterKey, KeyError};
 pub use net::{
-    ClientTunnel, ProbeError, ProbeResponse, RequestError, SOCKET_BUFFER_BYTES, length_prefixed,
-    probe,
+    ClientTunnel, ProbeError, ProbeResponse, RequestError, SOCKET_BUFFER_BYTES,
+    encode_length_prefixed, probe_cluster_node,
 };
-use net::{Core, GOSSIP_INBOX_CAPACITY};
-use proto::{Lifecycle, RoomKey};
-pub use status::{PeerStatus, Status, Totals};
+use net::{ClusterCore, GOSSIP_INBOX_CAPACITY};
+use proto::{NodeLifecycle, RoomKey};
+pub use status::{PeerStatus, Status, TrafficTotals};
 
 /// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -74,30 +74,31 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The cluster's name. Nodes of other clusters are rejected.
-    pub cluster: String,
+    pub cluster_name: String,
     /// This node's name, a host name that must be unique in the cluster.
-    pub node: Arc<str>,
-    /// Number of this run of the node; must be higher than that of every earlier run.
-    pub generation: u64,
+    pub node_name: Arc<str>,
+    /// Generation of this node, which must increase with every restart.
+    pub node_generation: u64,
     /// The program's version, shown to operators.
-    pub version: String,
+    pub program_version: String,
     /// UDP address to listen on.
-    pub listen: SocketAddr,
+    pub listen_address: SocketAddr,
     /// Address at which peers reach this node. Port 0 stands for the listening port.
-    pub advertise: SocketAddr,
+    pub advertised_address: SocketAddr,
     /// The key that authenticates cluster members.
-    pub key: ClusterKey,
+    pub cluster_key: ClusterKey,
     /// Nodes to contact first, as `host` or `host:port`. Names are re-resolved periodically.
     pub seeds: Vec<String>,
     /// Expected number of nodes. With fewer, seed names are resolved more often.
-    pub size: usize,
-    /// Whether the node's data shows that it was part of a cluster. Such a node becomes ready even
-    /// if no seed answers; a new one only if the settings make it the founder.
-    pub has_had_peers: bool,
+    pub expected_node_count: usize,
+    /// Whether the node's stored data shows that it was part of a cluster before. Such a node
+    /// becomes ready even if no seed answers. A new node does so only if its settings allow it to
+    /// found a cluster.
+    pub was_cluster_member: bool,
     /// Time for which a room stays announced to peers after its last member left.
-    pub room_linger: Duration,
-    /// Maximum bytes of forwards queued for one peer.
-    pub queue_bytes: usize,
+    pub empty_room_retention: Duration,
+    /// Maximum bytes of forwarded frames that are queued for one peer.
+    pub max_peer_queue_bytes: usize,
 }
 
 /// Error starting the cluster. Nothing is left running.
@@ -105,7 +106,7 @@ pub struct Config {
 pub enum StartError {
     /// The cluster key is invalid.
     #[error("invalid cluster key: {0}")]
-    Key(#[from] KeyError),
+    InvalidKey(#[from] KeyError),
     /// The socket could not be bound.
     #[error("cannot listen on {address}: {source}")]
     Bind {
@@ -116,15 +117,15 @@ pub enum StartError {
     },
     /// Gossip did not start.
     #[error("cannot start gossip: {0}")]
-    Gossip(String),
+    GossipStartFailed(String),
 }
 
-/// One run (generation) of another node.
+/// Another node, identified by its name and by the generation of its current run.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
     /// The peer's node name.
     pub name: Arc<str>,
-    /// Number of this run of the peer.
+    /// Generation of the peer, which increases with each of its restarts.
     pub generation: u64,
 }
 
@@ -136,29 +137,29 @@ pub enum ClusterEvent {
     /// A peer has left or failed.
     PeerDown(Arc<str>),
     /// All ready peers have acknowledged this node's room joins up to this sequence number.
-    AckWatermark(u64),
-    /// The other nodes' counts for a key have changed.
-    RemoteCounts {
-        /// The key, as passed to [`Cluster::set_count`].
-        key: Bytes,
+    AckedJoinSeqChanged(u64),
+    /// The other nodes' share of a cluster-wide counter has changed.
+    RemoteCountsChanged {
+        /// The counter's key, as passed to [`Cluster::set_local_counter_share`].
+        counter_key: Bytes,
         /// The counts, as pairs of remaining lifetime in milliseconds and amount.
-        parts: Vec<(u32, u32)>,
+        amounts_with_ttl: Vec<(u32, u32)>,
     },
 }
 
 /// Callbacks from the cluster into the application.
-pub trait Application: Send + Sync + 'static {
+pub trait ApplicationCallbacks: Send + Sync + 'static {
     /// Delivers frames that a peer forwarded, in order. Applies backpressure: the peer's next
     /// frames wait until the future completes.
-    fn deliver<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
+    fn deliver_frames<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
 
     /// Handles a peer's request and returns the response. The future is dropped if the peer cancels
     /// the request.
     fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes>;
 
-    /// Serves a client that a peer tunnels to this node. Must reply to `head` before any client
-    /// data is exchanged.
-    fn handle_tunnel<'a>(
+    /// Serves a client whose byte stream a peer tunnels to this node. `head` describes the client,
+    /// and must be answered before any client data is exchanged.
+    fn serve_tunneled_client<'a>(
         &'a self,
         from: &'a Peer,
         head: Bytes,
@@ -171,131 +172,139 @@ pub trait Application: Send + Sync + 'static {
 
 /// Results of a request sent to several peers.
 #[derive(Clone, Debug, Default)]
-pub struct Responses {
+pub struct PeerResponses {
     /// The responses, ordered by peer name.
     pub responses: Vec<(Arc<str>, Bytes)>,
     /// Peers that did not respond, with the reason.
-    pub missing: Vec<(Arc<str>, RequestError)>,
+    pub failed_peers: Vec<(Arc<str>, RequestError)>,
 }
 
 /// Handle to this node's cluster membership. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
-    core: Arc<Core>,
+    core: Arc<ClusterCore>,
     gossip: Arc<ChitchatHandle>,
 }
 
 impl Cluster {
-    /// Starts listening, gossiping and dialing. The node is `joining` until [`Cluster::ready`]
-    /// returns.
+    /// Starts listening, gossiping and dialing. The node is `joining` until
+    /// [`Cluster::wait_until_ready`] returns.
     ///
     /// Must be called within a tokio runtime.
     pub async fn start(
         mut config: Config,
-        application: Arc<dyn Application>,
+        application: Arc<dyn ApplicationCallbacks>,
     ) -> Result<Self, StartError> {
-        let identity = Identity::new(config.key.clone(), &config.node)?;
-        let (endpoint, socket) = net::open(
-            address::bind_address(config.listen, config.advertise),
+        let identity = TlsIdentity::new(config.cluster_key.clone(), &config.node_name)?;
+        let (endpoint, socket) = net::open_quic_endpoint(
+            address::choose_bind_address(config.listen_address, config.advertised_address),
             &identity,
         )?;
-        config.listen = endpoint.local_addr().unwrap_or(config.listen);
-        if config.advertise.port() == 0 {
-            config.advertise.set_port(config.listen.port());
+        config.listen_address = endpoint.local_addr().unwrap_or(config.listen_address);
+        if config.advertised_address.port() == 0 {
+            config
+                .advertised_address
+                .set_port(config.listen_address.port());
         }
         let (gossip_in, incoming) = mpsc::channel(GOSSIP_INBOX_CAPACITY);
-        let core = Core::new(config, application, identity, endpoint, socket, gossip_in);
+        let core = ClusterCore::new(config, application, identity, endpoint, socket, gossip_in);
         let links = GossipTransport::new(core.clone(), incoming);
-        let gossip = Arc::new(membership::start(&core, links).await?);
-        core.tasks.spawn(net::serve(core.clone()));
+        let gossip = Arc::new(membership::start_gossip(&core, links).await?);
+        core.tasks.spawn(net::accept_connections(core.clone()));
         core.tasks.spawn(net::drive(core.clone()));
-        core.tasks.spawn(net::select_paths(core.clone()));
+        core.tasks.spawn(net::run_path_selection_loop(core.clone()));
         core.tasks
-            .spawn(membership::run(core.clone(), gossip.clone()));
+            .spawn(membership::run_gossip_sync(core.clone(), gossip.clone()));
         core.tasks
             .spawn(renew_certificate_periodically(core.clone()));
         core.tasks
             .spawn(run_discovery(core.clone(), gossip.clone()));
-        tracing::info!(cluster = core.config.cluster, node = %core.config.node,
-            listen = %core.config.listen, advertise = %core.config.advertise, "joining the cluster");
+        tracing::info!(cluster = core.config.cluster_name, node = %core.config.node_name,
+            listen = %core.config.listen_address, advertise = %core.config.advertised_address, "joining the cluster");
         Ok(Self { core, gossip })
     }
 
     /// Returns the address at which peers reach this node.
     pub fn address(&self) -> SocketAddr {
-        self.core.config.advertise
+        self.core.config.advertised_address
     }
 
     /// Returns this node's name.
-    pub fn node(&self) -> &Arc<str> {
-        &self.core.config.node
+    pub fn node_name(&self) -> &Arc<str> {
+        &self.core.config.node_name
     }
 
-    /// Waits until this node has exchanged room interest with its peers. A new node with seeds
-    /// waits until it has met another node, unless the settings make it the founder.
-    pub async fn ready(&self) {
-        let mut local_state = self.core.local_state.subscribe();
+    /// Waits until this node and its peers know in which rooms each other has members. A new node
+    /// with seeds waits until it has met another node, unless its settings allow it to found a
+    /// cluster.
+    pub async fn wait_until_ready(&self) {
+        let mut local_state = self.core.local_gossip_state.subscribe();
         let _ = local_state
-            .wait_for(|local_state| local_state.lifecycle != Lifecycle::Joining)
+            .wait_for(|local_state| local_state.lifecycle != NodeLifecycle::Joining)
             .await;
     }
 
-    /// Returns why the node has not joined yet, one sentence for each seed. Empty for the first
-    /// seconds.
-    pub fn join_problems(&self) -> Arc<Vec<String>> {
-        self.core.join_problems.borrow().clone()
+    /// Returns why this node has not joined its cluster yet, one sentence for each seed. Empty for
+    /// the first seconds after startup.
+    pub fn cluster_join_problems(&self) -> Arc<Vec<String>> {
+        self.core.cluster_join_problems.borrow().clone()
     }
 
     /// Returns whether any live peer lacks a link to or from this node.
     pub fn has_unlinked_peer(&self) -> bool {
-        let peers = self.core.node().peers();
-        let mut alive = peers.iter().filter(|peer| peer.alive);
+        let peers = self.core.state_machine().peer_snapshots();
+        let mut alive = peers.iter().filter(|peer| peer.is_alive);
         alive.any(|peer| !peer.has_outbound_link || !peer.has_inbound_link)
     }
 
     /// Returns this node's lifecycle state.
-    pub fn lifecycle(&self) -> Lifecycle {
-        self.core.local_state.borrow().lifecycle
+    pub fn lifecycle(&self) -> NodeLifecycle {
+        self.core.local_gossip_state.borrow().lifecycle
     }
 
     /// Announces that a room has its first member on this node. Never blocks.
     ///
     /// Returns the join's sequence number. All peers know of the join once
-    /// [`Cluster::ack_watermark`] has reached it.
-    pub fn join(&self, room: RoomKey) -> u64 {
-        self.core.update(|node, now| node.join(room, now))
+    /// [`Cluster::acked_join_seq`] has reached it.
+    pub fn join_room(&self, room: RoomKey) -> u64 {
+        self.core
+            .update_state_machine(|node, now| node.join_room(room, now))
     }
 
     /// Announces that a room has lost its last member on this node. Never blocks.
-    pub fn leave(&self, room: RoomKey) {
-        self.core.update(|node, now| node.leave(room, now));
+    pub fn leave_room(&self, room: RoomKey) {
+        self.core
+            .update_state_machine(|node, now| node.leave_room(room, now));
     }
 
-    /// Returns the sequence number of the latest join that all ready peers have acknowledged.
-    pub fn ack_watermark(&self) -> u64 {
-        self.core.node().ack_watermark()
+    /// Returns the sequence number of this node's latest room join that all ready peers have
+    /// acknowledged.
+    pub fn acked_join_seq(&self) -> u64 {
+        self.core.state_machine().acked_join_seq()
     }
 
-    /// Returns the sequence number of this node's latest interest change.
-    pub fn interest_seq(&self) -> u64 {
-        self.core.node().seq()
+    /// Returns the sequence number of the latest change to the set of rooms in which this node has
+    /// members.
+    pub fn last_room_change_seq(&self) -> u64 {
+        self.core.state_machine().last_room_change_seq()
     }
 
     /// Returns a bit mask of the peers that have, or may have, members in any of `rooms`.
-    pub fn interested_peers(&self, rooms: &[RoomKey]) -> u64 {
-        self.core.node().route(rooms)
+    pub fn interested_peer_mask(&self, rooms: &[RoomKey]) -> u64 {
+        self.core.state_machine().interested_peer_mask(rooms)
     }
 
     /// Queues a frame for each peer in the mask `peers`, in order. Never blocks: frames for a peer
     /// that does not keep up are dropped.
-    pub fn forward(&self, peers: u64, frame: &[u8]) {
+    pub fn forward_frame(&self, peers: u64, frame: &[u8]) {
         if peers != 0 {
-            self.core.forward(peers, &net::length_prefixed(frame));
+            self.core
+                .forward_frame(peers, &net::encode_length_prefixed(frame));
         }
     }
 
     /// Sends a request to one peer and waits up to `timeout` for the response.
-    pub async fn request(
+    pub async fn request_peer(
         &self,
         peer: &str,
         request: Bytes,
@@ -311,30 +320,30 @@ impl Cluster {
     }
 
     /// Sends a request to several peers concurrently. A peer that dies meanwhile is not waited for.
-    pub async fn request_all(
+    pub async fn request_peers(
         &self,
         peers: &[Arc<str>],
         request: Bytes,
         timeout: Duration,
-    ) -> Responses {
+    ) -> PeerResponses {
         let mut requests = tokio::task::JoinSet::new();
         for peer in peers {
             let (cluster, peer, request) = (self.clone(), peer.clone(), request.clone());
             requests.spawn(async move {
-                let response = cluster.request(&peer, request, timeout).await;
+                let response = cluster.request_peer(&peer, request, timeout).await;
                 (peer, response)
             });
         }
-        let mut responses = Responses::default();
+        let mut responses = PeerResponses::default();
         while let Some(joined) = requests.join_next().await {
             match joined {
                 Ok((peer, Ok(response))) => responses.responses.push((peer, response)),
-                Ok((peer, Err(error))) => responses.missing.push((peer, error)),
+                Ok((peer, Err(error))) => responses.failed_peers.push((peer, error)),
                 Err(_) => {}
             }
         }
         responses.responses.sort_by(|a, b| a.0.cmp(&b.0));
-        responses.missing.sort_by(|a, b| a.0.cmp(&b.0));
+        responses.failed_peers.sort_by(|a, b| a.0.cmp(&b.0));
         responses
     }
 
@@ -342,17 +351,25 @@ impl Cluster {
     ///
     /// There is no timeout: dropping the future cancels the request at the peer, and losing the
     /// link fails it.
-    pub async fn proxy_request(&self, peer: &str, request: Bytes) -> Result<Bytes, RequestError> {
+    pub async fn proxy_client_request(
+        &self,
+        peer: &str,
+        request: Bytes,
+    ) -> Result<Bytes, RequestError> {
         let link = self
             .core
             .link_to_peer(peer)
             .ok_or(RequestError::Unreachable)?;
-        link.proxy_request(request).await
+        link.proxy_client_request(request).await
     }
 
     /// Opens a tunnel for a client to the peer that holds its connection. The peer replies before
-    /// any client data is exchanged; see [`ClientTunnel::recv_head`].
-    pub async fn open_tunnel(&self, peer: &str, head: &[u8]) -> Result<ClientTunnel, RequestError> {
+    /// any client data is exchanged; see [`ClientTunnel::recv_header`].
+    pub async fn open_client_tunnel(
+        &self,
+        peer: &str,
+        head: &[u8],
+    ) -> Result<ClientTunnel, RequestError> {
         let link = self
             .core
             .link_to_peer(peer)
@@ -360,58 +377,62 @@ impl Cluster {
         link.open_tunnel(head).await
     }
 
-    /// Sets this node's count for a key. Each part is a lifetime in milliseconds and an amount.
-    pub fn set_count(&self, key: Bytes, parts: Vec<(u32, u32)>) {
+    /// Sets this node's share of the cluster-wide counter `key`. Each part is a lifetime in
+    /// milliseconds and an amount.
+    pub fn set_local_counter_share(&self, key: Bytes, parts: Vec<(u32, u32)>) {
         self.core
-            .update(|node, now| node.set_count(key, &parts, now));
+            .update_state_machine(|node, now| node.set_local_counter_share(key, &parts, now));
         self.core.request_tick();
     }
 
     /// Publishes this node's number of clients.
-    pub fn set_load(&self, load: usize) {
-        self.core.local_state.send_if_modified(|local_state| {
-            let changed = local_state.load != load;
-            local_state.load = load;
-            changed
-        });
+    pub fn set_client_count(&self, load: usize) {
+        self.core
+            .local_gossip_state
+            .send_if_modified(|local_state| {
+                let changed = local_state.client_count != load;
+                local_state.client_count = load;
+                changed
+            });
     }
 
     /// Returns the names of the live peers.
-    pub fn peers(&self) -> Vec<Arc<str>> {
-        let peers = self.core.node().peers();
-        let alive = peers.into_iter().filter(|peer| peer.alive);
+    pub fn live_peer_names(&self) -> Vec<Arc<str>> {
+        let peers = self.core.state_machine().peer_snapshots();
+        let alive = peers.into_iter().filter(|peer| peer.is_alive);
         alive.map(|peer| peer.name).collect()
     }
 
-    /// Returns the mask with only this peer's bit set, or 0 if the peer is not linked.
-    pub fn mask_of(&self, peer: &str) -> u64 {
-        self.core.slot_of(peer).map_or(0, |slot| 1 << slot)
+    /// Returns a peer bit mask that selects only `peer`, or 0 if there is no link to it.
+    pub fn mask_of_peer(&self, peer: &str) -> u64 {
+        self.core.slot_of_peer(peer).map_or(0, |slot| 1 << slot)
     }
 
     /// Returns the names of the peers in `mask`.
-    pub fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
-        self.core.peer_names(mask)
+    pub fn peer_names_in_mask(&self, mask: u64) -> Vec<Arc<str>> {
+        self.core.peer_names_in_mask(mask)
     }
 
     /// Returns the cluster's status as seen from this node.
     pub async fn status(&self) -> Status {
-        status::collect(&self.core, &self.gossip).await
+        status::collect_status(&self.core, &self.gossip).await
     }
 
     /// Announces that this node is draining and accepts no new clients.
-    pub fn drain(&self) {
-        self.core.update(|node, now| node.drain(now));
+    pub fn start_draining(&self) {
+        self.core
+            .update_state_machine(|node, now| node.start_draining(now));
     }
 
     /// Leaves the cluster: notifies the peers, briefly waits for queued frames to be sent, and
     /// closes the links.
     pub async fn stop(&self) {
         const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-        const CLOSE_LINGER: Duration = Duration::from_millis(250);
+        const CLOSE_GRACE_PERIOD: Duration = Duration::from_millis(250);
         self.core
-            .local_state
-            .send_modify(|local_state| local_state.has_left = true);
-        let announced = tokio::time::sleep(gossip::GOSSIP_INTERVAL + CLOSE_LINGER);
+            .local_gossip_state
+            .send_modify(|local_state| local_state.is_shutting_down = true);
+        let announced = tokio::time::sleep(gossip::GOSSIP_INTERVAL + CLOSE_GRACE_PERIOD);
         let links = self.core.close_send_queues();
         let sent = async {
             for link in &links {
@@ -421,29 +442,29 @@ impl Cluster {
         let sent = tokio::time::timeout(FLUSH_TIMEOUT, sent);
         let _ = tokio::join!(announced, sent);
         let _ = self.gossip.initiate_shutdown();
-        self.core.stop.cancel();
+        self.core.shutdown_token.cancel();
         self.core.tasks.close();
-        self.core.endpoint.close(0_u32.into(), b"leaves");
+        self.core.quic_endpoint.close(0_u32.into(), b"leaves");
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.core.tasks.wait()).await;
         // Without a timeout, a pending dial would delay the shutdown until it fails.
-        let _ = tokio::time::timeout(CLOSE_LINGER, self.core.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(CLOSE_GRACE_PERIOD, self.core.quic_endpoint.wait_idle()).await;
     }
 }
 
 /// Runs seed discovery until the cluster stops.
-async fn run_discovery(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
-    let discovery = seeds::run(&core, &gossip);
-    core.stop.run_until_cancelled(discovery).await;
+async fn run_discovery(core: Arc<ClusterCore>, gossip: Arc<ChitchatHandle>) {
+    let discovery = seeds::run_seed_discovery(&core, &gossip);
+    core.shutdown_token.run_until_cancelled(discovery).await;
 }
 
 /// Renews the node's certificate well before it expires.
-async fn renew_certificate_periodically(core: Arc<Core>) {
+async fn renew_certificate_periodically(core: Arc<ClusterCore>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(CERT_RENEW_INTERVAL) => {}
-            () = core.stop.cancelled() => return,
+            () = core.shutdown_token.cancelled() => return,
         }
-        match core.identity.renew() {
+        match core.tls_identity.renew_certificate() {
             Ok(()) => tracing::debug!("certificate renewed"),
             Err(error) => tracing::error!(%error, "failed to renew the node certificate"),
         }

@@ -11,12 +11,15 @@ use tokio::sync::Notify;
 
 use crate::{
     StartError, aligned_timer,
-    departed::Incarnation,
-    extension::{DATA_ID_KEY, FORGOTTEN_KEY_PREFIX, GossipEntries, LAST_DATA_ID_KEY, PeerGossip},
+    departed::NodeIncarnation,
+    extension::{
+        DATA_ID_GOSSIP_KEY, DEPARTED_DATA_ID_GOSSIP_KEY, FORGOTTEN_DATA_ID_KEY_PREFIX,
+        GossipEntries, PeerGossip,
+    },
     gossip::{GOSSIP_INTERVAL, GossipTransport},
-    net::Core,
-    node_state::LocalState,
-    proto::{GossipMember, InterestSummary, Lifecycle},
+    net::ClusterCore,
+    node_state::LocalGossipState,
+    proto::{GossipMember, NodeLifecycle, RoomInterestSummary},
 };
 
 /// Expected heartbeat interval for the failure detector.
@@ -26,43 +29,52 @@ use crate::{
 /// besides the five of this length that it assumes. A node is declared dead after 1.3 to 1.4 s, and
 /// others notice within another [`GOSSIP_INTERVAL`].
 const FAILURE_DETECTOR_INTERVAL: Duration = Duration::from_millis(1600);
-/// Interval at which gossip's view is polled when it signals no change.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which gossip's membership view is polled, in addition to its change notifications.
+const GOSSIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which dead nodes are remembered.
 const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
-const STATE_KEY: &str = "state";
-/// Value of `STATE_KEY` for a node that has left.
-const STATE_LEFT: &str = "left";
-const VERSION_KEY: &str = "version";
-const INTEREST_KEY: &str = "interest";
-const LOAD_KEY: &str = "load";
+const LIFECYCLE_GOSSIP_KEY: &str = "state";
+/// Value of `LIFECYCLE_GOSSIP_KEY` for a node that has announced its shutdown.
+const SHUTDOWN_GOSSIP_VALUE: &str = "left";
+const VERSION_GOSSIP_KEY: &str = "version";
+const ROOM_SUMMARY_GOSSIP_KEY: &str = "interest";
+const CLIENT_COUNT_GOSSIP_KEY: &str = "load";
 /// Gossip keys that the cluster uses itself. All other keys belong to the extension.
-const RESERVED_KEYS: [&str; 4] = [STATE_KEY, VERSION_KEY, INTEREST_KEY, LOAD_KEY];
+const RESERVED_GOSSIP_KEYS: [&str; 4] = [
+    LIFECYCLE_GOSSIP_KEY,
+    VERSION_GOSSIP_KEY,
+    ROOM_SUMMARY_GOSSIP_KEY,
+    CLIENT_COUNT_GOSSIP_KEY,
+];
 
 /// Gossiped details of a peer that the state machine does not need.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerMetadata {
-    pub(crate) version: String,
-    pub(crate) load: usize,
+    pub(crate) program_version: String,
+    pub(crate) client_count: usize,
     /// Whether the peer announced its shutdown.
-    pub(crate) has_left: bool,
+    pub(crate) has_announced_shutdown: bool,
     /// Whether an operator has removed the peer permanently.
-    pub(crate) is_forgotten: bool,
+    pub(crate) is_permanently_removed: bool,
 }
 
 /// Starts chitchat.
-pub(crate) async fn start(
-    core: &Arc<Core>,
+pub(crate) async fn start_gossip(
+    core: &Arc<ClusterCore>,
     links: GossipTransport,
 ) -> Result<ChitchatHandle, StartError> {
     let config = &core.config;
-    let id = ChitchatId::new(&*config.node, config.generation, config.advertise);
+    let id = ChitchatId::new(
+        &*config.node_name,
+        config.node_generation,
+        config.advertised_address,
+    );
     let config = ChitchatConfig {
         chitchat_id: id,
-        cluster_id: config.cluster.clone(),
+        cluster_id: config.cluster_name.clone(),
         gossip_interval: GOSSIP_INTERVAL,
-        listen_addr: config.listen,
+        listen_addr: config.listen_address,
         // See `seeds`.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
@@ -76,25 +88,28 @@ pub(crate) async fn start(
         catchup_callback: None,
         extra_liveness_predicate: None,
     };
-    let keys = vec![(VERSION_KEY.to_owned(), core.config.version.clone())];
+    let keys = vec![(
+        VERSION_GOSSIP_KEY.to_owned(),
+        core.config.program_version.clone(),
+    )];
     spawn_chitchat(config, keys, &links)
         .await
-        .map_err(|error| StartError::Gossip(error.to_string()))
+        .map_err(|error| StartError::GossipStartFailed(error.to_string()))
 }
 
 /// Keeps gossip and the state machine in sync until the cluster stops. Lifecycle changes of this
 /// node (ready, draining, left) are gossiped immediately.
-pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
-    let mut poll = aligned_timer::aligned_interval(POLL_INTERVAL);
+pub(crate) async fn run_gossip_sync(core: Arc<ClusterCore>, gossip: Arc<ChitchatHandle>) {
+    let mut poll = aligned_timer::aligned_interval(GOSSIP_POLL_INTERVAL);
     let state_changed = Arc::new(Notify::new());
     let listener = gossip.with_chitchat(|chitchat| {
         let state_changed = state_changed.clone();
-        chitchat.subscribe_event(STATE_KEY, move |_| state_changed.notify_one())
+        chitchat.subscribe_event(LIFECYCLE_GOSSIP_KEY, move |_| state_changed.notify_one())
     });
     listener.await.forever();
     let live = gossip.with_chitchat(|chitchat| chitchat.live_nodes_watcher());
     let mut live = live.await;
-    let mut own = core.local_state.subscribe();
+    let mut own = core.local_gossip_state.subscribe();
     own.mark_changed();
     let (mut last, mut published, mut last_versions) = (Vec::new(), None, Vec::new());
     loop {
@@ -114,10 +129,10 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
                 }
                 let now = own.borrow_and_update().clone();
                 let peers = gossip.with_chitchat(|chitchat| {
-                    let before = chitchat.self_node_state().get(STATE_KEY).map(str::to_owned);
+                    let before = chitchat.self_node_state().get(LIFECYCLE_GOSSIP_KEY).map(str::to_owned);
                     publish_local_state(chitchat.self_node_state(), &now, &mut published);
                     core.mark_gossip_updated();
-                    let has_changed = chitchat.self_node_state().get(STATE_KEY) != before.as_deref();
+                    let has_changed = chitchat.self_node_state().get(LIFECYCLE_GOSSIP_KEY) != before.as_deref();
                     let own = chitchat.self_chitchat_id();
                     let peers = chitchat.live_nodes().filter(|id| has_changed && *id != own);
                     peers.map(|id| id.gossip_advertise_addr).collect::<Vec<_>>()
@@ -126,30 +141,30 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
                 peers.await.into_iter().for_each(|it| drop(gossip.gossip(it)));
                 false
             }
-            () = core.stop.cancelled() => return,
+            () = core.shutdown_token.cancelled() => return,
         };
         if !changed {
             continue;
         }
         let members = gossip.with_chitchat(|chitchat| {
-            let members = other_members(chitchat);
+            let members = other_gossip_members(chitchat);
             record_departures(&core, chitchat, &members);
             members
         });
         let members = members.await;
         if members != last {
             last.clone_from(&members);
-            let random = crate::net::random();
-            core.update(|node, now| node.on_gossip(members, now, random));
+            let random = crate::net::random_u64();
+            core.update_state_machine(|node, now| node.on_gossip(members, now, random));
         }
-        let versions = match core.extension.borrow().is_some() {
-            true => gossip_versions(&core, &gossip),
+        let versions = match core.protocol_extension.borrow().is_some() {
+            true => collect_gossip_versions(&core, &gossip),
             false => continue,
         };
         let versions = versions.await;
         if versions != last_versions {
             last_versions = versions;
-            let peers = extension_gossip(&core, &gossip).await;
+            let peers = collect_extension_entries(&core, &gossip).await;
             core.peer_gossip.send_if_modified(|known| {
                 let is_new = **known != peers;
                 if is_new {
@@ -162,44 +177,53 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
 }
 
 /// Returns all other nodes that gossip knows.
-fn other_members(chitchat: &Chitchat) -> Vec<GossipMember> {
+fn other_gossip_members(chitchat: &Chitchat) -> Vec<GossipMember> {
     let live: HashSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
     let own = chitchat.self_chitchat_id();
     let peers = chitchat.node_states().iter().filter(|(id, _)| *id != own);
     peers
-        .map(|(id, state)| to_member(id, state, live.contains(id)))
+        .map(|(id, state)| to_gossip_member(id, state, live.contains(id)))
         .collect()
 }
 
 /// Updates the list of departed nodes.
-fn record_departures(core: &Core, chitchat: &Chitchat, members: &[GossipMember]) {
+fn record_departures(core: &ClusterCore, chitchat: &Chitchat, members: &[GossipMember]) {
     let incarnations = members.iter().map(|it| {
         let id = ChitchatId::new(&*it.name, it.generation, it.address);
-        let has_left =
-            chitchat.node_state(&id).and_then(|it| it.get(STATE_KEY)) == Some(STATE_LEFT);
-        let is_connecting = || !has_left && core.node().is_connecting(&it.name, it.generation);
-        Incarnation {
-            is_present: it.alive || is_connecting(),
-            has_left,
+        let has_announced_shutdown = chitchat
+            .node_state(&id)
+            .and_then(|it| it.get(LIFECYCLE_GOSSIP_KEY))
+            == Some(SHUTDOWN_GOSSIP_VALUE);
+        let is_connecting = || {
+            !has_announced_shutdown
+                && core
+                    .state_machine()
+                    .is_peer_connecting(&it.name, it.generation)
+        };
+        NodeIncarnation {
+            is_alive_or_linked: it.is_alive || is_connecting(),
+            has_announced_shutdown,
             id,
         }
     });
-    let incarnations: Vec<Incarnation> = incarnations.collect();
-    let (size, now_ms) = (core.config.size, core.now_ms());
-    core.departed().update(&incarnations, size, now_ms);
+    let incarnations: Vec<NodeIncarnation> = incarnations.collect();
+    let (size, now_ms) = (core.config.expected_node_count, core.uptime_ms());
+    core.departed_nodes().update(&incarnations, size, now_ms);
 }
 
 /// Returns the name, generation and metadata of every node that gossip knows.
-pub(crate) async fn peer_metadata(gossip: &ChitchatHandle) -> Vec<(Arc<str>, u64, PeerMetadata)> {
+pub(crate) async fn collect_peer_metadata(
+    gossip: &ChitchatHandle,
+) -> Vec<(Arc<str>, u64, PeerMetadata)> {
     let to_metadata = |id: &ChitchatId, state: &NodeState, forgotten: &HashSet<String>| {
         let peer_metadata = PeerMetadata {
-            version: state.get(VERSION_KEY).unwrap_or_default().to_owned(),
-            load: state
-                .get(LOAD_KEY)
+            program_version: state.get(VERSION_GOSSIP_KEY).unwrap_or_default().to_owned(),
+            client_count: state
+                .get(CLIENT_COUNT_GOSSIP_KEY)
                 .and_then(|load| load.parse().ok())
                 .unwrap_or_default(),
-            has_left: state.get(STATE_KEY) == Some(STATE_LEFT),
-            is_forgotten: [DATA_ID_KEY, LAST_DATA_ID_KEY]
+            has_announced_shutdown: state.get(LIFECYCLE_GOSSIP_KEY) == Some(SHUTDOWN_GOSSIP_VALUE),
+            is_permanently_removed: [DATA_ID_GOSSIP_KEY, DEPARTED_DATA_ID_GOSSIP_KEY]
                 .iter()
                 .filter_map(|key| state.get(key))
                 .any(|id| forgotten.contains(id)),
@@ -209,7 +233,7 @@ pub(crate) async fn peer_metadata(gossip: &ChitchatHandle) -> Vec<(Arc<str>, u64
     let states = gossip.with_chitchat(|chitchat| {
         let states = chitchat.node_states();
         let keys = states.values().flat_map(NodeState::key_values);
-        let forgotten = keys.filter_map(|(key, _)| key.strip_prefix(FORGOTTEN_KEY_PREFIX));
+        let forgotten = keys.filter_map(|(key, _)| key.strip_prefix(FORGOTTEN_DATA_ID_KEY_PREFIX));
         let forgotten = forgotten.map(str::to_owned).collect();
         let states = states.iter();
         states
@@ -220,11 +244,11 @@ pub(crate) async fn peer_metadata(gossip: &ChitchatHandle) -> Vec<(Arc<str>, u64
 }
 
 /// Returns the live peers with the version of their gossip state. While this is unchanged, so is
-/// the result of [`extension_gossip`].
-async fn gossip_versions(
-    core: &Core,
+/// the result of [`collect_extension_entries`].
+async fn collect_gossip_versions(
+    core: &ClusterCore,
     gossip: &ChitchatHandle,
-) -> Vec<(Arc<str>, u64, Lifecycle, u64)> {
+) -> Vec<(Arc<str>, u64, NodeLifecycle, u64)> {
     map_live_peers(core, gossip, |(name, generation), lifecycle, state| {
         (name, generation, lifecycle, state.max_version())
     })
@@ -232,11 +256,11 @@ async fn gossip_versions(
 }
 
 /// Returns the extension entries of all live peers.
-async fn extension_gossip(core: &Core, gossip: &ChitchatHandle) -> Vec<PeerGossip> {
+async fn collect_extension_entries(core: &ClusterCore, gossip: &ChitchatHandle) -> Vec<PeerGossip> {
     map_live_peers(core, gossip, |(name, _), lifecycle, state| {
         let entries = state
             .key_values()
-            .filter(|(name, _)| !RESERVED_KEYS.contains(name));
+            .filter(|(name, _)| !RESERVED_GOSSIP_KEYS.contains(name));
         let entries = entries.map(|(name, text)| (name.to_owned(), text.to_owned()));
         PeerGossip {
             name,
@@ -249,12 +273,12 @@ async fn extension_gossip(core: &Core, gossip: &ChitchatHandle) -> Vec<PeerGossi
 
 /// Applies `map` to the gossip state of each live peer, in name order.
 async fn map_live_peers<T>(
-    core: &Core,
+    core: &ClusterCore,
     gossip: &ChitchatHandle,
-    map: impl Fn((Arc<str>, u64), Lifecycle, &NodeState) -> T,
+    map: impl Fn((Arc<str>, u64), NodeLifecycle, &NodeState) -> T,
 ) -> Vec<T> {
-    let mut peers = core.node().peers();
-    peers.retain(|peer| peer.alive);
+    let mut peers = core.state_machine().peer_snapshots();
+    peers.retain(|peer| peer.is_alive);
     let mapped = gossip.with_chitchat(|chitchat| {
         let states = chitchat.node_states();
         let found = peers.iter().filter_map(|peer| {
@@ -271,29 +295,32 @@ async fn map_live_peers<T>(
 
 fn publish_local_state(
     state: &mut NodeState,
-    own: &LocalState,
+    own: &LocalGossipState,
     published: &mut Option<Arc<GossipEntries>>,
 ) {
     // Setting a key to its current value is a no-op.
-    let state_name = if own.has_left {
-        STATE_LEFT
+    let state_name = if own.is_shutting_down {
+        SHUTDOWN_GOSSIP_VALUE
     } else {
         own.lifecycle.name()
     };
-    state.set(STATE_KEY, state_name);
-    if let Some(summary) = own.interest {
+    state.set(LIFECYCLE_GOSSIP_KEY, state_name);
+    if let Some(summary) = own.room_interest_summary {
         state.set(
-            INTEREST_KEY,
-            format!("{}:{:016x}", summary.seq, summary.digest),
+            ROOM_SUMMARY_GOSSIP_KEY,
+            format!(
+                "{}:{:016x}",
+                summary.last_change_seq, summary.room_set_digest
+            ),
         );
     }
-    state.set(LOAD_KEY, own.load);
+    state.set(CLIENT_COUNT_GOSSIP_KEY, own.client_count);
     let is_new = |entries: &&Arc<GossipEntries>| {
         published
             .as_ref()
             .is_none_or(|published| !Arc::ptr_eq(published, entries))
     };
-    if let Some(entries) = own.entries.as_ref().filter(is_new) {
+    if let Some(entries) = own.extension_entries.as_ref().filter(is_new) {
         let names: HashSet<&str> = entries.iter().map(|(name, _)| &**name).collect();
         for (name, text) in &**entries {
             state.set(name, text);
@@ -307,24 +334,26 @@ fn publish_local_state(
     }
 }
 
-fn to_member(id: &ChitchatId, state: &NodeState, alive: bool) -> GossipMember {
+fn to_gossip_member(id: &ChitchatId, state: &NodeState, alive: bool) -> GossipMember {
     GossipMember {
         name: id.node_id.clone(),
         generation: id.generation_id,
         address: id.gossip_advertise_addr,
         lifecycle: state
-            .get(STATE_KEY)
-            .and_then(Lifecycle::from_name)
+            .get(LIFECYCLE_GOSSIP_KEY)
+            .and_then(NodeLifecycle::from_name)
             .unwrap_or_default(),
-        alive: alive && state.get(STATE_KEY) != Some(STATE_LEFT),
-        interest: state.get(INTEREST_KEY).and_then(parse_interest_summary),
+        is_alive: alive && state.get(LIFECYCLE_GOSSIP_KEY) != Some(SHUTDOWN_GOSSIP_VALUE),
+        room_interest_summary: state
+            .get(ROOM_SUMMARY_GOSSIP_KEY)
+            .and_then(parse_room_interest_summary),
     }
 }
 
-fn parse_interest_summary(text: &str) -> Option<InterestSummary> {
+fn parse_room_interest_summary(text: &str) -> Option<RoomInterestSummary> {
     let (seq, digest) = text.split_once(':')?;
-    Some(InterestSummary {
-        seq: seq.parse().ok()?,
-        digest: u64::from_str_radix(digest, 16).ok()?,
+    Some(RoomInterestSummary {
+        last_change_seq: seq.parse().ok()?,
+        room_set_digest: u64::from_str_radix(digest, 16).ok()?,
     })
 }

@@ -52,25 +52,25 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    Application, Config,
+    ApplicationCallbacks, Config,
     departed::DepartedNodes,
     extension::PeerGossip,
-    identity::Identity,
-    node_state::LocalState,
+    identity::TlsIdentity,
+    node_state::LocalGossipState,
     proto::{Hello, LinkId, Node, NodeSettings},
 };
 pub use client_tunnel::ClientTunnel;
 pub(crate) use driver::run as drive;
 pub use endpoint::SOCKET_BUFFER_BYTES;
-pub(crate) use endpoint::open;
+pub(crate) use endpoint::open_quic_endpoint;
 use extension::AttachedExtension;
-pub(crate) use inbound::serve;
+pub(crate) use inbound::accept_connections;
 pub(crate) use outbound::OutboundLink;
 pub use outbound::RequestError;
-pub use probe::{ProbeError, ProbeResponse, probe};
-use relay::Relay;
-pub(crate) use relay::select_paths;
-pub use stream::length_prefixed;
+pub use probe::{ProbeError, ProbeResponse, probe_cluster_node};
+use relay::PacketRelay;
+pub(crate) use relay::run_path_selection_loop;
+pub use stream::encode_length_prefixed;
 
 /// Maximum number of unread gossip messages. Further ones are dropped, as a network would.
 pub(crate) const GOSSIP_INBOX_CAPACITY: usize = 256;
@@ -83,202 +83,213 @@ pub(crate) enum Link {
 }
 
 /// State shared by all cluster tasks of one node.
-pub(crate) struct Core {
+pub(crate) struct ClusterCore {
     pub(crate) config: Config,
-    pub(crate) application: Arc<dyn Application>,
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) endpoint: quinn::Endpoint,
+    pub(crate) app_callbacks: Arc<dyn ApplicationCallbacks>,
+    pub(crate) tls_identity: Arc<TlsIdentity>,
+    pub(crate) quic_endpoint: quinn::Endpoint,
     /// The paths to peers, direct or through a third node.
-    pub(crate) relay: Relay,
-    /// The pure state machine.
-    node: Mutex<Node>,
+    pub(crate) packet_relay: PacketRelay,
+    /// The cluster protocol's state machine, which does no I/O.
+    state_machine: Mutex<Node>,
     /// Notified when the state machine has actions to execute.
-    actions_ready: Notify,
-    started: Instant,
+    actions_ready_notify: Notify,
+    started_at: Instant,
     links: RwLock<LinkTable>,
     next_link_id: AtomicU64,
     /// This node's state, as published through gossip.
-    pub(crate) local_state: watch::Sender<LocalState>,
+    pub(crate) local_gossip_state: watch::Sender<LocalGossipState>,
     /// Time at which gossip last had a change to spread.
     gossip_updated_at_ms: AtomicU64,
     /// Passes incoming gossip messages to chitchat.
-    pub(crate) gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
+    pub(crate) incoming_gossip_tx: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     /// Tasks that end with the cluster.
     pub(crate) tasks: TaskTracker,
-    pub(crate) stop: CancellationToken,
+    pub(crate) shutdown_token: CancellationToken,
     pub(crate) metrics: ClusterMetrics,
     /// The attached extension, if any.
-    pub(crate) extension: watch::Sender<Option<Arc<AttachedExtension>>>,
+    pub(crate) protocol_extension: watch::Sender<Option<Arc<AttachedExtension>>>,
     /// Extension entries gossiped by the live peers.
     pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
     /// Notified when an outbound link is up.
-    pub(crate) linked: Notify,
+    pub(crate) link_up_notify: Notify,
     /// Notified when a peer is gone.
-    pub(crate) peer_lost: Notify,
+    pub(crate) peer_lost_notify: Notify,
     /// Reasons why the node has not joined yet.
-    pub(crate) join_problems: watch::Sender<Arc<Vec<String>>>,
-    departed: Mutex<DepartedNodes>,
-    /// Forwards received from each peer since it came up.
-    received: Mutex<HashMap<Arc<str>, ReceivedStats>>,
+    pub(crate) cluster_join_problems: watch::Sender<Arc<Vec<String>>>,
+    departed_nodes: Mutex<DepartedNodes>,
+    /// Totals of the forwarded frames received from each peer since it came up.
+    received_stats_by_peer: Mutex<HashMap<Arc<str>, ReceivedFrameStats>>,
 }
 
-/// Number and total size of the forwards received from one peer.
+/// Number and total size of the forwarded frames received from one peer.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ReceivedStats {
-    pub(crate) frames: u64,
-    pub(crate) bytes: u64,
+pub(crate) struct ReceivedFrameStats {
+    pub(crate) frame_count: u64,
+    pub(crate) total_bytes: u64,
 }
 
 /// Open links, indexed by id, peer slot and address.
 #[derive(Default)]
 struct LinkTable {
     by_id: HashMap<LinkId, Link>,
-    /// Outbound links for forwards, by peer slot.
-    by_slot: BTreeMap<u8, Arc<OutboundLink>>,
+    /// Outbound links that carry forwarded frames, by the peer's slot (its bit position in peer
+    /// masks).
+    outbound_by_peer_slot: BTreeMap<u8, Arc<OutboundLink>>,
     /// Outbound links for gossip, by address.
-    by_address: HashMap<SocketAddr, Arc<OutboundLink>>,
+    outbound_by_address: HashMap<SocketAddr, Arc<OutboundLink>>,
 }
 
 impl LinkTable {
     /// Returns the links to the peers in `mask`.
-    fn by_mask(&self, mask: u64) -> impl Iterator<Item = &Arc<OutboundLink>> {
-        let links = self.by_slot.iter();
+    fn links_in_peer_mask(&self, mask: u64) -> impl Iterator<Item = &Arc<OutboundLink>> {
+        let links = self.outbound_by_peer_slot.iter();
         links.filter_map(move |(slot, link)| (mask & (1_u64 << slot) != 0).then_some(link))
     }
 }
 
-/// Counters since startup.
+/// Cluster traffic counters of this node since startup.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterMetrics {
-    /// Forwards queued on links.
-    pub(crate) forwarded: AtomicU64,
-    /// Forwards dropped because a peer's queue was full.
-    pub(crate) dropped: AtomicU64,
-    /// Forwards received from peers.
-    pub(crate) received: AtomicU64,
+    /// Frames queued for forwarding to peers.
+    pub(crate) forwarded_frames: AtomicU64,
+    /// Frames that were not forwarded because a peer's queue was full.
+    pub(crate) dropped_frames: AtomicU64,
+    /// Forwarded frames received from peers.
+    pub(crate) received_frames: AtomicU64,
     /// Extension frames dropped because a peer's queue was full.
-    pub(crate) extension_dropped: AtomicU64,
+    pub(crate) dropped_extension_frames: AtomicU64,
     /// Gossip messages dropped, in either direction.
-    pub(crate) gossip_dropped: AtomicU64,
+    pub(crate) dropped_gossip_messages: AtomicU64,
     /// Inbound connections that were rejected.
-    pub(crate) refused: AtomicU64,
+    pub(crate) rejected_connections: AtomicU64,
 }
 
-impl Core {
+impl ClusterCore {
     pub(crate) fn new(
         config: Config,
-        application: Arc<dyn Application>,
-        identity: Arc<Identity>,
-        endpoint: quinn::Endpoint,
+        app_callbacks: Arc<dyn ApplicationCallbacks>,
+        tls_identity: Arc<TlsIdentity>,
+        quic_endpoint: quinn::Endpoint,
         socket: Arc<udp_socket::QuicSocket>,
-        gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
+        incoming_gossip_tx: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     ) -> Arc<Self> {
         let settings = NodeSettings {
-            name: config.node.clone(),
-            cluster: config.cluster.clone(),
-            generation: config.generation,
-            address: config.advertise,
-            linger_ms: config.room_linger.as_millis() as u64,
+            name: config.node_name.clone(),
+            cluster_name: config.cluster_name.clone(),
+            generation: config.node_generation,
+            address: config.advertised_address,
+            empty_room_retention_ms: config.empty_room_retention.as_millis() as u64,
             has_seeds: !config.seeds.is_empty(),
-            may_be_alone: config.has_had_peers,
+            may_start_alone: config.was_cluster_member,
         };
         Arc::new(Self {
-            node: Mutex::new(Node::new(settings, 0)),
-            actions_ready: Notify::new(),
-            started: Instant::now(),
+            state_machine: Mutex::new(Node::new(settings, 0)),
+            actions_ready_notify: Notify::new(),
+            started_at: Instant::now(),
             links: RwLock::default(),
             next_link_id: AtomicU64::new(1),
-            local_state: watch::Sender::new(LocalState::default()),
+            local_gossip_state: watch::Sender::new(LocalGossipState::default()),
             gossip_updated_at_ms: AtomicU64::new(0),
-            gossip_in,
+            incoming_gossip_tx,
             tasks: TaskTracker::new(),
-            stop: CancellationToken::new(),
+            shutdown_token: CancellationToken::new(),
             metrics: ClusterMetrics::default(),
-            extension: watch::Sender::new(None),
+            protocol_extension: watch::Sender::new(None),
             peer_gossip: watch::Sender::new(Arc::default()),
-            linked: Notify::new(),
-            peer_lost: Notify::new(),
-            join_problems: watch::Sender::default(),
-            departed: Mutex::default(),
-            received: Mutex::default(),
+            link_up_notify: Notify::new(),
+            peer_lost_notify: Notify::new(),
+            cluster_join_problems: watch::Sender::default(),
+            departed_nodes: Mutex::default(),
+            received_stats_by_peer: Mutex::default(),
             config,
-            application,
-            identity,
-            endpoint,
-            relay: Relay::new(socket),
+            app_callbacks,
+            tls_identity,
+            quic_endpoint,
+            packet_relay: PacketRelay::new(socket),
         })
     }
 
     /// Runs a closure on the state machine with the current time, and wakes the driver if that
     /// produced actions.
-    pub(crate) fn update<T>(&self, apply: impl FnOnce(&mut Node, u64) -> T) -> T {
-        let now = self.now_ms();
-        let mut node = self.node();
+    pub(crate) fn update_state_machine<T>(&self, apply: impl FnOnce(&mut Node, u64) -> T) -> T {
+        let now = self.uptime_ms();
+        let mut node = self.state_machine();
         let result = apply(&mut node, now);
         let has_actions = node.has_actions();
         drop(node);
         if has_actions {
-            self.actions_ready.notify_one();
+            self.actions_ready_notify.notify_one();
         }
         result
     }
 
-    /// Counts forwards received from a peer.
-    pub(crate) fn record_received(&self, peer: &Arc<str>, frames: &[Bytes]) {
+    /// Adds forwarded frames received from a peer to the metrics and to that peer's totals.
+    pub(crate) fn record_received_frames(&self, peer: &Arc<str>, frames: &[Bytes]) {
         self.metrics
-            .received
+            .received_frames
             .fetch_add(frames.len() as u64, Ordering::Relaxed);
-        let mut received = self.received();
+        let mut received = self.received_stats_by_peer();
         let stats = received.entry(peer.clone()).or_default();
-        stats.frames += frames.len() as u64;
-        stats.bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
+        stats.frame_count += frames.len() as u64;
+        stats.total_bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
     }
 
-    /// Returns the totals of forwards received from a peer.
-    pub(crate) fn received_from(&self, peer: &str) -> ReceivedStats {
-        self.received().get(peer).copied().unwrap_or_default()
+    /// Returns the totals of the forwarded frames received from a peer.
+    pub(crate) fn received_stats_of_peer(&self, peer: &str) -> ReceivedFrameStats {
+        self.received_stats_by_peer()
+            .get(peer)
+            .copied()
+            .unwrap_or_default()
     }
 
-    /// Resets a departed peer's totals, so that they restart from zero if it returns.
-    pub(crate) fn reset_received(&self, peer: &str) {
-        self.received().remove(peer);
+    /// Resets the totals of frames received from a departed peer, so that they restart from zero if
+    /// it returns.
+    pub(crate) fn reset_received_stats(&self, peer: &str) {
+        self.received_stats_by_peer().remove(peer);
     }
 
-    fn received(&self) -> MutexGuard<'_, HashMap<Arc<str>, ReceivedStats>> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+    fn received_stats_by_peer(&self) -> MutexGuard<'_, HashMap<Arc<str>, ReceivedFrameStats>> {
+        self.received_stats_by_peer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the departed nodes. No other lock may be taken while the guard is held.
-    pub(crate) fn departed(&self) -> MutexGuard<'_, DepartedNodes> {
-        self.departed.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn departed_nodes(&self) -> MutexGuard<'_, DepartedNodes> {
+        self.departed_nodes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Asks the driver to tick the state machine soon, because it has time-dependent work.
     pub(crate) fn request_tick(&self) {
-        self.actions_ready.notify_one();
+        self.actions_ready_notify.notify_one();
     }
 
     /// Locks the state machine.
-    pub(crate) fn node(&self) -> MutexGuard<'_, Node> {
+    pub(crate) fn state_machine(&self) -> MutexGuard<'_, Node> {
         // After a panic, the next snapshots repair any partial update. That is better than a dead
         // node.
-        self.node.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state_machine
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the milliseconds since startup.
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+    pub(crate) fn uptime_ms(&self) -> u64 {
+        self.started_at.elapsed().as_millis() as u64
     }
 
     /// Converts milliseconds since startup to an `Instant`.
-    pub(crate) fn instant_at(&self, ms: u64) -> tokio::time::Instant {
-        (self.started + Duration::from_millis(ms)).into()
+    pub(crate) fn instant_from_uptime_ms(&self, ms: u64) -> tokio::time::Instant {
+        (self.started_at + Duration::from_millis(ms)).into()
     }
 
     /// Records that the gossip state has changed, locally or at a peer.
     pub(crate) fn mark_gossip_updated(&self) {
         self.gossip_updated_at_ms
-            .store(self.now_ms(), Ordering::Relaxed);
+            .store(self.uptime_ms(), Ordering::Relaxed);
     }
 
     /// Returns the time at which the gossip state last changed.
@@ -291,126 +302,147 @@ impl Core {
     }
 
     /// Returns the hello that this node sends first on a link.
-    pub(crate) fn hello(&self) -> Hello {
-        self.node().hello()
+    pub(crate) fn local_hello_message(&self) -> Hello {
+        self.state_machine().local_hello_message()
     }
 
     pub(crate) fn add_link(&self, id: LinkId, link: Link) {
-        self.write_links().by_id.insert(id, link);
+        self.write_lock_links().by_id.insert(id, link);
     }
 
     pub(crate) fn remove_link(&self, id: LinkId) {
-        let mut links = self.write_links();
+        let mut links = self.write_lock_links();
         links.by_id.remove(&id);
-        links.by_address.retain(|_, link| link.id != id);
-        links.by_slot.retain(|_, link| link.id != id);
+        links.outbound_by_address.retain(|_, link| link.id != id);
+        links.outbound_by_peer_slot.retain(|_, link| link.id != id);
     }
 
-    pub(crate) fn link(&self, id: LinkId) -> Option<Link> {
-        self.read_links().by_id.get(&id).cloned()
+    pub(crate) fn link_by_id(&self, id: LinkId) -> Option<Link> {
+        self.read_lock_links().by_id.get(&id).cloned()
     }
 
-    pub(crate) fn set_slot(&self, slot: u8, link: Option<Arc<OutboundLink>>) {
-        let mut links = self.write_links();
+    pub(crate) fn set_link_for_peer_slot(&self, slot: u8, link: Option<Arc<OutboundLink>>) {
+        let mut links = self.write_lock_links();
         match link {
-            Some(link) => links.by_slot.insert(slot, link),
-            None => links.by_slot.remove(&slot),
+            Some(link) => links.outbound_by_peer_slot.insert(slot, link),
+            None => links.outbound_by_peer_slot.remove(&slot),
         };
     }
 
     /// Routes gossip for `address` over `link`.
-    pub(crate) fn set_address(&self, address: SocketAddr, link: Arc<OutboundLink>) {
-        self.write_links().by_address.insert(address, link);
+    pub(crate) fn set_link_for_address(&self, address: SocketAddr, link: Arc<OutboundLink>) {
+        self.write_lock_links()
+            .outbound_by_address
+            .insert(address, link);
     }
 
     /// Returns whether there is a link for gossip to `address`.
     pub(crate) fn has_link_to(&self, address: SocketAddr) -> bool {
-        self.read_links().by_address.contains_key(&address)
+        self.read_lock_links()
+            .outbound_by_address
+            .contains_key(&address)
     }
 
     /// Returns the outbound link to the peer in `slot`.
-    pub(crate) fn link_to_slot(&self, slot: u8) -> Option<Arc<OutboundLink>> {
-        self.read_links().by_slot.get(&slot).cloned()
+    pub(crate) fn link_to_peer_slot(&self, slot: u8) -> Option<Arc<OutboundLink>> {
+        self.read_lock_links()
+            .outbound_by_peer_slot
+            .get(&slot)
+            .cloned()
     }
 
     /// Returns the outbound link to a live peer.
     pub(crate) fn link_to_peer(&self, name: &str) -> Option<Arc<OutboundLink>> {
-        let links = self.read_links();
-        let mut present = links.by_slot.values();
-        present.find(|link| *link.peer.name == *name).cloned()
+        let links = self.read_lock_links();
+        let mut present = links.outbound_by_peer_slot.values();
+        present
+            .find(|link| *link.peer_hello.node_name == *name)
+            .cloned()
     }
 
-    /// Returns the slot of a linked peer.
-    pub(crate) fn slot_of(&self, name: &str) -> Option<u8> {
-        let links = self.read_links();
-        let mut slots = links.by_slot.iter();
-        Some(*slots.find(|(_, link)| *link.peer.name == *name)?.0)
+    /// Returns a linked peer's slot: its bit position in peer masks.
+    pub(crate) fn slot_of_peer(&self, name: &str) -> Option<u8> {
+        let links = self.read_lock_links();
+        let mut slots = links.outbound_by_peer_slot.iter();
+        Some(
+            *slots
+                .find(|(_, link)| *link.peer_hello.node_name == *name)?
+                .0,
+        )
     }
 
     /// Returns the names of the linked peers in `mask`.
-    pub(crate) fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
-        let links = self.read_links();
-        let named = links.by_mask(mask).map(|link| link.peer.name.clone());
+    pub(crate) fn peer_names_in_mask(&self, mask: u64) -> Vec<Arc<str>> {
+        let links = self.read_lock_links();
+        let named = links
+            .links_in_peer_mask(mask)
+            .map(|link| link.peer_hello.node_name.clone());
         named.collect()
     }
 
-    /// Closes the forward queues, so that each link ends once its queue is drained. Returns the
-    /// links.
+    /// Closes the queues of forwarded frames, so that each outbound link ends once its queue is
+    /// drained. Returns those links.
     pub(crate) fn close_send_queues(&self) -> Vec<Arc<OutboundLink>> {
-        let links = self.read_links();
-        let links: Vec<_> = links.by_slot.values().cloned().collect();
+        let links = self.read_lock_links();
+        let links: Vec<_> = links.outbound_by_peer_slot.values().cloned().collect();
         for link in &links {
-            link.forward_queue.close();
+            link.forwarded_frame_queue.close();
         }
         links
     }
 
-    /// Queues a forward for each peer in `mask`.
-    pub(crate) fn forward(&self, mask: u64, frame: &Bytes) {
-        let links = self.read_links();
-        for link in links.by_mask(mask) {
-            link.forwarded_frames.fetch_add(1, Ordering::Relaxed);
-            let dropped = link.forward_queue.push(frame.clone());
-            self.metrics.forwarded.fetch_add(1, Ordering::Relaxed);
-            self.metrics.dropped.fetch_add(dropped, Ordering::Relaxed);
+    /// Queues an application frame for forwarding to each peer in `mask`.
+    pub(crate) fn forward_frame(&self, mask: u64, frame: &Bytes) {
+        let links = self.read_lock_links();
+        for link in links.links_in_peer_mask(mask) {
+            link.forwarded_frame_count.fetch_add(1, Ordering::Relaxed);
+            let dropped = link.forwarded_frame_queue.push(frame.clone());
+            self.metrics
+                .forwarded_frames
+                .fetch_add(1, Ordering::Relaxed);
+            self.metrics
+                .dropped_frames
+                .fetch_add(dropped, Ordering::Relaxed);
         }
     }
 
     /// Queues an extension frame for a peer, if it is linked.
-    pub(crate) fn send_extension(&self, name: &str, frame: Bytes) {
+    pub(crate) fn send_extension_frame(&self, name: &str, frame: Bytes) {
         if let Some(link) = self.link_to_peer(name) {
-            let dropped = link.extension_queue.push(frame);
+            let dropped = link.extension_frame_queue.push(frame);
             self.metrics
-                .extension_dropped
+                .dropped_extension_frames
                 .fetch_add(dropped, Ordering::Relaxed);
         }
     }
 
     /// Queues a gossip message without blocking. Returns `false` if it was dropped.
     pub(crate) fn send_gossip(&self, to: SocketAddr, message: Bytes) -> bool {
-        let link = self.read_links().by_address.get(&to).cloned();
+        let link = self.read_lock_links().outbound_by_address.get(&to).cloned();
         let Some(link) = link else {
-            self.update(|node, now| node.request_dial(to, now));
+            self.update_state_machine(|node, now| node.request_dial(to, now));
             return false;
         };
-        let is_sent = link.gossip.try_send(message).is_ok();
+        let is_sent = link.gossip_tx.try_send(message).is_ok();
         if !is_sent {
-            self.metrics.gossip_dropped.fetch_add(1, Ordering::Relaxed);
+            self.metrics
+                .dropped_gossip_messages
+                .fetch_add(1, Ordering::Relaxed);
         }
         is_sent
     }
 
-    fn read_links(&self) -> std::sync::RwLockReadGuard<'_, LinkTable> {
+    fn read_lock_links(&self) -> std::sync::RwLockReadGuard<'_, LinkTable> {
         self.links.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write_links(&self) -> std::sync::RwLockWriteGuard<'_, LinkTable> {
+    fn write_lock_links(&self) -> std::sync::RwLockWriteGuard<'_, LinkTable> {
         self.links.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns a random number for jitter.
-pub(crate) fn random() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0)
 }

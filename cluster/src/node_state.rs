@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use crate::{
     extension::GossipEntries,
-    proto::{InterestSummary, Lifecycle},
+    proto::{NodeLifecycle, RoomInterestSummary},
 };
 
 /// This node's state, as published through gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LocalState {
-    pub(crate) lifecycle: Lifecycle,
-    /// Set when the node is about to stop, so that peers need not wait for the failure detector.
-    pub(crate) has_left: bool,
-    pub(crate) interest: Option<InterestSummary>,
+pub(crate) struct LocalGossipState {
+    pub(crate) lifecycle: NodeLifecycle,
+    /// Whether the node is about to stop. It is announced so that peers need not wait for the
+    /// failure detector.
+    pub(crate) is_shutting_down: bool,
+    pub(crate) room_interest_summary: Option<RoomInterestSummary>,
     /// Number of client connections.
-    pub(crate) load: usize,
+    pub(crate) client_count: usize,
     /// Entries published on behalf of the extension, if there is one.
-    pub(crate) entries: Option<Arc<GossipEntries>>,
+    pub(crate) extension_entries: Option<Arc<GossipEntries>>,
 }

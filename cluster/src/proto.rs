@@ -20,11 +20,11 @@
 //!
 //! # Contract with the I/O layer
 //!
-//! - Actions are executed in order. A link is registered under its id before `on_outbound_up` or
+//! - Actions are executed in order. A link is registered under its id before `on_outbound_link_up` or
 //!   `on_inbound_hello` names it; otherwise the resulting action would not find it.
 //! - Every dial gets exactly one result. A link's frames are passed in order, and none after it has
 //!   closed.
-//! - `Node::ack_watermark` is read from the node after the join. A value reported earlier may date
+//! - `Node::acked_join_seq` is read from the node after the join. A value reported earlier may date
 //!   from a time without peers, when it covered everything.
 //! - Gossip's complete view is passed in whenever it changes. Generations increase with each restart.
 //! - After a restart, counts that are still live are set again.
@@ -37,7 +37,7 @@
 //! # Interest
 //!
 //! Every change to a node's set of rooms has a sequence number, its *seq*. On a new link the peer
-//! gets a snapshot as of one seq, then the changes after it. Frames are pulled (`Node::next_frame`)
+//! gets a snapshot as of one seq, then the changes after it. Frames are pulled (`Node::next_control_frame`)
 //! when the link is writable, so changes coalesce naturally.
 //!
 //! A node's view of a peer's rooms is either *synced* (exact) or *unsynced*, in which case everything
@@ -72,18 +72,18 @@ mod rules;
 mod wire;
 
 pub(crate) use action::{Action, LinkId};
-pub(crate) use counters::TtlAmount;
+pub(crate) use counters::AmountWithTtl;
 pub use hello::PROTOCOL_VERSION;
-pub(crate) use hello::{Hello, PROBE_VERSION, Rejection};
-pub(crate) use interest::{InterestChange, InterestSummary};
+pub(crate) use hello::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION};
+pub(crate) use interest::{RoomInterestChange, RoomInterestSummary};
 pub(crate) use members::GossipMember;
-pub use members::Lifecycle;
+pub use members::NodeLifecycle;
 pub(crate) use node::{Node, NodeSettings};
-pub(crate) use paths::{LinkSample, PathAction, Paths, PeerSample};
-pub(crate) use relay_frame::{Hop, RelayBody, RelayFrame};
+pub(crate) use paths::{LinkCounters, PathAction, PeerLinkSnapshot, PeerPaths};
+pub(crate) use relay_frame::{RelayBody, RelayFrame, RelayHop};
 pub use room::RoomKey;
 pub(crate) use wire::ControlFrame;
 
 pub use rules::RuleSet;
 #[cfg(test)]
-pub(crate) use rules::{Rule, Rules};
+pub(crate) use rules::{EnabledRules, Rule};

@@ -11,74 +11,79 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     Config,
-    address::{HostPort, resolve_seed, route_to, supports_family_of},
+    address::{HostPort, can_reach_address_family, connect_udp_socket, resolve_seed},
     aligned_timer,
-    net::{Core, ProbeError, probe},
-    proto::Lifecycle,
+    net::{ClusterCore, ProbeError, probe_cluster_node},
+    proto::NodeLifecycle,
 };
 
-/// Initial backoff between lookups, also used after a peer was lost. It doubles with each lookup.
+/// Initial delay between DNS lookups of the seeds, also used after a peer was lost. It doubles with
+/// each lookup.
 const MIN_LOOKUP_DELAY: Duration = Duration::from_millis(250);
-/// Maximum backoff while there are fewer nodes than `cluster.size`.
-const MAX_LOOKUP_DELAY_INCOMPLETE: Duration = Duration::from_secs(2);
-/// Maximum backoff otherwise: a complete group may still be one half of a split cluster.
+/// Maximum delay between seed lookups while there are fewer nodes than `cluster.size`.
+const MAX_LOOKUP_DELAY_WITH_MISSING_NODES: Duration = Duration::from_secs(2);
+/// Maximum delay between seed lookups once `cluster.size` is reached. Lookups continue, as these
+/// nodes may be only one half of a split cluster.
 const MAX_LOOKUP_DELAY: Duration = Duration::from_secs(10);
 
-/// Time that a node may be joining before the cause is diagnosed.
-const FIRST_DIAGNOSIS_DELAY: Duration = Duration::from_secs(2);
-/// Interval between further diagnoses.
-const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after startup at which a node that has not joined its cluster starts to diagnose why.
+const FIRST_JOIN_DIAGNOSIS_DELAY: Duration = Duration::from_secs(2);
+/// Interval between diagnoses of why this node has not joined its cluster.
+const JOIN_DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for which a responding seed is not reported as a problem, as the join is probably in
 /// progress.
 const JOIN_GRACE_PERIOD_MS: u64 = 6000;
 
 /// Runs discovery until the future is dropped.
-pub(crate) async fn run(core: &Core, gossip: &ChitchatHandle) {
+pub(crate) async fn run_seed_discovery(core: &ClusterCore, gossip: &ChitchatHandle) {
     let resolved = watch::Sender::new(BTreeSet::new());
     tokio::join!(
-        resolve(core, &resolved),
-        contact(core, gossip, resolved.subscribe()),
+        resolve_seeds_periodically(core, &resolved),
+        contact_unjoined_nodes(core, gossip, resolved.subscribe()),
         report_join_problems(core),
     );
 }
 
 /// Keeps `resolved` up to date with the addresses of the seeds.
-async fn resolve(core: &Core, resolved: &watch::Sender<BTreeSet<SocketAddr>>) {
+async fn resolve_seeds_periodically(
+    core: &ClusterCore,
+    resolved: &watch::Sender<BTreeSet<SocketAddr>>,
+) {
     let config = &core.config;
     let mut delay = MIN_LOOKUP_DELAY;
     loop {
         let lookups = config.seeds.iter();
-        let found = join_all(lookups.map(|seed| resolve_seed(seed, config.listen))).await;
+        let found = join_all(lookups.map(|seed| resolve_seed(seed, config.listen_address))).await;
         let addresses: BTreeSet<_> = found.into_iter().flatten().flatten().collect();
-        if is_founder(config, &addresses) {
-            core.update(|node, now| node.allow_alone(now));
+        if may_bootstrap_cluster(config, &addresses) {
+            core.update_state_machine(|node, now| node.allow_starting_alone(now));
         }
         resolved.send_replace(addresses);
-        if config.seeds.iter().all(|seed| is_literal(seed)) {
+        if config.seeds.iter().all(|seed| is_ip_literal(seed)) {
             return;
         }
         // Both are cancel-safe.
         tokio::select! {
             () = sleep(delay) => {}
-            () = core.peer_lost.notified() => {
+            () = core.peer_lost_notify.notified() => {
                 delay = MIN_LOOKUP_DELAY / 2;
                 continue;
             }
         }
-        let nodes = 1 + core.node().peer_addresses().count();
-        delay = next_delay(delay, nodes < config.size.max(2));
+        let nodes = 1 + core.state_machine().peer_addresses().count();
+        delay = next_lookup_delay(delay, nodes < config.expected_node_count.max(2));
     }
 }
 
-fn next_delay(delay: Duration, is_incomplete: bool) -> Duration {
+fn next_lookup_delay(delay: Duration, is_incomplete: bool) -> Duration {
     let max = match is_incomplete {
-        true => MAX_LOOKUP_DELAY_INCOMPLETE,
+        true => MAX_LOOKUP_DELAY_WITH_MISSING_NODES,
         false => MAX_LOOKUP_DELAY,
     };
     (delay * 2).min(max)
 }
 
-fn is_literal(seed: &str) -> bool {
+fn is_ip_literal(seed: &str) -> bool {
     HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
 }
 
@@ -86,11 +91,11 @@ fn is_literal(seed: &str) -> bool {
 ///
 /// A seed name qualifies only in a cluster of size one, as other replicas may not be in DNS yet,
 /// and only if it resolves to no other node.
-fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
-    let is_own = |address: &SocketAddr| is_own(config, *address);
-    let are_literal = config.seeds.iter().all(|seed| is_literal(seed));
+fn may_bootstrap_cluster(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
+    let is_own = |address: &SocketAddr| is_own_address(config, *address);
+    let are_literal = config.seeds.iter().all(|seed| is_ip_literal(seed));
     let is_alone = seeds.iter().all(is_own);
-    let is_sufficient = config.size == 1 && seeds.iter().any(is_own);
+    let is_sufficient = config.expected_node_count == 1 && seeds.iter().any(is_own);
     match are_literal {
         true => is_alone || is_sufficient,
         false => is_alone && is_sufficient,
@@ -98,91 +103,95 @@ fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
 }
 
 /// Returns whether a seed's address leads to this node.
-fn is_own(config: &Config, address: SocketAddr) -> bool {
+fn is_own_address(config: &Config, address: SocketAddr) -> bool {
     // The route to a local address has that address as its source.
     let is_local = || {
-        let source = route_to(address).and_then(|socket| socket.local_addr());
+        let source = connect_udp_socket(address).and_then(|socket| socket.local_addr());
         address.ip().is_loopback() || source.is_ok_and(|source| source.ip() == address.ip())
     };
-    let listen = config.listen;
-    address == config.advertise
+    let listen = config.listen_address;
+    address == config.advertised_address
         || address == listen
         || (listen.ip().is_unspecified() && listen.port() == address.port() && is_local())
 }
 
 /// Gossips with seeds and recently departed nodes that are not peers, so that partitions merge.
-async fn contact(
-    core: &Core,
+async fn contact_unjoined_nodes(
+    core: &ClusterCore,
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
-    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK);
+    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK_INTERVAL);
     loop {
         // All are cancel-safe.
         tokio::select! {
             _ = ticks.tick() => {}
             _ = resolved.changed() => {}
-            () = core.linked.notified() => {}
+            () = core.link_up_notify.notified() => {}
         }
         let mut targets = resolved.borrow_and_update().clone();
-        targets.extend(core.departed().recent_addresses());
-        targets.remove(&core.config.advertise);
-        for address in core.node().peer_addresses() {
+        targets.extend(core.departed_nodes().recently_departed_addresses());
+        targets.remove(&core.config.advertised_address);
+        for address in core.state_machine().peer_addresses() {
             targets.remove(&address);
         }
         for address in targets {
             match core.has_link_to(address) {
                 // This fails only once gossip has ended, which `membership` logs.
                 true => drop(gossip.gossip(address)),
-                false => core.update(|node, now| node.request_dial(address, now)),
+                false => core.update_state_machine(|node, now| node.request_dial(address, now)),
             }
         }
     }
 }
 
-/// Logs and publishes why the node has not joined, until it has.
-async fn report_join_problems(core: &Core) {
+/// Logs and publishes why this node has not joined its cluster, until it has.
+async fn report_join_problems(core: &ClusterCore) {
     let diagnose_repeatedly = async {
-        sleep(FIRST_DIAGNOSIS_DELAY).await;
+        sleep(FIRST_JOIN_DIAGNOSIS_DELAY).await;
         loop {
-            let is_overdue = core.now_ms() >= JOIN_GRACE_PERIOD_MS;
-            let problems = diagnose(&core.config, is_overdue).await;
-            let before = core.join_problems.send_replace(Arc::new(problems.clone()));
+            let is_overdue = core.uptime_ms() >= JOIN_GRACE_PERIOD_MS;
+            let problems = diagnose_join_problems(&core.config, is_overdue).await;
+            let before = core
+                .cluster_join_problems
+                .send_replace(Arc::new(problems.clone()));
             for cause in problems.iter().filter(|it| !before.contains(it)) {
                 tracing::warn!(%cause, "not ready: this node has not joined its cluster");
             }
-            sleep(DIAGNOSIS_INTERVAL).await;
+            sleep(JOIN_DIAGNOSIS_INTERVAL).await;
         }
     };
-    let mut own = core.local_state.subscribe();
+    let mut own = core.local_gossip_state.subscribe();
     // Both are cancel-safe.
     tokio::select! {
         () = diagnose_repeatedly => {}
-        _ = own.wait_for(|own| own.lifecycle != Lifecycle::Joining) => {}
+        _ = own.wait_for(|own| own.lifecycle != NodeLifecycle::Joining) => {}
     }
-    core.join_problems.send_replace(Arc::default());
+    core.cluster_join_problems.send_replace(Arc::default());
 }
 
 /// Returns one sentence for each seed or address on why it has not become a peer. Returns none if
 /// a seed answers and the join is not overdue yet.
-async fn diagnose(config: &Config, is_overdue: bool) -> Vec<String> {
-    let own = config.advertise;
+async fn diagnose_join_problems(config: &Config, is_overdue: bool) -> Vec<String> {
+    let own = config.advertised_address;
     let mut problems = Vec::new();
     let mut addresses = BTreeSet::new();
     let lookups = config
         .seeds
         .iter()
-        .map(|seed| resolve_seed(seed, config.listen));
+        .map(|seed| resolve_seed(seed, config.listen_address));
     for (seed, found) in config.seeds.iter().zip(join_all(lookups).await) {
         match found {
-            Ok(found) => addresses.extend(found.into_iter().filter(|it| !is_own(config, *it))),
+            Ok(found) => {
+                addresses.extend(found.into_iter().filter(|it| !is_own_address(config, *it)))
+            }
             Err(error) => problems.push(format!("the seed name {seed} does not resolve: {error}")),
         }
     }
     let probes = addresses.iter().map(async |address| {
-        match supports_family_of(config.listen, own, *address) {
-            true => probe(&config.key, &config.cluster, *address).await,
-            false => Err(ProbeError::AddressFamily),
+        match can_reach_address_family(config.listen_address, own, *address) {
+            true => probe_cluster_node(&config.cluster_key, &config.cluster_name, *address).await,
+            false => Err(ProbeError::WrongAddressFamily),
         }
     });
     for (address, probed) in addresses.iter().zip(join_all(probes).await) {
@@ -192,7 +201,7 @@ async fn diagnose(config: &Config, is_overdue: bool) -> Vec<String> {
                 "{address} answers, but the nodes are not linked both ways; every node must reach \
                  this one at {own} (cluster.advertise), and no other may have its node.name"
             ),
-            Err(error) => format!("{address}: {error}; {}", error.advice()),
+            Err(error) => format!("{address}: {error}; {}", error.troubleshooting_hint()),
         });
     }
     if problems.is_empty() {
@@ -209,7 +218,7 @@ mod tests {
     #[test]
     fn lookups_back_off_further_once_the_cluster_is_complete() {
         let delays = |is_incomplete| {
-            let next = |delay: &Duration| Some(next_delay(*delay, is_incomplete));
+            let next = |delay: &Duration| Some(next_lookup_delay(*delay, is_incomplete));
             let delays = std::iter::successors(Some(MIN_LOOKUP_DELAY), next);
             delays.take(7).map(|it| it.as_millis()).collect::<Vec<_>>()
         };
@@ -218,9 +227,9 @@ mod tests {
     }
 
     #[test]
-    fn founder_is_determined_by_settings() {
+    fn settings_decide_whether_node_may_bootstrap_cluster() {
         let (own, other) = ("127.0.0.1:1", "127.0.0.1:2");
-        for (size, seeds, resolved, expected) in [
+        for (expected_node_count, seeds, resolved, expected) in [
             (3, &[own][..], &[own][..], true),
             (3, &[own, other], &[own, other], false),
             (3, &["name"], &[own], false),
@@ -232,21 +241,25 @@ mod tests {
             (1, &[other], &[other], false),
         ] {
             let config = Config {
-                cluster: "test".into(),
-                node: "a".into(),
-                generation: 1,
-                version: String::new(),
-                listen: own.parse().unwrap(),
-                advertise: own.parse().unwrap(),
-                key: ClusterKey::parse(&"a".repeat(32)).unwrap(),
+                cluster_name: "test".into(),
+                node_name: "a".into(),
+                node_generation: 1,
+                program_version: String::new(),
+                listen_address: own.parse().unwrap(),
+                advertised_address: own.parse().unwrap(),
+                cluster_key: ClusterKey::parse(&"a".repeat(32)).unwrap(),
                 seeds: seeds.iter().map(|it| (*it).to_owned()).collect(),
-                size,
-                has_had_peers: false,
-                room_linger: Duration::ZERO,
-                queue_bytes: 1,
+                expected_node_count,
+                was_cluster_member: false,
+                empty_room_retention: Duration::ZERO,
+                max_peer_queue_bytes: 1,
             };
             let resolved = resolved.iter().map(|it| it.parse().unwrap()).collect();
-            assert_eq!(is_founder(&config, &resolved), expected, "{size} {seeds:?}");
+            assert_eq!(
+                may_bootstrap_cluster(&config, &resolved),
+                expected,
+                "{expected_node_count} {seeds:?}"
+            );
         }
     }
 }

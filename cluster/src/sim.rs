@@ -2,20 +2,21 @@
 //!
 //! A *world* is a few hosts on one thread, in virtual time. Processes start, are killed, paused,
 //! resumed, drained and restarted. Clocks jump back. Routes between hosts are cut in one or both
-//! directions. Links break with frames in flight, and each end notices on its own. Gossip travels over
-//! the links, so liveness information is late and sometimes wrong. Meanwhile rooms are joined and
-//! left, and counters change. Some worlds also drop or corrupt single frames on healthy links; the
-//! real transport never does, but the protocol's checks must detect it.
+//! directions. Links break with frames in flight, and each end notices on its own. Gossip travels
+//! over the links, so liveness information is late and sometimes wrong. Meanwhile rooms are joined
+//! and left, and counters change. Some worlds also drop or corrupt single frames on healthy links;
+//! the real transport never does, but the protocol's checks must detect it.
 //!
 //! Checked after every step:
 //!
-//! - the invariant of [`proto`](crate::proto): a ready, linked and mutually alive peer forwards every
-//!   room whose join the ack watermark covers;
+//! - the invariant of [`proto`](crate::proto): a ready, linked and mutually alive peer forwards
+//!   every room whose join the ack watermark covers;
 //! - a join that the watermark has covered stays covered;
 //! - the slots, links and masks reported to the I/O layer are consistent.
 //!
 //! Checked after the faults stop: all nodes are ready and linked both ways, every view of a peer's
-//! rooms is exact, all joins are acknowledged, and each node that counts a key knows the others' sum.
+//! rooms is exact, all joins are acknowledged, and each node that counts a key knows the others'
+//! sum.
 //!
 //! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
@@ -23,24 +24,29 @@ mod benchmarks;
 mod mutants;
 mod world;
 
-use tidings_test_support::sim::{SimRng, run_seeds, seeds};
+use tidings_test_support::sim::{SimRng, run_seeds_in_parallel, seed_range};
 
-use crate::proto::Rules;
-use world::{FaultMode, SimStats, World};
+use crate::proto::EnabledRules;
+use world::{FrameFaultMode, SimStats, SimWorld};
 
-/// Runs the world of one seed to completion.
-fn run(seed: u64, rules: Rules) -> Result<SimStats, String> {
-    let kind = FaultMode::ALL[(seed % 4) as usize];
-    let mut world = World::new(SimRng::new(seed), kind, rules);
+/// Simulates the cluster generated from one random seed to completion, and returns its event
+/// counts.
+fn simulate_with_rng_seed(seed: u64, rules: EnabledRules) -> Result<SimStats, String> {
+    let kind = FrameFaultMode::ALL[(seed % 4) as usize];
+    let mut world = SimWorld::new(SimRng::new(seed), kind, rules);
     world.run()?;
     Ok(world.stats)
 }
 
 #[test]
 fn simulated_clusters_converge() {
-    let seeds = seeds(1000);
+    let seeds = seed_range(1000);
     let is_many = seeds.clone().count() >= 200;
-    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), SimStats::add);
+    let stats = run_seeds_in_parallel(
+        seeds,
+        |seed| simulate_with_rng_seed(seed, EnabledRules::default()),
+        SimStats::add,
+    );
     println!("{stats:?}");
     if is_many {
         stats.assert_all_happened();

@@ -8,31 +8,31 @@ use std::{
 
 use chitchat::ChitchatHandle;
 
-use crate::{membership, net::Core, proto::Lifecycle};
+use crate::{membership, net::ClusterCore, proto::NodeLifecycle};
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
 pub struct Status {
     /// The cluster's name.
-    pub cluster: String,
+    pub cluster_name: String,
     /// Name of the reporting node.
-    pub node: Arc<str>,
-    /// Number of this run of the node.
+    pub node_name: Arc<str>,
+    /// Generation of the node, which increases with each restart.
     pub generation: u64,
     /// The node's advertised address.
     pub address: SocketAddr,
     /// The node's lifecycle state.
-    pub lifecycle: Lifecycle,
+    pub lifecycle: NodeLifecycle,
     /// Number of rooms that the node announces to its peers.
-    pub rooms: usize,
-    /// Sequence number of the node's latest interest change.
-    pub seq: u64,
-    /// Sequence number of the latest join that all ready peers have acknowledged.
-    pub ack_watermark: u64,
+    pub room_count: usize,
+    /// Sequence number of the latest change to the node's set of rooms.
+    pub last_room_change_seq: u64,
+    /// Sequence number of the node's latest room join that all ready peers have acknowledged.
+    pub acked_join_seq: u64,
     /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
-    /// Counters since startup.
-    pub totals: Totals,
+    /// Traffic counters since startup.
+    pub traffic_totals: TrafficTotals,
 }
 
 /// Status of one peer.
@@ -40,18 +40,18 @@ pub struct Status {
 pub struct PeerStatus {
     /// The peer's node name.
     pub name: Arc<str>,
-    /// Number of this run of the peer.
+    /// Generation of the peer, which increases with each restart.
     pub generation: u64,
     /// The peer's advertised address.
     pub address: SocketAddr,
     /// The peer's program version.
-    pub version: String,
+    pub program_version: String,
     /// The peer's lifecycle state.
-    pub lifecycle: Lifecycle,
+    pub lifecycle: NodeLifecycle,
     /// Whether gossip considers the peer alive.
-    pub alive: bool,
+    pub is_alive: bool,
     /// Whether the peer announced its shutdown.
-    pub has_left: bool,
+    pub has_announced_shutdown: bool,
     /// Whether this node has a link to the peer.
     pub has_outbound_link: bool,
     /// Whether the peer has a link to this node.
@@ -59,69 +59,70 @@ pub struct PeerStatus {
     /// The node that relays packets to the peer, if the direct path is down.
     pub relayed_via: Option<Arc<str>>,
     /// Number of client connections at the peer.
-    pub load: usize,
-    /// Whether the peer's rooms are known exactly. If not, it is sent everything.
-    pub is_synced: bool,
+    pub client_count: usize,
+    /// Whether the peer's rooms are known exactly. If not, the events of all rooms are forwarded to
+    /// it.
+    pub are_rooms_synced: bool,
     /// Number of the peer's rooms that are known.
-    pub rooms: usize,
-    /// Sequence number of this node's latest join that the peer has acknowledged.
-    pub acked_seq: u64,
+    pub room_count: usize,
+    /// Sequence number of this node's latest room join that the peer has acknowledged.
+    pub acked_join_seq: u64,
     /// Round-trip time of the link.
-    pub round_trip: Option<Duration>,
+    pub round_trip_time: Option<Duration>,
     /// Total bytes sent on the link.
     pub sent_bytes: u64,
-    /// Forwards queued on the link.
-    pub forwarded: u64,
-    /// Bytes of forwards sent.
+    /// Frames queued for forwarding to the peer.
+    pub forwarded_frames: u64,
+    /// Bytes of forwarded frames sent to the peer.
     pub forwarded_bytes: u64,
-    /// Number of writes used for those forwards.
-    pub forwarded_chunks: u64,
-    /// Forwards received from the peer.
-    pub received: u64,
-    /// Bytes of forwards received from the peer.
+    /// Number of writes that carried the frames forwarded to the peer.
+    pub forwarded_write_count: u64,
+    /// Forwarded frames received from the peer.
+    pub received_frames: u64,
+    /// Bytes of forwarded frames received from the peer.
     pub received_bytes: u64,
-    /// Bytes of forwards currently queued for the peer.
+    /// Bytes of frames currently waiting to be forwarded to the peer.
     pub queued_bytes: usize,
 }
 
-/// Cluster counters of one node since startup.
+/// Cluster traffic counters of one node since startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Totals {
-    /// Forwards queued on links.
-    pub forwarded: u64,
-    /// Forwards dropped because a peer did not keep up.
-    pub dropped: u64,
-    /// Forwards received from peers.
-    pub received: u64,
+pub struct TrafficTotals {
+    /// Frames queued for forwarding to peers.
+    pub forwarded_frames: u64,
+    /// Frames that were not forwarded because a peer did not keep up.
+    pub dropped_frames: u64,
+    /// Forwarded frames received from peers.
+    pub received_frames: u64,
     /// Gossip messages dropped.
-    pub gossip_dropped: u64,
+    pub dropped_gossip_messages: u64,
     /// Inbound connections that were rejected.
-    pub refused: u64,
+    pub rejected_connections: u64,
     /// Bytes of packets passed on between nodes that cannot reach each other.
     pub relayed_bytes: u64,
 }
 
-fn totals(core: &Core) -> Totals {
+fn collect_traffic_totals(core: &ClusterCore) -> TrafficTotals {
     let metrics = &core.metrics;
-    Totals {
-        forwarded: metrics.forwarded.load(Relaxed),
-        dropped: metrics.dropped.load(Relaxed),
-        received: metrics.received.load(Relaxed),
-        gossip_dropped: metrics.gossip_dropped.load(Relaxed),
-        refused: metrics.refused.load(Relaxed),
-        relayed_bytes: core.relay.forwarded_bytes(),
+    TrafficTotals {
+        forwarded_frames: metrics.forwarded_frames.load(Relaxed),
+        dropped_frames: metrics.dropped_frames.load(Relaxed),
+        received_frames: metrics.received_frames.load(Relaxed),
+        dropped_gossip_messages: metrics.dropped_gossip_messages.load(Relaxed),
+        rejected_connections: metrics.rejected_connections.load(Relaxed),
+        relayed_bytes: core.packet_relay.forwarded_bytes(),
     }
 }
 
-pub(crate) async fn collect(core: &Core, gossip: &ChitchatHandle) -> Status {
-    let metadata = membership::peer_metadata(gossip).await;
-    let (seq, ack_watermark, rooms, views) = {
-        let node = core.node();
+pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) -> Status {
+    let metadata = membership::collect_peer_metadata(gossip).await;
+    let (last_room_change_seq, acked_join_seq, room_count, views) = {
+        let node = core.state_machine();
         (
-            node.seq(),
-            node.ack_watermark(),
+            node.last_room_change_seq(),
+            node.acked_join_seq(),
             node.room_count(),
-            node.peers(),
+            node.peer_snapshots(),
         )
     };
     let views = views.into_iter().map(|view| {
@@ -130,55 +131,60 @@ pub(crate) async fn collect(core: &Core, gossip: &ChitchatHandle) -> Status {
         let metadata = found.map(|it| it.2.clone()).unwrap_or_default();
         (view, metadata)
     });
-    let now_ms = core.now_ms();
+    let now_ms = core.uptime_ms();
     let known = views.filter(|(view, metadata)| {
         let is_listed = || {
-            core.departed()
-                .is_listed(&view.name, view.generation, now_ms)
+            core.departed_nodes()
+                .is_listed_in_status(&view.name, view.generation, now_ms)
         };
-        view.alive || (!metadata.is_forgotten && is_listed())
+        view.is_alive || (!metadata.is_permanently_removed && is_listed())
     });
     let peers = known.map(|(view, metadata)| {
-        let link = view.slot.and_then(|slot| core.link_to_slot(slot));
+        let link = view
+            .peer_mask_bit_index
+            .and_then(|slot| core.link_to_peer_slot(slot));
         let link = link.as_ref();
-        let received = core.received_from(&view.name);
+        let received = core.received_stats_of_peer(&view.name);
         PeerStatus {
-            version: metadata.version,
-            load: metadata.load,
-            round_trip: link.map(|link| link.connection.rtt()),
+            program_version: metadata.program_version,
+            client_count: metadata.client_count,
+            round_trip_time: link.map(|link| link.connection.rtt()),
             sent_bytes: link.map_or(0, |link| link.connection.stats().udp_tx.bytes),
-            forwarded: link.map_or(0, |link| link.forwarded_frames.load(Relaxed)),
-            received: received.frames,
-            received_bytes: received.bytes,
+            forwarded_frames: link.map_or(0, |link| link.forwarded_frame_count.load(Relaxed)),
+            received_frames: received.frame_count,
+            received_bytes: received.total_bytes,
             forwarded_bytes: link.map_or(0, |link| link.forwarded_bytes.load(Relaxed)),
-            forwarded_chunks: link.map_or(0, |link| link.forwarded_chunks.load(Relaxed)),
-            queued_bytes: link.map_or(0, |link| link.forward_queue.queued_bytes()),
-            relayed_via: core.relay.via(&view.name).filter(|_| view.alive),
+            forwarded_write_count: link.map_or(0, |link| link.forwarded_write_count.load(Relaxed)),
+            queued_bytes: link.map_or(0, |link| link.forwarded_frame_queue.queued_bytes()),
+            relayed_via: core
+                .packet_relay
+                .relay_node_for(&view.name)
+                .filter(|_| view.is_alive),
             name: view.name,
             generation: view.generation,
             address: view.address,
             lifecycle: view.lifecycle,
-            alive: view.alive,
-            has_left: metadata.has_left,
+            is_alive: view.is_alive,
+            has_announced_shutdown: metadata.has_announced_shutdown,
             has_outbound_link: view.has_outbound_link,
             has_inbound_link: view.has_inbound_link,
-            is_synced: view.is_synced,
-            rooms: view.rooms,
-            acked_seq: view.acked_seq,
+            are_rooms_synced: view.are_rooms_synced,
+            room_count: view.room_count,
+            acked_join_seq: view.acked_room_change_seq,
         }
     });
     let mut peers: Vec<PeerStatus> = peers.collect();
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     Status {
-        cluster: core.config.cluster.clone(),
-        node: core.config.node.clone(),
-        generation: core.config.generation,
-        address: core.config.advertise,
-        lifecycle: core.local_state.borrow().lifecycle,
-        rooms,
-        seq,
-        ack_watermark,
+        cluster_name: core.config.cluster_name.clone(),
+        node_name: core.config.node_name.clone(),
+        generation: core.config.node_generation,
+        address: core.config.advertised_address,
+        lifecycle: core.local_gossip_state.borrow().lifecycle,
+        room_count,
+        last_room_change_seq,
+        acked_join_seq,
         peers,
-        totals: totals(core),
+        traffic_totals: collect_traffic_totals(core),
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use eviction::{IdleConnections, IdleGuard};
+use eviction::{IdleConnectionGuard, IdleConnections};
 
 /// Maximum number of concurrent connections. At the limit, idle connections are evicted; if there
 /// are none, new ones wait in the backlog.
@@ -31,34 +31,34 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Counts one connection towards the limit until it is dropped.
 pub(crate) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    idle: Option<IdleGuard>,
+    idle_guard: Option<IdleConnectionGuard>,
 }
 
 impl ConnectionPermit {
     /// Exempts the connection from eviction.
-    pub(crate) fn into_permanent(self) -> Self {
-        let idle = None;
-        Self { idle, ..self }
+    pub(crate) fn exempt_from_eviction(self) -> Self {
+        let idle_guard = None;
+        Self { idle_guard, ..self }
     }
 
     /// Completes when the connection is evicted. Cancel-safe.
-    pub(crate) async fn evicted(&mut self) {
-        match &mut self.idle {
-            Some(idle) => idle.evicted().await,
+    pub(crate) async fn wait_for_eviction(&mut self) {
+        match &mut self.idle_guard {
+            Some(idle) => idle.wait_for_eviction().await,
             None => std::future::pending().await,
         }
     }
 
     /// Waits for the first byte, which exempts the connection from eviction. Returns `false` if the
     /// connection was closed, evicted or timed out first.
-    pub(crate) async fn received_first_byte(&mut self, stream: &TcpStream) -> bool {
+    pub(crate) async fn wait_for_first_byte(&mut self, stream: &TcpStream) -> bool {
         let mut first = [0];
         let received_first_byte = tokio::select! {
             read = stream.peek(&mut first) => read.is_ok_and(|len| len > 0),
-            () = self.evicted() => false,
+            () = self.wait_for_eviction() => false,
             () = tokio::time::sleep(FIRST_BYTE_TIMEOUT) => false,
         };
-        self.idle = None;
+        self.idle_guard = None;
         received_first_byte
     }
 }
@@ -95,7 +95,7 @@ pub(crate) async fn accept_loop<S, A, F, W>(
             (Ok(stream), permit) => {
                 let connection_permit = ConnectionPermit {
                     _permit: permit,
-                    idle: Some(idle_connections.register(Instant::now())),
+                    idle_guard: Some(idle_connections.register(Instant::now())),
                 };
                 connections.spawn(serve(stream, connection_permit));
             }

@@ -47,13 +47,13 @@ use crate::{
     backup,
     clock::now_ms,
     config, random,
-    tls::{self, ServerCert, Validity},
+    tls::{self, ServerCert, ValidityPeriod},
 };
 use acme_error::AcmeError;
-use cert_resolver::{CertResolver, Challenges};
-use certificate::Certificate;
-use metrics::Metrics;
-use schedule::{RetryState, ari::AriState};
+use cert_resolver::{CertResolver, ChallengeCertificates};
+use certificate::IssuedCertificate;
+use metrics::AcmeMetrics;
+use schedule::{RetryState, ari::RenewalInfoState};
 use store::AcmeStore;
 
 pub(crate) use cert_resolver::ACME_TLS_ALPN;
@@ -61,24 +61,24 @@ pub(crate) use metrics::{AcmeStatus, PendingOrder};
 
 /// Maximum sleep before the wall clock is checked again, in case it was set or the machine was
 /// suspended.
-const MAX_SLEEP: Duration = Duration::from_secs(3600);
+const MAX_RENEWAL_LOOP_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Timeout for disk operations.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Obtains and renews the node's certificate. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Acme(Arc<Inner>);
+pub(crate) struct AcmeManager(Arc<AcmeShared>);
 
-struct Inner {
-    settings: config::Acme,
+struct AcmeShared {
+    settings: config::AcmeSettings,
     store: AcmeStore,
-    challenges: Challenges,
-    metrics: Metrics,
+    challenge_certificates: ChallengeCertificates,
+    metrics: AcmeMetrics,
     /// State restored from the previous run.
-    initial_state: RenewalState,
-    /// Signalled when an operator requests an immediate attempt.
-    wakeup: Notify,
+    initial_renewal_state: RenewalState,
+    /// Signalled when an operator requests an immediate retry or renewal.
+    manual_retry_signal: Notify,
     /// Whether to renew even though the certificate is not due.
     force_renewal: AtomicBool,
 }
@@ -87,40 +87,47 @@ struct Inner {
 #[derive(Clone, Debug, Default)]
 struct RenewalState {
     /// Validity of the current certificate, if it matches the configured CA and domains.
-    certificate: Option<Validity>,
-    retry: RetryState,
+    certificate_validity: Option<ValidityPeriod>,
+    retry_state: RetryState,
     /// The CA's suggestion for when to renew.
-    ari: AriState,
+    renewal_info_state: RenewalInfoState,
     /// The pending order, if any.
-    order: Option<store::StoredOrder>,
+    pending_order: Option<store::StoredOrder>,
 }
 
 impl RenewalState {
     /// Returns when to place the next order or poll the pending one.
     fn next_attempt_at(&self, now: i64) -> i64 {
-        match &self.order {
+        match &self.pending_order {
             // Capped, so that setting the clock back cannot cause a wait of years.
             Some(order) => order.next_poll_at.min(now + schedule::MAX_BACKOFF_SECS),
-            None => schedule::next_attempt_at(self.certificate, &self.ari, self.retry, now),
+            None => schedule::next_attempt_at(
+                self.certificate_validity,
+                &self.renewal_info_state,
+                self.retry_state,
+                now,
+            ),
         }
     }
 
     /// Returns when to poll the CA's renewal information, or `None` without a valid certificate or
     /// during an order.
-    fn next_ari_poll_at(&self, now: i64) -> Option<i64> {
-        let is_valid = self.certificate.is_some_and(|it| now <= it.not_after);
-        (is_valid && self.order.is_none()).then_some(self.ari.next_poll_at)
+    fn next_renewal_info_poll_at(&self, now: i64) -> Option<i64> {
+        let is_valid = self
+            .certificate_validity
+            .is_some_and(|it| now <= it.not_after);
+        (is_valid && self.pending_order.is_none()).then_some(self.renewal_info_state.next_poll_at)
     }
 }
 
-impl Acme {
+impl AcmeManager {
     /// Restores the previous run's state from the data directory. Returns `None` if ACME is
     /// disabled.
     ///
     /// Also returns the initial TLS configuration, which serves the stored certificate or, if there
     /// is none, rejects clients.
     pub(crate) fn open(
-        settings: &config::Acme,
+        settings: &config::AcmeSettings,
         data_dir: &Path,
     ) -> Result<Option<(Self, ServerCert)>, rustls::Error> {
         if settings.domains.is_empty() {
@@ -131,35 +138,40 @@ impl Acme {
             tracing::error!(%error, "failed to load the stored certificate");
             None
         });
-        let matches_settings = |stored: &&Certificate| {
-            stored.directory == settings.directory.expose() && stored.covers_all(&settings.domains)
+        let matches_settings = |stored: &&IssuedCertificate| {
+            stored.ca_directory_url == settings.directory.expose()
+                && stored.covers_all_domains(&settings.domains)
         };
-        let mut order = store.order(settings.directory.expose(), &settings.domains);
-        if let Some(order) = &mut order
-            && order.key.is_none()
+        let mut pending_order = store.load_order(settings.directory.expose(), &settings.domains);
+        if let Some(order) = &mut pending_order
+            && order.private_key_pem.is_none()
         {
             // Poll at once: the CA may be validating, and challenges are only served after a poll.
             order.next_poll_at = 0;
         }
-        let initial_state = RenewalState {
-            certificate: stored
+        let initial_renewal_state = RenewalState {
+            certificate_validity: stored
                 .as_ref()
                 .filter(matches_settings)
-                .map(|stored| stored.lifetime),
-            retry: store.retry_state(settings.directory.expose(), &settings.domains),
-            ari: AriState::default(),
-            order,
+                .map(|stored| stored.validity),
+            retry_state: store.load_retry_state(settings.directory.expose(), &settings.domains),
+            renewal_info_state: RenewalInfoState::default(),
+            pending_order,
         };
-        let acme = Self(Arc::new(Inner {
+        let acme = Self(Arc::new(AcmeShared {
             settings: settings.clone(),
             store,
-            challenges: Challenges::default(),
-            metrics: Metrics::new(initial_state.retry, initial_state.order.as_ref()),
-            initial_state,
-            wakeup: Notify::new(),
+            challenge_certificates: ChallengeCertificates::default(),
+            metrics: AcmeMetrics::new(
+                initial_renewal_state.retry_state,
+                initial_renewal_state.pending_order.as_ref(),
+            ),
+            initial_renewal_state,
+            manual_retry_signal: Notify::new(),
             force_renewal: AtomicBool::new(false),
         }));
-        let served = acme.server_cert(stored.map(|stored| (stored.pair, stored.lifetime)))?;
+        let served =
+            acme.build_server_cert(stored.map(|stored| (stored.certified_key, stored.validity)))?;
         Ok(Some((acme, served)))
     }
 
@@ -169,80 +181,85 @@ impl Acme {
     }
 
     /// Returns the ACME settings.
-    pub(crate) fn settings(&self) -> &config::Acme {
+    pub(crate) fn settings(&self) -> &config::AcmeSettings {
         &self.0.settings
     }
 
     /// Skips the backoff after a failure and retries immediately.
     pub(crate) fn retry_now(&self) {
-        self.0.wakeup.notify_one();
+        self.0.manual_retry_signal.notify_one();
     }
 
     /// Renews the certificate immediately, regardless of its age.
-    pub(crate) fn renew(&self) {
+    pub(crate) fn renew_now(&self) {
         self.0.force_renewal.store(true, Relaxed);
-        self.0.wakeup.notify_one();
+        self.0.manual_retry_signal.notify_one();
     }
 
     /// Runs the renewal loop until the future is dropped.
-    pub(crate) async fn run(self, certificates: Arc<tls::Certificate>) {
-        let mut state = self.0.initial_state.clone();
+    pub(crate) async fn run_renewal_loop(self, certificates: Arc<tls::CertificateHolder>) {
+        let mut state = self.0.initial_renewal_state.clone();
         loop {
-            let (due, ari_poll_at) = (state.next_attempt_at(now()), state.next_ari_poll_at(now()));
-            self.0.metrics.next_attempt_at(due);
-            if ari_poll_at.is_some_and(|ari_poll_at| ari_poll_at <= now()) {
+            let (due, ari_poll_at) = (
+                state.next_attempt_at(now_unix_secs()),
+                state.next_renewal_info_poll_at(now_unix_secs()),
+            );
+            self.0.metrics.set_next_attempt_at(due);
+            if ari_poll_at.is_some_and(|ari_poll_at| ari_poll_at <= now_unix_secs()) {
                 // Poll before renewing: the CA may suggest a later time than the default.
                 self.poll_renewal_info(&mut state).await;
                 continue;
             }
-            if now() < due {
+            if now_unix_secs() < due {
                 let until = ari_poll_at.map_or(due, |ari_poll_at| ari_poll_at.min(due));
                 if !self.wait_for_manual_renewal(&state, until).await {
                     continue;
                 }
             }
-            if let Err(error) = self.attempt(&mut state, &certificates).await {
+            if let Err(error) = self.try_obtain_certificate(&mut state, &certificates).await {
                 self.schedule_retry(&mut state, &error).await;
             }
-            self.persist_retry_state_or_warn(state.retry).await;
+            self.persist_retry_state_or_warn(state.retry_state).await;
         }
     }
 
-    /// Sleeps until `until` at the latest. Returns `true` if an operator forced a renewal, or
-    /// requested a retry while there is something to retry.
+    /// Sleeps until an operator intervenes, or until the Unix time `until` at the latest. Returns
+    /// `true` if the operator forced a renewal, or requested a retry while there is something to
+    /// retry.
     async fn wait_for_manual_renewal(&self, state: &RenewalState, until: i64) -> bool {
-        let wait = Duration::from_secs((until - now()).try_into().unwrap_or_default());
+        let wait = Duration::from_secs((until - now_unix_secs()).try_into().unwrap_or_default());
         // Both branches are cancel-safe.
         let was_woken = tokio::select! {
-            () = tokio::time::sleep(MAX_SLEEP.min(wait)) => false,
-            () = self.0.wakeup.notified() => true,
+            () = tokio::time::sleep(MAX_RENEWAL_LOOP_SLEEP.min(wait)) => false,
+            () = self.0.manual_retry_signal.notified() => true,
         };
-        let is_waiting =
-            state.certificate.is_none() || state.retry.failures > 0 || state.order.is_some();
+        let is_waiting = state.certificate_validity.is_none()
+            || state.retry_state.consecutive_failures > 0
+            || state.pending_order.is_some();
         self.0.force_renewal.swap(false, Relaxed) || (was_woken && is_waiting)
     }
 
     /// Asks the CA when to renew (ARI). Most CAs support this, but it is optional.
     async fn poll_renewal_info(&self, state: &mut RenewalState) {
-        let before = std::mem::take(&mut state.ari);
-        let (window, now) = (before.window, now());
+        let before = std::mem::take(&mut state.renewal_info_state);
+        let (window, now) = (before.renewal_window, now_unix_secs());
         let suggested = renewal::fetch_renewal_info(&self.0.settings, &self.0.store).await;
-        state.ari = match suggested {
-            Ok(Some((latest, draw))) => before.updated(latest, draw, now),
-            Ok(None) => AriState::default().after_failure(false, 0, now),
+        state.renewal_info_state = match suggested {
+            Ok(Some((latest, draw))) => before.after_successful_poll(latest, draw, now),
+            Ok(None) => RenewalInfoState::default().after_failure(false, 0, now),
             Err(error) => {
-                tracing::debug!(%error, "failed to fetch renewal information from the CA");
+                tracing::debug!(failure = %error, "failed to fetch renewal information from the CA");
                 before.after_failure(error.is_transient(), error.retry_after_secs(), now)
             }
         };
-        let AriState {
-            window: latest,
+        let RenewalInfoState {
+            renewal_window: latest,
             explanation_url,
             ..
-        } = &state.ari;
+        } = &state.renewal_info_state;
         self.0
             .metrics
-            .set_explanation_url(explanation_url.as_deref());
+            .set_renewal_explanation_url(explanation_url.as_deref());
         if *latest != window {
             let next = state.next_attempt_at(now);
             let summary = match next <= now {
@@ -256,59 +273,68 @@ impl Acme {
     /// Continues the pending order or creates one, and installs the certificate once it is issued.
     ///
     /// An order that is not complete yet is scheduled for another poll.
-    async fn attempt(
+    async fn try_obtain_certificate(
         &self,
         state: &mut RenewalState,
-        certificates: &tls::Certificate,
+        certificates: &tls::CertificateHolder,
     ) -> Result<(), AcmeError> {
-        let Inner {
+        let AcmeShared {
             settings,
             store,
-            challenges,
+            challenge_certificates,
             metrics,
             ..
         } = &*self.0;
         if state
-            .order
+            .pending_order
             .as_ref()
-            .is_some_and(|it| it.expires_at <= now())
+            .is_some_and(|it| it.expires_at <= now_unix_secs())
         {
             tracing::warn!("ACME order expired without a certificate; creating a new one");
             self.discard_order(state).await;
         }
-        let order = match &mut state.order {
+        let order = match &mut state.pending_order {
             Some(order) => order,
             none => {
                 // Record a failure in advance, so that a crash during the attempt counts towards
                 // the backoff.
-                let assumed_failure = state.retry.failed(now(), random::bytes(), 0);
+                let assumed_failure =
+                    state
+                        .retry_state
+                        .after_failure(now_unix_secs(), random::bytes(), 0);
                 self.persist_retry_state(assumed_failure)
                     .await
-                    .map_err(AcmeError::PersistRetryState)?;
+                    .map_err(AcmeError::RetryStateNotSaved)?;
                 let (domains, directory) = (&settings.domains, &settings.directory);
                 tracing::info!(?domains, %directory, "ordering a certificate from the CA");
-                let order = none.insert(order::create(settings, store).await?);
+                let order = none.insert(order::create_order(settings, store).await?);
                 // The order is persisted now, so a restart resumes it. Undo the recorded failure.
-                self.persist_retry_state_or_warn(state.retry).await;
+                self.persist_retry_state_or_warn(state.retry_state).await;
                 order
             }
         };
-        let issued = order::poll(settings, store, challenges, metrics, order).await?;
-        let Some(Certificate { pair, lifetime, .. }) = issued else {
+        let issued =
+            order::poll_order(settings, store, challenge_certificates, metrics, order).await?;
+        let Some(IssuedCertificate {
+            certified_key,
+            validity,
+            ..
+        }) = issued
+        else {
             metrics.clear_last_error();
             return Ok(());
         };
-        certificates.install(self.server_cert(Some((pair, lifetime)))?);
-        let (expires, renewal) = (lifetime.not_after, schedule::default_renewal_at(lifetime));
+        certificates.install(self.build_server_cert(Some((certified_key, validity)))?);
+        let (expires, renewal) = (validity.not_after, schedule::default_renewal_at(validity));
         tracing::info!(
             domains = ?settings.domains, expires, renewal,
             "the CA has issued a certificate; now serving it"
         );
-        challenges.clear();
-        metrics.record_issued();
+        challenge_certificates.clear();
+        metrics.record_certificate_issued();
         *state = RenewalState {
-            certificate: Some(lifetime),
-            retry: state.retry.issued(lifetime, now()),
+            certificate_validity: Some(validity),
+            retry_state: state.retry_state.after_success(validity, now_unix_secs()),
             ..RenewalState::default()
         };
         Ok(())
@@ -316,33 +342,37 @@ impl Acme {
 
     /// Schedules the next attempt with backoff, reusing the order unless the error invalidated it.
     async fn schedule_retry(&self, state: &mut RenewalState, error: &AcmeError) {
-        state.retry = state
-            .retry
-            .failed(now(), random::bytes(), error.retry_after_secs());
+        state.retry_state = state.retry_state.after_failure(
+            now_unix_secs(),
+            random::bytes(),
+            error.retry_after_secs(),
+        );
         let RetryState {
-            failures,
+            consecutive_failures,
             next_attempt_at,
             ..
-        } = state.retry;
+        } = state.retry_state;
         if error.invalidates_order() {
             self.discard_order(state).await;
-        } else if let Some(order) = &mut state.order {
+        } else if let Some(order) = &mut state.pending_order {
             order.next_poll_at = next_attempt_at;
-            if let Err(error) = order::persist(&self.0.store, order).await {
-                tracing::warn!(%error, "failed to persist the ACME order");
+            if let Err(error) = order::persist_order(&self.0.store, order).await {
+                tracing::warn!(failure = %error, "failed to persist the ACME order");
             }
         }
-        let seconds = next_attempt_at - now();
+        let seconds = next_attempt_at - now_unix_secs();
         tracing::error!(
-            %error, failures,
+            failure = %error, failures = consecutive_failures,
             "got no certificate from the CA; retrying in {seconds} s or at the next reload"
         );
-        self.0.metrics.record_failure(failures, error.to_string());
+        self.0
+            .metrics
+            .record_failure(consecutive_failures, error.to_string());
     }
 
     async fn discard_order(&self, state: &mut RenewalState) {
-        state.order = None;
-        self.0.challenges.clear();
+        state.pending_order = None;
+        self.0.challenge_certificates.clear();
         self.0.metrics.clear_pending_order();
         let store = self.0.store.clone();
         if let Err(error) = run_blocking_io(move || store.delete_order()).await {
@@ -350,12 +380,12 @@ impl Acme {
         }
     }
 
-    fn server_cert(
+    fn build_server_cert(
         &self,
-        certificate: Option<(Arc<CertifiedKey>, Validity)>,
+        certificate: Option<(Arc<CertifiedKey>, ValidityPeriod)>,
     ) -> Result<ServerCert, rustls::Error> {
         let (pair, lifetime) = certificate.unzip();
-        let resolver = CertResolver::new(pair, self.0.challenges.clone());
+        let resolver = CertResolver::new(pair, self.0.challenge_certificates.clone());
         ServerCert::with_resolver(Arc::new(resolver), ACME_TLS_ALPN, lifetime)
     }
 
@@ -380,11 +410,11 @@ impl Acme {
 
 /// ACME state as found on disk, for `tidings doctor`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StoredStatus {
+pub(crate) struct StoredAcmeStatus {
     /// Validity of the stored certificate.
-    pub(crate) lifetime: Option<Validity>,
+    pub(crate) certificate_validity: Option<ValidityPeriod>,
     /// Number of consecutive failed attempts.
-    pub(crate) failures: u32,
+    pub(crate) consecutive_failures: u32,
     /// The pending order, if any.
     pub(crate) pending_order: Option<PendingOrder>,
     /// Error from loading the stored certificate, if any.
@@ -392,22 +422,25 @@ pub(crate) struct StoredStatus {
 }
 
 /// Reads the ACME state from a data directory. Blocks on disk I/O.
-pub(crate) fn stored_status(settings: &config::Acme, data_dir: &Path) -> StoredStatus {
+pub(crate) fn read_stored_status(
+    settings: &config::AcmeSettings,
+    data_dir: &Path,
+) -> StoredAcmeStatus {
     let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
-    let (lifetime, certificate_error) = match store.load_certificate() {
+    let (certificate_validity, certificate_error) = match store.load_certificate() {
         Ok(stored_status) => (
-            stored_status.map(|stored_status| stored_status.lifetime),
+            stored_status.map(|stored_status| stored_status.validity),
             None,
         ),
         Err(error) => (None, Some(error.to_string())),
     };
-    let order = store.order(settings.directory.expose(), &settings.domains);
-    StoredStatus {
-        lifetime,
-        failures: store
-            .retry_state(settings.directory.expose(), &settings.domains)
-            .failures,
-        pending_order: order.map(|order| order.to_pending()),
+    let order = store.load_order(settings.directory.expose(), &settings.domains);
+    StoredAcmeStatus {
+        certificate_validity,
+        consecutive_failures: store
+            .load_retry_state(settings.directory.expose(), &settings.domains)
+            .consecutive_failures,
+        pending_order: order.map(|order| order.to_pending_order()),
         certificate_error,
     }
 }
@@ -427,6 +460,6 @@ where
 }
 
 /// Returns the current time in Unix seconds.
-fn now() -> i64 {
+fn now_unix_secs() -> i64 {
     (now_ms() / 1000) as i64
 }

@@ -23,9 +23,9 @@ mod monitor;
 mod stats;
 
 pub use handler::AdminUiHandler;
-pub use login::Operator;
-pub use monitor::Monitor;
-pub(crate) use monitor::run;
+pub use login::OperatorAccount;
+pub use monitor::AdminUiMonitor;
+pub(crate) use monitor::run_monitor;
 
 /// Room that every connected operator joins.
 pub(crate) const OPERATORS_ROOM: &str = "operators";

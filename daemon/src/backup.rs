@@ -18,8 +18,9 @@ pub const ACME_DIR: &str = "acme";
 /// new id.
 pub use crate::recovery::store_adapter::NODE_ID_KEY;
 
-/// Reads the extra files and returns them with their names in the backup.
-pub fn read_extra_files(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+/// Reads the files that a backup includes besides the store (the ACME state). Returns each file's
+/// name in the backup and its contents.
+pub fn read_acme_files(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut extra_files = Vec::new();
     let entries = ignore_not_found(fs::read_dir(data_dir.join(ACME_DIR)))?;
     for entry in entries.into_iter().flatten() {
@@ -35,14 +36,14 @@ pub fn read_extra_files(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
 }
 
 /// Writes a backup's extra files into `data_dir`, skipping unknown names.
-pub fn restore_extra_files(data_dir: &Path, extra_files: &[(String, Vec<u8>)]) -> io::Result<()> {
+pub fn restore_acme_files(data_dir: &Path, extra_files: &[(String, Vec<u8>)]) -> io::Result<()> {
     for (name, content) in extra_files {
         let Some((ACME_DIR, file)) = name.split_once('/') else {
             continue;
         };
         let dir = data_dir.join(ACME_DIR);
         files::create_private_dir(&dir)?;
-        let mut out = files::create_private(&dir.join(file))?;
+        let mut out = files::create_private_file(&dir.join(file))?;
         out.write_all(content)?;
         out.sync_all()?;
     }

@@ -47,10 +47,10 @@ mod service;
 use args::{Cli, Command};
 
 /// Exit code for invalid usage or configuration, from `sysexits.h`.
-const EX_USAGE: u8 = 64;
+const USAGE_EXIT_CODE: u8 = 64;
 
 /// Exit code for an unreachable node or store, from `sysexits.h`.
-const EX_UNAVAILABLE: u8 = 69;
+const UNAVAILABLE_EXIT_CODE: u8 = 69;
 
 /// Runs the command in `args`, whose first element is the program name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -58,17 +58,17 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = Cli::command()
         .try_get_matches_from(&args)
         .and_then(|matches| {
-            service::exec_as_service_if_root(&matches, &args);
+            service::reexec_as_service_user_if_root(&matches, &args);
             Cli::from_arg_matches(&matches)
         });
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return print_usage(&error),
     };
-    match run(cli.command) {
+    match run_command(cli.command) {
         Ok(code) => code,
         // The reader closed the pipe, as `head` does.
-        Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+        Err(CliError::WriteOutput(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -78,7 +78,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn run(command: Command) -> Result<ExitCode, CliError> {
+fn run_command(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Serve(settings) => {
             let config = load_config(settings.config.as_deref())?;
@@ -87,57 +87,60 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
         Command::Demo(options) => {
             // The demo ignores configuration files, so that it behaves the same everywhere.
             // Individual variables still apply.
-            let env = config::environment().filter(|(name, _)| name != config::CONFIG_FILE_VAR);
-            let (config, trader) = demo::prepare(&options, Config::load(None, env)?)?;
-            Ok(lifecycle::demo(config, trader))
+            let env =
+                config::process_env_vars().filter(|(name, _)| name != config::CONFIG_FILE_VAR);
+            let (config, trader) = demo::prepare_demo(&options, Config::load(None, env)?)?;
+            Ok(lifecycle::serve_demo(config, trader))
         }
         Command::Check(settings) => {
             let config = load_config(settings.config.as_deref())?;
-            crate::tls::acceptor(config.tls.as_ref())?;
-            print(&config::describe(&config))
+            crate::tls::load_server_cert(config.tls.as_ref())?;
+            print_output(&config::summarize_config(&config))
         }
         Command::Migrate { dry_run, settings } => {
             let config = load_config(settings.config.as_deref())?;
-            print(&migrate::run(&config, dry_run)?)
+            print_output(&migrate::run(&config, dry_run)?)
         }
-        Command::Config => print(&config::annotated_defaults()),
-        Command::User(command) => print(&admin::run_account_command(AccountKind::Users, command)?),
-        Command::Session(command) => print(&admin::run_session_command(command)?),
-        Command::Key(command) => print(&admin::run_key_command(command)?),
+        Command::Config => print_output(&config::render_annotated_default_config()),
+        Command::User(command) => {
+            print_output(&admin::run_account_command(AccountKind::Users, command)?)
+        }
+        Command::Session(command) => print_output(&admin::run_session_command(command)?),
+        Command::Key(command) => print_output(&admin::run_key_command(command)?),
         Command::Admin(command) => {
-            print(&admin::run_account_command(AccountKind::Admins, command)?)
+            print_output(&admin::run_account_command(AccountKind::Admins, command)?)
         }
-        Command::Backup { file, target } => print(&backup::create(&file, &target)?),
-        Command::Restore(command) => print(&backup::restore(&command)?),
-        Command::Cluster(command) => print(&cluster::run(command)?),
-        Command::Health(target) => print(&health::run(&target)?),
-        Command::Reload(target) => print(&reload::run(&target)?),
-        Command::Certificate(args::Certificate::Renew(target)) => {
+        Command::Backup { file, target } => print_output(&backup::create_backup(&file, &target)?),
+        Command::Restore(command) => print_output(&backup::restore_backup(&command)?),
+        Command::Cluster(command) => print_output(&cluster::run(command)?),
+        Command::Health(target) => print_output(&health::run(&target)?),
+        Command::Reload(target) => print_output(&reload::run(&target)?),
+        Command::Certificate(args::CertificateCommand::Renew(target)) => {
             let format_reply = |_: &Value| {
                 "certificate renewal requested; see the log for the result\n".to_owned()
             };
-            print(&admin::query_running_node(
+            print_output(&admin::query_node_and_format_response(
                 &target,
                 "POST",
-                admin_rpc::RENEW_PATH,
+                admin_rpc::RENEW_CERTIFICATE_PATH,
                 format_reply,
             )?)
         }
         Command::HashPassword(password) => {
-            let password = password::read(password.password_stdin)?;
-            let hash = passwords::hash_strong(&password)?;
-            print(&format!("{hash}\n"))
+            let password = password::read_password(password.password_stdin)?;
+            let hash = passwords::hash_strong_password(&password)?;
+            print_output(&format!("{hash}\n"))
         }
         Command::Doctor(target) => {
             let (report, is_healthy) = doctor::run(&target)?;
-            print(&report)?;
+            print_output(&report)?;
             Ok(if is_healthy {
                 ExitCode::SUCCESS
             } else {
                 ExitCode::FAILURE
             })
         }
-        Command::Generate(artifact) => print(&generate::run(artifact)?),
+        Command::Generate(artifact) => print_output(&generate::run(artifact)?),
     }
 }
 
@@ -146,81 +149,84 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
 enum CliError {
     /// The configuration is invalid.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    InvalidConfig(#[from] ConfigError),
     /// The TLS certificate cannot be loaded.
     #[error(transparent)]
-    Tls(#[from] crate::tls::TlsError),
+    LoadCertificate(#[from] crate::tls::TlsError),
     /// The demo's data directory cannot be prepared.
     #[error(transparent)]
-    Demo(#[from] demo::DemoError),
+    DemoSetup(#[from] demo::DemoError),
     /// A call to the daemon or the store failed.
     #[error(transparent)]
-    Admin(#[from] admin::AdminError),
+    AdminCall(#[from] admin::AdminError),
     /// Creating the cluster key failed.
     #[error(transparent)]
-    Cluster(#[from] cluster::ClusterError),
+    CreateClusterKey(#[from] cluster::ClusterKeyError),
     /// The node is running but unhealthy.
     #[error(transparent)]
-    Health(#[from] health::UnhealthyError),
+    UnhealthyNode(#[from] health::UnhealthyError),
     /// Writing the man pages failed.
     #[error(transparent)]
-    Generate(#[from] generate::GenerateError),
+    WriteManPages(#[from] generate::ManPageWriteError),
     /// A backup or restore failed.
     #[error(transparent)]
     Backup(#[from] backup::BackupCommandError),
     /// The MongoDB migration failed.
     #[error(transparent)]
-    Migrate(#[from] migrate::MigrateError),
+    MongoMigration(#[from] migrate::MigrateError),
     /// Reading the password failed.
     #[error(transparent)]
-    Password(#[from] password::PasswordError),
+    PasswordInput(#[from] password::PasswordError),
     /// Hashing the password failed.
     #[error(transparent)]
-    Hash(#[from] passwords::PasswordError),
+    PasswordHashing(#[from] passwords::PasswordError),
     /// The command succeeded, but writing its output failed.
     #[error("cannot write the output: {0}")]
-    Output(#[source] io::Error),
+    WriteOutput(#[source] io::Error),
 }
 
 impl CliError {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::Config(_)
-            | Self::Tls(_)
-            | Self::Admin(admin::AdminError::Settings(_))
-            | Self::Backup(backup::BackupCommandError::Source(admin::AdminError::Settings(_)))
-            | Self::Password(password::PasswordError::NoTerminal) => EX_USAGE,
-            Self::Admin(admin::AdminError::Client(admin::ClientError::Rejected {
-                code, ..
-            })) if code == admin_rpc::BAD_SETTINGS_CODE => EX_USAGE,
-            Self::Admin(error) if error.is_unavailable() => EX_UNAVAILABLE,
-            Self::Backup(error) if error.is_unavailable() => EX_UNAVAILABLE,
-            Self::Migrate(error) if error.is_unavailable() => EX_UNAVAILABLE,
-            Self::Migrate(migrate::MigrateError::Settings(_)) => EX_USAGE,
-            Self::Demo(_)
-            | Self::Admin(_)
-            | Self::Cluster(_)
-            | Self::Generate(_)
-            | Self::Health(_)
+            Self::InvalidConfig(_)
+            | Self::LoadCertificate(_)
+            | Self::AdminCall(admin::AdminError::InvalidSettings(_))
+            | Self::Backup(backup::BackupCommandError::FetchBackup(
+                admin::AdminError::InvalidSettings(_),
+            ))
+            | Self::PasswordInput(password::PasswordError::NoTerminal) => USAGE_EXIT_CODE,
+            Self::AdminCall(admin::AdminError::DaemonRequest(admin::ClientError::Rejected {
+                code,
+                ..
+            })) if code == admin_rpc::BAD_SETTINGS_ERROR_CODE => USAGE_EXIT_CODE,
+            Self::AdminCall(error) if error.is_unavailable() => UNAVAILABLE_EXIT_CODE,
+            Self::Backup(error) if error.is_unavailable() => UNAVAILABLE_EXIT_CODE,
+            Self::MongoMigration(error) if error.is_unavailable() => UNAVAILABLE_EXIT_CODE,
+            Self::MongoMigration(migrate::MigrateError::InvalidSettings(_)) => USAGE_EXIT_CODE,
+            Self::DemoSetup(_)
+            | Self::AdminCall(_)
+            | Self::CreateClusterKey(_)
+            | Self::WriteManPages(_)
+            | Self::UnhealthyNode(_)
             | Self::Backup(_)
-            | Self::Migrate(_)
-            | Self::Password(_)
-            | Self::Hash(_)
-            | Self::Output(_) => 1,
+            | Self::MongoMigration(_)
+            | Self::PasswordInput(_)
+            | Self::PasswordHashing(_)
+            | Self::WriteOutput(_) => 1,
         }
     }
 }
 
 fn load_config(file: Option<&Path>) -> Result<Config, CliError> {
-    Ok(Config::load(file, config::environment())?)
+    Ok(Config::load(file, config::process_env_vars())?)
 }
 
-fn print(text: &str) -> Result<ExitCode, CliError> {
+fn print_output(text: &str) -> Result<ExitCode, CliError> {
     let mut stdout = io::stdout().lock();
     let written = stdout
         .write_all(output::escape_lines(text).as_bytes())
         .and_then(|()| stdout.flush());
-    written.map_err(CliError::Output)?;
+    written.map_err(CliError::WriteOutput)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -237,7 +243,7 @@ fn print_error(error: &CliError) {
 fn print_usage(error: &clap::Error) -> ExitCode {
     let _ = error.print();
     if error.use_stderr() {
-        ExitCode::from(EX_USAGE)
+        ExitCode::from(USAGE_EXIT_CODE)
     } else {
         ExitCode::SUCCESS
     }

@@ -1,6 +1,6 @@
 //! `tidings demo`: a simulated market and a dashboard page.
 //!
-//! [`market`] and [`page`] use neither sockets nor clocks; [`start`] emits the market's events
+//! [`market`] and [`page`] use neither sockets nor clocks; [`start_demo`] emits the market's events
 //! through the hub. If the [`trader`] is available, trades go through its simulated exchange and
 //! the page accepts orders.
 
@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, io::Write, net::SocketAddr, path::Path, time::D
 use serde_json::{Value, value::to_raw_value};
 
 use self::{
-    market::{Market, MarketEvent, is_share},
+    market::{Market, MarketEvent, is_stock},
     trader::{DemoTrader, TraderSetup},
 };
 use crate::{
@@ -26,14 +26,15 @@ use crate::{
 /// Names and passwords of the demo users. The demo listens on loopback only.
 const DEMO_USERS: [(&str, &str); 2] = [("alice", "alice-demo"), ("bob", "bob-demo")];
 
-/// Arbitrary but fixed, so that every run produces the same market.
+/// Random seed of the simulated market. Arbitrary but fixed, so that every run produces the same
+/// market.
 const MARKET_SEED: u64 = 7;
 
 /// Interval at which the market advances.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates the demo users and starts the market. `private` is the address of the HTTP API.
-pub async fn start(
+pub async fn start_demo(
     gateway: &Gateway,
     accounts: &Accounts,
     plan: Option<&TraderSetup>,
@@ -41,7 +42,7 @@ pub async fn start(
 ) -> Result<(), String> {
     for (name, password) in DEMO_USERS {
         match accounts.add_user(name, password, now_ms()).await {
-            Ok(_) | Err(AccountError::Conflict(_)) => {}
+            Ok(_) | Err(AccountError::AlreadyExists(_)) => {}
             Err(error) => return Err(format!("cannot create the demo user {name}: {error}")),
         }
     }
@@ -53,21 +54,21 @@ pub async fn start(
             let opened = DemoTrader::start_exchange(plan, private, &names).await;
             let opened =
                 opened.map_err(|error| format!("cannot start the simulated exchange: {error}"))?;
-            gateway.spawn(DemoTrader::supervise(plan.clone()));
+            gateway.spawn_until_shutdown(DemoTrader::supervise_trader_process(plan.clone()));
             Some(opened)
         }
     };
     let node = gateway.node().clone();
-    gateway.spawn(async move {
-        let mut router = TradeRouter::new(trader).await;
+    gateway.spawn_until_shutdown(async move {
+        let mut router = SimulatedTradeRouter::new(trader).await;
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         loop {
             ticks.tick().await;
             for event in market.tick(now_ms()) {
-                let Some(event) = router.route(event).await else {
+                let Some(event) = router.route_market_event(event).await else {
                     continue;
                 };
-                let request = to_emit_request(event);
+                let request = market_event_to_emit_request(event);
                 if let Err(error) = node.hub().emit(&node, request).await {
                     tracing::warn!(%error, "failed to emit a market event");
                 }
@@ -78,48 +79,48 @@ pub async fn start(
 }
 
 /// Routes the market's simulated trades to the trader, if there is one.
-struct TradeRouter {
+struct SimulatedTradeRouter {
     trader: Option<DemoTrader>,
     /// Users whose opening positions have been bought.
-    seeded_users: BTreeSet<String>,
+    users_with_initial_holdings: BTreeSet<String>,
 }
 
-impl TradeRouter {
+impl SimulatedTradeRouter {
     async fn new(trader: Option<DemoTrader>) -> Self {
         if let Some(trader) = &trader {
             trader.wait_until_ready().await;
         }
         Self {
             trader,
-            seeded_users: BTreeSet::new(),
+            users_with_initial_holdings: BTreeSet::new(),
         }
     }
 
     /// Passes prices and trades to the trader. Returns the event if it should also be emitted
     /// directly.
-    async fn route(&mut self, event: MarketEvent) -> Option<MarketEvent> {
+    async fn route_market_event(&mut self, event: MarketEvent) -> Option<MarketEvent> {
         let Some(trader) = &self.trader else {
             return Some(event);
         };
         match &event {
-            MarketEvent::Quote { symbol, body } => {
-                if is_share(symbol) {
-                    trader.new_price(symbol, &body["price"]).await;
+            MarketEvent::Quote { symbol, payload } => {
+                if is_stock(symbol) {
+                    trader.set_exchange_price(symbol, &payload["price"]).await;
                 }
                 Some(event)
             }
-            MarketEvent::Portfolio { user, body } => {
-                if self.seeded_users.insert(user.clone()) {
-                    for position in body["positions"].as_array().into_iter().flatten() {
+            MarketEvent::Portfolio { user, payload } => {
+                if self.users_with_initial_holdings.insert(user.clone()) {
+                    for position in payload["positions"].as_array().into_iter().flatten() {
                         let id = format!("{user}-begins-{}", position["symbol"].as_str()?);
                         trader.place_market_order(user, &id, position).await;
                     }
                 }
                 None
             }
-            MarketEvent::TradeExecuted { user, body } => {
-                let id = body["tradeId"].as_str()?;
-                trader.place_market_order(user, id, body).await;
+            MarketEvent::TradeExecuted { user, payload } => {
+                let id = payload["tradeId"].as_str()?;
+                trader.place_market_order(user, id, payload).await;
                 None
             }
             MarketEvent::TradeFailed { .. } => Some(event),
@@ -127,30 +128,34 @@ impl TradeRouter {
     }
 }
 
-fn to_emit_request(event: MarketEvent) -> EmitRequest {
+fn market_event_to_emit_request(event: MarketEvent) -> EmitRequest {
     let (room, name, body): (String, &str, Value) = match event {
-        MarketEvent::Quote { symbol, body } => (format!("quote:{symbol}"), "watchlist:quote", body),
-        MarketEvent::Portfolio { user, body } => {
-            (format!("portfolio:{user}"), "portfolio:updated", body)
+        MarketEvent::Quote { symbol, payload } => {
+            (format!("quote:{symbol}"), "watchlist:quote", payload)
         }
-        MarketEvent::TradeExecuted { user, body } => {
-            (format!("trades:{user}"), "trade:executed", body)
+        MarketEvent::Portfolio { user, payload } => {
+            (format!("portfolio:{user}"), "portfolio:updated", payload)
         }
-        MarketEvent::TradeFailed { user, body } => (format!("trades:{user}"), "trade:failed", body),
+        MarketEvent::TradeExecuted { user, payload } => {
+            (format!("trades:{user}"), "trade:executed", payload)
+        }
+        MarketEvent::TradeFailed { user, payload } => {
+            (format!("trades:{user}"), "trade:failed", payload)
+        }
     };
     let arg = to_raw_value(&body).expect("a JSON value serializes");
     EmitRequest {
         namespace: "/".to_owned(),
         rooms: vec![room],
-        except: Vec::new(),
+        excluded_rooms: Vec::new(),
         event: Event {
             name: name.to_owned(),
             args: vec![arg],
             attachments: Vec::new(),
         },
         volatile: false,
-        id: None,
-        local: false,
+        idempotency_key: None,
+        local_only: false,
     }
 }
 

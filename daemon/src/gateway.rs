@@ -1,8 +1,8 @@
 //! Assembles a node from its configuration: build, spawn, serve and drain. Contains only wiring.
 //!
-//! [`build`] opens the store, loads the history of recoverable rooms, starts the shard threads and
-//! returns a [`Gateway`]. [`Gateway::accept`] starts accepting clients, and [`Gateway::drain`]
-//! moves them to other nodes and shuts down.
+//! [`build_gateway`] opens the store, loads the history of recoverable rooms, starts the shard
+//! threads and returns a [`Gateway`]. [`Gateway::start_accepting`] starts accepting clients, and
+//! [`Gateway::drain`] moves them to other nodes and shuts down.
 
 mod acceptor;
 mod cluster;
@@ -31,43 +31,48 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use drain::DrainReport;
 pub(crate) use listening::LISTEN_BACKLOG;
 pub use listening::{ListenAddresses, bind};
-pub(crate) use settings::{RESERVED_FILES, access_policy, client_fd_limit, limit_rules};
-pub use settings::{file_limit, open_mongo};
-use settings::{linked_server_rules, mongo_sessions, public_settings, shard_settings, shards};
+pub(crate) use settings::{
+    RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, rate_limit_rules,
+};
+use settings::{
+    create_mongo_session_cache, create_shard_handles, linked_server_settings,
+    public_listener_settings, shard_settings,
+};
+pub use settings::{open_file_limit, open_mongo};
 
 use crate::{
-    acme::Acme,
-    admin_ui::{self, Monitor},
+    acme::AcmeManager,
+    admin_ui::{self, AdminUiMonitor},
     app::mongo_sessions::MongoSessionCache,
     clock::now_ms,
     config::{Channel, Config},
-    handler::{BoxFuture, Handler},
+    handler::{ApplicationHandler, BoxFuture},
     hooks::Hooks,
     http::{
         public::AppRoutes,
-        public_state::{AccessPolicy, PublicState},
+        public_state::{AccessPolicy, PublicListenerState},
     },
     hub::{Hub, LocalNode, feed},
     ids::IdGenerator,
-    limits::Limits,
+    limits::RateLimiter,
     link,
     linked_servers::LinkedServers,
     node::Node,
     peers::Peers,
     recovery::service::RecoveryService,
-    relay::Relay,
+    relay::ClusterRelay,
     reloadable::Reloadable,
     room_index::RoomIndex,
     shard::{
-        context::{DataPlane, NodeStatus, Phase},
-        jobs::JOB_CAPACITY,
-        thread::{self, ServeFn},
+        context::{DataPlane, NodePhase, NodeStatus},
+        jobs::JOB_QUEUE_CAPACITY,
+        thread::{self, ServeStreamFn},
     },
-    tls::{self, Certificate, ServerCert, TlsError},
+    tls::{self, CertificateHolder, ServerCert, TlsError},
 };
 
 /// Capacity of the queue of emits from handlers to the hub.
-const EMIT_CAPACITY: usize = 1024;
+const EMIT_QUEUE_CAPACITY: usize = 1024;
 
 /// Extension of systemd's start timeout that is requested repeatedly while the store opens.
 const SYSTEMD_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
@@ -77,15 +82,15 @@ const SYSTEMD_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 pub enum StartError {
     /// The store could not be opened.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    OpenStore(#[from] OpenError),
     /// Reading from the store failed.
     #[error("cannot read the store: {0}")]
-    Store(#[from] StoreError),
+    ReadStore(#[from] StoreError),
     /// A listener could not be bound.
-    #[error("cannot listen on {address} ({key}): {source}")]
-    Bind {
+    #[error("cannot listen on {address} ({setting_name}): {source}")]
+    BindListener {
         /// Name of the setting.
-        key: &'static str,
+        setting_name: &'static str,
         /// Address that could not be bound.
         address: SocketAddr,
         /// Underlying I/O error.
@@ -93,7 +98,7 @@ pub enum StartError {
     },
     /// A socket passed in by systemd socket activation cannot be used.
     #[error("cannot use the socket {name:?} passed by systemd: {reason}")]
-    ActivatedSocket {
+    UnusableSystemdSocket {
         /// Name of the socket.
         name: String,
         /// Description of the problem.
@@ -101,7 +106,7 @@ pub enum StartError {
     },
     /// The data directory cannot be created or written.
     #[error("node.data_dir = {dir:?} cannot be used: {source}")]
-    DataDir {
+    UnusableDataDir {
         /// Path of the directory.
         dir: std::path::PathBuf,
         /// Underlying I/O error.
@@ -109,7 +114,7 @@ pub enum StartError {
     },
     /// The admin socket cannot be created.
     #[error("cannot create the admin socket {path:?}: {source}")]
-    AdminSocket {
+    CreateAdminSocket {
         /// Path of the socket.
         path: std::path::PathBuf,
         /// Underlying I/O error.
@@ -117,16 +122,16 @@ pub enum StartError {
     },
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
-    Thread(#[source] io::Error),
+    SpawnThread(#[source] io::Error),
     /// The certificate or its key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The node cannot join the cluster.
     #[error("cannot join the cluster ([cluster]): {0}")]
-    Cluster(#[from] tidings_cluster::StartError),
+    JoinCluster(#[from] tidings_cluster::StartError),
     /// Setting up the application failed.
     #[error("{0}")]
-    Application(String),
+    ApplicationSetup(String),
 }
 
 impl StartError {
@@ -142,13 +147,13 @@ impl StartError {
 /// The application-specific parts that are plugged into a gateway.
 pub struct Application {
     /// Authorizes clients and handles their events.
-    pub handler: Arc<dyn Handler>,
+    pub client_handler: Arc<dyn ApplicationHandler>,
     /// Additional routes on the public listener.
-    pub routes: Arc<dyn AppRoutes>,
+    pub public_routes: Arc<dyn AppRoutes>,
     /// The Admin UI, if the handler serves its namespace.
-    pub admin_ui: Option<Arc<Monitor>>,
+    pub admin_ui: Option<Arc<AdminUiMonitor>>,
     /// Webhooks that the handler calls.
-    pub hooks: Hooks,
+    pub webhooks: Hooks,
 }
 
 /// Node services from which an [`Application`] is built.
@@ -157,14 +162,14 @@ pub struct AppDependencies {
     /// The open store.
     pub store: Store,
     /// The node's rate limits.
-    pub limits: Limits,
+    pub rate_limits: RateLimiter,
     /// Access to the other nodes of the cluster.
-    pub relay: Arc<Relay>,
+    pub cluster_relay: Arc<ClusterRelay>,
     /// Channels that clients may subscribe to.
     pub channels: Reloadable<BTreeMap<String, Channel>>,
     /// The application's MongoDB, if configured.
     pub mongo: Option<Mongo>,
-    /// Sessions that the application stores in that MongoDB.
+    /// Cache of the sessions that the application stores in its MongoDB, if configured.
     pub mongo_sessions: Option<MongoSessionCache>,
 }
 
@@ -172,22 +177,24 @@ pub struct AppDependencies {
 #[derive(Clone, Debug, Default)]
 pub struct TestOptions {
     /// Path that serves raw Engine.IO, for conformance tests.
-    pub raw_path: Option<String>,
+    pub raw_engine_io_path: Option<String>,
 }
 
-/// A node that is fully built, but does not accept clients until [`Gateway::accept`] is called.
+/// A node that is fully built, but does not accept clients until [`Gateway::start_accepting`] is
+/// called.
 pub struct Gateway {
     node: Arc<Node>,
-    limits: Limits,
+    rate_limits: RateLimiter,
     store: Store,
-    shards: Vec<JoinHandle<()>>,
+    shard_threads: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
-    /// Task that feeds committed events to the shards. Ends when the history is closed.
-    feed: tokio::task::JoinHandle<()>,
-    stop: CancellationToken,
-    drain: crate::config::Drain,
+    /// Task that delivers committed events of recoverable rooms to the shards. Ends when the
+    /// history is closed.
+    history_delivery_task: tokio::task::JoinHandle<()>,
+    shutdown_token: CancellationToken,
+    drain: crate::config::DrainSettings,
     channels: Reloadable<BTreeMap<String, Channel>>,
-    access: Reloadable<AccessPolicy>,
+    access_policy: Reloadable<AccessPolicy>,
 }
 
 /// Opens the store in the configured data directory.
@@ -196,10 +203,12 @@ pub fn open_store(config: &Config) -> Result<(Store, OpenReport), OpenError> {
 }
 
 /// Loads the TLS certificate, if any, and the ACME client that renews it, if configured.
-fn load_certificate(config: &Config) -> Result<(Option<ServerCert>, Option<Acme>), TlsError> {
-    match Acme::open(&config.acme, &config.node.data_dir)? {
+fn load_certificate(
+    config: &Config,
+) -> Result<(Option<ServerCert>, Option<AcmeManager>), TlsError> {
+    match AcmeManager::open(&config.acme, &config.node.data_dir)? {
         Some((acme, server_cert)) => Ok((Some(server_cert), Some(acme))),
-        None => Ok((tls::acceptor(config.tls.as_ref())?, None)),
+        None => Ok((tls::load_server_cert(config.tls.as_ref())?, None)),
     }
 }
 
@@ -220,19 +229,20 @@ async fn open_store_and_log(config: &Config) -> Result<(Store, OpenReport), Star
             }
         }
     };
-    let (store, report) = opened.map_err(|error| StartError::Application(error.to_string()))??;
+    let (store, report) =
+        opened.map_err(|error| StartError::ApplicationSetup(error.to_string()))??;
     tracing::info!(
-        fresh = report.fresh,
-        rebuilt = ?report.rebuilt,
-        clean_stop = report.clean_stop,
-        took = ?report.took,
+        fresh = report.is_newly_created,
+        rebuilt = ?report.corrupt_copy_path,
+        clean_stop = report.was_closed_cleanly,
+        took = ?report.open_duration,
         "store open"
     );
     Ok((store, report))
 }
 
 /// Builds a node: opens the store, then starts everything that depends on it.
-pub async fn build<F>(
+pub async fn build_gateway<F>(
     config: &Config,
     test_options: TestOptions,
     application: F,
@@ -240,36 +250,36 @@ pub async fn build<F>(
 where
     F: AsyncFnOnce(AppDependencies) -> Result<Application, String>,
 {
-    let (server_cert, acme) = load_certificate(config)?;
-    let certificate = Arc::new(Certificate::new(server_cert, acme.is_some()));
+    let (server_cert, acme_client) = load_certificate(config)?;
+    let certificate = Arc::new(CertificateHolder::new(server_cert, acme_client.is_some()));
     let (store, report) = open_store_and_log(config).await?;
-    let limits = Limits::new(limit_rules(config));
-    limits.load(&store, now_ms()).await?;
+    let rate_limits = RateLimiter::new(rate_limit_rules(config));
+    rate_limits.load_windows(&store, now_ms()).await?;
     let peers = Arc::new(Peers::default());
-    let relay = Relay::new(peers.clone());
+    let relay = ClusterRelay::new(peers.clone());
     relay.set_session_store(store.clone());
-    relay.expect_nodes(config.cluster.size);
-    if report.fresh {
-        relay.mark_new();
+    relay.set_expected_cluster_size(config.cluster.size);
+    if report.is_newly_created {
+        relay.mark_started_with_empty_store();
     }
     let channels = Reloadable::new(config.channels.clone());
     let mongo = open_mongo(config)?;
-    let mongo_sessions = mongo_sessions(config, mongo.as_ref(), &store);
+    let mongo_sessions = create_mongo_session_cache(config, mongo.as_ref(), &store);
     let dependencies = AppDependencies {
         store: store.clone(),
-        limits: limits.clone(),
-        relay: relay.clone(),
+        rate_limits: rate_limits.clone(),
+        cluster_relay: relay.clone(),
         channels: channels.clone(),
         mongo: mongo.clone(),
         mongo_sessions: mongo_sessions.clone(),
     };
     let application = application(dependencies)
         .await
-        .map_err(StartError::Application)?;
+        .map_err(StartError::ApplicationSetup)?;
 
-    let generation = cluster::next_generation(&store).await?;
+    let generation = cluster::allocate_boot_generation(&store).await?;
     // Peer requests are served once the node is attached to the relay, further down.
-    let cluster = match cluster::settings(config, &store, generation).await? {
+    let cluster = match cluster::build_cluster_config(config, &store, generation).await? {
         Some(cluster) => Some(Cluster::start(cluster, relay.clone()).await?),
         None => None,
     };
@@ -284,19 +294,19 @@ where
     .await?;
     // A standalone node never sees ids from another boot.
     let boot = cluster.as_ref().map_or(0, |_| generation);
-    let (shards, mailboxes) = shards(config);
+    let (shards, mailboxes) = create_shard_handles(config);
     let room_index = Arc::new(RoomIndex::default());
     let hub = Arc::new(Hub::new(shards.clone(), room_index.clone()));
-    let (jobs, job_queue) = mpsc::channel(JOB_CAPACITY);
-    let (emits, emit_queue) = mpsc::channel(EMIT_CAPACITY);
+    let (control_plane_job_tx, job_queue) = mpsc::channel(JOB_QUEUE_CAPACITY);
+    let (handler_emit_tx, emit_queue) = mpsc::channel(EMIT_QUEUE_CAPACITY);
     let plane = Arc::new(DataPlane {
         settings: shard_settings(config),
-        handler: application.handler,
+        client_handler: application.client_handler,
         shards,
         room_index,
-        linked_servers: LinkedServers::new(linked_server_rules(config)),
-        limits: limits.clone(),
-        recovery: RecoveryService::new(
+        linked_servers: LinkedServers::new(linked_server_settings(config)),
+        limits: rate_limits.clone(),
+        recovery_service: RecoveryService::new(
             store.clone(),
             rooms.history,
             generation,
@@ -304,127 +314,131 @@ where
             config.recovery.memory,
         ),
         peers,
-        jobs,
-        emits,
-        ids: IdGenerator::new(&config.node.name, boot),
+        control_plane_job_tx,
+        handler_emit_tx,
+        id_generator: IdGenerator::new(&config.node.name, boot),
         status: NodeStatus::default(),
     });
     let local = Arc::new(LocalNode {
-        plane: plane.clone(),
+        data_plane: plane.clone(),
         hub,
     });
     let node = Arc::new(Node {
-        local: local.clone(),
+        local_node: local.clone(),
         relay: relay.clone(),
         mongo: mongo.clone(),
         mongo_sessions: mongo_sessions.clone(),
         certificate,
-        acme,
-        hooks: application.hooks.clone(),
-        streams: crate::streams::metrics_for_streams(&config.mongodb.streams),
+        acme_client,
+        webhooks: application.webhooks.clone(),
+        change_stream_metrics: crate::streams::create_stream_metrics(&config.mongodb.streams),
         public_addr: OnceLock::new(),
         cluster_health: Default::default(),
     });
-    let access = Reloadable::new(access_policy(config));
-    let public_state = PublicState::new(
+    let access_policy = Reloadable::new(access_policy(config));
+    let public_state = PublicListenerState::new(
         node.clone(),
-        public_settings(config, test_options),
-        access.clone(),
-        application.routes,
+        public_listener_settings(config, test_options),
+        access_policy.clone(),
+        application.public_routes,
     );
-    node.recovery
-        .reconnect_allowance()
-        .load_deadline(&store)
+    node.recovery_service
+        .reconnect_limit_exemptions()
+        .load_reconnect_deadline(&store)
         .await?;
     let public_state = Arc::new(public_state);
-    let serve: ServeFn =
-        Arc::new(move |shard, stream, peer, way| public_state.serve(shard, stream, peer, way));
+    let serve: ServeStreamFn = Arc::new(move |shard, stream, peer, way| {
+        public_state.spawn_connection_task(shard, stream, peer, way)
+    });
     let mut threads = Vec::new();
     for (index, mailbox) in mailboxes.into_iter().enumerate() {
         let thread = thread::spawn(plane.clone(), serve.clone(), index, mailbox);
-        let thread = thread.map_err(StartError::Thread)?;
+        let thread = thread.map_err(StartError::SpawnThread)?;
         threads.push(thread);
     }
     let tasks = TaskTracker::new();
-    let stop = CancellationToken::new();
-    tasks.spawn(boxed(tasks::run_jobs(job_queue, stop.clone())));
-    tasks.spawn(boxed(tasks::run_emits(
+    let shutdown_token = CancellationToken::new();
+    tasks.spawn(box_future(tasks::run_shard_jobs(
+        job_queue,
+        shutdown_token.clone(),
+    )));
+    tasks.spawn(box_future(tasks::publish_emits_from_handlers(
         node.clone(),
         emit_queue,
-        stop.clone(),
+        shutdown_token.clone(),
     )));
-    let housekeeping = (node.clone(), limits.clone(), store.clone());
-    tasks.spawn(boxed(tasks::run_housekeeping(
+    let housekeeping = (node.clone(), rate_limits.clone(), store.clone());
+    tasks.spawn(box_future(tasks::run_housekeeping(
         housekeeping.0,
         housekeeping.1,
         housekeeping.2,
-        stop.clone(),
+        shutdown_token.clone(),
     )));
-    tasks.spawn(until_cancelled(
-        stop.clone(),
-        tasks::retry_record_updates(node.clone()),
+    tasks.spawn(run_until_cancelled(
+        shutdown_token.clone(),
+        tasks::retry_recovery_record_updates(node.clone()),
     ));
     if cluster.is_some() || config.cluster.size > 1 {
         let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
-        tasks.spawn(until_cancelled(stop.clone(), monitor));
+        tasks.spawn(run_until_cancelled(shutdown_token.clone(), monitor));
     }
     if let Some(mongo) = mongo {
-        tasks.spawn(until_cancelled(stop.clone(), async move {
-            mongo.watch_health().await;
+        tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
+            mongo.run_health_pings().await;
         }));
     }
     if let Some(mongo_sessions) = mongo_sessions {
         let hub = local.hub.clone();
-        tasks.spawn(until_cancelled(stop.clone(), async move {
-            mongo_sessions.watch(hub).await;
+        tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
+            mongo_sessions.watch_ended_sessions(hub).await;
         }));
     }
-    relay.attach(&local);
-    tasks.spawn(until_cancelled(
-        stop.clone(),
+    relay.attach_local_node(&local);
+    tasks.spawn(run_until_cancelled(
+        shutdown_token.clone(),
         link::run_failover_loop(local.clone()),
     ));
     let presence = (relay.clone(), local.clone());
-    tasks.spawn(until_cancelled(stop.clone(), async move {
-        presence.0.run_presence(presence.1).await;
+    tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
+        presence.0.run_presence_sync(presence.1).await;
     }));
-    let hooks = (application.hooks, store.clone());
+    let hooks = (application.webhooks, store.clone());
     let parts = (local.clone(), relay.clone());
-    tasks.spawn(until_cancelled(stop.clone(), async move {
-        hooks.0.run(hooks.1, parts).await;
+    tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
+        hooks.0.run_workers(hooks.1, parts).await;
     }));
     if let Some(watch) = application.admin_ui {
         relay.set_admin_view(&watch);
-        tasks.spawn(until_cancelled(
-            stop.clone(),
-            admin_ui::run(local.clone(), watch),
+        tasks.spawn(run_until_cancelled(
+            shutdown_token.clone(),
+            admin_ui::run_monitor(local.clone(), watch),
         ));
     }
-    let feed = tokio::spawn(feed::run(local, rooms.events));
+    let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
     if let Some(cluster) = cluster {
-        relay.peers.join(cluster.clone());
-        tasks.spawn(until_cancelled(
-            stop.clone(),
+        relay.peers.attach_cluster(cluster.clone());
+        tasks.spawn(run_until_cancelled(
+            shutdown_token.clone(),
             relay.clone().run_latest_value_fetcher(),
         ));
-        tasks.spawn(boxed(tasks::sync_limit_counters(
-            limits.clone(),
+        tasks.spawn(box_future(tasks::sync_rate_limit_counters(
+            rate_limits.clone(),
             cluster,
-            stop.clone(),
+            shutdown_token.clone(),
         )));
     }
     let drain = config.drain.clone();
     Ok(Gateway {
         node,
-        limits,
+        rate_limits,
         store,
-        shards: threads,
+        shard_threads: threads,
         tasks,
-        feed,
-        stop,
+        history_delivery_task,
+        shutdown_token,
         drain,
         channels,
-        access,
+        access_policy,
     })
 }
 
@@ -435,8 +449,8 @@ impl Gateway {
     }
 
     /// Returns the node's rate limits.
-    pub(crate) fn limits(&self) -> &Limits {
-        &self.limits
+    pub(crate) fn rate_limits(&self) -> &RateLimiter {
+        &self.rate_limits
     }
 
     /// Returns the channels that clients may subscribe to.
@@ -445,54 +459,55 @@ impl Gateway {
     }
 
     /// Returns the access policy of the public listener.
-    pub(crate) fn access(&self) -> &Reloadable<AccessPolicy> {
-        &self.access
+    pub(crate) fn access_policy(&self) -> &Reloadable<AccessPolicy> {
+        &self.access_policy
     }
 
     /// Spawns an application task that is cancelled when the node stops.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(until_cancelled(self.stop.clone(), work));
+    pub fn spawn_until_shutdown(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(run_until_cancelled(self.shutdown_token.clone(), work));
     }
 
     /// Spawns a server task that the drain waits for. The task must finish its in-flight work and
     /// return once [`Gateway::shutdown_token`] is cancelled.
-    pub fn spawn_tracked(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(boxed(work));
+    pub fn spawn_graceful_shutdown_task(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(box_future(work));
     }
 
     /// Returns a token that is cancelled once clients have been moved away and emits are no longer
     /// accepted.
     pub fn shutdown_token(&self) -> CancellationToken {
-        self.stop.clone()
+        self.shutdown_token.clone()
     }
 
     /// Starts accepting clients from `listener`. While the node drains, they are told to retry
     /// later.
-    pub fn accept(&self, listener: TcpListener) -> io::Result<()> {
-        let (node, stop) = (self.node.clone(), self.stop.clone());
+    pub fn start_accepting(&self, listener: TcpListener) -> io::Result<()> {
+        let (node, stop) = (self.node.clone(), self.shutdown_token.clone());
         let _ = node.public_addr.set(listener.local_addr()?);
-        acceptor::start(node, listener.into_std()?, &self.tasks, stop)
+        acceptor::spawn_acceptor_thread(node, listener.into_std()?, &self.tasks, stop)
     }
 
     /// Waits until the node has joined its cluster, if any, and has copied the cluster's sessions,
     /// users and keys. Before it has joined, emits would not be forwarded in either direction.
-    pub async fn wait_until_joined(&self) {
+    pub async fn wait_until_cluster_joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
-            cluster.ready().await;
-            self.node.relay.synchronize().await;
-            history::await_promotion(self.node.recovery.history()).await;
+            cluster.wait_until_ready().await;
+            self.node.relay.wait_until_synchronized().await;
+            history::wait_until_quorum_member(self.node.recovery_service.event_log()).await;
         }
     }
 
     /// Marks the node as ready for clients.
     pub fn mark_ready(&self) {
-        self.node.advance_phase(Phase::Ready);
+        self.node.advance_phase(NodePhase::Ready);
     }
 }
 
 /// Runs `work` until `stop` is cancelled, so that it cannot outlive the node. The future is boxed
 /// so that tokio's spawn code is instantiated only once.
-fn until_cancelled(
+fn run_until_cancelled(
     stop: CancellationToken,
     work: impl Future<Output = ()> + Send + 'static,
 ) -> BoxFuture<()> {
@@ -505,8 +520,9 @@ fn until_cancelled(
     })
 }
 
-/// Boxes a task that ends by itself, giving it the same type as those from `until_cancelled`.
-fn boxed(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
+/// Boxes a task that ends by itself, giving it the same type as the tasks from
+/// `run_until_cancelled`.
+fn box_future(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
     Box::pin(work)
 }
 

@@ -48,38 +48,38 @@ use crate::{
     protocol::reason::Reason,
 };
 pub(crate) use client::HookError;
-use connections::UserKey;
+use connections::NamespacedUserId;
 use hook::QueuedEvent;
 pub(crate) use hook::{Hook, HookRequest, HookResult};
 pub(crate) use queue::QueueFull;
 pub(crate) use response::{HookRejection, HookResponse};
 
 /// Names of the hook events for a client's connect and disconnect.
-const CONNECT_EVENT: &str = "connect";
-const DISCONNECT_EVENT: &str = "disconnect";
+const CONNECT_EVENT_NAME: &str = "connect";
+const DISCONNECT_EVENT_NAME: &str = "disconnect";
 
-/// Peer query: which of the given sockets has the peer taken over?
-const SOCKETS_QUERY: &str = "hooks:here";
+/// Name of the query that asks other nodes which of the given sockets have reconnected to them.
+const RECONNECTED_SOCKETS_QUERY_NAME: &str = "hooks:here";
 
-/// Peer query: which of the given users are connected to the peer?
-const USERS_QUERY: &str = "hooks:present";
+/// Name of the query that asks other nodes which of the given users are connected to them.
+const CONNECTED_USERS_QUERY_NAME: &str = "hooks:present";
 
-/// Maximum number of pending snapshot requests. Each occupies a control plane job, which logins
-/// also need.
-const MAX_PENDING_SNAPSHOTS: usize = 256;
+/// Maximum number of pending requests to hooks for a subscriber's initial data. Each occupies a
+/// control plane job, which logins also need.
+const MAX_PENDING_SNAPSHOT_REQUESTS: usize = 256;
 
 /// All hooks of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Hooks {
     hooks: Arc<[Arc<Hook>]>,
-    snapshot_permits: Arc<Semaphore>,
+    snapshot_request_permits: Arc<Semaphore>,
 }
 
 impl Default for Hooks {
     fn default() -> Self {
         Self {
             hooks: Arc::new([]),
-            snapshot_permits: Arc::new(Semaphore::new(MAX_PENDING_SNAPSHOTS)),
+            snapshot_request_permits: Arc::new(Semaphore::new(MAX_PENDING_SNAPSHOT_REQUESTS)),
         }
     }
 }
@@ -104,20 +104,21 @@ impl Hooks {
     }
 
     /// Returns the first hook that handles `event` in `namespace`.
-    pub(crate) fn find_handler(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
+    pub(crate) fn find_hook_for_event(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
         self.hooks
             .iter()
-            .find(|hook| hook.handles(namespace, event))
+            .find(|hook| hook.handles_event(namespace, event))
     }
 
     /// Returns whether any hook decides on the admission of clients to `namespace`.
     pub(crate) fn has_connect_hook(&self, namespace: &str) -> bool {
-        self.find_handler(namespace, CONNECT_EVENT).is_some()
+        self.find_hook_for_event(namespace, CONNECT_EVENT_NAME)
+            .is_some()
     }
 
     /// Asks all connect hooks of the namespace whether a new or recovering client may connect. The
     /// client is admitted once all have allowed it. `reject` builds the effect for a rejection.
-    pub(crate) fn request_admission(
+    pub(crate) fn request_connect_approval(
         &self,
         context: &mut SocketContext<'_>,
         reject: impl Fn(HookRejection) -> Effect + Clone + Send + 'static,
@@ -126,19 +127,19 @@ impl Hooks {
         let deciding = self
             .hooks
             .iter()
-            .filter(|it| it.handles(&namespace, CONNECT_EVENT));
+            .filter(|it| it.handles_event(&namespace, CONNECT_EVENT_NAME));
         let deciding: Vec<_> = deciding.collect();
         let remaining = Arc::new(AtomicUsize::new(deciding.len()));
         for hook in deciding {
             let (remaining, reject) = (remaining.clone(), reject.clone());
-            hook.request_admission(context, move |response| match response {
+            hook.request_connect_approval(context, move |response| match response {
                 Ok(HookResponse {
                     rejection: Some(rejection),
                     ..
                 }) => vec![reject(rejection)],
-                Ok(_) if remaining.fetch_sub(1, Relaxed) == 1 => vec![Effect::Admit],
+                Ok(_) if remaining.fetch_sub(1, Relaxed) == 1 => vec![Effect::AdmitClient],
                 Ok(_) => Vec::new(),
-                Err(_) => vec![Effect::Defer],
+                Err(_) => vec![Effect::CloseForRetry],
             });
         }
     }
@@ -147,8 +148,8 @@ impl Hooks {
     pub(crate) fn on_connect(&self, socket: &SocketView<'_>) {
         for hook in self.hooks.iter() {
             // Hooks that handle `connect` already track the client since its admission.
-            if hook.handles(socket.namespace, DISCONNECT_EVENT)
-                && !hook.handles(socket.namespace, CONNECT_EVENT)
+            if hook.handles_event(socket.namespace, DISCONNECT_EVENT_NAME)
+                && !hook.handles_event(socket.namespace, CONNECT_EVENT_NAME)
             {
                 hook.on_connect(socket);
             }
@@ -158,13 +159,14 @@ impl Hooks {
     /// Called when a client has disconnected.
     pub(crate) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
         for hook in self.hooks.iter() {
-            if hook.handles(socket.namespace, DISCONNECT_EVENT) {
+            if hook.handles_event(socket.namespace, DISCONNECT_EVENT_NAME) {
                 hook.on_disconnect(socket, reason);
             }
         }
     }
 
-    /// Responds to a peer's `SOCKETS_QUERY` or `USERS_QUERY`. Returns `None` for other events.
+    /// Responds to a peer's `RECONNECTED_SOCKETS_QUERY_NAME` or `CONNECTED_USERS_QUERY_NAME`.
+    /// Returns `None` for other events.
     pub(crate) fn handle_peer_query(
         &self,
         event: &str,
@@ -173,14 +175,16 @@ impl Hooks {
         let query = args.first()?.get();
         let hooks = self.hooks.iter();
         let response = match event {
-            SOCKETS_QUERY => {
+            RECONNECTED_SOCKETS_QUERY_NAME => {
                 let sockets: Vec<(String, u64)> = serde_json::from_str(query).ok()?;
-                let found = hooks.flat_map(|hook| hook.connections.superseded(&sockets));
+                let found = hooks
+                    .flat_map(|hook| hook.connection_tracker.filter_reconnected_sockets(&sockets));
                 serde_json::value::to_raw_value(&found.collect::<Vec<_>>())
             }
-            USERS_QUERY => {
-                let users: Vec<UserKey> = serde_json::from_str(query).ok()?;
-                let found = hooks.flat_map(|hook| hook.connections.connected_users(&users));
+            CONNECTED_USERS_QUERY_NAME => {
+                let users: Vec<NamespacedUserId> = serde_json::from_str(query).ok()?;
+                let found =
+                    hooks.flat_map(|hook| hook.connection_tracker.filter_connected_users(&users));
                 serde_json::value::to_raw_value(&found.collect::<HashSet<_>>())
             }
             _ => return None,
@@ -188,16 +192,16 @@ impl Hooks {
         response.ok()
     }
 
-    /// Requests the initial snapshot for a subscriber. The request is queued when the future is
-    /// first polled.
-    pub(crate) fn snapshot(
+    /// Asks `hook` for the initial data (snapshot) of a new subscriber. The request is queued when
+    /// the future is first polled.
+    pub(crate) fn request_snapshot(
         &self,
         hook: &Arc<Hook>,
         socket: &SocketView<'_>,
         request: HookRequest,
     ) -> impl Future<Output = HookResult> + Send + use<> {
         let payload = hook.build_payload(socket, request);
-        let (hook, permits) = (hook.clone(), self.snapshot_permits.clone());
+        let (hook, permits) = (hook.clone(), self.snapshot_request_permits.clone());
         async move {
             let _permit = permits.try_acquire().map_err(|_| HookError::QueueFull)?;
             let (reply, response) = oneshot::channel();
@@ -206,7 +210,7 @@ impl Hooks {
                 Vec::new()
             };
             let event = QueuedEvent::new(payload, Box::new(reply));
-            hook.push(event, false)
+            hook.push_to_queue(event, false)
                 .map_err(|QueueFull| HookError::QueueFull)?;
             response.await.unwrap_or(Err(HookError::Timeout))
         }
@@ -221,7 +225,7 @@ impl Hooks {
     }
 
     /// Runs the workers of all hooks for the lifetime of the node.
-    pub(crate) async fn run(&self, store: Store, deps: worker::WorkerDeps) {
+    pub(crate) async fn run_workers(&self, store: Store, deps: worker::WorkerDeps) {
         worker::run(&self.hooks, &store, deps).await;
     }
 }

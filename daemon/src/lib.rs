@@ -22,7 +22,7 @@
 //! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
 //! | `cursor` | dataplane | PURE: positions in the recovery history |
 //! | `event` | dataplane | events in transit and in storage |
-//! | `handler` | dataplane | the `Handler` trait for application logic |
+//! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
 //! | `recovery` | dataplane | recoverable rooms: event history and socket records |
 //! | `peers` | dataplane | outbound traffic to other nodes |

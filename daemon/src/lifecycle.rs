@@ -38,11 +38,11 @@ use tokio::{
 };
 
 use crate::{
-    admin_ui::{AdminUiHandler, Monitor, Operator},
+    admin_ui::{AdminUiHandler, AdminUiMonitor, OperatorAccount},
     app::{
         accounts::{AccountOptions, Accounts},
         auth::Authenticator,
-        channels::{Channels, LinkedNamespaces, SnapshotReader},
+        channels::{ChannelHandler, LinkedNamespaces, SnapshotReader},
     },
     config::{AuthMode, Config, LogFormat},
     demo,
@@ -50,54 +50,54 @@ use crate::{
     gateway::{
         self, AppDependencies, Application, Gateway, ListenAddresses, StartError, TestOptions,
     },
-    handler::Handler,
+    handler::ApplicationHandler,
     hooks::Hooks,
     http::{
-        client_files::ClientFiles, login::LoginRoutes, private::Api, site::Site,
-        webtransport::WebTransport,
+        client_files::ClientBundleFiles, login::LoginRoutes, private::PrivateApi,
+        site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
-    limits::Limits,
+    limits::RateLimiter,
     redis::RedisServer,
-    relay::Relay,
+    relay::ClusterRelay,
     reloadable::Reloadable,
     streams,
     tls::ServerCert,
 };
 use log_format::LineWriter;
-use reload::Reloader;
+use reload::ConfigReloader;
 use shutdown::ShutdownCause;
-use socket_activation::ActivatedSockets;
+use socket_activation::SystemdActivatedSockets;
 
-/// Runs a node until it shuts down. A reload reads `file`, or else the file named by
+/// Runs a node until it shuts down. A reload reads `config_file`, or else the file named by
 /// `TIDINGS_CONFIG`.
-pub fn serve(config: Config, file: Option<PathBuf>) -> ExitCode {
-    run(config, RunMode::Serve { file })
+pub fn serve(config: Config, config_file: Option<PathBuf>) -> ExitCode {
+    init_and_run_node(config, RunMode::Serve { config_file })
 }
 
 /// Runs a node with the demo market, users and page. With a trader setup, the page also accepts
 /// orders.
-pub fn demo(config: Config, trader: Option<demo::trader::TraderSetup>) -> ExitCode {
-    run(config, RunMode::Demo { trader })
+pub fn serve_demo(config: Config, trader_setup: Option<demo::trader::TraderSetup>) -> ExitCode {
+    init_and_run_node(config, RunMode::Demo { trader_setup })
 }
 
 /// Command that the node was started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RunMode {
     /// `tidings serve`, with the configuration file to reload from.
-    Serve { file: Option<PathBuf> },
+    Serve { config_file: Option<PathBuf> },
     /// `tidings demo`.
     Demo {
-        trader: Option<demo::trader::TraderSetup>,
+        trader_setup: Option<demo::trader::TraderSetup>,
     },
 }
 
-fn run(config: Config, mode: RunMode) -> ExitCode {
+fn init_and_run_node(config: Config, mode: RunMode) -> ExitCode {
     // Must come first: it modifies the environment, which is safe only while there is one thread.
-    let activated = ActivatedSockets::take();
+    let activated = SystemdActivatedSockets::take_from_env();
     init_logging(&config, matches!(mode, RunMode::Demo { .. }));
-    let outcome = match control::start() {
+    let outcome = match control::start_runtime() {
         Ok(runtime) => runtime.block_on(async { run_node(config, mode, activated?).await }),
-        Err(error) => Err(StartError::Thread(error)),
+        Err(error) => Err(StartError::SpawnThread(error)),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,
@@ -117,64 +117,66 @@ fn run(config: Config, mode: RunMode) -> ExitCode {
 async fn run_node(
     config: Config,
     mode: RunMode,
-    activated: ActivatedSockets,
+    activated: SystemdActivatedSockets,
 ) -> Result<bool, StartError> {
-    let mut stop = StopSignals::new().map_err(StartError::Thread)?;
+    let mut stop = StopSignals::new().map_err(StartError::SpawnThread)?;
     // From here on, SIGHUP no longer terminates the process.
-    let hangup = signal(SignalKind::hangup()).map_err(StartError::Thread)?;
+    let hangup = signal(SignalKind::hangup()).map_err(StartError::SpawnThread)?;
     let (served, demo) = match mode {
-        RunMode::Serve { file } => (Some(file), None),
-        RunMode::Demo { trader } => (None, Some(trader)),
+        RunMode::Serve { config_file } => (Some(config_file), None),
+        RunMode::Demo { trader_setup } => (None, Some(trader_setup)),
     };
     let demo = demo.as_ref().map(Option::as_ref);
     std::fs::create_dir_all(&config.node.data_dir)
-        .map_err(data_dir_error(&config.node.data_dir))?;
+        .map_err(data_dir_error_mapper(&config.node.data_dir))?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
     let mut accounts = None;
-    let gateway = gateway::build(&config, TestOptions::default(), async |foundation| {
+    let gateway = gateway::build_gateway(&config, TestOptions::default(), async |foundation| {
         let (opened, application) = build_application(&config, foundation, demo.is_some()).await?;
         accounts = Some(opened);
         Ok(application)
     })
     .await?;
     let accounts = accounts.expect("a built gateway has opened its accounts");
-    let bound = bind(&config, &gateway, activated).await?;
-    let created = accounts.keys().create_machine_key(&config.node.data_dir);
-    created.map_err(data_dir_error(&config.node.data_dir))?;
+    let bound = bind_listeners(&config, &gateway, activated).await?;
+    let created = accounts
+        .api_keys()
+        .create_local_server_key(&config.node.data_dir);
+    created.map_err(data_dir_error_mapper(&config.node.data_dir))?;
     let (reload, reloads) = mpsc::channel(reload::MAX_QUEUED_RELOADS);
-    let api = Api::new(
+    let api = PrivateApi::new(
         gateway.node().clone(),
         accounts.clone(),
         gateway.channels().clone(),
-        gateway.access().clone(),
+        gateway.access_policy().clone(),
         &config,
     );
-    let api = Arc::new(api.with_reload(reload));
+    let api = Arc::new(api.with_reload_channel(reload));
     if let Some(plan) = demo {
-        demo::start(&gateway, &accounts, plan, bound.listening.private)
+        demo::start_demo(&gateway, &accounts, plan, bound.addresses.private)
             .await
-            .map_err(StartError::Application)?;
+            .map_err(StartError::ApplicationSetup)?;
     }
-    let mut listening = bound.listening.clone();
-    let (mut public, redis, quic) = bound.serve_private(&gateway, &api);
-    if let Some(file) = served {
-        let reloader = Reloader {
-            config: config.clone(),
-            file,
+    let mut listening = bound.addresses.clone();
+    let (mut public, redis, quic) = bound.start_private_listeners(&gateway, &api);
+    if let Some(config_file) = served {
+        let reloader = ConfigReloader {
+            running_config: config.clone(),
+            config_file,
             node: gateway.node().clone(),
-            limits: gateway.limits().clone(),
+            rate_limits: gateway.rate_limits().clone(),
             accounts: accounts.clone(),
             channels: gateway.channels().clone(),
-            access: gateway.access().clone(),
+            access_policy: gateway.access_policy().clone(),
             certificate_watcher: Default::default(),
         };
-        gateway.spawn(reloader.run(hangup, reloads));
+        gateway.spawn_until_shutdown(reloader.run(hangup, reloads));
     }
     // Cancel-safe: a node that is shutting down no longer needs to join.
     let joined = tokio::select! {
-        joined = joining::wait(&gateway, &mut public) => Ok(joined.map_err(StartError::Thread)?),
+        joined = joining::wait_for_cluster_join(&gateway, &mut public) => Ok(joined.map_err(StartError::SpawnThread)?),
         cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()) => Err(cause),
     };
     let watchdog_started = match joined {
@@ -183,32 +185,36 @@ async fn run_node(
     };
     gateway.mark_ready();
     for listener in public {
-        gateway.accept(listener).map_err(StartError::Thread)?;
+        gateway
+            .start_accepting(listener)
+            .map_err(StartError::SpawnThread)?;
     }
     if let Some(quic) = quic {
-        gateway.spawn_tracked(quic.serve(gateway.shutdown_token()));
+        gateway.spawn_graceful_shutdown_task(quic.serve(gateway.shutdown_token()));
     }
     if let Some(redis) = redis {
         let node = gateway.node();
         let emitters = RedisServer::new(
-            accounts.keys().clone(),
-            node.local.clone(),
+            accounts.api_keys().clone(),
+            node.local_node.clone(),
             node.relay().clone(),
             config.limits.api_body,
         );
-        gateway.spawn_tracked(Arc::new(emitters).serve(redis, gateway.shutdown_token()));
+        gateway.spawn_graceful_shutdown_task(
+            Arc::new(emitters).serve(redis, gateway.shutdown_token()),
+        );
     }
     gateway.node().certificate.warn_if_invalid();
-    spawn_change_streams(&config, &gateway);
+    spawn_mongo_change_streams(&config, &gateway);
     // Started only now, because the CA validates through the public listener.
-    if let Some(acme) = gateway.node().acme.clone() {
-        gateway.spawn(acme.run(gateway.node().certificate.clone()));
+    if let Some(acme) = gateway.node().acme_client.clone() {
+        gateway.spawn_until_shutdown(acme.run_renewal_loop(gateway.node().certificate.clone()));
     }
     let cluster = gateway.node().relay().cluster();
     listening.cluster = cluster.map(tidings_cluster::Cluster::address);
     announce_ready(&config, &listening, demo)?;
     if !watchdog_started {
-        gateway.spawn(watchdog::run(gateway.node().clone()));
+        gateway.spawn_until_shutdown(watchdog::run(gateway.node().clone()));
     }
     let cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()).await;
     tracing::info!(deadline = ?config.drain.deadline, "draining");
@@ -233,21 +239,26 @@ async fn run_node(
 }
 
 /// Returns a function that wraps an I/O error in the data directory.
-fn data_dir_error(dir: &Path) -> impl Fn(io::Error) -> StartError {
-    move |source| StartError::DataDir {
+fn data_dir_error_mapper(dir: &Path) -> impl Fn(io::Error) -> StartError {
+    move |source| StartError::UnusableDataDir {
         dir: dir.to_owned(),
         source,
     }
 }
 
 /// Starts a task for each configured MongoDB change stream.
-fn spawn_change_streams(config: &Config, gateway: &Gateway) {
+fn spawn_mongo_change_streams(config: &Config, gateway: &Gateway) {
     let node = gateway.node();
     let Some(mongo) = &node.mongo else { return };
-    for (stream, metrics) in config.mongodb.streams.iter().zip(&node.streams) {
-        let (local, mongo) = (node.local.clone(), mongo.clone());
+    for (stream, metrics) in config
+        .mongodb
+        .streams
+        .iter()
+        .zip(&node.change_stream_metrics)
+    {
+        let (local, mongo) = (node.local_node.clone(), mongo.clone());
         let context = streams::StreamContext::new(local, mongo, stream.clone(), metrics.clone());
-        gateway.spawn_tracked(streams::run(context));
+        gateway.spawn_graceful_shutdown_task(streams::run_change_stream(context));
     }
 }
 
@@ -259,8 +270,8 @@ async fn build_application(
 ) -> Result<(Accounts, Application), String> {
     let AppDependencies {
         store,
-        limits,
-        relay,
+        rate_limits,
+        cluster_relay,
         channels,
         mongo,
         mongo_sessions,
@@ -270,9 +281,9 @@ async fn build_application(
         cookie_secrets: config.auth.secrets.clone(),
         api_key: config.auth.api_key.clone(),
         is_clustered: config.cluster.key.is_some(),
-        relay: Some(relay.clone()),
+        cluster_relay: Some(cluster_relay.clone()),
     };
-    let admin_relay = relay.clone();
+    let admin_relay = cluster_relay.clone();
     let accounts = Accounts::open(store.clone(), options)
         .await
         .map_err(|error| error.to_string())?;
@@ -280,15 +291,17 @@ async fn build_application(
     let linked = linked.map_err(|error| error.to_string())?;
     let authenticator = match config.auth.mode {
         AuthMode::None => Authenticator::allow_all(),
-        AuthMode::Auto | AuthMode::Session | AuthMode::Backend => Authenticator::with_sessions(
-            store,
-            config.auth.cookie.clone(),
-            accounts.keyring().clone(),
-            Some(relay),
-            mongo_sessions,
-        ),
+        AuthMode::Auto | AuthMode::Session | AuthMode::Backend => {
+            Authenticator::requiring_sessions(
+                store,
+                config.auth.cookie.clone(),
+                accounts.cookie_keyring().clone(),
+                Some(cluster_relay),
+                mongo_sessions,
+            )
+        }
     };
-    let handler = Channels::new(
+    let handler = ChannelHandler::new(
         config
             .namespaces
             .iter()
@@ -296,56 +309,57 @@ async fn build_application(
             .map(|namespace| namespace.name.clone()),
         channels,
         authenticator,
-        limits.clone(),
+        rate_limits.clone(),
         !config.recovery.window.is_zero(),
         mongo.map(|mongo| SnapshotReader::new(mongo, config.limits.outbox)),
     );
-    let handler = handler.with_linked(linked);
-    let hooks = Hooks::new(&config.hooks)?;
-    let handler = handler.with_hooks(hooks.clone());
-    let handler: Arc<dyn Handler> = Arc::new(handler);
-    let (handler, admin_ui) = with_admin_ui(config, handler, &accounts, &limits, &admin_relay);
+    let handler = handler.with_linked_namespaces(linked);
+    let webhooks = Hooks::new(&config.hooks)?;
+    let handler = handler.with_hooks(webhooks.clone());
+    let handler: Arc<dyn ApplicationHandler> = Arc::new(handler);
+    let (client_handler, admin_ui) =
+        wrap_with_admin_ui(config, handler, &accounts, &rate_limits, &admin_relay);
     let client_files = match &config.listen.client_dir {
-        Some(dir) => ClientFiles::load(dir, &config.listen.path)
+        Some(dir) => ClientBundleFiles::load(dir, &config.listen.path)
             .map_err(|error| format!("listen.client_dir = {dir:?}: {error}"))?,
-        None => ClientFiles::default(),
+        None => ClientBundleFiles::default(),
     };
-    let login = LoginRoutes::new(accounts.clone(), limits, config.auth.cookie.clone());
-    let routes = Site {
-        login,
+    let login_routes = LoginRoutes::new(accounts.clone(), rate_limits, config.auth.cookie.clone());
+    let routes = BuiltinPublicRoutes {
+        login_routes,
         client_files,
-        page: demo.then_some(demo::page::PAGE),
+        web_page: demo.then_some(demo::page::DEMO_PAGE),
     };
     Ok((
         accounts,
         Application {
-            handler,
-            routes: Arc::new(routes),
+            client_handler,
+            public_routes: Arc::new(routes),
             admin_ui,
-            hooks,
+            webhooks,
         },
     ))
 }
 
 /// Wraps `handler` with the Admin UI namespace, if that is enabled.
-fn with_admin_ui(
+fn wrap_with_admin_ui(
     config: &Config,
-    handler: Arc<dyn Handler>,
+    handler: Arc<dyn ApplicationHandler>,
     accounts: &Accounts,
-    limits: &Limits,
-    relay: &Arc<Relay>,
-) -> (Arc<dyn Handler>, Option<Arc<Monitor>>) {
+    limits: &RateLimiter,
+    relay: &Arc<ClusterRelay>,
+) -> (Arc<dyn ApplicationHandler>, Option<Arc<AdminUiMonitor>>) {
     let settings = &config.admin_ui;
     let hash = settings.password_hash.clone();
     let Some(hash) = hash.filter(|_| settings.enabled) else {
         return (handler, None);
     };
-    let operator = Operator::new(settings.username.clone(), hash);
+    let operator = OperatorAccount::new(settings.username.clone(), hash);
     let admin_ui = AdminUiHandler::new(
         config,
         handler,
         operator,
-        accounts.keyring().clone(),
+        accounts.cookie_keyring().clone(),
         limits.clone(),
         relay.clone(),
     );
@@ -354,78 +368,85 @@ fn with_admin_ui(
 }
 
 /// All listeners, bound before the node reports ready.
-struct Listeners {
-    public: Vec<TcpListener>,
-    private: Vec<TcpListener>,
-    redis: Option<TcpListener>,
-    quic: Option<WebTransport>,
-    admin: UnixListener,
+struct BoundListeners {
+    public_listeners: Vec<TcpListener>,
+    private_listeners: Vec<TcpListener>,
+    redis_listener: Option<TcpListener>,
+    webtransport: Option<WebTransportListener>,
+    admin_socket: UnixListener,
     /// Certificate of the private listener, if it uses TLS.
-    tls: Option<Reloadable<ServerCert>>,
-    listening: ListenAddresses,
+    private_listener_certificate: Option<Reloadable<ServerCert>>,
+    addresses: ListenAddresses,
 }
 
-async fn bind(
+async fn bind_listeners(
     config: &Config,
     gateway: &Gateway,
-    activated: ActivatedSockets,
-) -> Result<Listeners, StartError> {
+    activated: SystemdActivatedSockets,
+) -> Result<BoundListeners, StartError> {
     let (public, private) = (config.listen.public, config.listen.private);
-    let names = activated.names();
+    let names = activated.socket_names();
     let dir = &config.node.data_dir;
-    ListenAddresses::remove(dir).map_err(data_dir_error(&config.node.data_dir))?;
-    let public = inherit_or_bind("listen.public", public, activated.public).await?;
-    let private = inherit_or_bind("listen.private", private, activated.private).await?;
-    let redis = match config.listen.redis {
+    ListenAddresses::remove_file(dir).map_err(data_dir_error_mapper(&config.node.data_dir))?;
+    let public_listeners =
+        inherit_or_bind_tcp_listeners("listen.public", public, activated.public_listeners).await?;
+    let private_listeners =
+        inherit_or_bind_tcp_listeners("listen.private", private, activated.private_listeners)
+            .await?;
+    let redis_listener = match config.listen.redis {
         Some(address) => Some(gateway::bind("listen.redis", address).await?),
         None => None,
     };
-    let quic = match config.listen.quic {
-        Some(address) => Some(bind_quic(address, activated.quic, gateway).await?),
-        None if activated.quic.is_some() => {
+    let webtransport = match config.listen.quic {
+        Some(address) => Some(bind_quic(address, activated.quic_socket, gateway).await?),
+        None if activated.quic_socket.is_some() => {
             let reason = "listen.quic is not set".to_owned();
             let name = "quic".to_owned();
-            return Err(StartError::ActivatedSocket { name, reason });
+            return Err(StartError::UnusableSystemdSocket { name, reason });
         }
         None => None,
     };
-    let admin = bind_admin(config)?;
+    let admin_socket = bind_admin_socket(config)?;
     let address = |listeners: &[TcpListener], fallback| {
         let first = listeners.first().map(TcpListener::local_addr);
         first.and_then(Result::ok).unwrap_or(fallback)
     };
-    let listening = ListenAddresses {
-        public: address(&public, config.listen.public),
-        private: address(&private, config.listen.private),
-        redis: redis.as_ref().and_then(|redis| redis.local_addr().ok()),
-        quic: quic.as_ref().and_then(|quic| quic.address().ok()),
+    let addresses = ListenAddresses {
+        public: address(&public_listeners, config.listen.public),
+        private: address(&private_listeners, config.listen.private),
+        redis: redis_listener
+            .as_ref()
+            .and_then(|redis| redis.local_addr().ok()),
+        quic: webtransport
+            .as_ref()
+            .and_then(|quic| quic.local_address().ok()),
         cluster: None,
-        socket_activated: names,
+        socket_activated_listeners: names,
     };
-    let tls = gateway.node().certificate.current.clone();
-    Ok(Listeners {
-        public,
-        private,
-        redis,
-        quic,
-        admin,
-        tls: tls.filter(|_| config.private_uses_tls()),
-        listening,
+    let tls = gateway.node().certificate.server_cert.clone();
+    Ok(BoundListeners {
+        public_listeners,
+        private_listeners,
+        redis_listener,
+        webtransport,
+        admin_socket,
+        private_listener_certificate: tls.filter(|_| config.private_listener_uses_tls()),
+        addresses,
     })
 }
 
 /// Returns the sockets inherited from systemd, or else binds `address`.
-async fn inherit_or_bind(
-    key: &'static str,
+async fn inherit_or_bind_tcp_listeners(
+    setting_name: &'static str,
     address: SocketAddr,
     activated: Vec<std::net::TcpListener>,
 ) -> Result<Vec<TcpListener>, StartError> {
     if activated.is_empty() {
-        return Ok(vec![gateway::bind(key, address).await?]);
+        return Ok(vec![gateway::bind(setting_name, address).await?]);
     }
     let taken: std::io::Result<Vec<_>> = activated.into_iter().map(TcpListener::from_std).collect();
-    taken.map_err(|source| StartError::Bind {
-        key,
+    taken.map_err(|source| StartError::BindListener {
+        setting_name,
         address,
         source,
     })
@@ -436,23 +457,23 @@ async fn bind_quic(
     address: SocketAddr,
     activated: Option<UdpSocket>,
     gateway: &Gateway,
-) -> Result<WebTransport, StartError> {
-    let error = |source| StartError::Bind {
-        key: "listen.quic",
+) -> Result<WebTransportListener, StartError> {
+    let error = |source| StartError::BindListener {
+        setting_name: "listen.quic",
         address,
         source,
     };
     let socket = activated.map_or_else(|| UdpSocket::bind(address), Ok);
     let (node, files) = (gateway.node().clone(), gateway::client_fd_limit());
-    let quic = WebTransport::new(node, socket.map_err(error)?, files);
+    let quic = WebTransportListener::new(node, socket.map_err(error)?, files);
     quic.await.map_err(error)
 }
 
 /// Binds the admin socket. File permissions are its only access control.
-fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
+fn bind_admin_socket(config: &Config) -> Result<UnixListener, StartError> {
     use std::os::unix::fs::PermissionsExt;
-    let path = config.node.admin_socket();
-    let error = |source| StartError::AdminSocket {
+    let path = config.node.admin_socket_path();
+    let error = |source| StartError::CreateAdminSocket {
         path: path.clone(),
         source,
     };
@@ -463,44 +484,52 @@ fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
     Ok(listener)
 }
 
-impl Listeners {
+impl BoundListeners {
     /// Starts the private API and the admin socket. Returns the public, Redis and QUIC listeners.
-    fn serve_private(
+    fn start_private_listeners(
         self,
         gateway: &Gateway,
-        api: &Arc<Api>,
-    ) -> (Vec<TcpListener>, Option<TcpListener>, Option<WebTransport>) {
-        for private in self.private {
-            let (api, tls) = (api.clone(), self.tls.clone());
-            gateway.spawn_tracked(api.serve(private, tls, gateway.shutdown_token()));
+        api: &Arc<PrivateApi>,
+    ) -> (
+        Vec<TcpListener>,
+        Option<TcpListener>,
+        Option<WebTransportListener>,
+    ) {
+        for private in self.private_listeners {
+            let (api, tls) = (api.clone(), self.private_listener_certificate.clone());
+            gateway.spawn_graceful_shutdown_task(api.serve(private, tls, gateway.shutdown_token()));
         }
-        gateway.spawn_tracked(
+        gateway.spawn_graceful_shutdown_task(
             api.clone()
-                .serve_admin(self.admin, gateway.shutdown_token()),
+                .serve_admin_socket(self.admin_socket, gateway.shutdown_token()),
         );
-        (self.public, self.redis, self.quic)
+        (
+            self.public_listeners,
+            self.redis_listener,
+            self.webtransport,
+        )
     }
 }
 
 /// Listeners for SIGTERM and SIGINT.
 struct StopSignals {
-    terminate: Signal,
-    interrupt: Signal,
+    sigterm: Signal,
+    sigint: Signal,
 }
 
 impl StopSignals {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
+            sigterm: signal(SignalKind::terminate())?,
+            sigint: signal(SignalKind::interrupt())?,
         })
     }
 
     async fn recv(&mut self) {
         // Both branches are cancel-safe.
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.sigterm.recv() => {}
+            _ = self.sigint.recv() => {}
         }
     }
 }
@@ -522,9 +551,9 @@ fn announce_ready(
     let quic = quic.map(tracing::field::display);
     let dir = &config.node.data_dir;
     listening
-        .write(dir)
-        .map_err(data_dir_error(&config.node.data_dir))?;
-    let files = gateway::file_limit();
+        .write_file(dir)
+        .map_err(data_dir_error_mapper(&config.node.data_dir))?;
+    let files = gateway::open_file_limit();
     tracing::info!(%public, %private, redis, quic, files, version = env!("CARGO_PKG_VERSION"), "ready");
     if let Some(plan) = demo {
         demo::print_welcome(public, private, dir, plan);
@@ -546,7 +575,7 @@ fn init_logging(config: &Config, demo: bool) {
     } else {
         &config.log.level
     };
-    let log = registry().with(log_filter::filter(level));
+    let log = registry().with(log_filter::build_log_filter(level));
     let is_json = config.log.format == LogFormat::Json;
     let lines = fmt::layer().with_writer(move || LineWriter { is_json });
     let started = match config.log.format {

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// musl's own allocator is slow.
+/// Global allocator for musl builds, because musl's own allocator is slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

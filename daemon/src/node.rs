@@ -13,35 +13,35 @@ use std::{
 use tidings_storage::mongo::Mongo;
 
 use crate::{
-    acme::Acme,
+    acme::AcmeManager,
     app::mongo_sessions::MongoSessionCache,
     hooks::Hooks,
     hub::{Hub, LocalNode},
-    relay::Relay,
+    relay::ClusterRelay,
     streams::StreamMetrics,
-    tls::Certificate,
+    tls::CertificateHolder,
 };
 
-pub use crate::shard::context::Phase;
+pub use crate::shard::context::NodePhase;
 
 /// Shared state of a running node.
 pub struct Node {
-    pub(crate) local: Arc<LocalNode>,
-    pub(crate) relay: Arc<Relay>,
+    pub(crate) local_node: Arc<LocalNode>,
+    pub(crate) relay: Arc<ClusterRelay>,
     /// The application's MongoDB, if configured.
     pub(crate) mongo: Option<Mongo>,
-    /// Sessions that the application stores in that MongoDB.
+    /// Cache of the sessions that the application stores in its MongoDB, if configured.
     pub(crate) mongo_sessions: Option<MongoSessionCache>,
     /// TLS certificate presented to clients.
-    pub(crate) certificate: Arc<Certificate>,
+    pub(crate) certificate: Arc<CertificateHolder>,
     /// ACME client that obtains the certificate, if configured.
-    pub(crate) acme: Option<Acme>,
+    pub(crate) acme_client: Option<AcmeManager>,
     /// The application's webhooks.
-    pub(crate) hooks: Hooks,
+    pub(crate) webhooks: Hooks,
     /// Address of the public listener, set once it accepts clients.
     pub(crate) public_addr: OnceLock<SocketAddr>,
     /// Metrics of each configured MongoDB change stream.
-    pub(crate) streams: Vec<Arc<StreamMetrics>>,
+    pub(crate) change_stream_metrics: Vec<Arc<StreamMetrics>>,
     /// Latest sample of the cluster's health, so that health checks need not wait.
     pub(crate) cluster_health: ClusterHealth,
 }
@@ -49,23 +49,23 @@ pub struct Node {
 /// Cluster faults as seen by this node.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterHealth {
-    /// Fewer nodes than a quorum are alive.
+    /// Whether fewer nodes than a quorum are alive.
     pub(crate) has_no_quorum: AtomicBool,
-    /// Recoverable events have not been committed by a quorum for several seconds.
-    pub(crate) is_not_committing: AtomicBool,
-    /// A live peer has had no link for several seconds.
-    pub(crate) has_unlinked_peer: AtomicBool,
+    /// Whether recoverable events have failed to be committed by a quorum for several seconds.
+    pub(crate) are_commits_failing: AtomicBool,
+    /// Whether a live cluster peer has had no connection with this node for several seconds.
+    pub(crate) has_disconnected_peer: AtomicBool,
 }
 
 impl Node {
     /// Returns the hub, which routes emits to the shards.
     pub fn hub(&self) -> &Hub {
-        &self.local.hub
+        &self.local_node.hub
     }
 
     /// Returns the relay, which reaches other nodes and queries sockets and rooms across the
     /// cluster.
-    pub fn relay(&self) -> &Arc<Relay> {
+    pub fn relay(&self) -> &Arc<ClusterRelay> {
         &self.relay
     }
 }
@@ -75,6 +75,6 @@ impl Deref for Node {
     type Target = LocalNode;
 
     fn deref(&self) -> &LocalNode {
-        &self.local
+        &self.local_node
     }
 }

@@ -33,14 +33,14 @@ use crate::{
     app::keys::ApiKeys,
     hub::LocalNode,
     locks::lock,
-    relay::Relay,
+    relay::ClusterRelay,
     utf8::truncate_utf8,
 };
-use client::{Client, MAX_CONCURRENT_LARGE_COMMANDS};
+use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
 use resp::Reply;
 
 /// Idle time before TCP keepalive probes are sent.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
+const TCP_KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// Throttled log of failed publishes. They are logged rather than returned as errors, because
 /// emitters ignore replies, and some crash on an error reply.
@@ -49,9 +49,9 @@ struct PublishErrorLog(Mutex<(Option<Instant>, u64)>);
 
 impl PublishErrorLog {
     /// Logs a failure, at most once a second, and returns the reply for the emitter.
-    fn report(&self, reason: &str) -> Reply {
+    fn log_and_build_reply(&self, reason: &str) -> Reply {
         const LOG_INTERVAL: Duration = Duration::from_secs(1);
-        /// The reason may quote client input, so it is truncated.
+        /// Maximum logged length of a failure's reason, which may quote client input.
         const MAX_REASON_BYTES: usize = 300;
         let mut state = lock(&self.0);
         let (last, others) = &mut *state;
@@ -72,31 +72,31 @@ impl PublishErrorLog {
 
 /// State shared by all connections to the Redis port.
 pub(crate) struct RedisServer {
-    keys: ApiKeys,
-    local: Arc<LocalNode>,
-    relay: Arc<Relay>,
+    api_keys: ApiKeys,
+    local_node: Arc<LocalNode>,
+    cluster_relay: Arc<ClusterRelay>,
     /// Maximum size of one event.
     max_event_bytes: usize,
     /// Limits the number of large commands being read at once.
     large_command_permits: Semaphore,
-    error_log: PublishErrorLog,
+    publish_error_log: PublishErrorLog,
 }
 
 impl RedisServer {
     /// Creates a server that accepts events of up to `max_event_bytes`.
     pub(crate) fn new(
-        keys: ApiKeys,
-        local: Arc<LocalNode>,
-        relay: Arc<Relay>,
+        api_keys: ApiKeys,
+        local_node: Arc<LocalNode>,
+        cluster_relay: Arc<ClusterRelay>,
         max_event_bytes: usize,
     ) -> Self {
         Self {
-            keys,
-            local,
-            relay,
+            api_keys,
+            local_node,
+            cluster_relay,
             max_event_bytes,
             large_command_permits: Semaphore::new(MAX_CONCURRENT_LARGE_COMMANDS),
-            error_log: PublishErrorLog::default(),
+            publish_error_log: PublishErrorLog::default(),
         }
     }
 
@@ -107,12 +107,12 @@ impl RedisServer {
             let _ = stream.set_nodelay(true);
             // Without keepalive, a peer whose machine vanished would hold its connection permit
             // forever.
-            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE);
+            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_IDLE_TIME);
             let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
             Ok(stream)
         };
         let serve = |stream: TcpStream, permit: ConnectionPermit| {
-            let client = Client::new(self.clone()).serve(stream, permit);
+            let client = ClientConnection::new(self.clone()).serve(stream, permit);
             let shutdown = shutdown.clone();
             async move {
                 shutdown.run_until_cancelled(client).await;

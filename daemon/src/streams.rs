@@ -18,6 +18,6 @@ mod run;
 #[cfg(test)]
 mod sim;
 
-pub(crate) use metrics::{StreamMetrics, metrics_for_streams};
+pub(crate) use metrics::{StreamMetrics, create_stream_metrics};
 pub(crate) use pump::StreamContext;
-pub(crate) use run::run;
+pub(crate) use run::run_change_stream;

@@ -2,7 +2,7 @@
 //! line.
 
 /// Splits each non-empty line of `table` at ` => ` into an input and an expected value.
-pub(crate) fn cases(table: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn parse_test_cases(table: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = table.lines().filter(|line| !line.trim().is_empty());
     lines.map(|line| {
         let sides = line.split_once(" => ");

@@ -15,11 +15,11 @@ use serde_json::Value;
 use tidings_storage::{Session, Store, StoreConfig};
 
 /// Runs `tidings` with an empty environment.
-fn tidings(arguments: &[&str], input: &str) -> Output {
-    tidings_with(arguments, input, &[])
+fn run_tidings(arguments: &[&str], input: &str) -> Output {
+    run_tidings_with_env(arguments, input, &[])
 }
 
-fn tidings_with(arguments: &[&str], input: &str, env: &[(&str, &str)]) -> Output {
+fn run_tidings_with_env(arguments: &[&str], input: &str, env: &[(&str, &str)]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_tidings"))
         .args(arguments)
         .env_clear()
@@ -38,19 +38,24 @@ fn exit_code(output: &Output) -> i32 {
     output.status.code().expect("the program was not killed")
 }
 
-fn stdout(output: &Output) -> &str {
+fn stdout_text(output: &Output) -> &str {
     std::str::from_utf8(&output.stdout).unwrap()
 }
 
-fn stderr(output: &Output) -> &str {
+fn stderr_text(output: &Output) -> &str {
     std::str::from_utf8(&output.stderr).unwrap()
 }
 
 /// Runs a command that must succeed and returns its standard output.
-fn run_ok(arguments: &[&str], input: &str) -> String {
-    let output = tidings(arguments, input);
-    assert_eq!(exit_code(&output), 0, "{arguments:?}: {}", stderr(&output));
-    stdout(&output).to_owned()
+fn run_expecting_success(arguments: &[&str], input: &str) -> String {
+    let output = run_tidings(arguments, input);
+    assert_eq!(
+        exit_code(&output),
+        0,
+        "{arguments:?}: {}",
+        stderr_text(&output)
+    );
+    stdout_text(&output).to_owned()
 }
 
 fn write_file(dir: &Path, name: &str, text: &str) -> String {
@@ -61,7 +66,7 @@ fn write_file(dir: &Path, name: &str, text: &str) -> String {
 
 #[test]
 fn prints_help_and_version() {
-    let help = run_ok(&["--help"], "");
+    let help = run_expecting_success(&["--help"], "");
     for part in [
         "Getting started",
         "tidings demo",
@@ -70,12 +75,12 @@ fn prints_help_and_version() {
     ] {
         assert!(help.contains(part), "{help}");
     }
-    let scopes = run_ok(&["key", "create", "--help"], "");
+    let scopes = run_expecting_success(&["key", "create", "--help"], "");
     for scope in ["emit", "read", "admin", "backend"] {
         assert!(scopes.contains(&format!("- {scope}:")), "{scopes}");
     }
     assert_eq!(
-        run_ok(&["--version"], ""),
+        run_expecting_success(&["--version"], ""),
         format!("tidings {}\n", env!("CARGO_PKG_VERSION"))
     );
 }
@@ -92,9 +97,9 @@ fn wrong_usage_exits_64() {
         &["demo", "--port", "65536"],
         &["session", "create", "alice", "--ttl", "soon"],
     ] {
-        let output = tidings(arguments, "");
+        let output = run_tidings(arguments, "");
         assert_eq!(exit_code(&output), 64, "{arguments:?}");
-        assert!(stdout(&output).is_empty() && stderr(&output).contains("error:"));
+        assert!(stdout_text(&output).is_empty() && stderr_text(&output).contains("error:"));
     }
 }
 
@@ -107,13 +112,13 @@ fn invalid_config_exits_64_and_lists_all_problems() {
         "[listen]\npubic = \"0.0.0.0:1\"\n[auth]\nsecrets = [\"hunter2\"]\n",
     );
     for command in ["serve", "check"] {
-        let output = tidings_with(
+        let output = run_tidings_with_env(
             &[command, "--config", &file],
             "",
             &[("TIDINGS_ENGINE__PING_TIMEOUT", "0s")],
         );
         assert_eq!(exit_code(&output), 64);
-        let message = stderr(&output);
+        let message = stderr_text(&output);
         assert!(message.starts_with("tidings: 3 problems in the configuration:\n"));
         for part in [
             "listen.pubic: unknown; did you mean public?",
@@ -124,13 +129,13 @@ fn invalid_config_exits_64_and_lists_all_problems() {
         }
         assert!(!message.contains("hunter2"));
     }
-    let missing = tidings(&["serve", "--config", "/nowhere.toml"], "");
+    let missing = run_tidings(&["serve", "--config", "/nowhere.toml"], "");
     assert_eq!(exit_code(&missing), 64);
-    assert!(stderr(&missing).contains("/nowhere.toml"));
+    assert!(stderr_text(&missing).contains("/nowhere.toml"));
 }
 
 #[test]
-fn check_prints_summary_without_secrets() {
+fn check_command_prints_summary_without_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let file = write_file(
         dir.path(),
@@ -142,9 +147,9 @@ fn check_prints_summary_without_secrets() {
         ("TIDINGS_CONFIG", file.as_str()),
         ("TIDINGS_API_KEY", "nor this key of all scopes"),
     ];
-    let output = tidings_with(&["check"], "", &env);
+    let output = run_tidings_with_env(&["check"], "", &env);
     assert_eq!(exit_code(&output), 0);
-    let text = stdout(&output);
+    let text = stdout_text(&output);
     for part in [
         "node         n1,",
         "http://0.0.0.0:8080/socket.io/",
@@ -159,17 +164,21 @@ fn check_prints_summary_without_secrets() {
 }
 
 #[test]
-fn config_output_matches_packaged_file() {
+fn printed_config_matches_packaged_config_file() {
     let packaged = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/tidings.toml");
     assert_eq!(
-        run_ok(&["config"], ""),
+        run_expecting_success(&["config"], ""),
         std::fs::read_to_string(packaged).unwrap()
     );
     let dir = tempfile::tempdir().unwrap();
-    let file = write_file(dir.path(), "tidings.toml", &run_ok(&["config"], ""));
+    let file = write_file(
+        dir.path(),
+        "tidings.toml",
+        &run_expecting_success(&["config"], ""),
+    );
     assert_eq!(
-        run_ok(&["check", "--config", &file], ""),
-        run_ok(&["check"], "")
+        run_expecting_success(&["check", "--config", &file], ""),
+        run_expecting_success(&["check"], "")
     );
 }
 
@@ -191,17 +200,17 @@ fn exercise_account_commands(data_dir: &str) {
         let words: Vec<String> = words.collect();
         let words = words.iter().map(String::as_str);
         let words: Vec<&str> = words.chain(["--data-dir", data_dir]).collect();
-        tidings(&words, input)
+        run_tidings(&words, input)
     };
     let run_ok = |line: &str, input: &str| {
         let output = run(line, input);
-        assert_eq!(exit_code(&output), 0, "{line}: {}", stderr(&output));
-        stdout(&output).to_owned()
+        assert_eq!(exit_code(&output), 0, "{line}: {}", stderr_text(&output));
+        stdout_text(&output).to_owned()
     };
     let assert_fails = |line: &str, input: &str, expected_error: &str| {
         let output = run(line, input);
         assert_eq!(
-            (exit_code(&output), stderr(&output)),
+            (exit_code(&output), stderr_text(&output)),
             (1, expected_error),
             "{line}"
         );
@@ -250,7 +259,7 @@ fn account_commands_work_without_daemon() {
 #[test]
 fn account_commands_work_with_running_daemon() {
     let dir = tempfile::tempdir().unwrap();
-    let _daemon = Daemon::start(dir.path());
+    let _daemon = RunningDaemon::start(dir.path());
     exercise_account_commands(dir.path().to_str().unwrap());
 }
 
@@ -258,9 +267,9 @@ fn account_commands_work_with_running_daemon() {
 fn many_sessions_are_listed_in_full() {
     let dir = tempfile::tempdir().unwrap();
     create_sessions(dir.path(), 1_001);
-    let _daemon = Daemon::start(dir.path());
+    let _daemon = RunningDaemon::start(dir.path());
     let data_dir = dir.path().to_str().unwrap();
-    let list = run_ok(&["session", "list", "--data-dir", data_dir], "");
+    let list = run_expecting_success(&["session", "list", "--data-dir", data_dir], "");
     assert_eq!(list.lines().count(), 1 + 1_001);
 }
 
@@ -269,9 +278,9 @@ fn unreachable_node_exits_69() {
     let dir = tempfile::tempdir().unwrap();
     let nowhere = dir.path().join("none");
     let data_dir = nowhere.to_str().unwrap();
-    let output = tidings(&["user", "list", "--data-dir", data_dir], "");
+    let output = run_tidings(&["user", "list", "--data-dir", data_dir], "");
     assert_eq!(exit_code(&output), 69);
-    assert!(stderr(&output).contains("no daemon is running and the data directory"));
+    assert!(stderr_text(&output).contains("no daemon is running and the data directory"));
     assert!(
         !nowhere.exists(),
         "a wrong path must not become an empty node"
@@ -282,21 +291,21 @@ fn unreachable_node_exits_69() {
     let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let dies = std::thread::spawn(move || drop(listener.accept().unwrap()));
     let data_dir = dir.path().to_str().unwrap();
-    let output = tidings(&["user", "list", "--data-dir", data_dir], "");
+    let output = run_tidings(&["user", "list", "--data-dir", data_dir], "");
     dies.join().unwrap();
     assert_eq!(exit_code(&output), 69);
     assert!(
-        stderr(&output).contains("did not answer"),
+        stderr_text(&output).contains("did not answer"),
         "{}",
-        stderr(&output)
+        stderr_text(&output)
     );
 }
 
 #[test]
 fn password_requires_terminal_or_stdin_flag() {
-    let output = tidings(&["user", "add", "alice"], "a long password\n");
+    let output = run_tidings(&["user", "add", "alice"], "a long password\n");
     assert_eq!(exit_code(&output), 64);
-    assert!(stderr(&output).contains("--password-stdin"));
+    assert!(stderr_text(&output).contains("--password-stdin"));
 }
 
 #[tokio::main]
@@ -315,9 +324,9 @@ async fn create_sessions(data_dir: &Path, count: usize) {
 }
 
 /// A running node, killed on drop.
-struct Daemon(Child);
+struct RunningDaemon(Child);
 
-impl Daemon {
+impl RunningDaemon {
     fn start(data_dir: &Path) -> Self {
         let mut serve = Command::new(env!("CARGO_BIN_EXE_tidings"));
         serve.arg("serve").env_clear().stderr(Stdio::null());
@@ -338,7 +347,7 @@ impl Daemon {
     }
 }
 
-impl Drop for Daemon {
+impl Drop for RunningDaemon {
     fn drop(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();

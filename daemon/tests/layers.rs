@@ -14,10 +14,10 @@ const SOURCE_DIRS: [&str; 5] = [
 ];
 
 /// The only use of a higher layer within `shard`: a command can be a closure over the state.
-const SHARD_EXCEPTION: &str = "command.rs uses state";
+const ALLOWED_SHARD_LAYER_VIOLATION: &str = "command.rs uses state";
 
 /// Returns the module names from the table at the top of `file`, lowest layer first.
-fn layer_order(file: &str) -> Vec<String> {
+fn read_layer_order(file: &str) -> Vec<String> {
     let text = fs::read_to_string(crate_path(file)).expect("the sources can be read");
     let rows = text.lines().filter_map(|line| line.strip_prefix("//! | `"));
     let names = rows.filter_map(|row| row.split_once("` |"));
@@ -29,11 +29,11 @@ fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
+fn collect_source_files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("the sources can be read") {
         let path = entry.expect("the sources can be read").path();
         if path.is_dir() {
-            collect_sources(&path, found);
+            collect_source_files(&path, found);
         } else if path.extension().is_some_and(|kind| kind == "rs") {
             found.push(path);
         }
@@ -41,7 +41,7 @@ fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Returns the modules that `text` refers to directly after `prefix`, in imports or inline.
-fn used_modules(text: &str, prefix: &str) -> Vec<String> {
+fn find_used_modules(text: &str, prefix: &str) -> Vec<String> {
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<&str> = text.lines().filter(is_code).collect();
     let code = code.join("\n");
@@ -77,23 +77,23 @@ fn first_path_segments(paths: &str) -> Vec<String> {
 
 #[test]
 fn modules_depend_only_on_lower_layers() {
-    assert_layered("src/lib.rs", &SOURCE_DIRS, 200);
+    assert_module_layer_order("src/lib.rs", &SOURCE_DIRS, 200);
 }
 
 #[test]
 fn trader_modules_depend_only_on_lower_layers() {
-    assert_layered("../trading/src/lib.rs", &["../trading/src"], 150);
+    assert_module_layer_order("../trading/src/lib.rs", &["../trading/src"], 150);
 }
 
 /// Asserts that the modules in `source_dirs` follow the order of the table in the file `table`,
 /// and that more than `min_files` files were checked.
-fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
-    let layers = layer_order(table);
+fn assert_module_layer_order(table: &str, source_dirs: &[&str], min_files: usize) {
+    let layers = read_layer_order(table);
     let layer_of = |name: &str| layers.iter().position(|it| it == name);
     let (mut files, mut violations) = (0, Vec::new());
     for dir in source_dirs {
         let mut paths = Vec::new();
-        collect_sources(&crate_path(dir), &mut paths);
+        collect_source_files(&crate_path(dir), &mut paths);
         for path in paths {
             let inner = path
                 .strip_prefix(crate_path(dir))
@@ -115,7 +115,7 @@ fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
             let own = own.unwrap_or_else(|| panic!("{module} is not in the table of {table}"));
             files += 1;
             let text = fs::read_to_string(&path).expect("the sources can be read");
-            for name in used_modules(&text, "crate::") {
+            for name in find_used_modules(&text, "crate::") {
                 if let Some(above) = layer_of(&name).filter(|other| *other > own) {
                     let above = &layers[above];
                     violations.push(format!(
@@ -132,11 +132,11 @@ fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
 
 #[test]
 fn shard_modules_depend_only_on_lower_layers() {
-    let layers = layer_order("dataplane/src/shard.rs");
+    let layers = read_layer_order("dataplane/src/shard.rs");
     let layer_of = |name: &str| layers.iter().position(|it| it == name);
     let root = crate_path("dataplane/src/shard");
     let (mut paths, mut upward) = (Vec::new(), Vec::new());
-    collect_sources(&root, &mut paths);
+    collect_source_files(&root, &mut paths);
     for path in paths {
         let inner = path.strip_prefix(&root).unwrap();
         let first = inner.iter().next().unwrap().to_str().unwrap();
@@ -146,21 +146,21 @@ fn shard_modules_depend_only_on_lower_layers() {
         let text = fs::read_to_string(&path).unwrap();
         let relative_prefix = "super::".repeat(inner.iter().count());
         for prefix in ["shard::", &relative_prefix] {
-            for name in used_modules(&text, prefix) {
+            for name in find_used_modules(&text, prefix) {
                 if layer_of(&name).is_some_and(|other| other > own) {
                     upward.push(format!("{} uses {name}", inner.display()));
                 }
             }
         }
     }
-    assert_eq!(upward, [SHARD_EXCEPTION]);
+    assert_eq!(upward, [ALLOWED_SHARD_LAYER_VIOLATION]);
 }
 
 #[test]
 fn finds_modules_in_grouped_and_inline_paths() {
     let text = "use crate::{\n    app::{a, b},\n    hub,\n    node::Node,\n};\nuse crate::event::Event;\n\
                 // crate::cli\nfn f() { crate::http::g(); }";
-    let mut used_modules = used_modules(text, "crate::");
+    let mut used_modules = find_used_modules(text, "crate::");
     used_modules.retain(|name| !name.is_empty());
     assert_eq!(used_modules, ["app", "hub", "node", "event", "http"]);
 }

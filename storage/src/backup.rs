@@ -24,7 +24,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{BackupError, check_backup};
-pub use format::{BackupContents, BackupInfo};
+pub use decode::{BackupError, verify_backup};
+pub use format::{BackupInfo, BackupSummary};
 pub use online::Backup;
 pub use restore::{RestoreError, RestoreOptions, RestoreReport, restore};

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `sessions` | session id | expiry envelope: session |
 //! | `revocations` | `s` + session id, or `u` + user | expiry envelope: revocation |
-//! | `mongo_sessions` | `_id` of the document | expiry envelope: cached MongoDB session |
+//! | `shared_sessions` | `_id` of the document | expiry envelope: cached MongoDB session |
 //! | `stays` (connection records), `counters` | opaque | expiry envelope: opaque |
 //! | `users`, `admins` | name | password hash |
 //! | `keys` | id | API key |
@@ -55,6 +55,6 @@ pub(crate) mod users;
 pub(crate) mod writer;
 
 /// A value that contains its own key.
-pub(crate) trait Keyed: Clone {
+pub(crate) trait HasKey: Clone {
     fn key(&self) -> &str;
 }

@@ -43,7 +43,7 @@ pub enum OpenError {
     TimedOut {
         /// The store's directory.
         path: PathBuf,
-        /// The deadline that passed.
+        /// The timeout that was exceeded.
         after: Duration,
     },
 
@@ -124,10 +124,10 @@ pub enum StoreError {
 
     /// The store has failed. The write may or may not be persisted, and every later call fails the
     /// same way until the process restarts.
-    #[error("storage failed: {reason}")]
+    #[error("storage failed: {into_reason}")]
     Failed {
         /// The underlying error message.
-        reason: String,
+        into_reason: String,
     },
 
     /// Another backup is in progress. Nothing changed.
@@ -149,14 +149,14 @@ pub enum StoreError {
 
 impl StoreError {
     pub(crate) fn failed(reason: impl ToString) -> Self {
-        let reason = reason.to_string();
-        Self::Failed { reason }
+        let into_reason = reason.to_string();
+        Self::Failed { into_reason }
     }
 
     /// Returns the error message, without the prefix that `Failed` adds.
-    pub(crate) fn reason(self) -> String {
+    pub(crate) fn into_reason(self) -> String {
         match self {
-            Self::Failed { reason } => reason,
+            Self::Failed { into_reason } => into_reason,
             other => other.to_string(),
         }
     }
@@ -164,7 +164,7 @@ impl StoreError {
 
 impl From<sled::Error> for StoreError {
     fn from(error: sled::Error) -> Self {
-        let reason = match error {
+        let into_reason = match error {
             // sled's own message would end in a meaningless `Debug` value.
             sled::Error::Corruption { at: None, .. } => "sled found corrupted data".to_owned(),
             sled::Error::Corruption { at: Some(at), .. } => {
@@ -172,7 +172,7 @@ impl From<sled::Error> for StoreError {
             }
             other => other.to_string(),
         };
-        StoreError::Failed { reason }
+        StoreError::Failed { into_reason }
     }
 }
 
@@ -195,9 +195,9 @@ pub(crate) fn catch_panic<T, E: From<StoreError>>(
 fn panic_to_error(panic: &(dyn std::any::Any + Send)) -> StoreError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    let reason = format!(
+    let into_reason = format!(
         "storage panicked: {}",
         text.as_deref().unwrap_or("without a message")
     );
-    StoreError::Failed { reason }
+    StoreError::Failed { into_reason }
 }

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use crate::{codec::corrupt_row, error::StoreError};
+use crate::{codec::corrupt_row_error, error::StoreError};
 
 /// Paths of the files in a store's directory.
 #[derive(Debug, Clone)]
@@ -25,48 +25,49 @@ impl StorePaths {
         Ok(StorePaths { root })
     }
 
-    pub(crate) fn sled(&self) -> PathBuf {
+    pub(crate) fn sled_dir(&self) -> PathBuf {
         self.root.join("sled")
     }
 
     /// Path of sled's log, the only sled file that cannot be regenerated.
-    pub(crate) fn sled_log(&self) -> PathBuf {
+    pub(crate) fn sled_log_file(&self) -> PathBuf {
         self.root.join("sled/db")
     }
 
     /// Path of the history journal's directory.
-    pub(crate) fn history(&self) -> PathBuf {
+    pub(crate) fn history_dir(&self) -> PathBuf {
         self.root.join("history")
     }
 
-    pub(crate) fn state(&self) -> PathBuf {
+    pub(crate) fn last_run_state_file(&self) -> PathBuf {
         self.root.join("state")
     }
 
-    pub(crate) fn lock(&self) -> PathBuf {
+    pub(crate) fn lock_file(&self) -> PathBuf {
         self.root.join("lock")
     }
 
-    pub(crate) fn damaged_marker(&self) -> PathBuf {
+    pub(crate) fn corruption_marker_file(&self) -> PathBuf {
         self.root.join("damaged")
     }
 
-    /// Directory in which an old store is migrated. It is renamed to `upgraded` once complete.
-    pub(crate) fn upgrading(&self) -> PathBuf {
+    /// Path of the directory in which an old store is migrated. It is renamed to `upgraded` once
+    /// complete.
+    pub(crate) fn upgrade_staging_dir(&self) -> PathBuf {
         self.root.join("upgrading")
     }
 
-    pub(crate) fn upgraded(&self) -> PathBuf {
+    pub(crate) fn finished_upgrade_dir(&self) -> PathBuf {
         self.root.join("upgraded")
     }
 
     /// Staging directory of a restore.
-    pub(crate) fn restoring(&self) -> PathBuf {
-        self.sibling(".restoring")
+    pub(crate) fn restore_staging_dir(&self) -> PathBuf {
+        self.sibling_with_suffix(".restoring")
     }
 
     /// Returns the store's path with `suffix` appended to its name.
-    pub(crate) fn sibling(&self, suffix: &str) -> PathBuf {
+    pub(crate) fn sibling_with_suffix(&self, suffix: &str) -> PathBuf {
         let mut name = self.root.as_os_str().to_owned();
         name.push(suffix);
         PathBuf::from(name)
@@ -74,44 +75,44 @@ impl StorePaths {
 
     /// Path of the marker that rows may have been lost. It stays across restarts until a slot table
     /// that accounts for the loss is written.
-    pub(crate) fn possible_loss_marker(&self) -> PathBuf {
+    pub(crate) fn possible_data_loss_marker(&self) -> PathBuf {
         self.root.join("unproved")
     }
 }
 
 /// How the last run ended, as recorded in the file `state`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RunState {
+pub(crate) struct LastRunState {
     /// Kernel boot id under which the store was last opened; empty if it could not be read.
     pub(crate) boot_id: String,
-    /// Whether the store was then closed cleanly.
-    pub(crate) clean: bool,
+    /// Whether that run of the process closed the store cleanly.
+    pub(crate) was_closed_cleanly: bool,
 }
 
-impl RunState {
+impl LastRunState {
     /// Reads the state. Returns `None` if the file is missing or malformed.
-    pub(crate) fn read(paths: &StorePaths) -> Option<RunState> {
-        Self::parse(&fs::read_to_string(paths.state()).ok()?)
+    pub(crate) fn read(paths: &StorePaths) -> Option<LastRunState> {
+        Self::parse(&fs::read_to_string(paths.last_run_state_file()).ok()?)
     }
 
-    fn parse(text: &str) -> Option<RunState> {
+    fn parse(text: &str) -> Option<LastRunState> {
         let (boot_id, status) = text.strip_prefix("tidings-store 1\n")?.split_once('\n')?;
-        Some(RunState {
+        Some(LastRunState {
             boot_id: boot_id.to_owned(),
-            clean: status == "clean\n",
+            was_closed_cleanly: status == "clean\n",
         })
     }
 
     /// Records the current boot id, and whether the store is open or closed cleanly.
     pub(crate) fn write(paths: &StorePaths, clean: bool) -> io::Result<()> {
         let status = if clean { "clean" } else { "open" };
-        let text = format!("tidings-store 1\n{}\n{status}\n", boot_id());
-        write_atomically(&paths.state(), text.as_bytes())
+        let text = format!("tidings-store 1\n{}\n{status}\n", read_kernel_boot_id());
+        write_atomically(&paths.last_run_state_file(), text.as_bytes())
     }
 }
 
 /// Returns the kernel's boot id, or an empty string if it is unavailable.
-pub(crate) fn boot_id() -> String {
+pub(crate) fn read_kernel_boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }
@@ -124,13 +125,13 @@ pub(crate) struct ChecksummedFile {
     description: &'static str,
 }
 
-pub(crate) const SLOTS_FILE: ChecksummedFile = ChecksummedFile {
+pub(crate) const SLOT_TABLE_FILE: ChecksummedFile = ChecksummedFile {
     name: "slots",
     magic: b"tdslots1",
     description: "slot table",
 };
 
-pub(crate) const ROSTER_FILE: ChecksummedFile = ChecksummedFile {
+pub(crate) const NODE_ROSTER_FILE: ChecksummedFile = ChecksummedFile {
     name: "roster",
     magic: b"tdroste1",
     description: "roster",
@@ -156,13 +157,16 @@ impl ChecksummedFile {
         let description = self.description;
         let rest = bytes.strip_prefix(self.magic);
         let Some((sum, content)) = rest.and_then(<[u8]>::split_first_chunk::<8>) else {
-            return Err(corrupt_row(
+            return Err(corrupt_row_error(
                 description,
                 format!("the file is not a {description}"),
             ));
         };
         if u64::from_be_bytes(*sum) != checksum(content) {
-            return Err(corrupt_row(description, "checksum mismatch".to_owned()));
+            return Err(corrupt_row_error(
+                description,
+                "checksum mismatch".to_owned(),
+            ));
         }
         Ok(content)
     }
@@ -177,12 +181,12 @@ impl ChecksummedFile {
     }
 }
 
-/// Writes the slot table and clears the possible-loss marker: the caller has now accounted for the
-/// `OpenReport`.
-pub(crate) fn write_slots(paths: &StorePaths, table: &[u8]) -> Result<(), StoreError> {
-    SLOTS_FILE.write(paths, table)?;
-    remove_durably(&paths.possible_loss_marker())
-        .map_err(|error| SLOTS_FILE.io_error("write", &error))
+/// Writes the slot table file, and removes the marker of possible data loss: a slot table written
+/// after opening accounts for any loss that the `OpenReport` showed.
+pub(crate) fn write_slot_table(paths: &StorePaths, table: &[u8]) -> Result<(), StoreError> {
+    SLOT_TABLE_FILE.write(paths, table)?;
+    remove_durably(&paths.possible_data_loss_marker())
+        .map_err(|error| SLOT_TABLE_FILE.io_error("write", &error))
 }
 
 /// Removes a file, if it exists, and syncs its directory.
@@ -247,7 +251,7 @@ pub(crate) fn sync_dir_contents(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the bytes available to this process on the file system that holds `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub(crate) fn free_disk_bytes(path: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
@@ -261,14 +265,14 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..48)) {
-            let _ = SLOTS_FILE.parse(&bytes);
-            let bytes = [&SLOTS_FILE.magic[..], &bytes].concat();
-            let _ = SLOTS_FILE.parse(&bytes);
-            let _ = RunState::parse(&String::from_utf8_lossy(&bytes));
+            let _ = SLOT_TABLE_FILE.parse(&bytes);
+            let bytes = [&SLOT_TABLE_FILE.magic[..], &bytes].concat();
+            let _ = SLOT_TABLE_FILE.parse(&bytes);
+            let _ = LastRunState::parse(&String::from_utf8_lossy(&bytes));
         }
     }
 
-    fn paths() -> (tempfile::TempDir, StorePaths) {
+    fn temp_store_paths() -> (tempfile::TempDir, StorePaths) {
         let dir = tempfile::tempdir().unwrap();
         let paths = StorePaths::new(dir.path()).unwrap();
         (dir, paths)
@@ -276,20 +280,20 @@ mod tests {
 
     #[test]
     fn slot_table_round_trips_and_detects_corruption() {
-        let (dir, paths) = paths();
+        let (dir, paths) = temp_store_paths();
         let path = dir.path().join("slots");
-        assert_eq!(SLOTS_FILE.read(&paths), Ok(None));
-        write_slots(&paths, b"first").unwrap();
-        write_slots(&paths, b"second").unwrap();
+        assert_eq!(SLOT_TABLE_FILE.read(&paths), Ok(None));
+        write_slot_table(&paths, b"first").unwrap();
+        write_slot_table(&paths, b"second").unwrap();
         // A partially written temporary file is ignored.
         fs::write(path.with_extension("new"), b"tdslo").unwrap();
-        assert_eq!(SLOTS_FILE.read(&paths), Ok(Some(b"second".to_vec())));
+        assert_eq!(SLOT_TABLE_FILE.read(&paths), Ok(Some(b"second".to_vec())));
 
         let mut changed = fs::read(&path).unwrap();
         *changed.last_mut().unwrap() ^= 1;
         for bytes in [&changed[..], b""] {
             fs::write(&path, bytes).unwrap();
-            let read = SLOTS_FILE.read(&paths);
+            let read = SLOT_TABLE_FILE.read(&paths);
             let tree = "slot table";
             assert!(matches!(read, Err(StoreError::CorruptRow { tree: it, .. }) if it == tree));
         }
@@ -297,14 +301,20 @@ mod tests {
 
     #[test]
     fn run_state_round_trips_and_ignores_garbage() {
-        let (_dir, paths) = paths();
-        assert_eq!(RunState::read(&paths), None);
-        for clean in [false, true] {
-            RunState::write(&paths, clean).unwrap();
-            let boot_id = boot_id();
-            assert_eq!(RunState::read(&paths), Some(RunState { boot_id, clean }));
+        let (_dir, paths) = temp_store_paths();
+        assert_eq!(LastRunState::read(&paths), None);
+        for was_closed_cleanly in [false, true] {
+            LastRunState::write(&paths, was_closed_cleanly).unwrap();
+            let boot_id = read_kernel_boot_id();
+            assert_eq!(
+                LastRunState::read(&paths),
+                Some(LastRunState {
+                    boot_id,
+                    was_closed_cleanly
+                })
+            );
         }
-        fs::write(paths.state(), "clean\n").unwrap();
-        assert_eq!(RunState::read(&paths), None);
+        fs::write(paths.last_run_state_file(), "clean\n").unwrap();
+        assert_eq!(LastRunState::read(&paths), None);
     }
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::{
-    files::{RunState, StorePaths},
-    open::copies,
+    files::{LastRunState, StorePaths},
+    open::list_saved_copies,
 };
 
 /// State of a store's directory.
@@ -20,21 +20,21 @@ pub struct StoreInspection {
     /// Whether the last run closed the store cleanly.
     pub closed_cleanly: bool,
     /// Number of saved copies of a corrupt store next to the directory.
-    pub corrupt_copies: usize,
+    pub corrupt_copy_count: usize,
     /// Staging directory of a restore that is running or was interrupted.
-    pub restore_dir: Option<PathBuf>,
+    pub restore_staging_dir: Option<PathBuf>,
 }
 
 /// Inspects the store directory at `path`.
 pub fn inspect_store(path: &Path) -> io::Result<StoreInspection> {
     let files = StorePaths::new(path)?;
-    let state = RunState::read(&files);
-    let restoring = files.restoring();
+    let state = LastRunState::read(&files);
+    let restoring = files.restore_staging_dir();
     Ok(StoreInspection {
-        exists: files.sled_log().try_exists()?,
-        is_corrupt: files.damaged_marker().try_exists()?,
-        closed_cleanly: state.is_some_and(|state| state.clean),
-        corrupt_copies: copies(&files).unwrap_or_default().len(),
-        restore_dir: restoring.try_exists()?.then_some(restoring),
+        exists: files.sled_log_file().try_exists()?,
+        is_corrupt: files.corruption_marker_file().try_exists()?,
+        closed_cleanly: state.is_some_and(|state| state.was_closed_cleanly),
+        corrupt_copy_count: list_saved_copies(&files).unwrap_or_default().len(),
+        restore_staging_dir: restoring.try_exists()?.then_some(restoring),
     })
 }

@@ -38,19 +38,19 @@ use compact::Compaction;
 pub(crate) use load::{LoadError, RecoveryMode};
 use record::MAGIC;
 pub(crate) use record::RowWrite;
-use syncer::{SyncedFile, Syncer};
+use syncer::{FileSyncer, SyncedFile};
 
 /// Size at which a new segment is started. Small in tests, so that they see many segments.
 const MAX_SEGMENT_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
 
 /// Buffered bytes at which the journal flushes without waiting for the end of the group commit.
-const MAX_PENDING_BYTES: usize = 1 << 20;
+const MAX_BUFFERED_BYTES: usize = 1 << 20;
 
 /// Position of a value in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     /// Number of the segment.
-    pub(crate) segment: u32,
+    pub(crate) segment_number: u32,
     /// Byte offset in the segment.
     pub(crate) offset: u32,
 }
@@ -59,74 +59,74 @@ pub(crate) struct Position {
 pub(crate) trait JournalIndex {
     /// Applies a write whose value is stored at `position`. Returns the length of the value that it
     /// replaced, if any.
-    fn apply(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize>;
+    fn apply_write(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize>;
 
     /// Returns whether the write at `position` is still the row's current value.
     fn is_live(&self, write: RowWrite<'_>, position: Position) -> bool;
 
     /// Records that compaction moved a live row to `position`.
-    fn relocate(&mut self, write: RowWrite<'_>, position: Position);
+    fn relocate_row(&mut self, write: RowWrite<'_>, position: Position);
 }
 
 /// One file of the journal.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u32,
-    length: u64,
+    size_bytes: u64,
 }
 
-/// An index with the on-disk size of its live rows.
-pub(crate) struct SizedIndex<R> {
-    pub(crate) rows: R,
+/// A journal's row index, together with the on-disk size of its live rows.
+pub(crate) struct SizeTrackingIndex<R> {
+    pub(crate) row_index: R,
     live_bytes: u64,
 }
 
 /// An open journal.
 pub(crate) struct Journal<R> {
-    index: SizedIndex<R>,
+    index: SizeTrackingIndex<R>,
     dir: PathBuf,
     /// The complete segments, oldest first.
-    sealed: VecDeque<Segment>,
-    /// The segment being appended to. Its length excludes `pending`.
-    active: Segment,
-    file: Arc<SyncedFile>,
+    sealed_segments: VecDeque<Segment>,
+    /// The segment being appended to. Its length excludes `write_buffer`.
+    active_segment: Segment,
+    active_file: Arc<SyncedFile>,
     /// Records buffered for the end of the active segment.
-    pending: Vec<u8>,
+    write_buffer: Vec<u8>,
     compaction: Option<Compaction>,
     /// Bytes written since the last compaction step.
-    written_since_compaction: u64,
-    syncer: Syncer,
+    bytes_since_compaction_step: u64,
+    file_syncer: FileSyncer,
 }
 
-impl<R: JournalIndex> SizedIndex<R> {
-    fn new(rows: R) -> Self {
+impl<R: JournalIndex> SizeTrackingIndex<R> {
+    fn new(row_index: R) -> Self {
         Self {
-            rows,
+            row_index,
             live_bytes: 0,
         }
     }
 
-    fn apply(&mut self, write: RowWrite<'_>, position: Position) {
+    fn apply_write(&mut self, write: RowWrite<'_>, position: Position) {
         let key = write.key.len();
-        if let Some(value) = self.rows.apply(write, position) {
-            self.live_bytes -= record::encoded_len(key, value);
+        if let Some(value) = self.row_index.apply_write(write, position) {
+            self.live_bytes -= record::encoded_write_len(key, value);
         }
         if let Some(value) = write.value {
-            self.live_bytes += record::encoded_len(key, value.len());
+            self.live_bytes += record::encoded_write_len(key, value.len());
         }
     }
 }
 
 impl<R: JournalIndex> Journal<R> {
     /// Creates an empty journal, replacing any leftovers of an interrupted start.
-    pub(crate) fn create(dir: &Path, rows: R, syncer: Syncer) -> io::Result<Self> {
+    pub(crate) fn create(dir: &Path, rows: R, syncer: FileSyncer) -> io::Result<Self> {
         remove_dir_if_exists(dir)?;
         create_private_dir(dir)?;
-        syncer.sync_parent(dir);
+        syncer.queue_parent_dir_sync(dir);
         let (active, file) = create_segment(dir, 1, &syncer)?;
         Ok(Self::new(
             dir,
-            SizedIndex::new(rows),
+            SizeTrackingIndex::new(rows),
             VecDeque::new(),
             active,
             file,
@@ -136,109 +136,121 @@ impl<R: JournalIndex> Journal<R> {
 
     fn new(
         dir: &Path,
-        index: SizedIndex<R>,
-        sealed: VecDeque<Segment>,
-        active: Segment,
-        file: Arc<SyncedFile>,
-        syncer: Syncer,
+        index: SizeTrackingIndex<R>,
+        sealed_segments: VecDeque<Segment>,
+        active_segment: Segment,
+        active_file: Arc<SyncedFile>,
+        file_syncer: FileSyncer,
     ) -> Self {
         Self {
             index,
             dir: dir.to_owned(),
-            sealed,
-            active,
-            file,
-            pending: Vec::new(),
+            sealed_segments,
+            active_segment,
+            active_file,
+            write_buffer: Vec::new(),
             compaction: None,
-            written_since_compaction: 0,
-            syncer,
+            bytes_since_compaction_step: 0,
+            file_syncer,
         }
     }
 
-    /// Returns the index.
-    pub(crate) fn rows(&self) -> &R {
-        &self.index.rows
+    /// Returns the in-memory index of the journal's rows.
+    pub(crate) fn row_index(&self) -> &R {
+        &self.index.row_index
     }
 
     /// Appends `writes` as one atomic record. It reaches the operating system at the next
     /// [`Journal::flush`].
     pub(crate) fn commit(&mut self, writes: &[RowWrite<'_>]) -> io::Result<()> {
-        let positions = self.append(writes)?;
+        let positions = self.append_record(writes)?;
         for (write, position) in writes.iter().zip(positions) {
-            self.index.apply(*write, position);
+            self.index.apply_write(*write, position);
         }
         Ok(())
     }
 
     /// Buffers a record. Returns the positions of its values.
-    fn append(&mut self, writes: &[RowWrite<'_>]) -> io::Result<Vec<Position>> {
+    fn append_record(&mut self, writes: &[RowWrite<'_>]) -> io::Result<Vec<Position>> {
         let start = self.begin_record()?;
-        let positions = writes.iter().map(|write| self.put(*write));
+        let positions = writes.iter().map(|write| self.add_write_to_record(*write));
         let positions = positions.collect::<io::Result<_>>()?;
-        record::end(&mut self.pending, start);
+        record::finish_record(&mut self.write_buffer, start);
         Ok(positions)
     }
 
     /// Starts a record, rolling over to a new segment if the active one is full.
     fn begin_record(&mut self) -> io::Result<usize> {
-        if self.pending.len() >= MAX_PENDING_BYTES {
+        if self.write_buffer.len() >= MAX_BUFFERED_BYTES {
             self.flush()?;
         }
-        if self.active.length + self.pending.len() as u64 >= MAX_SEGMENT_BYTES {
+        if self.active_segment.size_bytes + self.write_buffer.len() as u64 >= MAX_SEGMENT_BYTES {
             self.flush()?;
-            let (next, file) = create_segment(&self.dir, self.active.number + 1, &self.syncer)?;
-            self.sealed.push_back(self.active);
-            (self.active, self.file) = (next, file);
+            let (next, file) =
+                create_segment(&self.dir, self.active_segment.number + 1, &self.file_syncer)?;
+            self.sealed_segments.push_back(self.active_segment);
+            (self.active_segment, self.active_file) = (next, file);
         }
-        Ok(record::begin(&mut self.pending))
+        Ok(record::begin_record(&mut self.write_buffer))
     }
 
     /// Adds a write to the current record. Returns the position of its value.
-    fn put(&mut self, write: RowWrite<'_>) -> io::Result<Position> {
-        let offset = self.active.length + record::put(&mut self.pending, write) as u64;
+    fn add_write_to_record(&mut self, write: RowWrite<'_>) -> io::Result<Position> {
+        let offset = self.active_segment.size_bytes
+            + record::append_row_write(&mut self.write_buffer, write) as u64;
         let offset = u32::try_from(offset).map_err(io::Error::other)?;
-        let segment = self.active.number;
-        Ok(Position { segment, offset })
+        let segment_number = self.active_segment.number;
+        Ok(Position {
+            segment_number,
+            offset,
+        })
     }
 
     /// Writes the buffered records to the operating system, so that they survive a process crash.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
-        if self.pending.is_empty() {
+        if self.write_buffer.is_empty() {
             return Ok(());
         }
-        self.file.write(&self.pending, self.active.length)?;
-        self.syncer.sync(&self.file);
-        self.active.length += self.pending.len() as u64;
-        self.written_since_compaction += self.pending.len() as u64;
-        self.pending.clear();
-        self.pending.shrink_to(MAX_PENDING_BYTES);
+        self.active_file
+            .write(&self.write_buffer, self.active_segment.size_bytes)?;
+        self.file_syncer.queue_file_sync(&self.active_file);
+        self.active_segment.size_bytes += self.write_buffer.len() as u64;
+        self.bytes_since_compaction_step += self.write_buffer.len() as u64;
+        self.write_buffer.clear();
+        self.write_buffer.shrink_to(MAX_BUFFERED_BYTES);
         Ok(())
     }
 
     /// Reads a value.
-    pub(crate) fn read(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_value(&self, position: Position, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         let offset = u64::from(position.offset);
-        if position.segment != self.active.number {
-            SyncedFile::new(std::fs::File::open(self.path(position.segment))?)
-                .read(&mut bytes, offset)?;
-        } else if offset < self.active.length {
-            self.file.read(&mut bytes, offset)?;
+        if position.segment_number != self.active_segment.number {
+            SyncedFile::new(std::fs::File::open(
+                self.segment_path(position.segment_number),
+            )?)
+            .read(&mut bytes, offset)?;
+        } else if offset < self.active_segment.size_bytes {
+            self.active_file.read(&mut bytes, offset)?;
         } else {
-            let from = (offset - self.active.length) as usize;
-            bytes.copy_from_slice(&self.pending[from..from + length]);
+            let from = (offset - self.active_segment.size_bytes) as usize;
+            bytes.copy_from_slice(&self.write_buffer[from..from + length]);
         }
         Ok(bytes)
     }
 
     /// Returns the total size of all segments.
-    fn length(&self) -> u64 {
-        let sealed: u64 = self.sealed.iter().map(|segment| segment.length).sum();
-        sealed + self.active.length + self.pending.len() as u64
+    fn total_bytes(&self) -> u64 {
+        let sealed: u64 = self
+            .sealed_segments
+            .iter()
+            .map(|segment| segment.size_bytes)
+            .sum();
+        sealed + self.active_segment.size_bytes + self.write_buffer.len() as u64
     }
 
-    fn path(&self, number: u32) -> PathBuf {
-        path(&self.dir, number)
+    fn segment_path(&self, number: u32) -> PathBuf {
+        segment_path(&self.dir, number)
     }
 }
 
@@ -246,20 +258,20 @@ impl<R: JournalIndex> Journal<R> {
 fn create_segment(
     dir: &Path,
     number: u32,
-    syncer: &Syncer,
+    syncer: &FileSyncer,
 ) -> io::Result<(Segment, Arc<SyncedFile>)> {
-    let path = path(dir, number);
+    let path = segment_path(dir, number);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(0o600);
     let file = SyncedFile::new(options.open(&path)?);
     file.write(MAGIC, 0)?;
-    syncer.sync_parent(&path);
-    syncer.sync(&file);
-    let length = MAGIC.len() as u64;
-    Ok((Segment { number, length }, file))
+    syncer.queue_parent_dir_sync(&path);
+    syncer.queue_file_sync(&file);
+    let size_bytes = MAGIC.len() as u64;
+    Ok((Segment { number, size_bytes }, file))
 }
 
 /// Returns a segment's path. Names are zero-padded, so that they sort by number.
-fn path(dir: &Path, number: u32) -> PathBuf {
+fn segment_path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:010}"))
 }

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 /// in JavaScript.
 ///
 /// A non-object has no members. Invalid JSON is an error.
-pub fn members<'a, const N: usize>(
+pub fn extract_object_members<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
 ) -> Result<[Option<&'a RawValue>; N], serde_json::Error> {
@@ -36,7 +36,7 @@ impl<'de, const N: usize> Visitor<'de> for MembersVisitor<'_, N> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut found = [None; N];
-        while let Some(index) = map.next_key_seed(KeyIndex(&self.0))? {
+        while let Some(index) = map.next_key_seed(KeyIndexSeed(&self.0))? {
             match index {
                 Some(index) => found[index] = Some(map.next_value()?),
                 None => _ = map.next_value::<IgnoredAny>()?,
@@ -48,9 +48,9 @@ impl<'de, const N: usize> Visitor<'de> for MembersVisitor<'_, N> {
 
 /// Deserializes a key to its index in the requested names, if any. It compares bytes, as keys may
 /// contain lone surrogates too.
-struct KeyIndex<'n>(&'n [&'n str]);
+struct KeyIndexSeed<'n>(&'n [&'n str]);
 
-impl<'de> DeserializeSeed<'de> for KeyIndex<'_> {
+impl<'de> DeserializeSeed<'de> for KeyIndexSeed<'_> {
     type Value = Option<usize>;
 
     fn deserialize<D: Deserializer<'de>>(self, key: D) -> Result<Self::Value, D::Error> {
@@ -58,7 +58,7 @@ impl<'de> DeserializeSeed<'de> for KeyIndex<'_> {
     }
 }
 
-impl Visitor<'_> for KeyIndex<'_> {
+impl Visitor<'_> for KeyIndexSeed<'_> {
     type Value = Option<usize>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,13 +77,13 @@ mod tests {
 
     use super::*;
 
-    fn member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-        let [found] = members(text, [name]).unwrap();
+    fn extract_object_member<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+        let [found] = extract_object_members(text, [name]).unwrap();
         found.map(RawValue::get)
     }
 
     #[test]
-    fn unrepresentable_siblings_are_ignored() {
+    fn unrepresentable_values_in_other_members_are_ignored() {
         let deep = "[".repeat(10_000) + &"]".repeat(10_000);
         for other_value in [
             r#""half an emoji \ud83d""#,
@@ -95,23 +95,30 @@ mod tests {
                 r#" {{"a": {other_value}, "b" : {{"c": 1.50}} , "\ud83d": {other_value}}} "#
             );
             assert_eq!(
-                member(&text, "b"),
+                extract_object_member(&text, "b"),
                 Some(r#"{"c": 1.50}"#),
                 "{other_value:.20}"
             );
-            assert_eq!(member(&text, "a"), Some(other_value), "{other_value:.20}");
-            assert_eq!(member(&text, "c"), None);
+            assert_eq!(
+                extract_object_member(&text, "a"),
+                Some(other_value),
+                "{other_value:.20}"
+            );
+            assert_eq!(extract_object_member(&text, "c"), None);
         }
-        assert_eq!(member(r#"{"a":1,"\u0061":2}"#, "a"), Some("2"));
+        assert_eq!(
+            extract_object_member(r#"{"a":1,"\u0061":2}"#, "a"),
+            Some("2")
+        );
         for other in ["7", "null", r#"["a"]"#, r#""a""#, r#" "\ud83d""#] {
-            assert_eq!(member(other, "a"), None, "{other}");
+            assert_eq!(extract_object_member(other, "a"), None, "{other}");
         }
     }
 
     #[test]
     fn invalid_json_is_an_error() {
         for text in ["", "{", "{}x", r#"{"a":}"#, "[1,]", r#"{"a":1}{"#, "{a:1}"] {
-            assert!(members(text, ["a"]).is_err(), "{text}");
+            assert!(extract_object_members(text, ["a"]).is_err(), "{text}");
         }
     }
 
@@ -119,7 +126,7 @@ mod tests {
         #[test]
         fn agrees_with_a_full_parse(text in r#"\{("[ab]":([0-9]|"a"|\{\}|x),?){0,3}\}"#) {
             let parsed = serde_json::from_str::<Value>(&text);
-            let found = members(&text, ["a", "b"]);
+            let found = extract_object_members(&text, ["a", "b"]);
             prop_assert_eq!(parsed.is_ok(), found.is_ok());
             if let (Ok(parsed), Ok([a, b])) = (parsed, found) {
                 for (name, found) in [("a", a), ("b", b)] {
@@ -131,7 +138,7 @@ mod tests {
 
         #[test]
         fn arbitrary_input_never_panics(text: String) {
-            let _ = members(&text, ["a"]);
+            let _ = extract_object_members(&text, ["a"]);
         }
     }
 }

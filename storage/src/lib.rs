@@ -56,14 +56,14 @@ mod open;
 mod store;
 
 pub use backup::{
-    Backup, BackupContents, BackupError, BackupInfo, RestoreError, RestoreOptions, RestoreReport,
-    check_backup, restore,
+    Backup, BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
+    restore, verify_backup,
 };
 pub use embedded::accounts::{AccountChange, AccountRecord, AccountTable};
-pub use embedded::digests::{Digest, ReplicatedTable, group_of, window_of};
+pub use embedded::digests::{Digest, ReplicatedTable, expiry_window_number, window_group_number};
 pub use embedded::expiry::SweepStats;
 pub use embedded::keys::ApiKey;
-pub use embedded::log::{LogBatch, LogDump};
+pub use embedded::log::{HistoryLogBatch, HistoryLogDump};
 pub use embedded::mongo_sessions::CachedMongoSession;
 pub use embedded::opaque::{ConnectionRecord, CounterRow, KeyValue, RowChange};
 pub use embedded::replication::{
@@ -75,4 +75,4 @@ pub use embedded::users::User;
 pub use error::{OpenError, StoreError};
 pub use inspect::{StoreInspection, inspect_store};
 pub use open::{OpenReport, StoreConfig};
-pub use store::{Health, Store, StoreStats, replication::SYNCHRONIZED_KEY};
+pub use store::{Health, Store, StoreStats, replication::SYNC_STATE_METADATA_KEY};

@@ -59,11 +59,11 @@ pub use metrics::MongoMetrics;
 pub use privileges::Privileges;
 pub use session_reader::{MongoSessions, SessionStream};
 pub use types::{
-    ChangeEvent, ChangeStep, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
+    ChangeEvent, ChangeReadOutcome, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
     LEASES_COLLECTION, LeaseDocument, LeaseUpdate, MongoConfig, MongoSessionError,
-    READ_CHANGES_OPERATION, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
+    READ_CHANGES_OPERATION_NAME, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
 };
-pub use uri::{UriError, parse_uri, tls_files, uri_warnings};
+pub use uri::{UriError, parse_uri, tls_file_paths, uri_warnings};
 
 use health::HealthTracker;
 
@@ -71,14 +71,14 @@ use health::HealthTracker;
 pub const UNAVAILABLE_REASON: Option<UriError> = None;
 
 /// Return type of MongoDB operations.
-type Reply<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
+type MongoFuture<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
 
 /// Percentage of the connection pool available to ordinary operations. The rest is reserved for
 /// priority operations, which must not queue behind client load.
-const POOL_SHARE_PERCENT: usize = 80;
+const NON_PRIORITY_POOL_PERCENT: usize = 80;
 
 /// Pool size used when the connection string asks for an unbounded pool.
-const UNBOUNDED_POOL_SIZE: u32 = 512;
+const POOL_SIZE_IF_UNLIMITED: u32 = 512;
 
 /// Maximum operations waiting for a connection. Further ones fail with `Busy`.
 const MAX_QUEUED_OPERATIONS: usize = 16_384;
@@ -110,17 +110,17 @@ pub struct Mongo(Arc<Inner>);
 
 struct Inner {
     config: MongoConfig,
-    database: String,
+    database_name: String,
     /// Created on first use: `mongodb+srv` needs DNS, which may be unavailable too.
     client: OnceCell<Client>,
-    /// Limits concurrent operations. Permits are added once the client, and so the pool size, is
-    /// known.
-    permits: Semaphore,
-    max_concurrent: OnceLock<usize>,
+    /// Limits concurrent ordinary operations. Permits are added once the client, and so the pool
+    /// size, is known.
+    operation_permits: Semaphore,
+    max_concurrent_operations: OnceLock<usize>,
     queue_permits: Semaphore,
     priority_permits: Semaphore,
     health_tracker: Mutex<HealthTracker>,
-    is_lagging: AtomicBool,
+    is_majority_lagging: AtomicBool,
     /// Counters of completed operations.
     metrics: Mutex<MongoMetrics>,
 }
@@ -129,19 +129,19 @@ impl Mongo {
     /// Creates a handle from a connection string, without connecting.
     pub fn open(mut config: MongoConfig) -> Result<Mongo, UriError> {
         let named = parse_uri(&config.uri)?;
-        config.uri = uri_options::sanitize(&config.uri)?.uri;
+        config.uri = uri_options::sanitize_uri(&config.uri)?.uri;
         let database = config.database.clone().or(named);
-        let database = database.ok_or(UriError::NoDatabase)?;
+        let database_name = database.ok_or(UriError::NoDatabase)?;
         Ok(Mongo(Arc::new(Inner {
             config,
-            database,
+            database_name,
             client: OnceCell::new(),
-            permits: Semaphore::new(0),
-            max_concurrent: OnceLock::new(),
+            operation_permits: Semaphore::new(0),
+            max_concurrent_operations: OnceLock::new(),
             queue_permits: Semaphore::new(MAX_QUEUED_OPERATIONS),
             priority_permits: Semaphore::new(MAX_PRIORITY_OPERATIONS),
             health_tracker: Mutex::default(),
-            is_lagging: AtomicBool::new(false),
+            is_majority_lagging: AtomicBool::new(false),
             metrics: Mutex::default(),
         })))
     }
@@ -153,7 +153,7 @@ impl Mongo {
     ///
     /// On timeout the future is dropped. The driver closes a connection that was awaiting a
     /// response, so nothing leaks, but a write may or may not have been applied.
-    pub async fn run<T, F>(
+    pub async fn run_operation<T, F>(
         &self,
         operation: &'static str,
         work: impl FnOnce(Database) -> F,
@@ -163,11 +163,15 @@ impl Mongo {
     {
         let started = Instant::now();
         let Ok(queued) = self.0.queue_permits.try_acquire() else {
-            return self.reject_busy();
+            return self.reject_as_busy();
         };
         let acquire = async {
             self.database().await?;
-            self.0.permits.acquire().await.map_err(|_| MongoError::Busy)
+            self.0
+                .operation_permits
+                .acquire()
+                .await
+                .map_err(|_| MongoError::Busy)
         };
         let permit = tokio::time::timeout(self.timeout(), acquire).await;
         drop(queued);
@@ -177,14 +181,14 @@ impl Mongo {
                 self.record_outcome(operation, Err(&error));
                 return Err(error);
             }
-            Err(_) => return self.reject_busy(),
+            Err(_) => return self.reject_as_busy(),
         };
         let remaining = self.timeout().saturating_sub(started.elapsed());
         self.run_with_timeout(remaining, operation, work).await
     }
 
-    /// Runs `work` like [`Mongo::run`], but bypasses the queue of ordinary operations.
-    pub(super) async fn run_priority<T, F>(
+    /// Runs `work` like [`Mongo::run_operation`], but bypasses the queue of ordinary operations.
+    pub(super) async fn run_priority_operation<T, F>(
         &self,
         operation: &'static str,
         work: impl FnOnce(Database) -> F,
@@ -193,7 +197,7 @@ impl Mongo {
         F: Future<Output = mongodb::error::Result<T>>,
     {
         let Ok(_permit) = self.0.priority_permits.try_acquire() else {
-            return self.reject_busy();
+            return self.reject_as_busy();
         };
         self.run_with_timeout(self.timeout(), operation, work).await
     }
@@ -216,34 +220,34 @@ impl Mongo {
 
     /// Rejects an operation because of overload. Health is unaffected: the operations in flight
     /// determine it.
-    fn reject_busy<T>(&self) -> Result<T, MongoError> {
-        self.count(Err(&MongoError::Busy));
+    fn reject_as_busy<T>(&self) -> Result<T, MongoError> {
+        self.record_outcome_metrics(Err(&MongoError::Busy));
         Err(MongoError::Busy)
     }
 
     /// Returns the database for long-running work, such as a change stream. The caller must apply
     /// its own timeouts and call [`Mongo::record_outcome`].
-    pub fn database(&self) -> Reply<'_, Database> {
+    pub fn database(&self) -> MongoFuture<'_, Database> {
         Box::pin(async move {
             let inner = &self.0;
             let client = inner.client.get_or_try_init(|| async {
-                let (client, pool) = connect(&inner.config).await?;
+                let (client, pool) = create_client(&inner.config).await?;
                 let max_concurrent = inner
-                    .max_concurrent
-                    .get_or_init(|| (pool * POOL_SHARE_PERCENT / 100).max(1));
-                inner.permits.add_permits(*max_concurrent);
+                    .max_concurrent_operations
+                    .get_or_init(|| (pool * NON_PRIORITY_POOL_PERCENT / 100).max(1));
+                inner.operation_permits.add_permits(*max_concurrent);
                 Ok::<_, MongoError>(client)
             });
-            Ok(client.await?.database(&inner.database))
+            Ok(client.await?.database(&inner.database_name))
         })
     }
 
-    /// Records an operation's outcome in health and metrics. [`Mongo::run`] does this
+    /// Records an operation's outcome in health and metrics. [`Mongo::run_operation`] does this
     /// automatically.
     pub fn record_outcome(&self, operation: &'static str, outcome: Result<(), &MongoError>) {
-        self.count(outcome);
+        self.record_outcome_metrics(outcome);
         match outcome {
-            Err(error) if error.is_unhealthy() => {
+            Err(error) if error.indicates_unhealthy_server() => {
                 self.record_failure(operation, &error.to_string())
             }
             _ => self.record_success(operation),
@@ -255,20 +259,20 @@ impl Mongo {
         let changed = self
             .health_tracker()
             .record_failure(operation, reason, now_ms());
-        self.log_health_if(changed);
+        self.log_health_if_changed(changed);
     }
 
     /// Marks an operation as working in health, without updating metrics.
     pub fn record_success(&self, operation: &'static str) {
         let changed = self.health_tracker().record_success(operation);
-        self.log_health_if(changed);
+        self.log_health_if_changed(changed);
     }
 
-    fn log_health_if(&self, changed: bool) {
+    fn log_health_if_changed(&self, changed: bool) {
         if changed {
             match self.health() {
                 MongoHealth::Degraded { reason, .. } => {
-                    tracing::warn!(reason, "MongoDB is degraded")
+                    tracing::warn!(why = reason, "MongoDB is degraded")
                 }
                 MongoHealth::Unknown | MongoHealth::Up => tracing::info!("MongoDB is available"),
             }
@@ -282,24 +286,26 @@ impl Mongo {
 
     /// Returns a snapshot of the operation metrics.
     pub fn metrics(&self) -> MongoMetrics {
-        let free = self.0.permits.available_permits() + self.0.priority_permits.available_permits();
-        let in_flight = self.0.max_concurrent.get().unwrap_or(&0) + MAX_PRIORITY_OPERATIONS;
+        let free = self.0.operation_permits.available_permits()
+            + self.0.priority_permits.available_permits();
+        let in_flight =
+            self.0.max_concurrent_operations.get().unwrap_or(&0) + MAX_PRIORITY_OPERATIONS;
         // The two values are not read atomically.
-        let in_flight = in_flight.saturating_sub(free);
-        let metrics = *locked(&self.0.metrics);
+        let in_flight_count = in_flight.saturating_sub(free);
+        let metrics = *lock_ignoring_poison(&self.0.metrics);
         MongoMetrics {
-            in_flight,
+            in_flight_count,
             ..metrics
         }
     }
 
-    fn count(&self, outcome: Result<(), &MongoError>) {
-        locked(&self.0.metrics).count(outcome);
+    fn record_outcome_metrics(&self, outcome: Result<(), &MongoError>) {
+        lock_ignoring_poison(&self.0.metrics).record_outcome(outcome);
     }
 
     /// Returns the database's name.
     pub fn database_name(&self) -> &str {
-        &self.0.database
+        &self.0.database_name
     }
 
     /// Returns the timeout of one operation.
@@ -323,11 +329,11 @@ impl Mongo {
     }
 
     /// Pings MongoDB periodically to keep its health current. Never returns.
-    pub fn watch_health(&self) -> BoxFuture<'_, ()> {
+    pub fn run_health_pings(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut lag = LagTracker::default();
+            let mut lag = MajorityLagTracker::default();
             loop {
-                let ping = self.run_priority("ping", |database| async move {
+                let ping = self.run_priority_operation("ping", |database| async move {
                     /// Error code of servers before 4.4.2, which lack `hello`.
                     const COMMAND_NOT_FOUND: i32 = 59;
                     let response = database.run_command(doc! { "hello": 1 }).await;
@@ -340,7 +346,7 @@ impl Mongo {
                 });
                 if let Ok(response) = ping.await {
                     self.health_tracker().expire_stale_failures(now_ms());
-                    self.record_lag(lag.observe(&response, Instant::now()));
+                    self.record_majority_lag(lag.observe_hello_response(&response, Instant::now()));
                 }
                 tokio::time::sleep(PING_INTERVAL).await;
             }
@@ -349,13 +355,13 @@ impl Mongo {
 
     /// Returns whether the majority of the replica set lags behind the primary. Change streams
     /// report only majority-committed writes, so they are silent then.
-    pub fn is_lagging(&self) -> bool {
-        self.0.is_lagging.load(Relaxed)
+    pub fn is_majority_lagging(&self) -> bool {
+        self.0.is_majority_lagging.load(Relaxed)
     }
 
-    fn record_lag(&self, lag: Duration) {
+    fn record_majority_lag(&self, lag: Duration) {
         let is_lagging = lag >= MAX_MAJORITY_LAG;
-        self.0.is_lagging.store(is_lagging, Relaxed);
+        self.0.is_majority_lagging.store(is_lagging, Relaxed);
         if is_lagging {
             let seconds = lag.as_secs();
             let reason = format!(
@@ -369,48 +375,49 @@ impl Mongo {
     }
 
     fn health_tracker(&self) -> MutexGuard<'_, HealthTracker> {
-        locked(&self.0.health_tracker)
+        lock_ignoring_poison(&self.0.health_tracker)
     }
 }
 
 /// Locks `lock`, ignoring poisoning: the guarded values are consistent between any two of their
 /// calls.
-fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Measures how long a replica set's majority has been stalled, from the primary's `hello`
 /// responses.
 #[derive(Default)]
-struct LagTracker {
+struct MajorityLagTracker {
     /// The last majority-committed write and the time since which it has not advanced, if the
     /// majority was behind at the last check.
-    stalled_at: Option<(Timestamp, Instant)>,
+    stalled_optime_and_since: Option<(Timestamp, Instant)>,
 }
 
-impl LagTracker {
-    /// Returns how long the majority has been behind without progress. Progress resets it, because
-    /// an idle set writes every ten seconds and is then briefly behind.
-    fn observe(&mut self, hello: &Document, now: Instant) -> Duration {
+impl MajorityLagTracker {
+    /// Records a `hello` response, and returns how long the replica set's majority has been behind
+    /// without progress. Progress resets the time, because an idle set writes every ten seconds and
+    /// is then briefly behind.
+    fn observe_hello_response(&mut self, hello: &Document, now: Instant) -> Duration {
         let at = |name| {
             let last = hello.get_document("lastWrite").ok()?;
             last.get_document(name).ok()?.get_timestamp("ts").ok()
         };
         let known = at("opTime").zip(at("majorityOpTime"));
         let behind = known.filter(|(written, majority)| written > majority);
-        let before = self.stalled_at.take();
-        self.stalled_at = behind.map(|(_, majority)| match before {
+        let before = self.stalled_optime_and_since.take();
+        self.stalled_optime_and_since = behind.map(|(_, majority)| match before {
             Some((previous, since)) if previous == majority => (previous, since),
             _ => (majority, now),
         });
-        self.stalled_at
+        self.stalled_optime_and_since
             .map_or(Duration::ZERO, |(_, since)| now.duration_since(since))
     }
 }
 
 /// Creates a client from the connection string, resolving DNS records if needed but without
 /// connecting. Returns it with its pool size.
-async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
+async fn create_client(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     let mut options = ClientOptions::parse(&config.uri).await?;
     // Slightly below our own timeout, so that the driver can still report which server it could not
     // reach.
@@ -420,7 +427,7 @@ async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     options.heartbeat_freq.get_or_insert(HEARTBEAT_INTERVAL);
     let pool = match options.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE) {
         // 0 means unbounded, which the driver rejects.
-        0 => UNBOUNDED_POOL_SIZE,
+        0 => POOL_SIZE_IF_UNLIMITED,
         pool => pool,
     };
     options.max_pool_size = Some(pool);
@@ -437,9 +444,9 @@ async fn with_timeout<T>(
     done.unwrap_or(Err(MongoError::Timeout(time)))
 }
 
-/// Returns the selection of the primary, used regardless of the connection string: secondaries may
-/// lack the latest writes.
-fn primary() -> SelectionCriteria {
+/// Returns the read preference for the primary, which is used regardless of the connection string:
+/// secondaries may lack the latest writes.
+fn primary_read_preference() -> SelectionCriteria {
     SelectionCriteria::ReadPreference(ReadPreference::Primary)
 }
 
@@ -453,14 +460,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_is_reported_only_without_progress() {
-        let (mut lag, start) = (LagTracker::default(), Instant::now());
+    fn majority_lag_is_reported_only_while_replication_stalls() {
+        let (mut lag, start) = (MajorityLagTracker::default(), Instant::now());
         // Timestamps within one second differ by their increment.
         let mut observe = |seconds, written, majority| {
             let at = |increment| doc! { "ts": Timestamp { time: 7, increment }, "t": 1_i64 };
             let last = doc! { "opTime": at(written), "majorityOpTime": at(majority) };
             let now = start + Duration::from_secs(seconds);
-            lag.observe(&doc! { "lastWrite": last }, now).as_secs()
+            lag.observe_hello_response(&doc! { "lastWrite": last }, now)
+                .as_secs()
         };
         // A write every ten seconds, which the majority commits shortly after.
         assert_eq!(
@@ -478,7 +486,7 @@ mod tests {
         );
         let silent = doc! { "ok": 1 };
         assert_eq!(
-            LagTracker::default().observe(&silent, start),
+            MajorityLagTracker::default().observe_hello_response(&silent, start),
             Duration::ZERO
         );
     }

@@ -5,12 +5,13 @@
 //! 1. Take the lock, so that no later step races with another process.
 //! 2. Open sled, on a separate thread with a deadline.
 //! 3. Check the format version.
-//! 4. Read all rows. Corruption in sled's log shows only on reading, as an error, a panic or a hang.
+//! 4. Read all rows. Corruption in sled's log shows only on reading, as an error, a panic or a
+//!    hang.
 //! 5. Write the markers for the next start.
 //!
-//! A corrupt directory is copied aside before the only repair is attempted: removing sled's snapshot
-//! and settings, so that it replays its log. After a crash at any point, the next start continues from
-//! the `damaged` marker and the completed copy.
+//! A corrupt directory is copied aside before the only repair is attempted: removing sled's
+//! snapshot and settings, so that it replays its log. After a crash at any point, the next start
+//! continues from the `damaged` marker and the completed copy.
 
 mod attempt;
 pub(crate) mod lock;
@@ -26,19 +27,19 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use crate::{
-    embedded::trees::Trees,
+    embedded::trees::StoreTables,
     error::{OpenError, StoreError},
     files::{
-        RunState, StorePaths, boot_id, create_private_dir, remove_durably, sync_dir_contents,
-        sync_parent_dir, write_atomically,
+        LastRunState, StorePaths, create_private_dir, read_kernel_boot_id, remove_durably,
+        sync_dir_contents, sync_parent_dir, write_atomically,
     },
     health::StorageHealth,
     journal::RecoveryMode,
 };
 pub(crate) use attempt::sled_config;
-use attempt::{AttemptError, Corruption, Expectations, LoadedStore, attempt};
+use attempt::{Corruption, ExpectedStoreState, LoadedStore, OpenAttemptError, try_open_store};
 use lock::{LockError, StoreLock};
-pub(crate) use quarantine::copies;
+pub(crate) use quarantine::list_saved_copies;
 pub(crate) use upgrade::sync_sled;
 
 /// Location of a store, and limits for opening it.
@@ -47,11 +48,11 @@ pub struct StoreConfig {
     /// The store's directory, which is created if missing.
     pub path: PathBuf,
     /// Timeout for opening sled.
-    pub open_deadline: Duration,
+    pub open_timeout: Duration,
     /// Timeout of a single read while loading. Loading as a whole has no timeout.
-    pub check_deadline: Duration,
+    pub load_stall_timeout: Duration,
     /// Free bytes below which writes are rejected, as sled does not survive a full disk.
-    pub min_free_bytes: u64,
+    pub min_free_disk_bytes: u64,
 }
 
 impl StoreConfig {
@@ -60,19 +61,19 @@ impl StoreConfig {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self {
             path: path.into(),
-            open_deadline: Duration::from_secs(30),
-            check_deadline: Duration::from_secs(10),
-            min_free_bytes: 64 << 20,
+            open_timeout: Duration::from_secs(30),
+            load_stall_timeout: Duration::from_secs(10),
+            min_free_disk_bytes: 64 << 20,
         }
     }
 }
 
 #[cfg(test)]
 impl StoreConfig {
-    /// Returns a configuration without a free space reserve.
-    pub(crate) fn for_any_disk(path: impl Into<PathBuf>) -> Self {
+    /// Returns a test configuration that keeps no disk space in reserve.
+    pub(crate) fn without_disk_reserve(path: impl Into<PathBuf>) -> Self {
         Self {
-            min_free_bytes: 0,
+            min_free_disk_bytes: 0,
             ..Self::new(path)
         }
     }
@@ -82,156 +83,159 @@ impl StoreConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenReport {
     /// Whether the store was newly created.
-    pub fresh: bool,
+    pub is_newly_created: bool,
     /// Path of the saved copy, if the store was corrupt and has been rebuilt from sled's log.
     ///
     /// A corrupt snapshot loses nothing. After corruption of the log itself, rows may be missing or
     /// stale, so nothing durable should rely on them alone.
-    pub rebuilt: Option<PathBuf>,
+    pub corrupt_copy_path: Option<PathBuf>,
     /// Whether the last run closed the store cleanly. True for a new store.
-    pub clean_stop: bool,
+    pub was_closed_cleanly: bool,
     /// Whether the machine has not rebooted since the last run, so that even unsynced writes
     /// survived. True for a new store; false if the kernel has no boot id.
-    pub same_boot: bool,
+    pub is_same_os_boot: bool,
     /// Time that opening took.
-    pub took: Duration,
+    pub open_duration: Duration,
 }
 
 /// An open store, ready to be handed to the storage thread.
 pub(crate) struct OpenedStore {
-    pub(crate) trees: Trees,
-    pub(crate) files: StorePaths,
-    /// Shared with the opening thread, which keeps the lock if it hangs.
+    pub(crate) tables: StoreTables,
+    pub(crate) paths: StorePaths,
+    /// The store's directory lock. Shared with the opening thread, which keeps the lock if it
+    /// hangs.
     pub(crate) lock: Arc<StoreLock>,
 }
 
 pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), OpenError> {
     let started = Instant::now();
-    let files = StorePaths::new(&config.path).map_err(io_error("find", &config.path))?;
-    create_private_dir(&files.root).map_err(io_error("create", &files.root))?;
-    let lock = Arc::new(take_lock(&files)?);
-    quarantine::remove_unfinished(&files)
-        .map_err(io_error("remove the partial copy of", &files.root))?;
-    upgrade::finish(&files).map_err(io_error("upgrade the format of", &files.root))?;
-    let last = RunState::read(&files);
-    let existing_copy = quarantine::existing_copy(&files);
-    let boot_id = boot_id();
-    let clean = last.as_ref().is_some_and(|last| last.clean);
+    let paths = StorePaths::new(&config.path).map_err(io_error("find", &config.path))?;
+    create_private_dir(&paths.root).map_err(io_error("create", &paths.root))?;
+    let lock = Arc::new(acquire_store_lock(&paths)?);
+    quarantine::remove_partial_copy(&paths)
+        .map_err(io_error("remove the partial copy of", &paths.root))?;
+    upgrade::install_upgraded_files(&paths)
+        .map_err(io_error("upgrade the format of", &paths.root))?;
+    let last = LastRunState::read(&paths);
+    let existing_copy = quarantine::find_existing_copy(&paths);
+    let boot_id = read_kernel_boot_id();
+    let clean = last.as_ref().is_some_and(|last| last.was_closed_cleanly);
     let same = last.as_ref();
     let same = same.is_some_and(|last| !boot_id.is_empty() && last.boot_id == boot_id);
 
-    let opener = Opener {
+    let opener = StoreOpener {
         config: &config,
-        files: &files,
+        paths: &paths,
         lock: &lock,
-        expected: Expectations {
-            has_rows: last.is_some(),
+        expected_state: ExpectedStoreState {
+            must_have_rows: last.is_some(),
             recovery_mode: match clean || same {
                 true => RecoveryMode::ProcessCrash,
                 false => RecoveryMode::PowerLoss,
             },
         },
     };
-    let (loaded, rebuilt) = match opener.attempt(opener.expected) {
+    let (loaded, corrupt_copy_path) = match opener.try_open(opener.expected_state) {
         Ok(loaded) => (loaded, existing_copy),
-        Err(AttemptError::Corrupt(damage)) => {
-            let (loaded, copy_path) = opener.rebuild(damage, existing_copy)?;
+        Err(OpenAttemptError::Corrupt(damage)) => {
+            let (loaded, copy_path) = opener.rebuild_corrupt_store(damage, existing_copy)?;
             (loaded, Some(copy_path))
         }
-        Err(AttemptError::Other(error)) => return Err(error),
+        Err(OpenAttemptError::Other(error)) => return Err(error),
     };
 
-    let fresh = loaded.fresh;
-    let may_have_lost_rows = files.possible_loss_marker().exists();
+    let is_newly_created = loaded.is_newly_created;
+    let may_have_lost_rows = paths.possible_data_loss_marker().exists();
     let report = OpenReport {
-        fresh,
-        clean_stop: fresh || (clean && !may_have_lost_rows),
-        same_boot: fresh || (same && !may_have_lost_rows),
-        rebuilt,
-        took: started.elapsed(),
+        is_newly_created,
+        was_closed_cleanly: is_newly_created || (clean && !may_have_lost_rows),
+        is_same_os_boot: is_newly_created || (same && !may_have_lost_rows),
+        corrupt_copy_path,
+        open_duration: started.elapsed(),
     };
-    if fresh {
+    if is_newly_created {
         // Once the state file exists, a missing history counts as corruption.
-        sync_dir_contents(&files.history()).map_err(io_error("begin", &files.root))?;
+        sync_dir_contents(&paths.history_dir()).map_err(io_error("begin", &paths.root))?;
     }
-    if report.rebuilt.is_some() || !(report.clean_stop || report.same_boot) {
+    if report.corrupt_copy_path.is_some() || !(report.was_closed_cleanly || report.is_same_os_boot)
+    {
         // Persist the possible loss until the slot table is written, as this run may crash before
         // that.
-        write_atomically(&files.possible_loss_marker(), b"rows may be missing\n")
-            .map_err(io_error("mark", &files.root))?;
+        write_atomically(&paths.possible_data_loss_marker(), b"rows may be missing\n")
+            .map_err(io_error("mark", &paths.root))?;
     }
-    mark_open(&files).map_err(io_error("mark as open", &files.root))?;
+    mark_store_open(&paths).map_err(io_error("mark as open", &paths.root))?;
     Ok((
         OpenedStore {
-            trees: loaded.trees,
-            files,
+            tables: loaded.tables,
+            paths,
             lock,
         },
         report,
     ))
 }
 
-/// Creates a new store for bulk loading. It is not valid until `put_format` is called.
-pub(crate) fn create_store(files: &StorePaths) -> Result<Trees, StoreError> {
+/// Creates a new store for bulk loading. It is not valid until `write_format_version` is called.
+pub(crate) fn create_store(files: &StorePaths) -> Result<StoreTables, StoreError> {
     let db = sled_config(files).open()?;
     let health = Arc::new(StorageHealth::new(0));
-    Ok(Trees::open(db, files, None, health, &|| {})?)
+    Ok(StoreTables::open(db, files, None, health, &|| {})?)
 }
 
 /// Marks the store as open. The rows are synced before the state file claims that they exist.
-fn mark_open(files: &StorePaths) -> io::Result<()> {
-    fs::File::open(files.sled_log())?.sync_all()?;
-    sync_parent_dir(&files.sled_log())?;
-    RunState::write(files, false)?;
-    remove_durably(&files.damaged_marker())
+fn mark_store_open(files: &StorePaths) -> io::Result<()> {
+    fs::File::open(files.sled_log_file())?.sync_all()?;
+    sync_parent_dir(&files.sled_log_file())?;
+    LastRunState::write(files, false)?;
+    remove_durably(&files.corruption_marker_file())
 }
 
-fn take_lock(files: &StorePaths) -> Result<StoreLock, OpenError> {
-    StoreLock::acquire(&files.lock()).map_err(|error| match error {
-        LockError::Held(holder) => OpenError::Locked {
-            file: files.lock(),
+fn acquire_store_lock(files: &StorePaths) -> Result<StoreLock, OpenError> {
+    StoreLock::acquire(&files.lock_file()).map_err(|error| match error {
+        LockError::AlreadyHeld(holder) => OpenError::Locked {
+            file: files.lock_file(),
             holder,
         },
         LockError::Io(source) => OpenError::Io {
             operation: "lock",
-            path: files.lock(),
+            path: files.lock_file(),
             source,
         },
     })
 }
 
 /// Context shared by the attempts to open a store.
-struct Opener<'a> {
+struct StoreOpener<'a> {
     config: &'a StoreConfig,
-    files: &'a StorePaths,
+    paths: &'a StorePaths,
     lock: &'a Arc<StoreLock>,
-    expected: Expectations,
+    expected_state: ExpectedStoreState,
 }
 
-impl Opener<'_> {
-    fn attempt(&self, expected: Expectations) -> Result<LoadedStore, AttemptError> {
-        if expected.has_rows && !self.has_log() {
+impl StoreOpener<'_> {
+    fn try_open(&self, expected: ExpectedStoreState) -> Result<LoadedStore, OpenAttemptError> {
+        if expected.must_have_rows && !self.has_sled_log() {
             return Err(Corruption::new("sled's log is missing or empty").into());
         }
-        attempt(self.config, self.files, self.lock, expected)
+        try_open_store(self.config, self.paths, self.lock, expected)
     }
 
-    fn has_log(&self) -> bool {
-        fs::metadata(self.files.sled_log()).is_ok_and(|log| log.len() > 0)
+    fn has_sled_log(&self) -> bool {
+        fs::metadata(self.paths.sled_log_file()).is_ok_and(|log| log.len() > 0)
     }
 
     /// Saves a copy of the corrupt store, unless an earlier start did, and reopens it without
     /// sled's derived files.
-    fn rebuild(
+    fn rebuild_corrupt_store(
         &self,
         damage: Corruption,
         existing_copy: Option<PathBuf>,
     ) -> Result<(LoadedStore, PathBuf), OpenError> {
-        let root = &self.files.root;
+        let root = &self.paths.root;
         tracing::error!(path = %root.display(), detail = damage.detail, "the store is damaged");
         let copy_path = match existing_copy {
             Some(copy_path) => copy_path,
-            None => quarantine::save_copy(self.config, self.files, &damage.detail)?,
+            None => quarantine::save_quarantine_copy(self.config, self.paths, &damage.detail)?,
         };
         let corrupt = |attempted: String| OpenError::Corrupt {
             path: root.clone(),
@@ -239,21 +243,22 @@ impl Opener<'_> {
             attempted,
             copy_path: copy_path.clone(),
         };
-        if damage.hung {
+        if damage.is_sled_hung {
             let attempted = "it was not rebuilt, because sled is hung and still holds it";
             return Err(corrupt(attempted.to_owned()));
         }
-        if !self.has_log() {
+        if !self.has_sled_log() {
             return Err(corrupt(
                 "it cannot be rebuilt without sled's log".to_owned(),
             ));
         }
-        remove_derived(&self.files.sled()).map_err(io_error("remove the snapshot of", root))?;
-        let expected = Expectations {
+        remove_derived_sled_files(&self.paths.sled_dir())
+            .map_err(io_error("remove the snapshot of", root))?;
+        let expected = ExpectedStoreState {
             recovery_mode: RecoveryMode::Salvage,
-            ..self.expected
+            ..self.expected_state
         };
-        match self.attempt(expected) {
+        match self.try_open(expected) {
             Ok(loaded) => {
                 tracing::warn!(
                     kept = %copy_path.display(),
@@ -261,16 +266,16 @@ impl Opener<'_> {
                 );
                 Ok((loaded, copy_path))
             }
-            Err(AttemptError::Corrupt(Corruption { detail, .. })) => Err(corrupt(format!(
+            Err(OpenAttemptError::Corrupt(Corruption { detail, .. })) => Err(corrupt(format!(
                 "rebuilding it from sled's log failed ({detail})"
             ))),
-            Err(AttemptError::Other(error)) => Err(error),
+            Err(OpenAttemptError::Other(error)) => Err(error),
         }
     }
 }
 
 /// Removes sled's snapshots and settings file, which it regenerates.
-fn remove_derived(sled: &Path) -> io::Result<()> {
+fn remove_derived_sled_files(sled: &Path) -> io::Result<()> {
     for entry in fs::read_dir(sled)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -283,7 +288,7 @@ fn remove_derived(sled: &Path) -> io::Result<()> {
 
 /// Waits for a thread's result for as long as it makes progress, as a store may be large or its
 /// disk slow. Times out if `progress` does not change for `timeout`.
-fn recv_while_progressing<T>(
+fn recv_with_stall_timeout<T>(
     receiver: &Receiver<T>,
     timeout: Duration,
     progress: &AtomicU64,
@@ -315,29 +320,30 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> O
 mod tests {
     use super::*;
 
-    /// A hang in sled cannot be provoked, so the test constructs the error.
+    /// Checks the handling of a store on which sled hangs. A hang cannot be provoked, so the test
+    /// constructs the error.
     #[test]
-    fn hung_store_is_copied_and_not_rebuilt() {
+    fn store_that_hangs_on_load_is_quarantined_but_not_rebuilt() {
         let dir = tempfile::tempdir().unwrap();
-        let config = StoreConfig::for_any_disk(dir.path().join("store"));
+        let config = StoreConfig::without_disk_reserve(dir.path().join("store"));
         drop(open(config.clone()).unwrap());
         let files = StorePaths::new(&config.path).unwrap();
-        fs::write(files.sled().join("snap.1"), "a snapshot").unwrap();
-        let lock = Arc::new(take_lock(&files).unwrap());
-        let opener = Opener {
+        fs::write(files.sled_dir().join("snap.1"), "a snapshot").unwrap();
+        let lock = Arc::new(acquire_store_lock(&files).unwrap());
+        let opener = StoreOpener {
             config: &config,
-            files: &files,
+            paths: &files,
             lock: &lock,
-            expected: Expectations {
-                has_rows: true,
+            expected_state: ExpectedStoreState {
+                must_have_rows: true,
                 recovery_mode: RecoveryMode::ProcessCrash,
             },
         };
         let damage = Corruption {
             detail: "it hangs".to_owned(),
-            hung: true,
+            is_sled_hung: true,
         };
-        let error = opener.rebuild(damage, None).err().unwrap();
+        let error = opener.rebuild_corrupt_store(damage, None).err().unwrap();
         let OpenError::Corrupt {
             copy_path,
             attempted,
@@ -349,7 +355,7 @@ mod tests {
         assert!(attempted.contains("still holds it"), "{attempted}");
         let snapshot = fs::read_to_string(copy_path.join("sled/snap.1"));
         assert_eq!(snapshot.unwrap(), "a snapshot");
-        assert!(files.sled().join("snap.1").exists());
-        assert_eq!(quarantine::existing_copy(&files), Some(copy_path));
+        assert!(files.sled_dir().join("snap.1").exists());
+        assert_eq!(quarantine::find_existing_copy(&files), Some(copy_path));
     }
 }

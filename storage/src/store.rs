@@ -31,7 +31,7 @@ use crate::{
 use diagnosis::Diagnosis;
 use disk_probe::DiskProbe;
 use session_cache::SessionCache;
-use thread::{CallContext, CallKind, Job};
+use thread::{CallContext, QueuedCall, StorageCallKind};
 use watchdog::WatchdogHandle;
 
 /// Maximum calls in flight, counted separately for calls that wait for sled and for the others.
@@ -39,25 +39,26 @@ use watchdog::WatchdogHandle;
 const MAX_IN_FLIGHT_CALLS: usize = 1024;
 
 /// Failure reason after the storage thread panicked outside of a call.
-const THREAD_PANICKED: &str = "the storage thread panicked";
+const THREAD_PANIC_MESSAGE: &str = "the storage thread panicked";
 
 /// Return type of store calls.
-type Reply<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 /// Handle to an open store. Cheap to clone.
 ///
 /// Dropping a call's future does not cancel it: once queued, a write is applied.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreInner>,
 }
 
-struct Shared {
-    /// Bounded by the semaphores: each job holds a permit until its reply is sent.
-    jobs: Sender<Job>,
-    permits: Arc<Semaphore>,
+struct StoreInner {
+    /// Queue of calls to the storage thread. Bounded by the semaphores: each call holds a permit
+    /// until its reply is sent.
+    call_sender: Sender<QueuedCall>,
+    non_durable_call_permits: Arc<Semaphore>,
     /// Separate permits for durable calls, so that a slow disk does not block the others.
-    durable_permits: Arc<Semaphore>,
+    durable_call_permits: Arc<Semaphore>,
     health: Arc<StorageHealth>,
     /// Sessions that can be read without a call to the storage thread.
     session_cache: Arc<SessionCache<Session>>,
@@ -65,8 +66,8 @@ struct Shared {
     mongo_session_cache: Arc<SessionCache<CachedMongoSession>>,
     /// Signals a stalled or failed store, so that no call waits forever.
     watchdog: WatchdogHandle,
-    /// Joined by `Store::close`.
-    thread: Mutex<Option<JoinHandle<()>>>,
+    /// The storage thread's handle, joined by `Store::close`.
+    storage_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// Health of the store.
@@ -76,8 +77,8 @@ pub enum Health {
     Ok,
     /// The store responds, but some calls are rejected, for this reason.
     Degraded(String),
-    /// The storage thread has made no progress for seconds, or only a restart helps. All calls are
-    /// rejected meanwhile. Contains the known cause.
+    /// The storage thread has made no progress for seconds, or the store has stalled so that only a
+    /// restart helps. All calls are rejected meanwhile. Contains the known cause.
     Stalled(String),
     /// The store has failed until the process restarts, for this reason.
     Failed(String),
@@ -87,13 +88,13 @@ pub enum Health {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
     /// Calls that reached the storage thread.
-    pub calls: u64,
+    pub storage_call_count: u64,
     /// Number of flushes. Concurrent durable calls share one.
-    pub flushes: u64,
+    pub flush_count: u64,
     /// Calls currently in flight.
-    pub in_flight: usize,
+    pub in_flight_calls: usize,
     /// Free bytes on the store's disk, updated about once a second.
-    pub free_bytes: u64,
+    pub free_disk_bytes: u64,
 }
 
 impl Store {
@@ -104,7 +105,7 @@ impl Store {
     pub fn open(config: StoreConfig) -> Result<(Store, OpenReport), OpenError> {
         let path = config.path.clone();
         let (opened, report) = open::open(config)?;
-        let store = Store::start(opened).map_err(|source| OpenError::Io {
+        let store = Store::start_storage_thread(opened).map_err(|source| OpenError::Io {
             operation: "start a thread for",
             path,
             source,
@@ -112,35 +113,42 @@ impl Store {
         Ok((store, report))
     }
 
-    fn start(opened: open::OpenedStore) -> std::io::Result<Store> {
-        let health = opened.trees.health.clone();
-        let session_cache = Arc::new(SessionCache::preloaded(sessions::latest_expiring_first(
-            &opened.trees,
-        )));
-        let (jobs, queue) = channel();
-        let disk = DiskProbe::new(opened.files.root.clone(), health.disk_space().1);
+    fn start_storage_thread(opened: open::OpenedStore) -> std::io::Result<Store> {
+        let health = opened.tables.health.clone();
+        let session_cache = Arc::new(SessionCache::with_sessions(
+            sessions::iter_by_descending_expiry(&opened.tables),
+        ));
+        let (call_sender, queue) = channel();
+        let disk = DiskProbe::new(
+            opened.paths.root.clone(),
+            health.free_and_required_bytes().1,
+        );
         let (watchdog, watchdog_guard) = watchdog::start(health.clone(), disk)?;
         let thread = Builder::new()
             .name("tidings-store".to_owned())
             .spawn(move || {
                 let _watchdog_guard = watchdog_guard;
-                let health = opened.trees.health.clone();
-                if catch_unwind(AssertUnwindSafe(|| thread::run(opened, &queue))).is_err() {
-                    health.fail(THREAD_PANICKED);
+                let health = opened.tables.health.clone();
+                if catch_unwind(AssertUnwindSafe(|| {
+                    thread::run_storage_thread(opened, &queue)
+                }))
+                .is_err()
+                {
+                    health.mark_failed(THREAD_PANIC_MESSAGE);
                 }
             })?;
         let permits = || Arc::new(Semaphore::new(MAX_IN_FLIGHT_CALLS));
-        let thread = Mutex::new(Some(thread));
+        let storage_thread = Mutex::new(Some(thread));
         Ok(Store {
-            shared: Arc::new(Shared {
-                jobs,
-                permits: permits(),
-                durable_permits: permits(),
+            shared: Arc::new(StoreInner {
+                call_sender,
+                non_durable_call_permits: permits(),
+                durable_call_permits: permits(),
                 health,
                 session_cache,
                 mongo_session_cache: Arc::default(),
                 watchdog,
-                thread,
+                storage_thread,
             }),
         })
     }
@@ -157,7 +165,7 @@ impl Store {
             }
             Diagnosis::NeedsRestart => "; its disk works, so only a restart helps".to_owned(),
         };
-        match health.fault() {
+        match health.current_fault() {
             None => {}
             Some(StorageFault::Failed(reason)) => {
                 return Health::Failed(format!("storage failed: {reason}{cause}"));
@@ -175,7 +183,7 @@ impl Store {
                 ));
             }
         }
-        let (free, needed) = health.disk_space();
+        let (free, needed) = health.free_and_required_bytes();
         if free < needed {
             return Health::Degraded(format!(
                 "disk nearly full: {free} bytes free, writes are rejected below {needed}"
@@ -198,14 +206,17 @@ impl Store {
 
     /// Returns the store's statistics, without a call to the storage thread.
     pub fn stats(&self) -> StoreStats {
-        let (calls, flushes) = self.shared.health.counts();
-        let semaphores = [&self.shared.permits, &self.shared.durable_permits];
+        let (storage_call_count, flush_count) = self.shared.health.call_and_flush_counts();
+        let semaphores = [
+            &self.shared.non_durable_call_permits,
+            &self.shared.durable_call_permits,
+        ];
         let in_flight = semaphores.map(|permits| MAX_IN_FLIGHT_CALLS - permits.available_permits());
         StoreStats {
-            calls,
-            flushes,
-            in_flight: in_flight.iter().sum(),
-            free_bytes: self.shared.health.disk_space().0,
+            storage_call_count,
+            flush_count,
+            in_flight_calls: in_flight.iter().sum(),
+            free_disk_bytes: self.shared.health.free_and_required_bytes().0,
         }
     }
 
@@ -214,10 +225,11 @@ impl Store {
     /// Later calls on any clone, including a second close, fail with [`StoreError::Closed`]. A
     /// stalled or failed store is not waited for.
     pub async fn close(&self) -> Result<(), StoreError> {
-        self.call(CallKind::Close, |_| Ok(())).await?;
+        self.call_storage_thread(StorageCallKind::Close, |_| Ok(()))
+            .await?;
         let thread = self
             .shared
-            .thread
+            .storage_thread
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
@@ -230,26 +242,26 @@ impl Store {
     }
 
     /// Runs `work` on the storage thread and waits for its result.
-    pub(crate) async fn call<T: Send + 'static>(
+    pub(crate) async fn call_storage_thread<T: Send + 'static>(
         &self,
-        effect: CallKind,
+        kind: StorageCallKind,
         work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let shared = &self.shared;
         // A stalled sled writer fails only the calls that wait for it.
-        let unavailable = async || match effect.waits_for_sled() {
+        let unavailable = async || match kind.waits_for_sled_writer() {
             true => shared.watchdog.wait_until_unhealthy().await,
             false => shared.watchdog.wait_until_unresponsive().await,
         };
-        let permit = match effect.waits_for_sled() {
-            true => &shared.durable_permits,
-            false => &shared.permits,
+        let permit = match kind.waits_for_sled_writer() {
+            true => &shared.durable_call_permits,
+            false => &shared.non_durable_call_permits,
         };
         let admitted = permit.clone().acquire_owned();
-        let permit = match effect {
+        let permit = match kind {
             // Queue removals even during a stall: a logout must take effect although it cannot be
             // persisted yet.
-            CallKind::Remove { .. } => tokio::select! {
+            StorageCallKind::Remove { .. } => tokio::select! {
                 biased;
                 permit = admitted => permit,
                 () = unavailable() => return Err(self.unavailable_error()),
@@ -261,14 +273,14 @@ impl Store {
             },
         };
         let permit = permit.map_err(|_| StoreError::Closed)?;
-        if effect == CallKind::Close {
-            shared.permits.close();
-            shared.durable_permits.close();
+        if kind == StorageCallKind::Close {
+            shared.non_durable_call_permits.close();
+            shared.durable_call_permits.close();
         }
         let (reply, reply_rx) = oneshot::channel();
-        let job = Job {
-            effect,
-            work: Box::new(move |ctx| {
+        let job = QueuedCall {
+            kind,
+            closure: Box::new(move |ctx| {
                 let outcome = ctx.and_then(|ctx| catch_panic(|| work(ctx)));
                 let error = outcome.as_ref().err().cloned();
                 let reply = Box::new(move |flushed: Result<(), StoreError>| {
@@ -280,50 +292,51 @@ impl Store {
             }),
         };
         shared
-            .jobs
+            .call_sender
             .send(job)
-            .map_err(|_| self.thread_gone_error(effect))?;
+            .map_err(|_| self.thread_gone_error(kind))?;
         tokio::select! {
             biased;
-            outcome = reply_rx => outcome.unwrap_or_else(|_| Err(self.thread_gone_error(effect))),
+            outcome = reply_rx => outcome.unwrap_or_else(|_| Err(self.thread_gone_error(kind))),
             () = unavailable() => Err(self.unavailable_error()),
         }
     }
 
     /// Runs a read-only call, as a boxed future for the public API.
-    fn read<T: Send + 'static>(
+    fn run_read_call<T: Send + 'static>(
         &self,
         work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
-    ) -> Reply<'_, T> {
-        Box::pin(self.call(CallKind::Read, work))
+    ) -> StoreFuture<'_, T> {
+        Box::pin(self.call_storage_thread(StorageCallKind::Read, work))
     }
 
     /// Runs a mutating call, unless `checked` holds a validation error.
-    fn write<T: Send + 'static>(
+    fn run_write_call<T: Send + 'static>(
         &self,
         checked: Result<(), StoreError>,
-        effect: CallKind,
+        effect: StorageCallKind,
         work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
-    ) -> Reply<'_, T> {
+    ) -> StoreFuture<'_, T> {
         Box::pin(async move {
             checked?;
-            self.call(effect, work).await
+            self.call_storage_thread(effect, work).await
         })
     }
 
     /// Returns the error for a call that is abandoned because the store has failed or stalled.
     fn unavailable_error(&self) -> StoreError {
-        let failed = self.shared.health.check().err();
+        let failed = self.shared.health.ensure_not_failed().err();
         failed.unwrap_or(StoreError::Stalled)
     }
 
     /// Returns the error for a call that finds the storage thread gone.
-    fn thread_gone_error(&self, effect: CallKind) -> StoreError {
-        let closed = self.shared.permits.is_closed() && effect != CallKind::Close;
-        let failed = self.shared.health.check().err();
+    fn thread_gone_error(&self, effect: StorageCallKind) -> StoreError {
+        let closed =
+            self.shared.non_durable_call_permits.is_closed() && effect != StorageCallKind::Close;
+        let failed = self.shared.health.ensure_not_failed().err();
         failed.unwrap_or_else(|| match closed {
             true => StoreError::Closed,
-            false => StoreError::failed(THREAD_PANICKED),
+            false => StoreError::failed(THREAD_PANIC_MESSAGE),
         })
     }
 }

@@ -9,19 +9,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// A running load balancer, stopped on drop.
-pub struct Balancer {
+pub struct LoadBalancer {
     address: String,
-    task: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
-impl Balancer {
+impl LoadBalancer {
     /// Starts a balancer for `servers` on a free loopback port.
-    pub async fn round_robin(servers: &[&str]) -> Balancer {
-        Balancer::listen("127.0.0.1:0", servers).await
+    pub async fn start_round_robin(servers: &[&str]) -> LoadBalancer {
+        LoadBalancer::listen("127.0.0.1:0", servers).await
     }
 
     /// Starts a balancer for `servers` on `address`.
-    pub async fn listen(address: &str, servers: &[&str]) -> Balancer {
+    pub async fn listen(address: &str, servers: &[&str]) -> LoadBalancer {
         let listener = TcpListener::bind(address)
             .await
             .unwrap_or_else(|e| panic!("cannot listen on {address}: {e}"));
@@ -30,9 +30,9 @@ impl Balancer {
             .expect("listener has a local address")
             .to_string();
         let servers = servers.iter().map(|server| (*server).to_owned()).collect();
-        Balancer {
+        LoadBalancer {
             address,
-            task: tokio::spawn(serve(listener, servers)),
+            accept_task: tokio::spawn(accept_connections(listener, servers)),
         }
     }
 
@@ -47,13 +47,13 @@ impl Balancer {
     }
 }
 
-impl Drop for Balancer {
+impl Drop for LoadBalancer {
     fn drop(&mut self) {
-        self.task.abort();
+        self.accept_task.abort();
     }
 }
 
-async fn serve(listener: TcpListener, servers: Vec<String>) {
+async fn accept_connections(listener: TcpListener, servers: Vec<String>) {
     let (servers, counter) = (Arc::new(servers), Arc::new(AtomicUsize::new(0)));
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
@@ -63,7 +63,7 @@ async fn serve(listener: TcpListener, servers: Vec<String>) {
                 let next = counter.fetch_add(1, Ordering::Relaxed) % servers.len();
                 // A server that is down refuses the connection at once; try the next.
                 if let Ok(server) = TcpStream::connect(&servers[next]).await {
-                    return proxy(client, server).await;
+                    return proxy_connection(client, server).await;
                 }
             }
         });
@@ -71,7 +71,7 @@ async fn serve(listener: TcpListener, servers: Vec<String>) {
     }
 }
 
-async fn proxy(client: TcpStream, server: TcpStream) {
+async fn proxy_connection(client: TcpStream, server: TcpStream) {
     for stream in [&client, &server] {
         let _ = stream.set_nodelay(true);
     }
@@ -82,12 +82,12 @@ async fn proxy(client: TcpStream, server: TcpStream) {
         let _ = copy(&mut from_server, &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
-    tokio::join!(copy_upstream(from_client, to_server), downstream);
+    tokio::join!(copy_client_to_server(from_client, to_server), downstream);
 }
 
 /// Copies client data to the server. A server may respond and close before it has read the whole
 /// request; the rest is then discarded, so that the client still gets the response.
-async fn copy_upstream(mut client: OwnedReadHalf, mut server: OwnedWriteHalf) {
+async fn copy_client_to_server(mut client: OwnedReadHalf, mut server: OwnedWriteHalf) {
     let mut chunk = vec![0; 64 << 10];
     let mut is_open = true;
     while let Ok(count @ 1..) = client.read(&mut chunk).await {

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::netns::Network;
-use crate::{DEFAULT_TIMEOUT, Node, RunningNode, SioClient, port};
+use crate::netns::VirtualNetwork;
+use crate::{DEFAULT_TIMEOUT, NodeBuilder, RunningNode, SioClient, port};
 
 /// Cluster port of nodes that run in their own network namespace.
 const CLUSTER_PORT: u16 = 7946;
@@ -30,66 +30,71 @@ const SLOT_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\n";
 
 /// Builder for a test cluster.
-pub struct Cluster {
+pub struct ClusterBuilder {
     /// Nodes in start order.
-    nodes: Vec<(&'static str, Node)>,
+    nodes: Vec<(&'static str, NodeBuilder)>,
     /// Contents of the shared cluster key file.
-    key: String,
+    cluster_key: String,
 }
 
 /// A running cluster. Index it by node name: `cluster["a"]`.
 pub struct RunningCluster {
     nodes: Vec<(&'static str, RunningNode)>,
-    key: String,
+    cluster_key: String,
 }
 
-impl Cluster {
+impl ClusterBuilder {
     /// Creates a cluster of nodes with these names, on loopback.
-    pub fn of<const N: usize>(names: [&'static str; N]) -> Cluster {
-        let key = new_key();
-        let node = |name| (name, cluster_node(name, &key).config("cluster.size", N));
-        Cluster {
+    pub fn with_nodes<const N: usize>(names: [&'static str; N]) -> ClusterBuilder {
+        let cluster_key = generate_cluster_key();
+        let node = |name| {
+            (
+                name,
+                cluster_node_builder(name, &cluster_key).with_setting("cluster.size", N),
+            )
+        };
+        ClusterBuilder {
             nodes: names.map(node).into(),
-            key,
+            cluster_key,
         }
     }
 
     /// Runs each node in a namespace of `network`, in order.
-    pub fn in_network(mut self, network: &Network) -> Cluster {
+    pub fn in_network_namespaces(mut self, network: &VirtualNetwork) -> ClusterBuilder {
         for (index, (_, node)) in self.nodes.iter_mut().enumerate() {
             let old = std::mem::take(node);
-            let address = network.address(index);
+            let address = network.namespace_address(index);
             *node = old
-                .in_netns(network.namespace(index))
-                .config("listen.public", format!("{address}:0"))
-                .config("listen.private", format!("{address}:0"))
-                .config("listen.insecure_private", true)
-                .config("cluster.listen", format!("{address}:{CLUSTER_PORT}"));
+                .in_netns(network.namespace_name(index))
+                .with_setting("listen.public", format!("{address}:0"))
+                .with_setting("listen.private", format!("{address}:0"))
+                .with_setting("listen.insecure_private", true)
+                .with_setting("cluster.listen", format!("{address}:{CLUSTER_PORT}"));
         }
         self
     }
 
     /// Sets a configuration key on every node.
-    pub fn config(mut self, key: &str, value: impl Into<Value>) -> Cluster {
+    pub fn with_config_value(mut self, key: &str, value: impl Into<Value>) -> ClusterBuilder {
         let value = value.into();
         for (_, node) in &mut self.nodes {
-            *node = std::mem::take(node).config(key, value.clone());
+            *node = std::mem::take(node).with_setting(key, value.clone());
         }
         self
     }
 
     /// Appends TOML tables to every node's configuration file.
-    pub fn tables(mut self, toml: &str) -> Cluster {
+    pub fn with_toml_tables(mut self, toml: &str) -> ClusterBuilder {
         for (_, node) in &mut self.nodes {
-            *node = std::mem::take(node).tables(toml);
+            *node = std::mem::take(node).toml_tables(toml);
         }
         self
     }
 
     /// Sets each node's `cluster.advertise` address, in order.
-    pub fn advertise(mut self, addresses: &[String]) -> Cluster {
+    pub fn with_advertise_addresses(mut self, addresses: &[String]) -> ClusterBuilder {
         for ((_, node), address) in self.nodes.iter_mut().zip(addresses) {
-            *node = std::mem::take(node).config("cluster.advertise", address.clone());
+            *node = std::mem::take(node).with_setting("cluster.advertise", address.clone());
         }
         self
     }
@@ -101,7 +106,7 @@ impl Cluster {
         let first = node.start().await;
         let seed = first.cluster_address().to_owned();
         let others = nodes.map(|(name, node)| {
-            let node = node.config("cluster.seeds", json!([seed]));
+            let node = node.with_setting("cluster.seeds", json!([seed]));
             async move { (name, node.start().await) }
         });
         let mut all = vec![(name, first)];
@@ -114,62 +119,65 @@ impl Cluster {
             let own = node.cluster_address().to_owned();
             // Pin the port, so that the node restarts on the same one.
             if own.starts_with("127.") {
-                node.reconfigure("cluster.listen", own);
+                node.set_config_value("cluster.listen", own);
             }
             // Seed each node with all other nodes, but not with itself.
             let others = addresses
                 .iter()
                 .filter(|address| **address != node.cluster_address());
             let others: Vec<&String> = others.collect();
-            node.reconfigure("cluster.seeds", json!(others));
+            node.set_config_value("cluster.seeds", json!(others));
         }
         let cluster = RunningCluster {
             nodes: all,
-            key: self.key,
+            cluster_key: self.cluster_key,
         };
-        cluster.wait_for_sync().await;
+        cluster.wait_until_nodes_synced().await;
         cluster
     }
 }
 
 impl RunningCluster {
     /// Returns a builder for an additional node, seeded with the existing ones.
-    pub fn new_member(&self, name: &str) -> Node {
+    pub fn new_member_builder(&self, name: &str) -> NodeBuilder {
         let addresses: Vec<&str> = self
             .nodes
             .iter()
             .map(|(_, node)| node.cluster_address())
             .collect();
-        cluster_node(name, &self.key).config("cluster.seeds", json!(addresses))
+        cluster_node_builder(name, &self.cluster_key)
+            .with_setting("cluster.seeds", json!(addresses))
     }
 
     /// Adds a running node under `name`.
-    pub fn add(&mut self, name: &'static str, node: RunningNode) {
+    pub fn add_node(&mut self, name: &'static str, node: RunningNode) {
         self.nodes.push((name, node));
     }
 
     /// Returns the cluster key that all nodes started with.
-    pub fn key(&self) -> &str {
-        &self.key
+    pub fn cluster_key(&self) -> &str {
+        &self.cluster_key
     }
 
     /// Replaces a node's key file. Takes effect at its next start.
-    pub fn change_key(&mut self, name: &str, key: &str) {
+    pub fn replace_key_file(&mut self, name: &str, key: &str) {
         self[name].replace_file("cluster.key", key);
     }
 
     /// Returns the names of all nodes.
-    pub fn names(&self) -> Vec<&'static str> {
+    pub fn node_names(&self) -> Vec<&'static str> {
         self.nodes.iter().map(|(name, _)| *name).collect()
     }
 
-    /// Waits until every node is linked to every other and knows its rooms. Returns the time taken.
-    pub async fn wait_for_sync(&self) -> Duration {
-        self.wait_for_sync_without(&[]).await
+    /// Waits until every node is connected to every other node and knows which rooms that node has
+    /// subscribers in. Returns the time taken.
+    pub async fn wait_until_nodes_synced(&self) -> Duration {
+        self.wait_until_synced_excluding(&[]).await
     }
 
-    /// Like [`Self::wait_for_sync`], but the `excluded` nodes must be considered dead by the rest.
-    pub async fn wait_for_sync_without(&self, excluded: &[&str]) -> Duration {
+    /// Like [`Self::wait_until_nodes_synced`], but the `excluded` nodes must be considered dead by
+    /// the rest.
+    pub async fn wait_until_synced_excluding(&self, excluded: &[&str]) -> Duration {
         let started_at = Instant::now();
         loop {
             let mut lagging = None;
@@ -179,7 +187,7 @@ impl RunningCluster {
                 .filter(|(name, _)| !excluded.contains(name))
             {
                 let view = node.cluster_status().await;
-                if !self.is_synced(name, &view, excluded) {
+                if !self.is_node_synced(name, &view, excluded) {
                     lagging = Some(view);
                     break;
                 }
@@ -195,7 +203,8 @@ impl RunningCluster {
         }
     }
 
-    /// Waits until `observer` considers `peer` alive or dead, as given. Returns the time taken.
+    /// Waits until node `observer` reports node `peer` as alive (if `alive` is true) or dead.
+    /// Returns the time taken.
     pub async fn wait_for_peer_liveness(
         &self,
         observer: &str,
@@ -220,27 +229,30 @@ impl RunningCluster {
         loop {
             let mut views = Vec::new();
             for node in nodes {
-                views.push(self[*node].slots().await);
+                views.push(self[*node].slot_ownership().await);
             }
-            if owners_agree(&views, nodes) {
+            if nodes_agree_on_slot_owners(&views, nodes) {
                 return started_at.elapsed();
             }
             assert!(
                 started_at.elapsed() < SLOT_ASSIGNMENT_TIMEOUT,
                 "slots not owned and replicated within {SLOT_ASSIGNMENT_TIMEOUT:?}: {:#?}",
-                views.iter().map(slot_summary).collect::<Vec<_>>()
+                views
+                    .iter()
+                    .map(summarize_slot_ownership)
+                    .collect::<Vec<_>>()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    /// Sleeps until the nodes can be expected to agree on which of them owns each rate-limit
-    /// counter. That follows membership within a few gossip rounds.
-    pub async fn wait_for_counter_owners(&self) {
+    /// Sleeps until the nodes can be expected to agree on which node owns each rate-limit counter.
+    /// Ownership settles within a few gossip rounds of a membership change.
+    pub async fn wait_for_rate_limit_owners(&self) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
-    fn is_synced(&self, name: &str, view: &Value, excluded: &[&str]) -> bool {
+    fn is_node_synced(&self, name: &str, view: &Value, excluded: &[&str]) -> bool {
         let mut others = self
             .nodes
             .iter()
@@ -267,7 +279,7 @@ impl Drop for RunningCluster {
     /// Drains all nodes in parallel, since each waits for messages from the others.
     fn drop(&mut self) {
         for (_, node) in &self.nodes {
-            node.signal_term_if_running();
+            node.send_sigterm_if_running();
         }
     }
 }
@@ -288,9 +300,9 @@ impl IndexMut<&str> for RunningCluster {
     }
 }
 
-/// Returns whether the slot views, one per node, agree on owners among `nodes` and show no
-/// under-replicated slots.
-fn owners_agree(views: &[Value], nodes: &[&str]) -> bool {
+/// Returns whether the slot views, one per node, name the same owner for each slot, all owners are
+/// among `nodes`, and no slot is under-replicated.
+fn nodes_agree_on_slot_owners(views: &[Value], nodes: &[&str]) -> bool {
     let owners = |slots: &Value| {
         let slots = slots["slots"].as_array().expect("a list");
         let owner = |slot: &Value| (slot["ownerName"].clone(), slot["epoch"].clone());
@@ -306,7 +318,7 @@ fn owners_agree(views: &[Value], nodes: &[&str]) -> bool {
 }
 
 /// Summarizes a slot view for failure messages: slots per owner, and the metrics.
-fn slot_summary(slots: &Value) -> Value {
+fn summarize_slot_ownership(slots: &Value) -> Value {
     let mut counts = std::collections::BTreeMap::<String, u32>::new();
     for slot in slots["slots"].as_array().into_iter().flatten() {
         *counts.entry(slot["ownerName"].to_string()).or_default() += 1;
@@ -316,15 +328,19 @@ fn slot_summary(slots: &Value) -> Value {
 
 impl RunningNode {
     /// Returns this node's view of slot ownership (`GET /api/v1/cluster/slots`).
-    pub async fn slots(&self) -> Value {
-        let (status, slots) = self.api("GET", "/api/v1/cluster/slots", Value::Null).await;
+    pub async fn slot_ownership(&self) -> Value {
+        let (status, slots) = self
+            .api_request("GET", "/api/v1/cluster/slots", Value::Null)
+            .await;
         assert_eq!(status, 200, "{slots}");
         slots
     }
 
     /// Returns this node's view of the cluster (`GET /api/v1/cluster`).
     pub async fn cluster_status(&self) -> Value {
-        let (status, view) = self.api("GET", "/api/v1/cluster", Value::Null).await;
+        let (status, view) = self
+            .api_request("GET", "/api/v1/cluster", Value::Null)
+            .await;
         assert_eq!(status, 200, "{view}");
         view
     }
@@ -340,8 +356,8 @@ impl RunningNode {
     }
 
     /// Connects a client as `user`, on a node with authentication disabled.
-    pub async fn connect_as(&self, user: &str) -> SioClient {
-        let connecting = self.client().auth(json!({"userId": user}));
+    pub async fn connect_as_user(&self, user: &str) -> SioClient {
+        let connecting = self.client_builder().auth(json!({"userId": user}));
         connecting
             .connect()
             .await
@@ -349,8 +365,8 @@ impl RunningNode {
     }
 
     /// Connects a client as `user` and subscribes it to `news:TOPIC`.
-    pub async fn news_subscriber(&self, user: &str, topic: &str) -> SioClient {
-        let mut client = self.connect_as(user).await;
+    pub async fn connect_news_subscriber(&self, user: &str, topic: &str) -> SioClient {
+        let mut client = self.connect_as_user(user).await;
         client.subscribe_news(topic).await;
         client
     }
@@ -364,19 +380,19 @@ impl SioClient {
 }
 
 /// Generates a cluster key.
-pub fn new_key() -> String {
-    Node::new().run_ok(&["cluster", "key"], "")
+pub fn generate_cluster_key() -> String {
+    NodeBuilder::new().run_cli_expecting_success(&["cluster", "key"], "")
 }
 
 /// Returns a builder for a cluster node on loopback, without authentication or per-user limits.
-pub fn cluster_node(name: &str, key: &str) -> Node {
-    let node = Node::new();
-    let key = node.file("cluster.key", key);
-    node.config("node.name", name)
-        .config("auth.mode", "none")
-        .config("limits.events_per_minute_per_user", 0)
-        .config("limits.subscriptions_per_user", 0)
-        .config("cluster.key", key)
-        .config("cluster.listen", port::address())
-        .tables(NEWS_CHANNEL_CONFIG)
+pub fn cluster_node_builder(name: &str, key: &str) -> NodeBuilder {
+    let node = NodeBuilder::new();
+    let key = node.write_file("cluster.key", key);
+    node.with_setting("node.name", name)
+        .with_setting("auth.mode", "none")
+        .with_setting("limits.events_per_minute_per_user", 0)
+        .with_setting("limits.subscriptions_per_user", 0)
+        .with_setting("cluster.key", key)
+        .with_setting("cluster.listen", port::free_loopback_address())
+        .toml_tables(NEWS_CHANNEL_CONFIG)
 }

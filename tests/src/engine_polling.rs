@@ -3,13 +3,13 @@
 
 use serde_json::Value;
 
-use crate::raw_http::{RawHttp, Response};
+use crate::raw_http::{RawHttpClient, Response};
 
 /// Separates packets in a payload.
-pub const SEPARATOR: char = '\u{1e}';
+pub const PACKET_SEPARATOR: char = '\u{1e}';
 
 /// An Engine.IO session over long polling.
-pub struct EnginePolling {
+pub struct EnginePollingClient {
     /// Server address, `127.0.0.1:PORT`.
     address: String,
     /// Endpoint path, such as `/socket.io/`.
@@ -18,20 +18,21 @@ pub struct EnginePolling {
     sid: String,
 }
 
-impl EnginePolling {
+impl EnginePollingClient {
     /// Opens a session, and returns it with the handshake data.
-    pub async fn open(address: &str, path: &str) -> (EnginePolling, Value) {
-        EnginePolling::open_with(address, path, &[]).await
+    pub async fn open(address: &str, path: &str) -> (EnginePollingClient, Value) {
+        EnginePollingClient::open_with_headers(address, path, &[]).await
     }
 
     /// Like [`Self::open`], with extra headers on the handshake request.
-    pub async fn open_with(
+    pub async fn open_with_headers(
         address: &str,
         path: &str,
         headers: &[(&str, &str)],
-    ) -> (EnginePolling, Value) {
+    ) -> (EnginePollingClient, Value) {
         let target = format!("{path}?EIO=4&transport=polling");
-        let response = RawHttp::once(address, "GET", &target, headers, b"").await;
+        let response =
+            RawHttpClient::request_on_new_connection(address, "GET", &target, headers, b"").await;
         assert_eq!(response.status, 200, "{target}: {}", response.text());
         let packet = response.text();
         let json = packet
@@ -44,7 +45,7 @@ impl EnginePolling {
             .expect("an open packet has a sid")
             .to_owned();
         (
-            EnginePolling {
+            EnginePollingClient {
                 address: address.to_owned(),
                 path: path.to_owned(),
                 sid,
@@ -54,8 +55,8 @@ impl EnginePolling {
     }
 
     /// Returns a handle to the same session that sends its requests to `address`.
-    pub fn with_address(&self, address: &str) -> EnginePolling {
-        EnginePolling {
+    pub fn with_address(&self, address: &str) -> EnginePollingClient {
+        EnginePollingClient {
             address: address.to_owned(),
             path: self.path.clone(),
             sid: self.sid.clone(),
@@ -68,7 +69,7 @@ impl EnginePolling {
     }
 
     /// Returns the path and query of this session's requests.
-    pub fn target(&self) -> String {
+    pub fn path_and_query(&self) -> String {
         format!("{}?EIO=4&transport=polling&sid={}", self.path, self.sid)
     }
 
@@ -79,16 +80,16 @@ impl EnginePolling {
 
     /// Sends one GET and returns the response, whatever its status.
     pub async fn get(&self) -> Response {
-        RawHttp::get(&self.address, &self.target()).await
+        RawHttpClient::get(&self.address, &self.path_and_query()).await
     }
 
     /// Sends one POST and returns the response, whatever its status.
     pub async fn post(&self, body: impl AsRef<[u8]>) -> Response {
         let headers = [("Content-Type", "text/plain;charset=UTF-8")];
-        RawHttp::once(
+        RawHttpClient::request_on_new_connection(
             &self.address,
             "POST",
-            &self.target(),
+            &self.path_and_query(),
             &headers,
             body.as_ref(),
         )
@@ -97,7 +98,7 @@ impl EnginePolling {
 
     /// Posts packets and asserts that the server accepted them.
     pub async fn send(&self, packets: &[&str]) {
-        let response = self.post(packets.join(&SEPARATOR.to_string())).await;
+        let response = self.post(packets.join(&PACKET_SEPARATOR.to_string())).await;
         assert_eq!(
             (response.status, response.text()),
             (200, "ok"),
@@ -111,15 +112,15 @@ impl EnginePolling {
         assert_eq!(response.status, 200, "poll failed: {}", response.text());
         response
             .text()
-            .split(SEPARATOR)
+            .split(PACKET_SEPARATOR)
             .map(str::to_owned)
             .collect()
     }
 
     /// Sends a GET without waiting for the response.
-    pub async fn start_get(&self) -> RawHttp {
-        let mut http = RawHttp::connect(&self.address).await;
-        http.send_request("GET", &self.target(), &[], b"")
+    pub async fn start_pending_poll(&self) -> RawHttpClient {
+        let mut http = RawHttpClient::connect(&self.address).await;
+        http.send_request("GET", &self.path_and_query(), &[], b"")
             .await
             .expect("failed to send the GET");
         http

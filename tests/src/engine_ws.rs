@@ -15,16 +15,16 @@ use tokio_tungstenite::tungstenite::http::{HeaderName, HeaderValue};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::DEFAULT_TIMEOUT;
-use crate::raw_http::Stream;
+use crate::raw_http::AsyncStream;
 
 /// An Engine.IO connection over WebSocket.
-pub struct EngineWs {
-    stream: WebSocketStream<Box<dyn Stream>>,
+pub struct EngineWsClient {
+    stream: WebSocketStream<Box<dyn AsyncStream>>,
 }
 
 /// A message or close received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Incoming {
+pub enum IncomingMessage {
     /// A text packet, starting with its type digit.
     Text(String),
     /// A binary message.
@@ -44,17 +44,17 @@ pub struct UpgradeError {
     pub retry_after: Option<String>,
 }
 
-impl EngineWs {
+impl EngineWsClient {
     /// Connects to `path?EIO=4&transport=websocket` at `address`, and reads the open packet.
-    pub async fn open(address: &str, path: &str) -> (EngineWs, Value) {
-        let mut ws = EngineWs::connect(address, path, "EIO=4&transport=websocket").await;
-        let handshake = ws.handshake().await;
+    pub async fn open(address: &str, path: &str) -> (EngineWsClient, Value) {
+        let mut ws = EngineWsClient::connect(address, path, "EIO=4&transport=websocket").await;
+        let handshake = ws.read_handshake().await;
         (ws, handshake)
     }
 
     /// Connects with the given query. Panics if the upgrade is rejected.
-    pub async fn connect(address: &str, path: &str, query: &str) -> EngineWs {
-        EngineWs::try_connect(address, path, query, &[])
+    pub async fn connect(address: &str, path: &str, query: &str) -> EngineWsClient {
+        EngineWsClient::try_connect(address, path, query, &[])
             .await
             .unwrap_or_else(|error| panic!("upgrade of {path}?{query} was rejected: {error:?}"))
     }
@@ -65,7 +65,7 @@ impl EngineWs {
         path: &str,
         query: &str,
         headers: &[(String, String)],
-    ) -> Result<EngineWs, UpgradeError> {
+    ) -> Result<EngineWsClient, UpgradeError> {
         let stream = TcpStream::connect(address)
             .await
             .map_err(|error| UpgradeError {
@@ -74,33 +74,33 @@ impl EngineWs {
                 retry_after: None,
             })?;
         stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
-        EngineWs::from_stream(Box::new(stream), address, path, query, headers).await
+        EngineWsClient::from_stream(Box::new(stream), address, path, query, headers).await
     }
 
     /// Performs the WebSocket upgrade on an existing stream.
     pub async fn from_stream(
-        stream: Box<dyn Stream>,
+        stream: Box<dyn AsyncStream>,
         host: &str,
         path: &str,
         query: &str,
         headers: &[(String, String)],
-    ) -> Result<EngineWs, UpgradeError> {
-        let request = request(host, path, query, headers);
+    ) -> Result<EngineWsClient, UpgradeError> {
+        let request = build_upgrade_request(host, path, query, headers);
         match timeout(
             DEFAULT_TIMEOUT,
             tokio_tungstenite::client_async(request, stream),
         )
         .await
         {
-            Ok(Ok((stream, _))) => Ok(EngineWs { stream }),
-            Ok(Err(error)) => Err(upgrade_error(error)),
+            Ok(Ok((stream, _))) => Ok(EngineWsClient { stream }),
+            Ok(Err(error)) => Err(to_upgrade_error(error)),
             Err(_) => panic!("no response to the upgrade within {DEFAULT_TIMEOUT:?}"),
         }
     }
 
     /// Reads the open packet and returns its JSON.
-    pub async fn handshake(&mut self) -> Value {
-        let packet = self.text().await;
+    pub async fn read_handshake(&mut self) -> Value {
+        let packet = self.recv_text().await;
         let json = packet
             .strip_prefix('0')
             .unwrap_or_else(|| panic!("expected an open packet, got {packet:?}"));
@@ -121,7 +121,7 @@ impl EngineWs {
     }
 
     /// Sends a WebSocket (not Engine.IO) ping and waits for the pong, discarding other messages.
-    pub async fn ping(&mut self) {
+    pub async fn ping_and_await_pong(&mut self) {
         let _ = self.stream.send(Message::Ping(Bytes::new())).await;
         let pong =
             async { while !matches!(self.stream.next().await, Some(Ok(Message::Pong(_)))) {} };
@@ -131,29 +131,29 @@ impl EngineWs {
     }
 
     /// Returns the next message or the close. Panics after `DEFAULT_TIMEOUT`.
-    pub async fn recv(&mut self) -> Incoming {
-        timeout(DEFAULT_TIMEOUT, self.next())
+    pub async fn recv(&mut self) -> IncomingMessage {
+        timeout(DEFAULT_TIMEOUT, self.recv_without_timeout())
             .await
             .unwrap_or_else(|_| panic!("nothing received within {DEFAULT_TIMEOUT:?}"))
     }
 
     /// Returns the next packet, which must be text.
-    pub async fn text(&mut self) -> String {
+    pub async fn recv_text(&mut self) -> String {
         match self.recv().await {
-            Incoming::Text(text) => text,
+            IncomingMessage::Text(text) => text,
             other => panic!("expected a text packet, got {other:?}"),
         }
     }
 
     /// Returns the next text packet other than a ping. Answers pings.
-    pub async fn text_skipping_pings(&mut self) -> String {
+    pub async fn recv_text_skipping_pings(&mut self) -> String {
         let started_at = Instant::now();
         loop {
             assert!(
                 started_at.elapsed() < DEFAULT_TIMEOUT,
                 "received only pings for {DEFAULT_TIMEOUT:?}"
             );
-            let text = self.text().await;
+            let text = self.recv_text().await;
             if text != "2" {
                 return text;
             }
@@ -162,20 +162,20 @@ impl EngineWs {
     }
 
     /// Sends a text packet and asserts that the next packet, apart from pings, is `expected`.
-    pub async fn assert_reply(&mut self, packet: impl Into<String>, expected: &str) {
+    pub async fn send_and_assert_reply(&mut self, packet: impl Into<String>, expected: &str) {
         let packet: String = packet.into();
         self.send(packet.as_str()).await;
         assert_eq!(
-            self.text_skipping_pings().await,
+            self.recv_text_skipping_pings().await,
             expected,
             "after {packet:?}"
         );
     }
 
     /// Returns the next packet, which must be binary.
-    pub async fn binary(&mut self) -> Bytes {
+    pub async fn recv_binary(&mut self) -> Bytes {
         match self.recv().await {
-            Incoming::Binary(bytes) => bytes,
+            IncomingMessage::Binary(bytes) => bytes,
             other => panic!("expected a binary message, got {other:?}"),
         }
     }
@@ -190,8 +190,8 @@ impl EngineWs {
                 "still open after {DEFAULT_TIMEOUT:?}"
             );
             match self.recv().await {
-                Incoming::Closed(frame) => return frame,
-                Incoming::Text(text) if text == "2" => {}
+                IncomingMessage::Closed(frame) => return frame,
+                IncomingMessage::Text(text) if text == "2" => {}
                 other => panic!("expected the connection to close, got {other:?}"),
             }
         }
@@ -199,7 +199,7 @@ impl EngineWs {
 
     /// Asserts that nothing arrives for `duration`.
     pub async fn assert_silent_for(&mut self, duration: Duration) {
-        if let Ok(incoming) = timeout(duration, self.next()).await {
+        if let Ok(incoming) = timeout(duration, self.recv_without_timeout()).await {
             panic!("expected silence for {duration:?}, got {incoming:?}");
         }
     }
@@ -210,22 +210,27 @@ impl EngineWs {
     }
 
     /// Returns the next message or the close, without a timeout. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Incoming {
+    pub(crate) async fn recv_without_timeout(&mut self) -> IncomingMessage {
         loop {
             return match self.stream.next().await {
-                Some(Ok(Message::Text(text))) => Incoming::Text(text.as_str().to_owned()),
-                Some(Ok(Message::Binary(bytes))) => Incoming::Binary(bytes),
-                Some(Ok(Message::Close(frame))) => {
-                    Incoming::Closed(frame.map(|f| (f.code.into(), f.reason.as_str().to_owned())))
-                }
+                Some(Ok(Message::Text(text))) => IncomingMessage::Text(text.as_str().to_owned()),
+                Some(Ok(Message::Binary(bytes))) => IncomingMessage::Binary(bytes),
+                Some(Ok(Message::Close(frame))) => IncomingMessage::Closed(
+                    frame.map(|f| (f.code.into(), f.reason.as_str().to_owned())),
+                ),
                 Some(Ok(_)) => continue,
-                Some(Err(_)) | None => Incoming::Closed(None),
+                Some(Err(_)) | None => IncomingMessage::Closed(None),
             };
         }
     }
 }
 
-fn request(host: &str, path: &str, query: &str, headers: &[(String, String)]) -> Request {
+fn build_upgrade_request(
+    host: &str,
+    path: &str,
+    query: &str,
+    headers: &[(String, String)],
+) -> Request {
     let url = format!("ws://{host}{path}?{query}");
     let mut request = url.into_client_request().expect("invalid URL");
     for (name, value) in headers {
@@ -236,7 +241,7 @@ fn request(host: &str, path: &str, query: &str, headers: &[(String, String)]) ->
     request
 }
 
-fn upgrade_error(error: Error) -> UpgradeError {
+fn to_upgrade_error(error: Error) -> UpgradeError {
     let Error::Http(response) = error else {
         return UpgradeError {
             status: 0,

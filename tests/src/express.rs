@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::node::SessionCreds;
 use crate::script::RunningScript;
-use crate::{RawHttp, Script};
+use crate::{ClientScript, RawHttpClient};
 
 /// Cookie secrets of the application; the first one signs. The node needs the same list.
 pub const COOKIE_SECRETS: [&str; 2] = ["the secret of this year", "the secret of last year"];
@@ -20,7 +20,7 @@ pub struct ExpressApp {
 
 /// Credentials of a user who logged in to the application.
 #[derive(Debug, Clone)]
-pub struct WebLogin {
+pub struct LoginCredentials {
     /// Session credentials for the `auth` payload of a CONNECT.
     pub session: SessionCreds,
     /// `connect.sid=…`, for a `Cookie` header.
@@ -31,7 +31,7 @@ impl ExpressApp {
     /// Starts the application on the database at `uri`. `args` are passed to
     /// `tests/clients/express.mjs`.
     pub async fn start(uri: &str, args: &[&str]) -> ExpressApp {
-        let script = Script::node("express.mjs").arg(uri);
+        let script = ClientScript::javascript("express.mjs").arg(uri);
         let script = script.args(args.iter().copied());
         let script = script.env("SECRETS", &COOKIE_SECRETS.join(","));
         let mut script = script.env("SESSION_CRYPTO", SESSION_ENCRYPTION_KEY).start();
@@ -43,14 +43,20 @@ impl ExpressApp {
     }
 
     /// Logs a user in.
-    pub async fn login(&self, user: &str) -> WebLogin {
+    pub async fn login(&self, user: &str) -> LoginCredentials {
         let body = json!({ "userId": user }).to_string();
         let headers = [("Content-Type", "application/json")];
-        let response =
-            RawHttp::once(&self.address, "POST", "/login", &headers, body.as_bytes()).await;
+        let response = RawHttpClient::request_on_new_connection(
+            &self.address,
+            "POST",
+            "/login",
+            &headers,
+            body.as_bytes(),
+        )
+        .await;
         assert_eq!(response.status, 200, "{}", response.text());
         let session_id = response.json()["sessionID"].as_str().map(str::to_owned);
-        WebLogin {
+        LoginCredentials {
             session: SessionCreds {
                 session_id: session_id.expect("login response has no session id"),
                 user_id: user.to_owned(),
@@ -60,23 +66,34 @@ impl ExpressApp {
     }
 
     /// Logs out, which destroys the session.
-    pub async fn logout(&self, login: &WebLogin) {
-        self.assert_status("POST", "/logout", login, 204).await;
+    pub async fn logout(&self, login: &LoginCredentials) {
+        self.assert_response_status("POST", "/logout", login, 204)
+            .await;
     }
 
     /// Removes the user from the session without destroying it.
-    pub async fn clear_session_user(&self, login: &WebLogin) {
-        self.assert_status("POST", "/leave", login, 204).await;
+    pub async fn clear_session_user(&self, login: &LoginCredentials) {
+        self.assert_response_status("POST", "/leave", login, 204)
+            .await;
     }
 
     /// Requests a page, which extends the session's expiry.
-    pub async fn touch_session(&self, login: &WebLogin) {
-        self.assert_status("GET", "/touch", login, 200).await;
+    pub async fn extend_session_expiry(&self, login: &LoginCredentials) {
+        self.assert_response_status("GET", "/touch", login, 200)
+            .await;
     }
 
-    async fn assert_status(&self, method: &str, path: &str, login: &WebLogin, status: u16) {
+    async fn assert_response_status(
+        &self,
+        method: &str,
+        path: &str,
+        login: &LoginCredentials,
+        status: u16,
+    ) {
         let headers = [("Cookie", login.cookie.as_str())];
-        let response = RawHttp::once(&self.address, method, path, &headers, b"").await;
+        let response =
+            RawHttpClient::request_on_new_connection(&self.address, method, path, &headers, b"")
+                .await;
         assert_eq!(response.status, status, "{path}: {}", response.text());
     }
 }

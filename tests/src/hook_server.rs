@@ -17,11 +17,11 @@ use tokio::{net::TcpListener, task::JoinSet};
 use crate::{DEFAULT_TIMEOUT, eventually};
 
 /// Maps an event to the fields of its result.
-type Responder = dyn Fn(&Value) -> Value + Send + Sync;
+type EventResponder = dyn Fn(&Value) -> Value + Send + Sync;
 
 /// A recorded webhook request.
 #[derive(Clone, Debug)]
-pub struct HookRequest {
+pub struct RecordedWebhookRequest {
     /// Path and query of the request URL.
     pub path: String,
     /// Value of the `Tidings-Signature` header.
@@ -33,35 +33,37 @@ pub struct HookRequest {
 }
 
 /// A running mock webhook server, stopped on drop.
-pub struct HookServer {
+pub struct MockWebhookServer {
     address: String,
-    state: Arc<State>,
-    task: Option<tokio::task::JoinHandle<()>>,
+    state: Arc<WebhookServerState>,
+    accept_task: Option<tokio::task::JoinHandle<()>>,
 }
 
-struct State {
-    responder: Box<Responder>,
-    requests: Mutex<Vec<HookRequest>>,
+struct WebhookServerState {
+    responder: Box<EventResponder>,
+    requests: Mutex<Vec<RecordedWebhookRequest>>,
     /// Injected faults: an error status, the number of requests that still get it, and a delay per
     /// response.
-    faults: Mutex<(u16, usize, Duration)>,
+    injected_faults: Mutex<(u16, usize, Duration)>,
     /// Additional delay for each event in a request.
     per_event_delay: Mutex<Duration>,
 }
 
-impl HookServer {
+impl MockWebhookServer {
     /// Starts a server that replies to each event with the result of `responder`. `null` means no
     /// result.
-    pub async fn start(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> HookServer {
-        let mut server = HookServer {
+    pub async fn start(
+        responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
+    ) -> MockWebhookServer {
+        let mut server = MockWebhookServer {
             address: "127.0.0.1:0".to_owned(),
-            state: Arc::new(State {
+            state: Arc::new(WebhookServerState {
                 responder: Box::new(responder),
                 requests: Mutex::default(),
-                faults: Mutex::new((200, 0, Duration::ZERO)),
+                injected_faults: Mutex::new((200, 0, Duration::ZERO)),
                 per_event_delay: Mutex::default(),
             }),
-            task: None,
+            accept_task: None,
         };
         server.listen().await;
         server
@@ -87,7 +89,7 @@ impl HookServer {
         let address = listener.local_addr().expect("listener has a local address");
         self.address = address.to_string();
         let state = self.state.clone();
-        self.task = Some(tokio::spawn(async move {
+        self.accept_task = Some(tokio::spawn(async move {
             // Dropping the set aborts all connections.
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
@@ -104,21 +106,21 @@ impl HookServer {
 
     /// Stops listening and closes all connections.
     pub async fn shutdown(&mut self) {
-        if let Some(task) = self.task.take() {
+        if let Some(task) = self.accept_task.take() {
             task.abort();
             let _ = task.await;
         }
     }
 
     /// Responds to the next `times` requests with `status`.
-    pub fn fail_next(&self, status: u16, times: usize) {
-        let mut faults = lock(&self.state.faults);
+    pub fn fail_next_requests(&self, status: u16, times: usize) {
+        let mut faults = lock(&self.state.injected_faults);
         (faults.0, faults.1) = (status, times);
     }
 
     /// Delays every later response by `delay`.
-    pub fn set_delay(&self, delay: Duration) {
-        lock(&self.state.faults).2 = delay;
+    pub fn set_response_delay(&self, delay: Duration) {
+        lock(&self.state.injected_faults).2 = delay;
     }
 
     /// Delays every later response by `delay` for each event in the request.
@@ -127,20 +129,20 @@ impl HookServer {
     }
 
     /// Returns all requests received, including those answered with an error.
-    pub fn requests(&self) -> Vec<HookRequest> {
+    pub fn received_requests(&self) -> Vec<RecordedWebhookRequest> {
         lock(&self.state.requests).clone()
     }
 
     /// Returns all events received, including those answered with an error.
-    pub fn events(&self) -> Vec<Value> {
-        let requests = self.requests().into_iter();
+    pub fn received_events(&self) -> Vec<Value> {
+        let requests = self.received_requests().into_iter();
         requests.flat_map(|request| request.events).collect()
     }
 
     /// Waits for at least `count` events named `event`, and returns all of them.
     pub async fn wait_for_events(&self, event: &str, count: usize) -> Vec<Value> {
         let all = || {
-            let events = self.events().into_iter();
+            let events = self.received_events().into_iter();
             events.filter(|it| it["event"] == event).collect::<Vec<_>>()
         };
         eventually(
@@ -152,9 +154,9 @@ impl HookServer {
     }
 }
 
-impl Drop for HookServer {
+impl Drop for MockWebhookServer {
     fn drop(&mut self) {
-        if let Some(task) = &self.task {
+        if let Some(task) = &self.accept_task {
             task.abort();
         }
     }
@@ -164,7 +166,7 @@ impl Drop for HookServer {
 pub const SIGNING_SECRET: &str = "a secret of both sides";
 
 async fn handle_request(
-    state: Arc<State>,
+    state: Arc<WebhookServerState>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let path = request.uri().to_string();
@@ -175,14 +177,14 @@ async fn handle_request(
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
     let parsed: Value = serde_json::from_slice(&body).expect("hook request is not JSON");
     let events = parsed["events"].as_array().cloned().unwrap_or_default();
-    lock(&state.requests).push(HookRequest {
+    lock(&state.requests).push(RecordedWebhookRequest {
         path,
         signature,
         body,
         events: events.clone(),
     });
     let (status, delay) = {
-        let mut faults = lock(&state.faults);
+        let mut faults = lock(&state.injected_faults);
         let status = match faults.1 {
             0 => 200,
             _ => faults.0,

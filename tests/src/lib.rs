@@ -51,27 +51,27 @@ pub mod tools;
 pub mod trader;
 pub mod traffic;
 
-pub use balancer::Balancer;
-pub use cluster::{Cluster, RunningCluster};
-pub use conformance::{ConformanceServer, Profile};
-pub use engine_polling::EnginePolling;
-pub use engine_ws::{EngineWs, Incoming};
+pub use balancer::LoadBalancer;
+pub use cluster::{ClusterBuilder, RunningCluster};
+pub use conformance::{ConformanceServer, ServerProfile};
+pub use engine_polling::EnginePollingClient;
+pub use engine_ws::{EngineWsClient, IncomingMessage};
 pub use express::ExpressApp;
 pub use fake_systemd::FakeSystemd;
-pub use hook_server::HookServer;
-pub use machine::Machine;
+pub use hook_server::MockWebhookServer;
+pub use machine::DebianContainer;
 pub use mongod::Mongod;
-pub use netns::Network;
-pub use node::{Node, RunningNode, SessionCreds};
-pub use pebble::Pebble;
-pub use quirky_ca::{CaResponse, QuirkyCa};
-pub use raw_http::RawHttp;
-pub use relay::DelayRelay;
-pub use script::{RunningScript, Script};
+pub use netns::VirtualNetwork;
+pub use node::{NodeBuilder, RunningNode, SessionCreds};
+pub use pebble::PebbleAcmeServer;
+pub use quirky_ca::{AcmeResponse, QuirkyAcmeProxy};
+pub use raw_http::RawHttpClient;
+pub use relay::DelayingUdpRelay;
+pub use script::{ClientScript, RunningScript};
 pub use sio::{RecoveryToken, SioClient, SioEvent};
 pub use tls::{Certificate, TlsClient};
 pub use tools::tool_path;
-pub use traffic::Traffic;
+pub use traffic::BackgroundTraffic;
 
 use std::time::{Duration, Instant};
 
@@ -91,11 +91,11 @@ macro_rules! cases {
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time that a test waits to confirm that something does not happen.
-pub const SILENCE_PERIOD: Duration = Duration::from_millis(300);
+pub const EXPECT_NOTHING_DURATION: Duration = Duration::from_millis(300);
 
 /// Creates a temporary directory, on tmpfs if there is enough space, so that its fsyncs do not wait
 /// for those of other tests.
-pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
+pub fn create_tmpfs_dir(prefix: &str) -> tempfile::TempDir {
     const TMPFS_PATH: &str = "/dev/shm";
     const MIN_FREE_BYTES: u64 = 4 << 30;
     let has_space =
@@ -111,7 +111,7 @@ pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
 
 /// Asserts that less than `limit` has elapsed since `since`.
 #[track_caller]
-pub fn assert_within(limit: Duration, since: Instant) {
+pub fn assert_elapsed_within(limit: Duration, since: Instant) {
     let elapsed = since.elapsed();
     assert!(elapsed < limit, "took too long: {elapsed:?}");
 }

@@ -14,14 +14,14 @@ use tempfile::TempDir;
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Debian root file system that can be booted as a container. Removed on drop.
-pub struct Machine {
+pub struct DebianContainer {
     dir: TempDir,
     /// The running container, once booted.
-    container: Option<Container>,
+    booted_container: Option<BootedContainer>,
 }
 
-struct Container {
-    nspawn: Child,
+struct BootedContainer {
+    nspawn_process: Child,
     /// Host pid of the container's init process.
     init_pid: u32,
 }
@@ -30,23 +30,23 @@ struct Container {
 #[derive(Debug)]
 pub struct CommandOutput {
     /// Exit code, or -1 if the command was killed by a signal.
-    pub code: i32,
+    pub exit_code: i32,
     /// Standard output followed by standard error.
-    pub output: String,
+    pub stdout_and_stderr: String,
 }
 
 impl CommandOutput {
     /// Returns the output. Panics unless the exit code is 0.
     pub fn expect_success(self) -> String {
-        assert_eq!(self.code, 0, "{}", self.output);
-        self.output
+        assert_eq!(self.exit_code, 0, "{}", self.stdout_and_stderr);
+        self.stdout_and_stderr
     }
 }
 
-impl Machine {
+impl DebianContainer {
     /// Creates a fresh copy of the base image, without booting it.
-    pub fn new() -> Machine {
-        let base = workspace().join(".tools/debian");
+    pub fn new() -> DebianContainer {
+        let base = workspace_dir().join(".tools/debian");
         assert!(
             base.join("usr/bin/systemctl").exists(),
             "no .tools/debian: `tests/run --long` creates it"
@@ -55,40 +55,40 @@ impl Machine {
             .prefix("tidings-machine-")
             .tempdir()
             .expect("failed to create a temporary directory");
-        let machine = Machine {
+        let machine = DebianContainer {
             dir,
-            container: None,
+            booted_container: None,
         };
         Command::new("cp")
             .arg("--archive")
             .arg(base.join("."))
-            .arg(machine.root())
-            .run_to_end()
+            .arg(machine.root_dir())
+            .run_and_capture_output()
             .expect_success();
         machine
     }
 
     /// Returns the host path of the container's root directory.
-    pub fn root(&self) -> PathBuf {
+    pub fn root_dir(&self) -> PathBuf {
         self.dir.path().join("root")
     }
 
     /// Maps an absolute path in the container to its host path.
-    pub fn path(&self, path: &str) -> PathBuf {
-        self.root().join(path.trim_start_matches('/'))
+    pub fn host_path(&self, path: &str) -> PathBuf {
+        self.root_dir().join(path.trim_start_matches('/'))
     }
 
     /// Writes a file in the container, creating its parent directories.
-    pub fn write(&self, path: &str, text: &str) {
-        let path = self.path(path);
+    pub fn write_file(&self, path: &str, text: &str) {
+        let path = self.host_path(path);
         let parent_dir = path.parent().expect("path has no parent directory");
         fs::create_dir_all(parent_dir).expect("failed to create the parent directory");
         fs::write(&path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     }
 
     /// Reads a file in the container. Panics if it does not exist.
-    pub fn read(&self, path: &str) -> String {
-        let path = self.path(path);
+    pub fn read_file(&self, path: &str) -> String {
+        let path = self.host_path(path);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     }
 
@@ -100,31 +100,33 @@ impl Machine {
         nspawn
             .args(["--quiet", "--keep-unit", "--register=no", "--boot"])
             .args(["--console=pipe", "--directory"])
-            .arg(self.root())
+            .arg(self.root_dir())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("failed to duplicate the log handle"))
             .stderr(log);
-        let nspawn = nspawn.spawn().expect("failed to run systemd-nspawn");
+        let nspawn_process = nspawn.spawn().expect("failed to run systemd-nspawn");
         let started_at = Instant::now();
-        let mut container = Container {
-            nspawn,
+        let mut container = BootedContainer {
+            nspawn_process,
             init_pid: 0,
         };
         while container.init_pid == 0 {
-            self.assert_booting(started_at);
-            container.init_pid = first_child_pid(container.nspawn.id()).unwrap_or_default();
+            self.check_boot_timeout_and_sleep(started_at);
+            container.init_pid = first_child_pid(container.nspawn_process.id()).unwrap_or_default();
         }
-        self.container = Some(container);
+        self.booted_container = Some(container);
         loop {
-            let state = self.run(&["systemctl", "is-system-running"]).output;
+            let state = self
+                .run(&["systemctl", "is-system-running"])
+                .stdout_and_stderr;
             if ["running", "degraded"].contains(&state.trim()) {
                 return;
             }
-            self.assert_booting(started_at);
+            self.check_boot_timeout_and_sleep(started_at);
         }
     }
 
-    fn assert_booting(&self, started_at: Instant) {
+    fn check_boot_timeout_and_sleep(&self, started_at: Instant) {
         let console = || fs::read_to_string(self.dir.path().join("console")).unwrap_or_default();
         assert!(
             started_at.elapsed() < BOOT_TIMEOUT,
@@ -136,7 +138,7 @@ impl Machine {
 
     /// Runs a command in the container, or in a chroot if it has not been booted.
     pub fn run(&self, command: &[&str]) -> CommandOutput {
-        let mut outer = match &self.container {
+        let mut outer = match &self.booted_container {
             Some(container) => {
                 let mut nsenter = Command::new("nsenter");
                 nsenter.args(["--target", &container.init_pid.to_string()]);
@@ -145,7 +147,7 @@ impl Machine {
             }
             None => {
                 let mut chroot = Command::new("chroot");
-                chroot.arg(self.root());
+                chroot.arg(self.root_dir());
                 chroot
             }
         };
@@ -157,20 +159,20 @@ impl Machine {
                 "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             )
             .env("DEBIAN_FRONTEND", "noninteractive")
-            .run_to_end()
+            .run_and_capture_output()
     }
 
     /// Returns a property of a systemd unit.
-    pub fn property(&self, unit: &str, name: &str) -> String {
+    pub fn systemd_unit_property(&self, unit: &str, name: &str) -> String {
         let output = self.run(&["systemctl", "show", "--value", "--property", name, unit]);
         output.expect_success().trim().to_owned()
     }
 
     /// Returns the host pid of a unit's main process.
-    pub fn main_pid(&self, unit: &str) -> u32 {
-        let inner = self.property(unit, "MainPID");
+    pub fn unit_main_pid(&self, unit: &str) -> u32 {
+        let inner = self.systemd_unit_property(unit, "MainPID");
         let init_pid = self
-            .container
+            .booted_container
             .as_ref()
             .expect("container is not booted")
             .init_pid;
@@ -194,66 +196,71 @@ impl Machine {
 
     /// Retries a command until it succeeds. Panics with its last output and the journal after
     /// `within`.
-    pub fn eventually(&self, command: &[&str], within: Duration) {
+    pub fn retry_until_success(&self, command: &[&str], within: Duration) {
         let started_at = Instant::now();
         loop {
             let result = self.run(command);
-            if result.code == 0 {
+            if result.exit_code == 0 {
                 return;
             }
             assert!(
                 started_at.elapsed() < within,
                 "{command:?} did not succeed in time: {}\n{}",
-                result.output,
-                self.journal()
+                result.stdout_and_stderr,
+                self.service_journal()
             );
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
     /// Returns the journal of the `tidings` unit.
-    pub fn journal(&self) -> String {
+    pub fn service_journal(&self) -> String {
         let journal = ["journalctl", "--no-pager", "--output=cat", "--unit=tidings"];
-        self.run(&journal).output
+        self.run(&journal).stdout_and_stderr
     }
 
-    /// Copies a package into the container and returns its path there; see [`package`].
+    /// Copies a package into the container and returns its path there; see
+    /// [`tidings_package_path`].
     pub fn copy_package(&self, package: &Path) -> String {
         let name = package.file_name().expect("a file").to_string_lossy();
-        fs::copy(package, self.path("/root").join(&*name)).expect("failed to copy the package");
+        fs::copy(package, self.host_path("/root").join(&*name))
+            .expect("failed to copy the package");
         format!("/root/{name}")
     }
 }
 
-impl Default for Machine {
-    fn default() -> Machine {
-        Machine::new()
+impl Default for DebianContainer {
+    fn default() -> DebianContainer {
+        DebianContainer::new()
     }
 }
 
-impl Drop for Machine {
+impl Drop for DebianContainer {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.container.is_some() {
-            eprintln!("--- service log ---\n{}\n--- end ---", self.journal());
+        if std::thread::panicking() && self.booted_container.is_some() {
+            eprintln!(
+                "--- service log ---\n{}\n--- end ---",
+                self.service_journal()
+            );
         }
-        if let Some(mut container) = self.container.take() {
+        if let Some(mut container) = self.booted_container.take() {
             // Killing init kills every process in the container.
             let init_pid = i32::try_from(container.init_pid).ok();
             if let Some(init_pid) = init_pid.and_then(rustix::process::Pid::from_raw) {
                 let _ = rustix::process::kill_process(init_pid, rustix::process::Signal::KILL);
             }
-            let _ = container.nspawn.wait();
+            let _ = container.nspawn_process.wait();
         }
     }
 }
 
 /// Returns the path of the `tidings` package of this version, built by `tests/run --long`.
-pub fn package(version: &str) -> PathBuf {
-    package_of("tidings", version)
+pub fn tidings_package_path(version: &str) -> PathBuf {
+    package_path("tidings", version)
 }
 
-/// Like [`package`], for any program.
-pub fn package_of(program: &str, version: &str) -> PathBuf {
+/// Like [`tidings_package_path`], for any program.
+pub fn package_path(program: &str, version: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
     let name = format!("{program}_{version}_");
     let mut dirs = test.ancestors().map(|dir| dir.join("packages"));
@@ -267,7 +274,7 @@ pub fn package_of(program: &str, version: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("no {name}*.deb in {}", dir.display()))
 }
 
-fn workspace() -> PathBuf {
+fn workspace_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
@@ -276,18 +283,18 @@ fn first_child_pid(id: u32) -> Option<u32> {
     children.split_whitespace().next()?.parse().ok()
 }
 
-trait RunToEnd {
-    fn run_to_end(&mut self) -> CommandOutput;
+trait CommandExt {
+    fn run_and_capture_output(&mut self) -> CommandOutput;
 }
 
-impl RunToEnd for Command {
-    fn run_to_end(&mut self) -> CommandOutput {
+impl CommandExt for Command {
+    fn run_and_capture_output(&mut self) -> CommandOutput {
         let output = self.stdin(Stdio::null()).output();
         let output = output.unwrap_or_else(|e| panic!("cannot run {self:?}: {e}"));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         CommandOutput {
-            code: output.status.code().unwrap_or(-1),
-            output: text(&output.stdout) + &text(&output.stderr),
+            exit_code: output.status.code().unwrap_or(-1),
+            stdout_and_stderr: text(&output.stdout) + &text(&output.stderr),
         }
     }
 }

@@ -20,8 +20,8 @@ use tempfile::TempDir;
 
 use crate::port;
 use crate::process::Process;
-use crate::raw_http::{RawHttp, Response};
-use crate::sio::{Connector, RecoveryToken};
+use crate::raw_http::{RawHttpClient, Response};
+use crate::sio::{RecoveryToken, SioClientBuilder};
 use crate::tls::Certificate;
 
 /// API key with all scopes, configured on every test node.
@@ -32,98 +32,99 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builder for a test node. By default it listens on free ports, stores its data in a temporary
 /// directory, and drains quickly.
-pub struct Node {
+pub struct NodeBuilder {
     /// Dotted keys of the configuration file, with their values.
     settings: Vec<(String, Value)>,
     /// Raw TOML tables appended to the file, for what dotted keys cannot express.
-    tables: String,
+    toml_tables: String,
     /// Environment variables in addition to the API key.
     env: Vec<(String, String)>,
     /// Wrapper command that execs the daemon; empty to start it directly.
-    wrapper: Vec<String>,
+    wrapper_command: Vec<String>,
     /// Temporary directory for the configuration, data and log.
     dir: TempDir,
 }
 
-impl Default for Node {
-    fn default() -> Node {
-        Node::new()
+impl Default for NodeBuilder {
+    fn default() -> NodeBuilder {
+        NodeBuilder::new()
     }
 }
 
-impl Node {
+impl NodeBuilder {
     /// Creates a node with the product's defaults, except for the settings that the harness needs.
-    pub fn new() -> Node {
+    pub fn new() -> NodeBuilder {
         let dir = tempfile::Builder::new()
             .prefix("tidings-test-")
             .tempdir()
             .expect("failed to create a temporary directory");
-        Node::in_dir(dir)
+        NodeBuilder::in_dir(dir)
     }
 
-    /// Like [`Node::new`], with its directory on tmpfs, for tests that need an fsync to take under
-    /// a second.
-    pub fn in_memory() -> Node {
-        Node::in_dir(crate::tmpfs_dir("tidings-test-"))
+    /// Like [`NodeBuilder::new`], with its directory on tmpfs, for tests that need an fsync to take
+    /// under a second.
+    pub fn on_tmpfs() -> NodeBuilder {
+        NodeBuilder::in_dir(crate::create_tmpfs_dir("tidings-test-"))
     }
 
-    fn in_dir(dir: TempDir) -> Node {
-        let node = Node {
+    fn in_dir(dir: TempDir) -> NodeBuilder {
+        let node = NodeBuilder {
             settings: Vec::new(),
-            tables: String::new(),
+            toml_tables: String::new(),
             env: Vec::new(),
-            wrapper: Vec::new(),
+            wrapper_command: Vec::new(),
             dir,
         };
         let data = node.dir.path().join("data");
-        node.config("node.data_dir", data.to_str().expect("a path in UTF-8"))
-            .config("listen.public", port::address())
-            .config("listen.private", port::address())
-            .config("limits.connections_per_minute_per_ip", 0)
-            .config("drain.spread", "50ms")
+        node.with_setting("node.data_dir", data.to_str().expect("a path in UTF-8"))
+            .with_setting("listen.public", port::free_loopback_address())
+            .with_setting("listen.private", port::free_loopback_address())
+            .with_setting("limits.connections_per_minute_per_ip", 0)
+            .with_setting("drain.spread", "50ms")
             // On a busy machine a drain occasionally took more than 5 s.
-            .config("drain.deadline", "15s")
+            .with_setting("drain.deadline", "15s")
     }
 
     /// Sets a key in the configuration file.
-    pub fn config(mut self, key: &str, value: impl Into<Value>) -> Node {
-        self.set(key, value.into());
+    pub fn with_setting(mut self, key: &str, value: impl Into<Value>) -> NodeBuilder {
+        self.set_config_value(key, value.into());
         self
     }
 
     /// Appends tables such as `[channels.news]` to the configuration file.
-    pub fn tables(mut self, toml: &str) -> Node {
-        self.tables.push_str(toml);
-        self.tables.push('\n');
+    pub fn toml_tables(mut self, toml: &str) -> NodeBuilder {
+        self.toml_tables.push_str(toml);
+        self.toml_tables.push('\n');
         self
     }
 
     /// Enables TLS on the public listener with this certificate.
-    pub fn tls(self, certificate: &Certificate) -> Node {
-        let chain = self.file("chain.pem", &certificate.chain);
-        let key = self.file("key.pem", &certificate.key);
-        self.config("tls.cert", chain).config("tls.key", key)
+    pub fn with_tls(self, certificate: &Certificate) -> NodeBuilder {
+        let chain = self.write_file("chain.pem", &certificate.chain_pem);
+        let key = self.write_file("key.pem", &certificate.key_pem);
+        self.with_setting("tls.cert", chain)
+            .with_setting("tls.key", key)
     }
 
     /// Sets an environment variable.
-    pub fn env(mut self, name: &str, value: &str) -> Node {
+    pub fn env(mut self, name: &str, value: &str) -> NodeBuilder {
         self.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
     /// Runs the node in a network namespace; see [`crate::netns`].
-    pub fn in_netns(self, netns: &str) -> Node {
-        self.wrapper(&["ip", "netns", "exec", netns])
+    pub fn in_netns(self, netns: &str) -> NodeBuilder {
+        self.wrapper_command(&["ip", "netns", "exec", netns])
     }
 
     /// Starts the daemon through a wrapper command, which must exec it so that signals reach it.
-    pub fn wrapper(mut self, program: &[&str]) -> Node {
-        self.wrapper = program.iter().map(|&part| part.to_owned()).collect();
+    pub fn wrapper_command(mut self, program: &[&str]) -> NodeBuilder {
+        self.wrapper_command = program.iter().map(|&part| part.to_owned()).collect();
         self
     }
 
     /// Writes a file next to the configuration file, and returns its path.
-    pub fn file(&self, name: &str, contents: &str) -> String {
+    pub fn write_file(&self, name: &str, contents: &str) -> String {
         let path = self.dir.path().join(name);
         fs::write(&path, contents).expect("failed to write the file");
         path.to_str().expect("a path in UTF-8").to_owned()
@@ -136,26 +137,26 @@ impl Node {
 
     /// Starts the node and waits until it listens.
     pub async fn start(self) -> RunningNode {
-        let mut running = self.launch();
+        let mut running = self.start_without_waiting();
         running.wait_until_listening().await;
         running
     }
 
-    /// Starts the node without waiting, for nodes that may never listen because the cluster rejects
-    /// them. The addresses are unknown until [`RunningNode::wait_until_listening`] returns.
-    pub fn launch(self) -> RunningNode {
+    /// Starts the node without waiting for it to listen, which it may never do if the cluster
+    /// rejects it. Its addresses are unknown until [`RunningNode::wait_until_listening`] returns.
+    pub fn start_without_waiting(self) -> RunningNode {
         let process = self.spawn();
         RunningNode {
-            node: self,
+            builder: self,
             process,
-            public: String::new(),
-            private: String::new(),
-            cluster: None,
+            public_address: String::new(),
+            private_address: String::new(),
+            cluster_listen_address: None,
         }
     }
 
     /// Runs a node that is expected to exit by itself, and returns its exit status and output.
-    pub async fn run_to_end(self) -> (ExitStatus, String) {
+    pub async fn run_until_exit(self) -> (ExitStatus, String) {
         let mut process = self.spawn();
         let status = process.wait_for_exit(START_TIMEOUT).await;
         (status, process.log())
@@ -163,10 +164,10 @@ impl Node {
 
     /// Runs a CLI command (`check`, `user add …`) with this configuration and `input` on stdin.
     /// Returns the exit status, stdout and stderr.
-    pub fn command(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
+    pub fn run_cli(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
         self.write_config();
         let mut child = self
-            .binary_command()
+            .tidings_command()
             .env("TIDINGS_CONFIG", self.config_path())
             .args(args)
             .stdin(Stdio::piped())
@@ -185,9 +186,9 @@ impl Node {
         (output.status, text(&output.stdout), text(&output.stderr))
     }
 
-    /// Like [`Node::command`], but asserts success and returns only stdout.
-    pub fn run_ok(&self, args: &[&str], input: &str) -> String {
-        let (status, stdout, error) = self.command(args, input);
+    /// Like [`NodeBuilder::run_cli`], but asserts success and returns only stdout.
+    pub fn run_cli_expecting_success(&self, args: &[&str], input: &str) -> String {
+        let (status, stdout, error) = self.run_cli(args, input);
         assert!(status.success(), "{args:?}: {stdout}{error}");
         stdout
     }
@@ -197,12 +198,12 @@ impl Node {
         self.dir.path().join("tidings.toml")
     }
 
-    fn set(&mut self, key: &str, value: Value) {
+    fn set_config_value(&mut self, key: &str, value: Value) {
         self.settings.retain(|(k, _)| k != key);
         self.settings.push((key.to_owned(), value));
     }
 
-    fn listening_path(&self) -> PathBuf {
+    fn listen_addresses_file_path(&self) -> PathBuf {
         self.data_dir().join("listening.json")
     }
 
@@ -213,7 +214,7 @@ impl Node {
             .iter()
             .map(|(k, v)| format!("{k} = {v}\n"))
             .collect();
-        toml.push_str(&self.tables);
+        toml.push_str(&self.toml_tables);
         // Replace the file atomically, since another command may be reading it.
         let dir = self.dir.path();
         let written = tempfile::NamedTempFile::new_in(dir)
@@ -223,14 +224,14 @@ impl Node {
             .expect("failed to replace the configuration");
     }
 
-    fn binary_command(&self) -> Command {
-        let mut command = Command::new(binary());
-        self.configure_command(&mut command);
+    fn tidings_command(&self) -> Command {
+        let mut command = Command::new(tidings_binary_path());
+        self.set_env_and_working_dir(&mut command);
         command
     }
 
     /// Sets the environment and working directory of `command`.
-    fn configure_command(&self, command: &mut Command) {
+    fn set_env_and_working_dir(&self, command: &mut Command) {
         for (name, _) in std::env::vars() {
             let inherited = ["PORT", "SESSION_SECRET", "DATABASE_URL"];
             if name.starts_with("TIDINGS_") || inherited.contains(&name.as_str()) {
@@ -245,17 +246,17 @@ impl Node {
 
     fn spawn(&self) -> Process {
         self.write_config();
-        if let Err(e) = fs::remove_file(self.listening_path()) {
+        if let Err(e) = fs::remove_file(self.listen_addresses_file_path()) {
             assert_eq!(e.kind(), std::io::ErrorKind::NotFound, "{e}");
         }
-        let mut command = match &self.wrapper[..] {
+        let mut command = match &self.wrapper_command[..] {
             [program, arguments @ ..] => {
                 let mut command = Command::new(program);
-                command.args(arguments).arg(binary());
-                self.configure_command(&mut command);
+                command.args(arguments).arg(tidings_binary_path());
+                self.set_env_and_working_dir(&mut command);
                 command
             }
-            [] => self.binary_command(),
+            [] => self.tidings_command(),
         };
         command.arg("serve").arg("--config").arg(self.config_path());
         Process::spawn("tidings", command, &self.dir.path().join("log"))
@@ -264,16 +265,17 @@ impl Node {
 
 /// A running node. Dropping it drains it, and fails the test unless it exits cleanly.
 pub struct RunningNode {
-    /// Declared before `node`, so that it stops before its directory is removed.
+    /// The daemon process. Declared before `builder`, so that it stops before its directory is
+    /// removed.
     process: Process,
-    /// Configuration, reused for restarts.
-    node: Node,
+    /// Builder that the node was started from. Its configuration is reused for restarts.
+    builder: NodeBuilder,
     /// Address of the public listener.
-    public: String,
+    public_address: String,
     /// Address of the private listener.
-    private: String,
+    private_address: String,
     /// Address for other nodes, if the node is in a cluster.
-    cluster: Option<String>,
+    cluster_listen_address: Option<String>,
 }
 
 /// Credentials of a session.
@@ -287,71 +289,78 @@ pub struct SessionCreds {
 
 impl SessionCreds {
     /// Returns the CONNECT `auth` payload for this session.
-    pub fn auth(&self) -> Value {
+    pub fn auth_payload(&self) -> Value {
         json!({"sessionID": self.session_id, "userId": self.user_id})
     }
 }
 
 impl RunningNode {
     /// Returns the public listener's address, `127.0.0.1:PORT`. It is stable across restarts.
-    pub fn public(&self) -> &str {
-        &self.public
+    pub fn public_address(&self) -> &str {
+        &self.public_address
     }
 
     /// Returns the private listener's address.
-    pub fn private(&self) -> &str {
-        &self.private
+    pub fn private_address(&self) -> &str {
+        &self.private_address
     }
 
     /// Returns the base URL for clients, `http://127.0.0.1:PORT`.
     pub fn public_url(&self) -> String {
-        format!("http://{}", self.public)
+        format!("http://{}", self.public_address)
     }
 
     /// Returns the base URL of the private API.
     pub fn private_url(&self) -> String {
-        format!("http://{}", self.private)
+        format!("http://{}", self.private_address)
     }
 
     /// Returns the address for other nodes. Panics if the node is not in a cluster.
     pub fn cluster_address(&self) -> &str {
-        self.cluster.as_deref().expect("node is not in a cluster")
+        self.cluster_listen_address
+            .as_deref()
+            .expect("node is not in a cluster")
     }
 
     /// Returns all output since the first start.
-    pub fn log(&self) -> String {
+    pub fn log_output(&self) -> String {
         self.process.log()
     }
 
     /// Returns the process id.
-    pub fn id(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
     /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.node.data_dir()
+        self.builder.data_dir()
     }
 
-    /// Runs a CLI command with this node's configuration; see [`Node::command`].
-    pub fn command(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
-        self.node.command(args, input)
+    /// Runs a CLI command with this node's configuration; see [`NodeBuilder::run_cli`].
+    pub fn run_cli(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
+        self.builder.run_cli(args, input)
     }
 
-    /// Runs a CLI command that must succeed; see [`Node::run_ok`].
-    pub fn run_ok(&self, args: &[&str], input: &str) -> String {
-        self.node.run_ok(args, input)
+    /// Runs a CLI command that must succeed; see [`NodeBuilder::run_cli_expecting_success`].
+    pub fn run_cli_expecting_success(&self, args: &[&str], input: &str) -> String {
+        self.builder.run_cli_expecting_success(args, input)
     }
 
     /// Sends a request to the private API with [`API_KEY`], and returns the status and JSON body. A
     /// `null` body sends no body.
-    pub async fn api(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
-        let response = self.api_response(method, path, &body).await;
+    pub async fn api_request(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
+        let response = self.api_request_full_response(method, path, &body).await;
         (response.status, response.json())
     }
 
-    /// Like [`RunningNode::api`], but returns the whole response with its headers.
-    pub async fn api_response(&self, method: &str, path: &str, body: &Value) -> Response {
+    /// Like [`RunningNode::api_request`], but returns the whole response with its headers.
+    pub async fn api_request_full_response(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Response {
         let key = format!("Bearer {API_KEY}");
         let headers = [
             ("Authorization", key.as_str()),
@@ -362,11 +371,18 @@ impl RunningNode {
         } else {
             body.to_string().into_bytes()
         };
-        RawHttp::once(&self.private, method, path, &headers, &body).await
+        RawHttpClient::request_on_new_connection(
+            &self.private_address,
+            method,
+            path,
+            &headers,
+            &body,
+        )
+        .await
     }
 
     /// Sends a request to the private API with the given key, a raw body and no `Content-Type`.
-    pub async fn request_with_key(
+    pub async fn request_with_api_key(
         &self,
         key: &str,
         method: &str,
@@ -375,15 +391,22 @@ impl RunningNode {
     ) -> Response {
         let key = format!("Bearer {key}");
         let headers = [("Authorization", key.as_str())];
-        RawHttp::once(&self.private, method, path, &headers, body.as_bytes()).await
+        RawHttpClient::request_on_new_connection(
+            &self.private_address,
+            method,
+            path,
+            &headers,
+            body.as_bytes(),
+        )
+        .await
     }
 
     /// Logs in with a password, as a web page would.
     pub async fn log_in(&self, user: &str, password: &str) -> Response {
         let body = json!({"username": user, "password": password}).to_string();
         let headers = [("Content-Type", "application/json")];
-        RawHttp::once(
-            &self.public,
+        RawHttpClient::request_on_new_connection(
+            &self.public_address,
             "POST",
             "/auth/login",
             &headers,
@@ -393,20 +416,22 @@ impl RunningNode {
     }
 
     /// Sends a GET to the private API and returns the JSON body, whatever the status.
-    pub async fn get(&self, path: &str) -> Value {
-        self.api("GET", path, Value::Null).await.1
+    pub async fn api_get(&self, path: &str) -> Value {
+        self.api_request("GET", path, Value::Null).await.1
     }
 
     /// Posts to `path` under `/api/v1/`, asserts a 202, and returns the response body.
-    pub async fn post(&self, path: &str, body: Value) -> Value {
-        let (status, response) = self.api("POST", &format!("/api/v1/{path}"), body).await;
+    pub async fn api_post(&self, path: &str, body: Value) -> Value {
+        let (status, response) = self
+            .api_request("POST", &format!("/api/v1/{path}"), body)
+            .await;
         assert_eq!(status, 202, "POST {path} was rejected: {response}");
         response
     }
 
     /// Posts an emit, asserts that it is accepted, and returns the response body.
     pub async fn emit(&self, emit: Value) -> Value {
-        self.post("emit", emit).await
+        self.api_post("emit", emit).await
     }
 
     /// Emits an event with one argument to a room.
@@ -417,31 +442,33 @@ impl RunningNode {
     }
 
     /// Reports an executed trade for `user`, as a backend would.
-    pub async fn post_trade(&self, user: &str, trade: Value) {
+    pub async fn report_executed_trade(&self, user: &str, trade: Value) {
         let path = format!("users/{user}/trades/executed");
-        self.post(&path, trade).await;
+        self.api_post(&path, trade).await;
     }
 
     /// Returns the detailed health report, whatever the status.
-    pub async fn health(&self) -> Value {
-        self.get("/api/health/detailed").await
+    pub async fn fetch_health_report(&self) -> Value {
+        self.api_get("/api/health/detailed").await
     }
 
     /// Returns the Prometheus metrics page.
-    pub async fn metrics(&self) -> String {
-        let page = self.api_response("GET", "/metrics", &Value::Null).await;
+    pub async fn fetch_metrics_page(&self) -> String {
+        let page = self
+            .api_request_full_response("GET", "/metrics", &Value::Null)
+            .await;
         assert_eq!(page.status, 200, "{}", page.text());
         page.text().to_owned()
     }
 
     /// Creates a session for `user`.
-    pub async fn session(&self, user: &str) -> SessionCreds {
-        self.session_with(json!({"userId": user})).await
+    pub async fn create_session(&self, user: &str) -> SessionCreds {
+        self.create_session_from_body(json!({"userId": user})).await
     }
 
     /// Creates a session from a complete request body.
-    pub async fn session_with(&self, body: Value) -> SessionCreds {
-        let (status, response) = self.api("POST", "/api/v1/sessions", body).await;
+    pub async fn create_session_from_body(&self, body: Value) -> SessionCreds {
+        let (status, response) = self.api_request("POST", "/api/v1/sessions", body).await;
         assert_eq!(status, 201, "failed to create a session: {response}");
         let text = |key: &str| response[key].as_str().expect("a string").to_owned();
         SessionCreds {
@@ -451,32 +478,36 @@ impl RunningNode {
     }
 
     /// Deletes a session. Panics if it does not exist.
-    pub async fn end_session(&self, session: &SessionCreds) {
+    pub async fn delete_session(&self, session: &SessionCreds) {
         let path = format!("/api/v1/sessions/{}", session.session_id);
-        assert_eq!(self.api("DELETE", &path, Value::Null).await.0, 204);
+        assert_eq!(self.api_request("DELETE", &path, Value::Null).await.0, 204);
     }
 
     /// Returns a builder for a Socket.IO client of this node.
-    pub fn client(&self) -> Connector {
-        Connector::to(&self.public)
+    pub fn client_builder(&self) -> SioClientBuilder {
+        SioClientBuilder::new(&self.public_address)
     }
 
     /// Connects a client with `session` to `/` over WebSocket.
-    pub async fn connect(&self, session: &SessionCreds) -> crate::SioClient {
-        self.client()
-            .auth(session.auth())
+    pub async fn connect_client(&self, session: &SessionCreds) -> crate::SioClient {
+        self.client_builder()
+            .auth(session.auth_payload())
             .connect()
             .await
             .expect("failed to connect with a valid session")
     }
 
-    /// Connects a client that presents `recovery`. Recovery may or may not succeed.
-    pub async fn reconnect(
+    /// Connects a client that presents `recovery` to resume an earlier connection. The server may
+    /// or may not recover its missed events.
+    pub async fn reconnect_client(
         &self,
         session: &SessionCreds,
         recovery: &RecoveryToken,
     ) -> crate::SioClient {
-        let connector = self.client().auth(session.auth()).recover(recovery);
+        let connector = self
+            .client_builder()
+            .auth(session.auth_payload())
+            .with_recovery_token(recovery);
         connector
             .connect()
             .await
@@ -484,84 +515,84 @@ impl RunningNode {
     }
 
     /// Creates a session for `user` and connects a client with it.
-    pub async fn connect_new_session(&self, user: &str) -> crate::SioClient {
-        self.connect(&self.session(user).await).await
+    pub async fn connect_with_new_session(&self, user: &str) -> crate::SioClient {
+        self.connect_client(&self.create_session(user).await).await
     }
 
     /// Changes a configuration key for the next start or reload.
-    pub fn reconfigure(&mut self, key: &str, value: impl Into<Value>) {
-        self.node.set(key, value.into());
+    pub fn set_config_value(&mut self, key: &str, value: impl Into<Value>) {
+        self.builder.set_config_value(key, value.into());
     }
 
     /// Appends tables to the configuration file, for the next start or reload.
-    pub fn add_tables(&mut self, toml: &str) {
-        self.node.tables.push_str(toml);
+    pub fn add_toml_tables(&mut self, toml: &str) {
+        self.builder.toml_tables.push_str(toml);
     }
 
     /// Replaces all appended tables, for the next start.
-    pub fn replace_tables(&mut self, toml: &str) {
-        toml.clone_into(&mut self.node.tables);
+    pub fn replace_toml_tables(&mut self, toml: &str) {
+        toml.clone_into(&mut self.builder.toml_tables);
     }
 
     /// Writes the current configuration and runs `tidings reload`. Returns the command's exit
     /// status and combined output.
-    pub fn reload(&self) -> (ExitStatus, String) {
-        let (status, out, err) = self.command(&["reload"], "");
+    pub fn reload_config(&self) -> (ExitStatus, String) {
+        let (status, out, err) = self.run_cli(&["reload"], "");
         (status, out + &err)
     }
 
     /// Writes the current configuration and sends SIGHUP.
-    pub fn signal_hup(&self) {
-        self.node.write_config();
-        self.process.signal_hup();
+    pub fn write_config_and_sighup(&self) {
+        self.builder.write_config();
+        self.process.send_sighup();
     }
 
     /// Overwrites a file next to the configuration file.
     pub fn replace_file(&self, name: &str, contents: &str) {
-        self.node.file(name, contents);
+        self.builder.write_file(name, contents);
     }
 
     /// Drains the node, then starts it on the same ports and data.
     pub async fn restart(&mut self) {
-        let status = self.term().await;
+        let status = self.terminate_and_wait().await;
         assert!(
             status.success(),
             "node exited uncleanly ({status}); its log:\n{}",
-            self.log()
+            self.log_output()
         );
         self.start_again().await;
     }
 
     /// Kills the node with SIGKILL. [`RunningNode::start_again`] restarts it.
-    pub fn kill9(&mut self) {
-        self.process.kill9();
+    pub fn force_kill(&mut self) {
+        self.process.force_kill();
     }
 
     /// Sends SIGTERM and returns the exit status.
-    pub async fn term(&mut self) -> ExitStatus {
-        self.process.term().await
+    pub async fn terminate_and_wait(&mut self) -> ExitStatus {
+        self.process.terminate_and_wait().await
     }
 
     /// Sends SIGTERM without waiting.
-    pub fn signal_term(&self) {
-        self.process.signal_term();
+    pub fn send_sigterm(&self) {
+        self.process.send_sigterm();
     }
 
     /// Sends SIGTERM unless the node has already been stopped.
-    pub fn signal_term_if_running(&self) {
+    pub fn send_sigterm_if_running(&self) {
         if self.process.is_running() {
-            self.process.signal_term();
+            self.process.send_sigterm();
         }
     }
 
-    /// Suspends the node with SIGSTOP until [`RunningNode::thaw`].
-    pub fn freeze(&self) {
-        self.process.freeze();
+    /// Suspends the node with SIGSTOP until [`RunningNode::resume`].
+    pub fn suspend(&self) {
+        self.process.suspend();
     }
 
-    /// Resumes the node after [`RunningNode::freeze`].
-    pub fn thaw(&self) {
-        self.process.thaw();
+    /// Resumes the node after [`RunningNode::suspend`].
+    pub fn resume(&self) {
+        self.process.resume();
     }
 
     /// Waits for the node to exit, and returns its exit status.
@@ -571,24 +602,26 @@ impl RunningNode {
 
     /// Starts the stopped node on the same ports and data, and waits until it listens.
     pub async fn start_again(&mut self) {
-        self.launch_again();
+        self.start_again_without_waiting();
         self.wait_until_listening().await;
     }
 
-    /// Restarts the stopped node without waiting, for new nodes that only become ready once they
-    /// meet.
-    pub fn launch_again(&mut self) {
-        self.node.set("listen.public", json!(self.public));
-        self.node.set("listen.private", json!(self.private));
-        self.process = self.node.spawn();
+    /// Starts the stopped node again without waiting for it to listen. For nodes with empty data
+    /// directories, which become ready only once they have found each other.
+    pub fn start_again_without_waiting(&mut self) {
+        self.builder
+            .set_config_value("listen.public", json!(self.public_address));
+        self.builder
+            .set_config_value("listen.private", json!(self.private_address));
+        self.process = self.builder.spawn();
     }
 
-    /// Waits until the node listens, after [`Node::launch`].
+    /// Waits until the node listens, after [`NodeBuilder::start_without_waiting`].
     pub async fn wait_until_listening(&mut self) {
-        let path = self.node.listening_path();
+        let path = self.builder.listen_addresses_file_path();
         let listening = self
             .process
-            .wait_for("listening.json", START_TIMEOUT, |_| {
+            .wait_for_log_match("listening.json", START_TIMEOUT, |_| {
                 serde_json::from_slice::<Value>(&fs::read(&path).ok()?).ok()
             })
             .await;
@@ -598,20 +631,21 @@ impl RunningNode {
                 .unwrap_or_else(|| panic!("no {key} in {listening}"))
                 .to_owned()
         };
-        self.public = address("public");
-        self.private = address("private");
-        self.cluster = listening["cluster"].as_str().map(str::to_owned);
+        self.public_address = address("public");
+        self.private_address = address("private");
+        self.cluster_listen_address = listening["cluster"].as_str().map(str::to_owned);
     }
 }
 
 /// Hashes a password in the format of the configuration file.
-pub fn password_hash(password: &str) -> String {
-    let hash = Node::new().run_ok(&["hash-password", "--password-stdin"], password);
+pub fn hash_password(password: &str) -> String {
+    let hash = NodeBuilder::new()
+        .run_cli_expecting_success(&["hash-password", "--password-stdin"], password);
     hash.trim().to_owned()
 }
 
 /// Returns the path of the `tidings` binary in the running test's target directory.
-pub fn binary() -> PathBuf {
+pub fn tidings_binary_path() -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
     let dirs = test.ancestors().skip(1).take(2);
     let found = dirs
@@ -623,14 +657,14 @@ pub fn binary() -> PathBuf {
             test.display()
         )
     });
-    assert_newer_than_sources(&path);
+    assert_binary_is_up_to_date(&path);
     path
 }
 
 /// Panics if the binary is older than its sources, since the tests would then run stale code.
-fn assert_newer_than_sources(binary: &Path) {
+fn assert_binary_is_up_to_date(binary: &Path) {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let built = modified(binary);
+    let built = file_mtime(binary);
     for dir in [
         "daemon/src",
         "daemon/dataplane/src",
@@ -667,13 +701,13 @@ fn newest_mtime(dir: &Path) -> Option<SystemTime> {
             } else if path.is_dir() {
                 newest_mtime(&path)
             } else {
-                Some(modified(&path))
+                Some(file_mtime(&path))
             }
         })
         .max()
 }
 
-fn modified(path: &Path) -> SystemTime {
+fn file_mtime(path: &Path) -> SystemTime {
     fs::metadata(path)
         .and_then(|meta| meta.modified())
         .unwrap_or_else(|e| panic!("{}: {e}", path.display()))

@@ -20,8 +20,8 @@ pub struct Process {
     child: Option<Child>,
     /// File that receives both stdout and stderr.
     log: PathBuf,
-    /// Set once SIGTERM was sent. A second one would force an immediate exit.
-    term_sent: AtomicBool,
+    /// Whether SIGTERM has been sent. A second SIGTERM would force an immediate exit.
+    is_sigterm_sent: AtomicBool,
 }
 
 impl Process {
@@ -43,7 +43,7 @@ impl Process {
             name: name.to_owned(),
             child: Some(child),
             log: log.to_owned(),
-            term_sent: AtomicBool::new(false),
+            is_sigterm_sent: AtomicBool::new(false),
         }
     }
 
@@ -85,7 +85,7 @@ impl Process {
 
     /// Calls `probe` with the log until it returns a value. Panics with the log on timeout, or if
     /// the process exits first.
-    pub async fn wait_for<T>(
+    pub async fn wait_for_log_match<T>(
         &mut self,
         what: &str,
         timeout: Duration,
@@ -108,53 +108,53 @@ impl Process {
     }
 
     /// Sends SIGTERM without waiting. Also resumes a frozen process, so that it can exit.
-    pub fn signal_term(&self) {
-        self.term_sent.store(true, Ordering::Relaxed);
-        self.signal(Signal::TERM);
-        self.signal(Signal::CONT);
+    pub fn send_sigterm(&self) {
+        self.is_sigterm_sent.store(true, Ordering::Relaxed);
+        self.send_signal(Signal::TERM);
+        self.send_signal(Signal::CONT);
     }
 
     /// Sends SIGHUP, which requests a configuration reload.
-    pub fn signal_hup(&self) {
-        self.signal(Signal::HUP);
+    pub fn send_sighup(&self) {
+        self.send_signal(Signal::HUP);
     }
 
     /// Suspends the process with SIGSTOP. Its sockets stay open.
-    pub fn freeze(&self) {
-        self.signal(Signal::STOP);
+    pub fn suspend(&self) {
+        self.send_signal(Signal::STOP);
         // Signal delivery is asynchronous: wait until every thread has stopped.
         let tasks = format!("/proc/{}/task", self.id());
         let started_at = Instant::now();
-        while !is_stopped(&tasks) && started_at.elapsed() < Duration::from_secs(5) {
+        while !are_all_threads_stopped(&tasks) && started_at.elapsed() < Duration::from_secs(5) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
     /// Resumes the process with SIGCONT.
-    pub fn thaw(&self) {
-        self.signal(Signal::CONT);
+    pub fn resume(&self) {
+        self.send_signal(Signal::CONT);
     }
 
-    /// Waits for the process to exit, by itself or after [`Process::signal_term`].
+    /// Waits for the process to exit, by itself or after [`Process::send_sigterm`].
     pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         let started_at = Instant::now();
         loop {
             if let Some(status) = self.try_wait() {
                 return status;
             }
-            self.kill_if_overdue(started_at, timeout);
+            self.kill_and_panic_on_timeout(started_at, timeout);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     /// Sends SIGTERM and returns the exit status. Panics if the process does not exit within 30 s.
-    pub async fn term(&mut self) -> ExitStatus {
-        self.signal_term();
+    pub async fn terminate_and_wait(&mut self) -> ExitStatus {
+        self.send_sigterm();
         self.wait_for_exit(EXIT_TIMEOUT).await
     }
 
     /// Kills the process with SIGKILL, so that nothing is flushed.
-    pub fn kill9(&mut self) {
+    pub fn force_kill(&mut self) {
         let mut child = self.child.take().expect("process was already stopped");
         child
             .kill()
@@ -162,7 +162,7 @@ impl Process {
         child.wait().expect("failed to wait for the killed child");
     }
 
-    fn signal(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         let id = i32::try_from(self.id()).expect("process ids fit");
         let pid = Pid::from_raw(id).expect("process ids are positive");
         // The process may have just exited; its status is checked later.
@@ -178,9 +178,9 @@ impl Process {
         status
     }
 
-    fn kill_if_overdue(&mut self, started_at: Instant, timeout: Duration) {
+    fn kill_and_panic_on_timeout(&mut self, started_at: Instant, timeout: Duration) {
         if started_at.elapsed() >= timeout {
-            self.kill9();
+            self.force_kill();
             panic!(
                 "{} did not exit within {timeout:?}; its log:\n{}",
                 self.name,
@@ -191,13 +191,13 @@ impl Process {
 
     /// Stops the process at the end of a test. Returns a description if it crashed, hung or
     /// panicked.
-    fn stop_and_check(&mut self) -> Option<String> {
+    fn stop_and_describe_failure(&mut self) -> Option<String> {
         if self.child.is_some() {
-            if !self.term_sent.load(Ordering::Relaxed) {
+            if !self.is_sigterm_sent.load(Ordering::Relaxed) {
                 if let Some(status) = self.try_wait() {
                     return Some(format!("exited unexpectedly ({status})"));
                 }
-                self.signal_term();
+                self.send_sigterm();
             }
             let started_at = Instant::now();
             let status = loop {
@@ -205,7 +205,7 @@ impl Process {
                     break status;
                 }
                 if started_at.elapsed() >= EXIT_TIMEOUT {
-                    self.kill9();
+                    self.force_kill();
                     return Some(format!("did not exit within {EXIT_TIMEOUT:?} of SIGTERM"));
                 }
                 std::thread::sleep(Duration::from_millis(5));
@@ -222,7 +222,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let failure = self.stop_and_check();
+        let failure = self.stop_and_describe_failure();
         if std::thread::panicking() {
             eprintln!("--- log of {} ---\n{}\n--- end ---", self.name, self.log());
             if let Some(failure) = failure {
@@ -235,7 +235,7 @@ impl Drop for Process {
 }
 
 /// Returns whether all threads are stopped, according to the third field of their `stat` files.
-fn is_stopped(tasks: &str) -> bool {
+fn are_all_threads_stopped(tasks: &str) -> bool {
     let tasks = std::fs::read_dir(tasks).into_iter().flatten().flatten();
     let mut states =
         tasks.filter_map(|task| std::fs::read_to_string(task.path().join("stat")).ok());

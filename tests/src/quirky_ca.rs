@@ -17,21 +17,21 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::pebble::directory;
-use crate::{Pebble, RawHttp, TlsClient};
+use crate::pebble::acme_directory_url;
+use crate::{PebbleAcmeServer, RawHttpClient, TlsClient};
 
 /// An ACME request from the node.
 #[derive(Debug)]
-pub struct CaRequest {
+pub struct AcmeRequest {
     /// URL path.
     pub path: String,
     /// Decoded JWS payload, or `null` if there is none.
-    pub payload: Value,
+    pub jws_payload: Value,
 }
 
 /// A response to the node.
 #[derive(Debug)]
-pub struct CaResponse {
+pub struct AcmeResponse {
     /// HTTP status code.
     pub status: u16,
     /// Response headers. Those from Pebble have lower-case names.
@@ -40,10 +40,10 @@ pub struct CaResponse {
     pub body: Vec<u8>,
 }
 
-impl CaResponse {
+impl AcmeResponse {
     /// Creates a response without headers.
-    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> CaResponse {
-        CaResponse {
+    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> AcmeResponse {
+        AcmeResponse {
             status,
             headers: Vec::new(),
             body: body.into(),
@@ -51,14 +51,14 @@ impl CaResponse {
     }
 
     /// Creates an ACME error response with a type from RFC 8555, section 6.7.
-    pub fn problem(status: u16, kind: &str) -> CaResponse {
+    pub fn acme_error(status: u16, kind: &str) -> AcmeResponse {
         let kind = format!("urn:ietf:params:acme:error:{kind}");
         let body = serde_json::json!({ "type": kind, "detail": "as the test wants" });
-        CaResponse::new(status, body.to_string())
+        AcmeResponse::new(status, body.to_string())
     }
 
     /// Returns the response with a header set.
-    pub fn with_header(mut self, name: &str, value: &str) -> CaResponse {
+    pub fn with_header(mut self, name: &str, value: &str) -> AcmeResponse {
         self.set_header(name, value);
         self
     }
@@ -77,27 +77,28 @@ impl CaResponse {
     }
 }
 
-/// Returns a response to send instead of forwarding the request to Pebble.
-type RequestInterceptor = dyn Fn(&CaRequest) -> Option<CaResponse> + Send + Sync;
-/// Modifies Pebble's response.
-type ResponseRewriter = dyn Fn(&CaRequest, &mut CaResponse) + Send + Sync;
+/// Callback that may return a response to send instead of forwarding the request to Pebble.
+type RequestInterceptor = dyn Fn(&AcmeRequest) -> Option<AcmeResponse> + Send + Sync;
+/// Callback that modifies Pebble's response before the node receives it.
+type ResponseRewriter = dyn Fn(&AcmeRequest, &mut AcmeResponse) + Send + Sync;
 
-/// The running proxy and its Pebble, stopped on drop.
-pub struct QuirkyCa {
-    pebble: Arc<Pebble>,
+/// A running proxy that imitates an ACME CA's quirks, with the Pebble test CA behind it. Both stop
+/// on drop.
+pub struct QuirkyAcmeProxy {
+    pebble: Arc<PebbleAcmeServer>,
     port: u16,
-    _server: JoinSet<()>,
+    _server_tasks: JoinSet<()>,
 }
 
-impl QuirkyCa {
+impl QuirkyAcmeProxy {
     /// Starts a CA that validates challenges at `localhost:challenge_port`, and issues certificates
     /// valid for a day.
     pub async fn start(
         challenge_port: u16,
-        before: impl Fn(&CaRequest) -> Option<CaResponse> + Send + Sync + 'static,
-        after: impl Fn(&CaRequest, &mut CaResponse) + Send + Sync + 'static,
-    ) -> QuirkyCa {
-        let pebble = Arc::new(Pebble::without_nonce_rejects(challenge_port).await);
+        before: impl Fn(&AcmeRequest) -> Option<AcmeResponse> + Send + Sync + 'static,
+        after: impl Fn(&AcmeRequest, &mut AcmeResponse) + Send + Sync + 'static,
+    ) -> QuirkyAcmeProxy {
+        let pebble = Arc::new(PebbleAcmeServer::start_without_nonce_rejects(challenge_port).await);
         let listener = TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("failed to bind a port");
         let port = listener
@@ -107,36 +108,36 @@ impl QuirkyCa {
         let hooks: (Arc<RequestInterceptor>, Arc<ResponseRewriter>) =
             (Arc::new(before), Arc::new(after));
         let mut server = JoinSet::new();
-        server.spawn(serve(listener, pebble.clone(), hooks));
-        QuirkyCa {
+        server.spawn(accept_connections(listener, pebble.clone(), hooks));
+        QuirkyAcmeProxy {
             pebble,
             port,
-            _server: server,
+            _server_tasks: server,
         }
     }
 
     /// Returns the ACME directory URL.
-    pub fn directory(&self) -> String {
-        directory(self.port)
+    pub fn directory_url(&self) -> String {
+        acme_directory_url(self.port)
     }
 
     /// Returns the path of the CA certificate that verifies the ACME server itself.
-    pub fn ca_file(&self) -> String {
-        self.pebble.ca_file()
+    pub fn ca_cert_path(&self) -> String {
+        self.pebble.ca_cert_path()
     }
 
     /// Returns a TLS client that trusts the certificates this CA issues.
-    pub async fn trust(&self) -> TlsClient {
-        self.pebble.trust().await
+    pub async fn trusting_tls_client(&self) -> TlsClient {
+        self.pebble.trusting_tls_client().await
     }
 }
 
-async fn serve(
+async fn accept_connections(
     listener: TcpListener,
-    pebble: Arc<Pebble>,
+    pebble: Arc<PebbleAcmeServer>,
     hooks: (Arc<RequestInterceptor>, Arc<ResponseRewriter>),
 ) {
-    let acceptor = TlsAcceptor::from(pebble.certificate().server_config());
+    let acceptor = TlsAcceptor::from(pebble.https_certificate().server_config());
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         let (acceptor, pebble, hooks) = (acceptor.clone(), pebble.clone(), hooks.clone());
@@ -158,7 +159,7 @@ async fn serve(
 }
 
 async fn handle_request(
-    pebble: &Pebble,
+    pebble: &PebbleAcmeServer,
     (before, after): &(Arc<RequestInterceptor>, Arc<ResponseRewriter>),
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
@@ -168,9 +169,9 @@ async fn handle_request(
         .await
         .expect("failed to read the request body")
         .to_bytes();
-    let ca_request = CaRequest {
+    let ca_request = AcmeRequest {
         path: head.uri.path().to_owned(),
-        payload: jws_payload(&body),
+        jws_payload: decode_jws_payload(&body),
     };
     let ca_response = match before(&ca_request) {
         Some(ca_response) => ca_response,
@@ -183,8 +184,11 @@ async fn handle_request(
             // URLs against it.
             let host = header("host").expect("request has no Host header");
             let kind = header("content-type").unwrap_or_default();
-            let stream = pebble.certificate().connect(&pebble.address()).await;
-            let mut http = RawHttp::from_stream(stream, &host);
+            let stream = pebble
+                .https_certificate()
+                .open_tls_stream(&pebble.address())
+                .await;
+            let mut http = RawHttpClient::from_stream(stream, &host);
             let headers = [("content-type", &*kind), ("connection", "close")];
             let is_head = head.method == "HEAD";
             let method = if is_head { "GET" } else { head.method.as_str() };
@@ -200,7 +204,7 @@ async fn handle_request(
             ];
             // A nonce request gets 204 for GET but 200 for HEAD (RFC 8555, 7.2).
             let status = if is_head { 200 } else { upstream.status };
-            let mut ca_response = CaResponse::new(status, upstream.body);
+            let mut ca_response = AcmeResponse::new(status, upstream.body);
             ca_response.headers = upstream.headers;
             ca_response
                 .headers
@@ -219,7 +223,7 @@ async fn handle_request(
 }
 
 /// Decodes the payload of a JWS.
-fn jws_payload(body: &[u8]) -> Value {
+fn decode_jws_payload(body: &[u8]) -> Value {
     let jws: Value = serde_json::from_slice(body).unwrap_or_default();
     let payload = jws["payload"].as_str().unwrap_or_default();
     let payload = BASE64_URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();

@@ -11,16 +11,16 @@ use tokio::time::timeout;
 use crate::DEFAULT_TIMEOUT;
 
 /// A plain or TLS byte stream, so that the same code tests both.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+pub trait AsyncStream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> AsyncStream for S {}
 
 /// An HTTP/1.1 connection for sequential requests.
-pub struct RawHttp {
-    stream: Box<dyn Stream>,
+pub struct RawHttpClient {
+    stream: Box<dyn AsyncStream>,
     /// Value of the `Host` header.
     host: String,
     /// Bytes read beyond the last response.
-    buffer: Vec<u8>,
+    read_buffer: Vec<u8>,
 }
 
 /// A parsed HTTP response.
@@ -74,34 +74,34 @@ impl Response {
     }
 }
 
-impl RawHttp {
+impl RawHttpClient {
     /// Connects to `address` (`127.0.0.1:8080`).
-    pub async fn connect(address: &str) -> RawHttp {
+    pub async fn connect(address: &str) -> RawHttpClient {
         let stream = timeout(DEFAULT_TIMEOUT, TcpStream::connect(address))
             .await
             .unwrap_or_else(|_| panic!("connecting to {address} took too long"))
             .unwrap_or_else(|e| panic!("cannot connect to {address}: {e}"));
-        RawHttp::from_stream(Box::new(stream), address)
+        RawHttpClient::from_stream(Box::new(stream), address)
     }
 
     /// Wraps an existing stream.
-    pub fn from_stream(stream: Box<dyn Stream>, host: &str) -> RawHttp {
-        RawHttp {
+    pub fn from_stream(stream: Box<dyn AsyncStream>, host: &str) -> RawHttpClient {
+        RawHttpClient {
             stream,
             host: host.to_owned(),
-            buffer: Vec::new(),
+            read_buffer: Vec::new(),
         }
     }
 
     /// Sends one request on a new connection.
-    pub async fn once(
+    pub async fn request_on_new_connection(
         address: &str,
         method: &str,
         target: &str,
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Response {
-        RawHttp::connect(address)
+        RawHttpClient::connect(address)
             .await
             .request(method, target, headers, body)
             .await
@@ -109,7 +109,7 @@ impl RawHttp {
 
     /// Sends a GET on a new connection.
     pub async fn get(address: &str, target: &str) -> Response {
-        RawHttp::once(address, "GET", target, &[], b"").await
+        RawHttpClient::request_on_new_connection(address, "GET", target, &[], b"").await
     }
 
     /// Sends a request and reads its response. Panics on I/O errors.
@@ -134,7 +134,7 @@ impl RawHttp {
         body: &[u8],
     ) -> io::Result<Response> {
         self.send_request(method, target, headers, body).await?;
-        self.response().await
+        self.read_response_with_timeout().await
     }
 
     /// Sends a request without waiting for its response.
@@ -165,7 +165,7 @@ impl RawHttp {
     }
 
     /// Reads one response. Fails after `DEFAULT_TIMEOUT`.
-    pub async fn response(&mut self) -> io::Result<Response> {
+    pub async fn read_response_with_timeout(&mut self) -> io::Result<Response> {
         timeout(DEFAULT_TIMEOUT, self.read_response())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no response in time"))?
@@ -177,7 +177,7 @@ impl RawHttp {
         self.wait_for_close_within(DEFAULT_TIMEOUT).await
     }
 
-    /// Like [`RawHttp::wait_for_close`], with a custom timeout.
+    /// Like [`RawHttpClient::wait_for_close`], with a custom timeout.
     pub async fn wait_for_close_within(&mut self, deadline: Duration) -> bool {
         let mut byte = [0];
         match timeout(deadline, self.stream.read(&mut byte)).await {
@@ -188,22 +188,22 @@ impl RawHttp {
     }
 
     /// Returns the stream and any bytes read past the last response, for a protocol upgrade.
-    pub fn into_parts(self) -> (Box<dyn Stream>, Vec<u8>) {
-        (self.stream, self.buffer)
+    pub fn into_parts(self) -> (Box<dyn AsyncStream>, Vec<u8>) {
+        (self.stream, self.read_buffer)
     }
 
     async fn read_response(&mut self) -> io::Result<Response> {
         let head = self.read_until(b"\r\n\r\n").await?;
-        let mut response = parse_head(&head)?;
+        let mut response = parse_response_head(&head)?;
         let bodiless = response.status < 200 || matches!(response.status, 204 | 304);
         response.body = if bodiless {
             Vec::new()
         } else if response.header("transfer-encoding") == Some("chunked") {
-            self.read_chunks().await?
+            self.read_chunked_body().await?
         } else if let Some(length) = response.header("content-length") {
             let length = length
                 .parse()
-                .map_err(|_| invalid_data("invalid content-length"))?;
+                .map_err(|_| invalid_data_error("invalid content-length"))?;
             self.read_exactly(length).await?
         } else {
             self.read_to_end().await?
@@ -211,15 +211,15 @@ impl RawHttp {
         Ok(response)
     }
 
-    async fn read_chunks(&mut self) -> io::Result<Vec<u8>> {
+    async fn read_chunked_body(&mut self) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         loop {
             let line = self.read_until(b"\r\n").await?;
             let digits = std::str::from_utf8(&line)
-                .map_err(|_| invalid_data("invalid chunk size"))?
+                .map_err(|_| invalid_data_error("invalid chunk size"))?
                 .trim();
             let size = usize::from_str_radix(digits, 16)
-                .map_err(|_| invalid_data("invalid chunk size"))?;
+                .map_err(|_| invalid_data_error("invalid chunk size"))?;
             body.extend(self.read_exactly(size).await?);
             self.read_exactly(2).await?;
             if size == 0 {
@@ -230,43 +230,44 @@ impl RawHttp {
 
     async fn read_until(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
         loop {
-            if let Some(at) = self.buffer.windows(end.len()).position(|w| w == end) {
-                return Ok(self.buffer.drain(..at + end.len()).collect());
+            if let Some(at) = self.read_buffer.windows(end.len()).position(|w| w == end) {
+                return Ok(self.read_buffer.drain(..at + end.len()).collect());
             }
-            self.read_more().await?;
+            self.read_more_into_buffer().await?;
         }
     }
 
     async fn read_exactly(&mut self, length: usize) -> io::Result<Vec<u8>> {
-        while self.buffer.len() < length {
-            self.read_more().await?;
+        while self.read_buffer.len() < length {
+            self.read_more_into_buffer().await?;
         }
-        Ok(self.buffer.drain(..length).collect())
+        Ok(self.read_buffer.drain(..length).collect())
     }
 
     async fn read_to_end(&mut self) -> io::Result<Vec<u8>> {
-        let mut body = std::mem::take(&mut self.buffer);
+        let mut body = std::mem::take(&mut self.read_buffer);
         self.stream.read_to_end(&mut body).await?;
         Ok(body)
     }
 
-    async fn read_more(&mut self) -> io::Result<()> {
-        if self.stream.read_buf(&mut self.buffer).await? == 0 {
+    async fn read_more_into_buffer(&mut self) -> io::Result<()> {
+        if self.stream.read_buf(&mut self.read_buffer).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(())
     }
 }
 
-fn parse_head(head: &[u8]) -> io::Result<Response> {
-    let text = std::str::from_utf8(head).map_err(|_| invalid_data("response head is not UTF-8"))?;
+fn parse_response_head(head: &[u8]) -> io::Result<Response> {
+    let text =
+        std::str::from_utf8(head).map_err(|_| invalid_data_error("response head is not UTF-8"))?;
     let mut lines = text.trim_end().split("\r\n");
     let status_line = lines.next().unwrap_or_default().to_owned();
     let status = status_line
         .split(' ')
         .nth(1)
         .and_then(|s| s.parse().ok())
-        .ok_or_else(|| invalid_data("status line has no status code"))?;
+        .ok_or_else(|| invalid_data_error("status line has no status code"))?;
     let headers = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
@@ -279,6 +280,6 @@ fn parse_head(head: &[u8]) -> io::Result<Response> {
     })
 }
 
-fn invalid_data(message: &str) -> io::Error {
+fn invalid_data_error(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -17,21 +17,21 @@ const MAX_DATAGRAM_BYTES: usize = 65_536;
 const MAX_DATAGRAMS_IN_FLIGHT: usize = 65_536;
 
 /// A running UDP relay, stopped on drop.
-pub struct DelayRelay {
+pub struct DelayingUdpRelay {
     address: SocketAddr,
-    task: JoinHandle<()>,
+    forwarding_task: JoinHandle<()>,
 }
 
-impl DelayRelay {
+impl DelayingUdpRelay {
     /// Starts a relay on `local_ip` that forwards to `to`, adding `delay` in each direction.
-    pub async fn new(local_ip: IpAddr, to: SocketAddr, delay: Duration) -> DelayRelay {
+    pub async fn new(local_ip: IpAddr, to: SocketAddr, delay: Duration) -> DelayingUdpRelay {
         let socket = UdpSocket::bind((local_ip, 0))
             .await
             .expect("failed to bind the relay");
         let address = socket.local_addr().expect("socket has a local address");
-        DelayRelay {
+        DelayingUdpRelay {
             address,
-            task: tokio::spawn(forward(Arc::new(socket), local_ip, to, delay)),
+            forwarding_task: tokio::spawn(forward_datagrams(Arc::new(socket), local_ip, to, delay)),
         }
     }
 
@@ -41,16 +41,21 @@ impl DelayRelay {
     }
 }
 
-impl Drop for DelayRelay {
+impl Drop for DelayingUdpRelay {
     fn drop(&mut self) {
-        self.task.abort();
+        self.forwarding_task.abort();
     }
 }
 
 /// A datagram and the time at which to send it.
 type DelayedDatagram = (Instant, Vec<u8>);
 
-async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay: Duration) {
+async fn forward_datagrams(
+    front: Arc<UdpSocket>,
+    local_ip: IpAddr,
+    to: SocketAddr,
+    delay: Duration,
+) {
     let mut routes: HashMap<SocketAddr, mpsc::Sender<DelayedDatagram>> = HashMap::new();
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
@@ -70,9 +75,9 @@ async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay:
                     .expect("failed to connect the upstream socket");
                 let back = Arc::new(back);
                 let (route, queue) = mpsc::channel(MAX_DATAGRAMS_IN_FLIGHT);
-                tasks.spawn(send_when_due(queue, back.clone(), None));
+                tasks.spawn(send_datagrams_when_due(queue, back.clone(), None));
                 let (replies, queue) = mpsc::channel(MAX_DATAGRAMS_IN_FLIGHT);
-                tasks.spawn(send_when_due(queue, front.clone(), Some(from)));
+                tasks.spawn(send_datagrams_when_due(queue, front.clone(), Some(from)));
                 tasks.spawn(receive_replies(back, replies, delay));
                 routes.entry(from).or_insert(route)
             }
@@ -95,7 +100,7 @@ async fn receive_replies(
     }
 }
 
-async fn send_when_due(
+async fn send_datagrams_when_due(
     mut queue: mpsc::Receiver<DelayedDatagram>,
     socket: Arc<UdpSocket>,
     to: Option<SocketAddr>,
@@ -118,7 +123,7 @@ mod tests {
         let local_ip = IpAddr::from([127, 0, 0, 1]);
         let far = UdpSocket::bind((local_ip, 0)).await.unwrap();
         let delay = Duration::from_millis(30);
-        let relay = DelayRelay::new(local_ip, far.local_addr().unwrap(), delay).await;
+        let relay = DelayingUdpRelay::new(local_ip, far.local_addr().unwrap(), delay).await;
         let near = UdpSocket::bind((local_ip, 0)).await.unwrap();
         let started_at = Instant::now();
         for n in 0..3 {

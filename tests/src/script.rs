@@ -16,74 +16,74 @@ const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Builder for a client script. The test fails with the script's output unless it exits with 0 in
 /// time.
-pub struct Script {
+pub struct ClientScript {
     /// Interpreter, script and arguments.
     command: Command,
     /// Name used in failure messages.
     name: String,
     /// Time that the script may run.
-    deadline: Duration,
+    run_timeout: Duration,
 }
 
-impl Script {
+impl ClientScript {
     /// Creates a Node.js script from a file in `tests/clients`, or a path relative to `tests`.
-    pub fn node(file: &str) -> Script {
+    pub fn javascript(file: &str) -> ClientScript {
         assert!(
             tests_dir().join("node_modules").is_dir(),
             "no tests/node_modules: run `tests/run --setup` first"
         );
-        Script::with_interpreter(Path::new("node"), file)
+        ClientScript::with_interpreter(Path::new("node"), file)
     }
 
     /// Creates a Python script from a file in `tests/clients`.
-    pub fn python(file: &str) -> Script {
+    pub fn python(file: &str) -> ClientScript {
         let python = tests_dir().join("../.tools/venv/bin/python");
         assert!(
             python.exists(),
             "no .tools/venv: run `tests/run --setup` first"
         );
-        Script::with_interpreter(&python, file)
+        ClientScript::with_interpreter(&python, file)
     }
 
     /// Adds an argument.
-    pub fn arg(mut self, arg: impl AsRef<str>) -> Script {
+    pub fn arg(mut self, arg: impl AsRef<str>) -> ClientScript {
         self.name.push_str(&format!(" {}", arg.as_ref()));
         self.command.arg(arg.as_ref());
         self
     }
 
     /// Adds arguments.
-    pub fn args<'a>(self, args: impl IntoIterator<Item = &'a str>) -> Script {
-        args.into_iter().fold(self, Script::arg)
+    pub fn args<'a>(self, args: impl IntoIterator<Item = &'a str>) -> ClientScript {
+        args.into_iter().fold(self, ClientScript::arg)
     }
 
     /// Sets an environment variable. It does not appear in failure messages, so it may hold
     /// credentials.
-    pub fn env(mut self, name: &str, value: &str) -> Script {
+    pub fn env(mut self, name: &str, value: &str) -> ClientScript {
         self.command.env(name, value);
         self
     }
 
     /// Passes a session and the node's private API URL and key in the environment variables that
     /// scripts read.
-    pub fn with_session(self, node: &RunningNode, session: &SessionCreds) -> Script {
-        self.env("TIDINGS_SESSION", &session.auth().to_string())
+    pub fn with_session(self, node: &RunningNode, session: &SessionCreds) -> ClientScript {
+        self.env("TIDINGS_SESSION", &session.auth_payload().to_string())
             .env("TIDINGS_API", &node.private_url())
             .env("TIDINGS_API_KEY", API_KEY)
     }
 
     /// Overrides the timeout.
-    pub fn deadline(mut self, deadline: Duration) -> Script {
-        self.deadline = deadline;
+    pub fn run_timeout(mut self, deadline: Duration) -> ClientScript {
+        self.run_timeout = deadline;
         self
     }
 
     /// Runs the script to completion and returns its stdout.
     pub async fn run(mut self) -> String {
         self.command.stdin(Stdio::null()).kill_on_drop(true);
-        let output = timeout(self.deadline, self.command.output())
+        let output = timeout(self.run_timeout, self.command.output())
             .await
-            .unwrap_or_else(|_| panic!("{} took longer than {:?}", self.name, self.deadline))
+            .unwrap_or_else(|_| panic!("{} took longer than {:?}", self.name, self.run_timeout))
             .unwrap_or_else(|e| panic!("cannot run {}: {e}", self.name));
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(
@@ -109,7 +109,7 @@ impl Script {
         let input = child.stdin.take().expect("stdin is piped");
         let output = child.stdout.take().expect("stdout is piped");
         let mut errors = child.stderr.take().expect("stderr is piped");
-        let stderr = tokio::spawn(async move {
+        let stderr_task = tokio::spawn(async move {
             let mut text = Vec::new();
             // Keep whatever was read, even after an error.
             let _ = errors.read_to_end(&mut text).await;
@@ -117,16 +117,16 @@ impl Script {
         });
         RunningScript {
             child,
-            input: Some(input),
-            lines: BufReader::new(output).lines(),
-            stdout: String::new(),
-            stderr,
+            stdin: Some(input),
+            unread_stdout_lines: BufReader::new(output).lines(),
+            stdout_so_far: String::new(),
+            stderr_task,
             name: self.name,
-            deadline: self.deadline,
+            wait_timeout: self.run_timeout,
         }
     }
 
-    fn with_interpreter(interpreter: &Path, file: &str) -> Script {
+    fn with_interpreter(interpreter: &Path, file: &str) -> ClientScript {
         let dir = tests_dir();
         let candidates = [dir.join("clients").join(file), dir.join(file)];
         let path = candidates
@@ -135,10 +135,10 @@ impl Script {
             .unwrap_or_else(|| panic!("no script {file} in tests/clients or tests"));
         let mut command = Command::new(interpreter);
         command.arg(path).current_dir(&dir);
-        Script {
+        ClientScript {
             command,
             name: file.to_owned(),
-            deadline: DEFAULT_SCRIPT_TIMEOUT,
+            run_timeout: DEFAULT_SCRIPT_TIMEOUT,
         }
     }
 }
@@ -146,17 +146,17 @@ impl Script {
 /// A running script that exchanges lines with the test over stdin and stdout. Killed on drop.
 pub struct RunningScript {
     child: Child,
-    input: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     /// Unread lines of stdout.
-    lines: Lines<BufReader<ChildStdout>>,
+    unread_stdout_lines: Lines<BufReader<ChildStdout>>,
     /// Lines of stdout read so far.
-    stdout: String,
+    stdout_so_far: String,
     /// Task that returns the script's stderr once it exits.
-    stderr: JoinHandle<String>,
+    stderr_task: JoinHandle<String>,
     /// Name used in failure messages.
     name: String,
     /// Timeout for each wait.
-    deadline: Duration,
+    wait_timeout: Duration,
 }
 
 impl RunningScript {
@@ -164,20 +164,20 @@ impl RunningScript {
     /// output if the script exits first.
     pub async fn wait_for_line(&mut self, prefix: &str) -> String {
         loop {
-            let line = timeout(self.deadline, self.lines.next_line()).await;
+            let line = timeout(self.wait_timeout, self.unread_stdout_lines.next_line()).await;
             let line = line.unwrap_or_else(|_| {
-                let (name, deadline) = (&self.name, self.deadline);
+                let (name, deadline) = (&self.name, self.wait_timeout);
                 panic!(
                     "{name} did not print {prefix} within {deadline:?}:\n{}",
-                    self.stdout
+                    self.stdout_so_far
                 )
             });
             let Some(line) = line.expect("failed to read the script's output") else {
-                self.fail(&format!("exited without printing {prefix}"))
+                self.panic_with_output(&format!("exited without printing {prefix}"))
                     .await;
             };
-            self.stdout.push_str(&line);
-            self.stdout.push('\n');
+            self.stdout_so_far.push_str(&line);
+            self.stdout_so_far.push('\n');
             if let Some(rest) = line.strip_prefix(prefix) {
                 return rest.trim().to_owned();
             }
@@ -188,27 +188,27 @@ impl RunningScript {
     pub async fn send_line(&mut self, line: &str) {
         let line = format!("{line}\n");
         // If the script has exited, the next wait for its output fails the test.
-        if let Some(input) = &mut self.input {
+        if let Some(input) = &mut self.stdin {
             let _ = input.write_all(line.as_bytes()).await;
         }
     }
 
     /// Closes the script's stdin.
-    pub fn close_input(&mut self) {
-        self.input = None;
+    pub fn close_stdin(&mut self) {
+        self.stdin = None;
     }
 
     /// Kills the script with SIGKILL.
-    pub fn kill9(&mut self) {
-        self.signal(Signal::KILL);
+    pub fn force_kill(&mut self) {
+        self.send_signal(Signal::KILL);
     }
 
     /// Sends SIGTERM, as a process manager would.
     pub fn terminate(&mut self) {
-        self.signal(Signal::TERM);
+        self.send_signal(Signal::TERM);
     }
 
-    fn signal(&self, signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         let id = self
             .child
             .id()
@@ -217,39 +217,42 @@ impl RunningScript {
     }
 
     /// Awaits `future`, and fails the test immediately if the script exits first.
-    pub async fn while_running<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub async fn await_or_fail_on_exit<T>(&mut self, future: impl Future<Output = T>) -> T {
         tokio::select! {
             output = future => return output,
             _ = self.child.wait() => {}
         }
-        self.fail("exited too early").await
+        self.panic_with_output("exited too early").await
     }
 
     /// Waits for the script to exit, and fails the test unless it succeeded.
     pub async fn wait_for_success(mut self) {
-        let status = self.exit_status().await;
+        let status = self.wait_for_exit().await;
         if !status.success() {
-            self.fail(&format!("failed ({status})")).await;
+            self.panic_with_output(&format!("failed ({status})")).await;
         }
     }
 
-    async fn exit_status(&mut self) -> ExitStatus {
-        let exit = timeout(self.deadline, self.child.wait()).await;
+    async fn wait_for_exit(&mut self) -> ExitStatus {
+        let exit = timeout(self.wait_timeout, self.child.wait()).await;
         let status = exit.unwrap_or_else(|_| {
-            let (name, deadline) = (&self.name, self.deadline);
-            panic!("{name} did not exit within {deadline:?}:\n{}", self.stdout)
+            let (name, deadline) = (&self.name, self.wait_timeout);
+            panic!(
+                "{name} did not exit within {deadline:?}:\n{}",
+                self.stdout_so_far
+            )
         });
         status.expect("failed to wait for the script")
     }
 
-    async fn fail(&mut self, reason: &str) -> ! {
-        self.exit_status().await;
-        while let Ok(Some(line)) = self.lines.next_line().await {
-            self.stdout.push_str(&line);
-            self.stdout.push('\n');
+    async fn panic_with_output(&mut self, reason: &str) -> ! {
+        self.wait_for_exit().await;
+        while let Ok(Some(line)) = self.unread_stdout_lines.next_line().await {
+            self.stdout_so_far.push_str(&line);
+            self.stdout_so_far.push('\n');
         }
-        let stderr = (&mut self.stderr).await.unwrap_or_default();
-        panic!("{} {reason}:\n{}{stderr}", self.name, self.stdout);
+        let stderr = (&mut self.stderr_task).await.unwrap_or_default();
+        panic!("{} {reason}:\n{}{stderr}", self.name, self.stdout_so_far);
     }
 }
 

@@ -9,18 +9,18 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::raw_http::Stream;
+use crate::raw_http::AsyncStream;
 
 /// A certificate and key for `localhost` and `127.0.0.1`, with the CA that issued them.
 pub struct Certificate {
     /// Server certificate, in PEM.
-    pub chain: String,
+    pub chain_pem: String,
     /// Private key of the server certificate, in PEM.
-    pub key: String,
+    pub key_pem: String,
     /// CA certificate in PEM, for clients that read it from a file.
     pub ca_pem: String,
     /// Client that trusts only this CA.
-    trust: TlsClient,
+    trusting_client: TlsClient,
 }
 
 impl Certificate {
@@ -70,16 +70,16 @@ impl Certificate {
             .signed_by(&key, &ca_pem)
             .expect("failed to sign the server certificate");
         Certificate {
-            chain: server.pem(),
-            key: key.serialize_pem(),
+            chain_pem: server.pem(),
+            key_pem: key.serialize_pem(),
             ca_pem: ca_pem.pem(),
-            trust: TlsClient::new(&ca_pem.pem()),
+            trusting_client: TlsClient::new(&ca_pem.pem()),
         }
     }
 
     /// Opens a TLS stream to `address`. Panics if the handshake fails.
-    pub async fn connect(&self, address: &str) -> Box<dyn Stream> {
-        let connected = self.trust.connect(address).await;
+    pub async fn open_tls_stream(&self, address: &str) -> Box<dyn AsyncStream> {
+        let connected = self.trusting_client.connect(address).await;
         let (stream, _) =
             connected.unwrap_or_else(|e| panic!("TLS connection to {address} failed: {e}"));
         stream
@@ -87,11 +87,11 @@ impl Certificate {
 
     /// Returns a rustls server config that presents this certificate.
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
+        let chain = CertificateDer::pem_slice_iter(self.chain_pem.as_bytes());
         let chain = chain
             .collect::<Result<Vec<_>, _>>()
             .expect("invalid certificate PEM");
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("invalid key PEM");
+        let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).expect("invalid key PEM");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -102,8 +102,8 @@ impl Certificate {
     }
 
     /// Returns a TLS client that trusts this certificate's CA.
-    pub fn trust(&self) -> &TlsClient {
-        &self.trust
+    pub fn trusting_client(&self) -> &TlsClient {
+        &self.trusting_client
     }
 }
 
@@ -141,7 +141,7 @@ impl TlsClient {
 
     /// Connects to `address` with the server name `localhost`. Returns the stream and the server's
     /// leaf certificate.
-    pub async fn connect(&self, address: &str) -> io::Result<(Box<dyn Stream>, Vec<u8>)> {
+    pub async fn connect(&self, address: &str) -> io::Result<(Box<dyn AsyncStream>, Vec<u8>)> {
         let stream = TcpStream::connect(address).await?;
         let name = ServerName::try_from("localhost").expect("invalid server name");
         let connector = TlsConnector::from(self.0.clone());

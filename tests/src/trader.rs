@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    DEFAULT_TIMEOUT, RawHttp, eventually, eventually_within,
+    DEFAULT_TIMEOUT, RawHttpClient, eventually, eventually_within,
     node::{self, API_KEY, RunningNode},
     port,
     process::Process,
@@ -22,32 +22,32 @@ const BROKER_AUTH_HEADERS: [(&str, &str); 2] = [
 ];
 
 /// Returns the path of the `tidings-trader` binary.
-pub fn binary() -> PathBuf {
-    node::binary().with_file_name("tidings-trader")
+pub fn trader_binary_path() -> PathBuf {
+    node::tidings_binary_path().with_file_name("tidings-trader")
 }
 
 /// A running simulated exchange.
-pub struct Exchange {
+pub struct MockExchange {
     _process: Process,
     /// Listen address.
     pub address: String,
     _dir: TempDir,
 }
 
-impl Exchange {
+impl MockExchange {
     /// Starts `tidings-trader exchange` with extra arguments.
-    pub async fn start(args: &[&str]) -> Exchange {
+    pub async fn start(args: &[&str]) -> MockExchange {
         let dir = TempDir::new().expect("failed to create a temporary directory");
-        let mut command = Command::new(binary());
+        let mut command = Command::new(trader_binary_path());
         command
             .args(["exchange", "--listen", "127.0.0.1:0"])
             .args(args);
         let mut process = Process::spawn("the exchange", command, &dir.path().join("log"));
-        let address = process.wait_for("address", DEFAULT_TIMEOUT, |log| {
+        let address = process.wait_for_log_match("address", DEFAULT_TIMEOUT, |log| {
             let (_, address) = log.split_once("http://")?;
             Some(address.split_once('\n')?.0.to_owned())
         });
-        Exchange {
+        MockExchange {
             address: address.await,
             _process: process,
             _dir: dir,
@@ -60,13 +60,13 @@ impl Exchange {
     }
 
     /// Sends a request with ann's credentials, asserts success, and returns the JSON body.
-    pub async fn request(&self, method: &str, path: &str, body: Value) -> Value {
+    pub async fn api_request(&self, method: &str, path: &str, body: Value) -> Value {
         let body = if body.is_null() {
             String::new()
         } else {
             body.to_string()
         };
-        let response = RawHttp::once(
+        let response = RawHttpClient::request_on_new_connection(
             &self.address,
             method,
             path,
@@ -88,51 +88,52 @@ impl Exchange {
     }
 
     /// Sends a GET with ann's credentials, and returns the JSON body.
-    pub async fn get(&self, path: &str) -> Value {
-        self.request("GET", path, Value::Null).await
+    pub async fn api_get(&self, path: &str) -> Value {
+        self.api_request("GET", path, Value::Null).await
     }
 
     /// Injects a fault into ann's account.
     pub async fn inject_fault(&self, fault: Value) {
-        self.request("POST", "/exchange/faults", fault).await;
+        self.api_request("POST", "/exchange/faults", fault).await;
     }
 
     /// Waits until ann's account has no positions.
-    pub async fn wait_until_flat(&self) {
+    pub async fn wait_until_no_positions(&self) {
         eventually("the account has no positions", async || {
-            self.get("/v2/positions").await == json!([])
+            self.api_get("/v2/positions").await == json!([])
         })
         .await;
     }
 
     /// Sets the price of AAPL.
-    pub async fn set_price(&self, dollars: u32) {
+    pub async fn set_aapl_price(&self, dollars: u32) {
         let price = json!({ "price": dollars });
-        self.request("PUT", "/exchange/prices/AAPL", price).await;
+        self.api_request("PUT", "/exchange/prices/AAPL", price)
+            .await;
     }
 }
 
 /// A running trader, usually with one account for the test user, ann.
-pub struct Trader {
+pub struct RunningTrader {
     process: Process,
     /// Listen address.
     pub address: String,
     dir: TempDir,
 }
 
-impl Trader {
+impl RunningTrader {
     /// Starts a trader that trades at `exchange` and notifies users through `node`.
-    pub async fn start(node: &RunningNode, exchange: &Exchange) -> Trader {
-        Trader::start_at(port::address(), node, exchange, "").await
+    pub async fn start(node: &RunningNode, exchange: &MockExchange) -> RunningTrader {
+        RunningTrader::start_at_address(port::free_loopback_address(), node, exchange, "").await
     }
 
     /// Like [`Self::start`], on `address` and with extra account settings.
-    pub async fn start_at(
+    pub async fn start_at_address(
         address: String,
         node: &RunningNode,
-        exchange: &Exchange,
+        exchange: &MockExchange,
         extra: &str,
-    ) -> Trader {
+    ) -> RunningTrader {
         let account = format!(
             "broker = 'alpaca'
              url = '{}'
@@ -141,31 +142,40 @@ impl Trader {
              {extra}",
             exchange.url(),
         );
-        Trader::with_account(address, node, &account).await
+        RunningTrader::start_with_account_settings(address, node, &account).await
     }
 
     /// Starts a trader whose account has the given TOML settings.
-    pub async fn with_account(address: String, node: &RunningNode, account: &str) -> Trader {
-        Trader::with_settings(address, node, "", account).await
+    pub async fn start_with_account_settings(
+        address: String,
+        node: &RunningNode,
+        account: &str,
+    ) -> RunningTrader {
+        RunningTrader::start_with_global_settings(address, node, "", account).await
     }
 
-    /// Like [`Self::with_account`], with extra top-level settings.
-    pub async fn with_settings(
+    /// Like [`Self::start_with_account_settings`], with extra top-level settings.
+    pub async fn start_with_global_settings(
         address: String,
         node: &RunningNode,
         extra: &str,
         account: &str,
-    ) -> Trader {
+    ) -> RunningTrader {
         let account = format!("[accounts.ann]\nrequests_per_minute = 100000\n{account}");
-        Trader::with_tables(address, node, extra, &account).await
+        RunningTrader::start_with_toml_tables(address, node, extra, &account).await
     }
 
     /// Starts a trader without accounts.
-    pub async fn without_accounts(node: &RunningNode) -> Trader {
-        Trader::with_tables(port::address(), node, "", "").await
+    pub async fn start_without_accounts(node: &RunningNode) -> RunningTrader {
+        RunningTrader::start_with_toml_tables(port::free_loopback_address(), node, "", "").await
     }
 
-    async fn with_tables(address: String, node: &RunningNode, extra: &str, tables: &str) -> Trader {
+    async fn start_with_toml_tables(
+        address: String,
+        node: &RunningNode,
+        extra: &str,
+        tables: &str,
+    ) -> RunningTrader {
         let dir = TempDir::new().expect("failed to create a temporary directory");
         let settings = format!(
             "listen = '{address}'
@@ -180,8 +190,8 @@ impl Trader {
             node.private_url(),
         );
         fs::write(dir.path().join("trader.toml"), settings).expect("failed to write the settings");
-        let mut trader = Trader {
-            process: launch(&dir, &[]),
+        let mut trader = RunningTrader {
+            process: spawn_trader(&dir, &[]),
             address,
             dir,
         };
@@ -191,19 +201,20 @@ impl Trader {
 
     /// Runs ann's OAuth login at the exchange as a browser would, and returns the trader's
     /// response. `consent` is `allow` or `deny`.
-    pub async fn log_in(&self, exchange: &Exchange, consent: &str) -> (u16, Value) {
-        self.log_in_and_choose(exchange, consent, None).await
+    pub async fn log_in_to_broker(&self, exchange: &MockExchange, consent: &str) -> (u16, Value) {
+        self.log_in_and_choose_account(exchange, consent, None)
+            .await
     }
 
-    /// Like [`Self::log_in`], then selects the broker account with `number`, if given.
-    pub async fn log_in_and_choose(
+    /// Like [`Self::log_in_to_broker`], then selects the broker account with `number`, if given.
+    pub async fn log_in_and_choose_account(
         &self,
-        exchange: &Exchange,
+        exchange: &MockExchange,
         consent: &str,
         number: Option<&str>,
     ) -> (u16, Value) {
         let started = self
-            .request("POST", "accounts/ann/login", &Value::Null)
+            .api_request("POST", "accounts/ann/login", &Value::Null)
             .await;
         let started = started.expect("no response from the trader").1;
         let url = started["url"]
@@ -214,7 +225,14 @@ impl Trader {
             .strip_prefix(&exchange.url())
             .expect("login URL does not point at the exchange");
         let form = format!("user=ann&password=secret&answer={consent}");
-        let page = RawHttp::once(&exchange.address, "POST", path, &[], form.as_bytes()).await;
+        let page = RawHttpClient::request_on_new_connection(
+            &exchange.address,
+            "POST",
+            path,
+            &[],
+            form.as_bytes(),
+        )
+        .await;
         let back = page
             .header("location")
             .expect("consent page did not redirect")
@@ -224,14 +242,14 @@ impl Trader {
         let parts: std::collections::BTreeMap<String, String> = parts.collect();
         let back = json!({"state": parts.get("state"), "code": parts.get("code"), "error": parts.get("error")});
         let output = self
-            .request("POST", "login", &back)
+            .api_request("POST", "login", &back)
             .await
             .expect("no response from the trader");
         let Some(number) = number else {
             return output;
         };
         let choice = json!({"state": parts.get("state"), "number": number});
-        let chosen = self.request("POST", "login", &choice).await;
+        let chosen = self.api_request("POST", "login", &choice).await;
         chosen.expect("no response from the trader")
     }
 
@@ -258,13 +276,13 @@ impl Trader {
     }
 
     /// Returns the output of all runs so far.
-    pub fn log(&self) -> String {
+    pub fn log_output(&self) -> String {
         self.process.log()
     }
 
-    /// Waits until the trader has read ann's fills for the first time. Only later fills are
-    /// reported.
-    pub async fn wait_for_fill_baseline(&self) {
+    /// Waits until the trader has first read the existing fills of the test user, ann. The trader
+    /// reports only fills made after that.
+    pub async fn wait_for_initial_fill_sync(&self) {
         let baseline = self.data_dir().join("elsewhere-ann");
         eventually_within(
             4 * DEFAULT_TIMEOUT,
@@ -277,18 +295,18 @@ impl Trader {
     /// Kills the trader with SIGKILL and starts it again.
     pub async fn kill_and_restart(&mut self) {
         self.kill();
-        self.start_with_wrapper(&[]).await;
+        self.restart_with_wrapper_command(&[]).await;
     }
 
     /// Kills the trader with SIGKILL.
     pub fn kill(&mut self) {
-        self.process.kill9();
+        self.process.force_kill();
     }
 
     /// Starts the trader again after [`Self::kill`], through the `wrapper` command unless that is
     /// empty.
-    pub async fn start_with_wrapper(&mut self, wrapper: &[&str]) {
-        self.process = launch(&self.dir, wrapper);
+    pub async fn restart_with_wrapper_command(&mut self, wrapper: &[&str]) {
+        self.process = spawn_trader(&self.dir, wrapper);
         self.wait_until_listening().await;
     }
 
@@ -308,9 +326,14 @@ impl Trader {
     }
 
     /// Sends a request to the trader's API. Returns `None` if there was no response.
-    pub async fn request(&self, method: &str, path: &str, body: &Value) -> Option<(u16, Value)> {
+    pub async fn api_request(
+        &self,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Option<(u16, Value)> {
         let stream = tokio::net::TcpStream::connect(&self.address).await.ok()?;
-        let mut http = RawHttp::from_stream(Box::new(stream), &self.address);
+        let mut http = RawHttpClient::from_stream(Box::new(stream), &self.address);
         let key = format!("Bearer {TRADER_API_KEY}");
         let headers = [("Authorization", key.as_str())];
         let path = format!("/api/v1/{path}");
@@ -324,54 +347,57 @@ impl Trader {
     }
 
     /// Sends a GET to the trader's API, asserts a 200, and returns the JSON body.
-    pub async fn get(&self, path: &str) -> Value {
-        let response = self.request("GET", path, &Value::Null).await;
+    pub async fn api_get(&self, path: &str) -> Value {
+        let response = self.api_request("GET", path, &Value::Null).await;
         let (status, found) = response.expect("no response from the trader");
         assert_eq!(status, 200, "{path}: {found}");
         found
     }
 
     /// Polls `path` until its JSON satisfies `predicate`. Panics with `what` on timeout.
-    pub async fn wait_until(&self, what: &str, path: &str, predicate: impl Fn(&Value) -> bool) {
+    pub async fn poll_api_until(&self, what: &str, path: &str, predicate: impl Fn(&Value) -> bool) {
         eventually(what, async || {
-            let response = self.request("GET", path, &Value::Null).await;
+            let response = self.api_request("GET", path, &Value::Null).await;
             response.is_some_and(|(_, found)| predicate(&found))
         })
         .await;
     }
 
     /// Runs a CLI command given as one line. Returns whether it succeeded, and its output.
-    pub fn command(&self, line: &str) -> (bool, String) {
+    pub fn run_cli(&self, line: &str) -> (bool, String) {
         let config = self.dir.path().join("trader.toml");
         let config = config.to_str().expect("a path in UTF-8");
         let words = line.split_whitespace();
-        run(&words.chain(["--config", config]).collect::<Vec<_>>())
+        run_cli_without_trader(&words.chain(["--config", config]).collect::<Vec<_>>())
     }
 
     /// Runs a CLI command, asserts success, and returns its output.
-    pub fn run_ok(&self, line: &str) -> String {
-        let (succeeded, output) = self.command(line);
+    pub fn run_cli_expecting_success(&self, line: &str) -> String {
+        let (succeeded, output) = self.run_cli(line);
         assert!(succeeded, "{line}: {output}");
         output
     }
 
     /// Places an order for ann with this id, such as `buy 2 AAPL --limit 90`.
-    pub fn order(&self, id: &str, order: &str) -> String {
-        self.run_ok(&format!("order {order} --account ann --id {id}"))
+    pub fn place_order(&self, id: &str, order: &str) -> String {
+        self.run_cli_expecting_success(&format!("order {order} --account ann --id {id}"))
     }
 }
 
 /// Runs a CLI command that needs no running trader. Returns whether it succeeded, and its output.
-pub fn run(args: &[&str]) -> (bool, String) {
-    let output = Command::new(binary()).args(args).output();
+pub fn run_cli_without_trader(args: &[&str]) -> (bool, String) {
+    let output = Command::new(trader_binary_path()).args(args).output();
     let output = output.expect("failed to run tidings-trader");
     let printed = [output.stdout, output.stderr].concat();
     let printed = String::from_utf8_lossy(&printed).into_owned();
     (output.status.success(), printed)
 }
 
-fn launch(dir: &TempDir, wrapper: &[&str]) -> Process {
-    let mut words = wrapper.iter().map(PathBuf::from).chain([binary()]);
+fn spawn_trader(dir: &TempDir, wrapper: &[&str]) -> Process {
+    let mut words = wrapper
+        .iter()
+        .map(PathBuf::from)
+        .chain([trader_binary_path()]);
     let mut command = Command::new(words.next().expect("command is not empty"));
     command
         .args(words)

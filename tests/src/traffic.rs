@@ -10,61 +10,63 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::node::API_KEY;
-use crate::raw_http::RawHttp;
+use crate::raw_http::RawHttpClient;
 use crate::{DEFAULT_TIMEOUT, RunningCluster, SioClient};
 
 /// Number of rooms that events go to in turn. Each has one reader per reading node.
 const ROOM_COUNT: usize = 6;
 
 /// Interval between an emitter's batches.
-const BATCH_INTERVAL: Duration = Duration::from_millis(20);
+const EMIT_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Running emitters and readers.
-pub struct Traffic {
+pub struct BackgroundTraffic {
     stop: watch::Sender<bool>,
     /// Emitter tasks. Each returns the number of events it sent to each room.
-    emitters: Vec<JoinHandle<[u64; ROOM_COUNT]>>,
-    readers: Vec<Reader>,
+    emitter_tasks: Vec<JoinHandle<[u64; ROOM_COUNT]>>,
+    subscribers: Vec<RoomSubscriber>,
 }
 
 /// Delivery statistics over all readers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct TrafficStats {
     /// Number of events emitted, each to one room.
-    pub sent: u64,
+    pub sent_events: u64,
     /// Number of deliveries expected.
-    pub expected: u64,
+    pub expected_deliveries: u64,
     /// Number of expected deliveries that did not happen.
-    pub lost: u64,
+    pub lost_deliveries: u64,
     /// Number of events received twice or out of order.
-    pub duplicated: u64,
+    pub duplicate_deliveries: u64,
 }
 
 impl TrafficStats {
     /// Asserts that there was traffic, and that no event was lost or duplicated.
     pub fn assert_exactly_once(&self) {
         assert!(
-            self.expected > 0 && self.lost == 0 && self.duplicated == 0,
+            self.expected_deliveries > 0
+                && self.lost_deliveries == 0
+                && self.duplicate_deliveries == 0,
             "{self:?}"
         );
     }
 }
 
-struct Reader {
-    room: usize,
-    progress: Arc<Mutex<ReaderProgress>>,
+struct RoomSubscriber {
+    room_index: usize,
+    progress: Arc<Mutex<SubscriberProgress>>,
     task: JoinHandle<()>,
 }
 
 /// Delivery state of one reader.
-struct ReaderProgress {
+struct SubscriberProgress {
     /// Next expected sequence number for each emitter.
-    next: Vec<u64>,
-    lost: u64,
-    duplicated: u64,
+    next_seq_by_emitter: Vec<u64>,
+    lost_events: u64,
+    duplicate_events: u64,
 }
 
-impl Traffic {
+impl BackgroundTraffic {
     /// Starts readers on the nodes `readers_on` and emitters on `emitters_on`, at a total of `rate`
     /// events per second.
     pub async fn start(
@@ -72,32 +74,34 @@ impl Traffic {
         readers_on: &[&str],
         emitters_on: &[&str],
         rate: u32,
-    ) -> Traffic {
-        let mut readers = Vec::new();
+    ) -> BackgroundTraffic {
+        let mut subscribers = Vec::new();
         for name in readers_on {
             for room in 0..ROOM_COUNT {
                 let user = format!("reader-{name}-{room}");
-                let client = cluster[*name].news_subscriber(&user, &topic(room)).await;
-                readers.push(Reader::new(client, room, emitters_on.len()));
+                let client = cluster[*name]
+                    .connect_news_subscriber(&user, &topic_for_room(room))
+                    .await;
+                subscribers.push(RoomSubscriber::new(client, room, emitters_on.len()));
             }
         }
         let (stop, stopped) = watch::channel(false);
         let per_second = f64::from(rate) / emitters_on.len() as f64;
-        let per_batch = (per_second * BATCH_INTERVAL.as_secs_f64()).max(1.0);
-        let emitters = emitters_on.iter().enumerate().map(|(number, name)| {
-            let emitter = Emitter {
-                number,
-                private: cluster[*name].private().to_owned(),
-                per_batch,
-                sent: [0; ROOM_COUNT],
+        let events_per_batch = (per_second * EMIT_BATCH_INTERVAL.as_secs_f64()).max(1.0);
+        let emitters = emitters_on.iter().enumerate().map(|(emitter_index, name)| {
+            let emitter = TrafficEmitter {
+                emitter_index,
+                private_address: cluster[*name].private_address().to_owned(),
+                events_per_batch,
+                sent_count_by_room: [0; ROOM_COUNT],
             };
             tokio::spawn(emitter.run(stopped.clone()))
         });
-        let emitters = emitters.collect();
-        Traffic {
+        let emitter_tasks = emitters.collect();
+        BackgroundTraffic {
             stop,
-            emitters,
-            readers,
+            emitter_tasks,
+            subscribers,
         }
     }
 
@@ -105,111 +109,113 @@ impl Traffic {
     pub async fn stop(self) -> TrafficStats {
         let _ = self.stop.send(true);
         let mut sent = Vec::new();
-        for emitter in self.emitters {
+        for emitter in self.emitter_tasks {
             sent.push(emitter.await.expect("an emitter failed"));
         }
         let started_at = Instant::now();
         let mut stats = TrafficStats {
-            sent: sent.iter().flatten().sum(),
+            sent_events: sent.iter().flatten().sum(),
             ..TrafficStats::default()
         };
-        for reader in self.readers {
-            let expected: Vec<u64> = sent.iter().map(|rooms| rooms[reader.room]).collect();
-            while reader.progress().next != expected && started_at.elapsed() < DEFAULT_TIMEOUT {
+        for reader in self.subscribers {
+            let expected: Vec<u64> = sent.iter().map(|rooms| rooms[reader.room_index]).collect();
+            while reader.progress().next_seq_by_emitter != expected
+                && started_at.elapsed() < DEFAULT_TIMEOUT
+            {
                 assert!(!reader.task.is_finished(), "a reader lost its connection");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             let progress = reader.progress();
             let behind = expected
                 .iter()
-                .zip(&progress.next)
+                .zip(&progress.next_seq_by_emitter)
                 .map(|(expected, next)| expected - next);
-            stats.lost += progress.lost + behind.sum::<u64>();
-            stats.duplicated += progress.duplicated;
-            stats.expected += expected.iter().sum::<u64>();
+            stats.lost_deliveries += progress.lost_events + behind.sum::<u64>();
+            stats.duplicate_deliveries += progress.duplicate_events;
+            stats.expected_deliveries += expected.iter().sum::<u64>();
         }
         stats
     }
 }
 
-impl Reader {
-    fn new(client: SioClient, room: usize, emitters: usize) -> Reader {
-        let progress = Arc::new(Mutex::new(ReaderProgress {
-            next: vec![0; emitters],
-            lost: 0,
-            duplicated: 0,
+impl RoomSubscriber {
+    fn new(client: SioClient, room_index: usize, emitters: usize) -> RoomSubscriber {
+        let progress = Arc::new(Mutex::new(SubscriberProgress {
+            next_seq_by_emitter: vec![0; emitters],
+            lost_events: 0,
+            duplicate_events: 0,
         }));
-        let task = tokio::spawn(read(client, progress.clone()));
-        Reader {
-            room,
+        let task = tokio::spawn(track_received_events(client, progress.clone()));
+        RoomSubscriber {
+            room_index,
             progress,
             task,
         }
     }
 
-    fn progress(&self) -> MutexGuard<'_, ReaderProgress> {
+    fn progress(&self) -> MutexGuard<'_, SubscriberProgress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Reader {
+impl Drop for RoomSubscriber {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn read(mut client: SioClient, progress: Arc<Mutex<ReaderProgress>>) {
+async fn track_received_events(mut client: SioClient, progress: Arc<Mutex<SubscriberProgress>>) {
     loop {
         let event = client.next_event().await;
         let number = |at: usize| event.args[0][at].as_u64().expect("a number");
         let (emitter, number) = (number(0) as usize, number(1));
         let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
-        let next = progress.next[emitter];
+        let next = progress.next_seq_by_emitter[emitter];
         if number < next {
-            progress.duplicated += 1;
+            progress.duplicate_events += 1;
         } else {
-            progress.lost += number - next;
-            progress.next[emitter] = number + 1;
+            progress.lost_events += number - next;
+            progress.next_seq_by_emitter[emitter] = number + 1;
         }
     }
 }
 
-struct Emitter {
-    number: usize,
-    private: String,
+struct TrafficEmitter {
+    emitter_index: usize,
+    private_address: String,
     /// Average number of events per batch.
-    per_batch: f64,
-    sent: [u64; ROOM_COUNT],
+    events_per_batch: f64,
+    sent_count_by_room: [u64; ROOM_COUNT],
 }
 
-impl Emitter {
+impl TrafficEmitter {
     async fn run(mut self, stopped: watch::Receiver<bool>) -> [u64; ROOM_COUNT] {
-        let mut http = RawHttp::connect(&self.private).await;
-        let mut ticker = interval(BATCH_INTERVAL);
+        let mut http = RawHttpClient::connect(&self.private_address).await;
+        let mut ticker = interval(EMIT_BATCH_INTERVAL);
         // Catch up on missed ticks to maintain the requested rate.
         ticker.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let (mut owed, mut room) = (0.0, self.number);
+        let (mut owed, mut room) = (0.0, self.emitter_index);
         while !*stopped.borrow() {
             ticker.tick().await;
-            owed += self.per_batch;
+            owed += self.events_per_batch;
             let mut batch = Vec::new();
             while owed >= 1.0 {
                 owed -= 1.0;
                 room = (room + 1) % ROOM_COUNT;
-                batch.push(self.event(room));
+                batch.push(self.next_emit_body(room));
             }
-            self.post(&mut http, &batch).await;
+            self.post_batch(&mut http, &batch).await;
         }
-        self.sent
+        self.sent_count_by_room
     }
 
-    fn event(&mut self, room: usize) -> Value {
-        let data = json!([self.number, self.sent[room]]);
-        self.sent[room] += 1;
-        json!({"room": format!("news:{}", topic(room)), "event": "n", "data": data})
+    fn next_emit_body(&mut self, room: usize) -> Value {
+        let data = json!([self.emitter_index, self.sent_count_by_room[room]]);
+        self.sent_count_by_room[room] += 1;
+        json!({"room": format!("news:{}", topic_for_room(room)), "event": "n", "data": data})
     }
 
-    async fn post(&self, http: &mut RawHttp, batch: &[Value]) {
+    async fn post_batch(&self, http: &mut RawHttpClient, batch: &[Value]) {
         let key = format!("Bearer {API_KEY}");
         let headers = [("Authorization", key.as_str())];
         let body = json!(batch).to_string();
@@ -224,6 +230,6 @@ impl Emitter {
     }
 }
 
-fn topic(room: usize) -> String {
+fn topic_for_room(room: usize) -> String {
     format!("t{room}")
 }

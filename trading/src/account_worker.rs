@@ -30,10 +30,10 @@ mod tests;
 
 pub(crate) use external_trades::ExternalTrade;
 pub(crate) use flatten::FlattenJob;
-pub(crate) use halt::{HaltScope, set_halt};
-pub(crate) use notices::Notice;
+pub(crate) use halt::{HaltScope, set_trading_halted};
+pub(crate) use notices::UserNotice;
 
-use self::{external_trades::FillLog, halt::HaltFiles, holdings::HoldingsLog};
+use self::{external_trades::FillLog, halt::HaltMarkerFiles, holdings::HoldingsLog};
 use crate::{
     book::{JournalRecord, OrderBook},
     broker::{AccountSnapshot, Broker, BrokerError, logins},
@@ -46,7 +46,7 @@ use crate::{
         BrokerCapabilities, ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest,
         OrderState, ReplaceRequest,
     },
-    settings::Account,
+    settings::AccountSettings,
     timestamp::now_ms,
 };
 
@@ -59,68 +59,70 @@ const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OrderError {
     #[error("another order has this id")]
-    DuplicateId,
+    DuplicateOrderId,
     #[error("{0}")]
     WrongAccount(String),
     #[error("{0}")]
     NotModifiable(String),
     #[error("the account is disconnected: set a new key, or log in again")]
-    Disconnected,
+    AccountDisconnected,
     #[error(transparent)]
-    Journal(#[from] JournalWriteError),
+    JournalWriteFailed(#[from] JournalWriteError),
 }
 
 /// Result of verifying the account's identity with the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AccountStatus {
+pub(crate) enum AccountVerification {
     /// The broker has not responded yet.
     Unconfirmed,
     Confirmed,
     /// The account's key or login was deleted on request.
     Disconnected,
     /// The credentials belong to a different account or environment than configured.
-    Mismatch(String),
+    CredentialsMismatch(String),
 }
 
 pub(crate) struct AccountWorker {
-    pub(crate) name: String,
-    pub(crate) account: Account,
+    pub(crate) account_name: String,
+    pub(crate) account_settings: AccountSettings,
     broker: Box<dyn Broker>,
     journal: Journal,
-    book: Mutex<OrderBook>,
-    status: Mutex<AccountStatus>,
+    order_book: Mutex<OrderBook>,
+    verification_status: Mutex<AccountVerification>,
     /// Last broker error. Cleared by the next successful request.
     last_error: Mutex<Option<BrokerError>>,
     /// Trading restriction reported by the broker.
-    restriction: Mutex<Option<String>>,
+    trading_restriction: Mutex<Option<String>>,
     /// The broker's account number, once known.
     account_number: OnceLock<String>,
     /// Error from the last notification to the gateway, if it failed.
-    notify_error: Mutex<Option<String>>,
+    last_notification_error: Mutex<Option<String>>,
     /// Open orders that were placed outside the trader.
     external_orders: Mutex<Vec<ListedOrder>>,
     /// Signalled when the user logs in at the broker.
-    login_completed: Notify,
-    /// Signalled when an unknown order changes, to trigger reconciliation.
-    reconcile_needed: Notify,
-    changed: Notify,
+    login_signal: Notify,
+    /// Signalled to trigger a reconciliation with the broker, for example when the stream reports
+    /// an order that is not in the book.
+    reconcile_signal: Notify,
+    book_changed_signal: Notify,
     metrics: Arc<Metrics>,
     account_cache: risk_checks::AccountCache,
-    /// Held from an order's risk check until it is in the book, so that the next check includes it.
-    admission: tokio::sync::Mutex<()>,
-    flattenings: flatten::FlattenStore,
-    market: market::MarketHoursCache,
-    fills: Mutex<FillLog>,
-    fill_paths: external_trades::FillLogPaths,
-    has_external_trade: Notify,
-    holdings: Mutex<HoldingsLog>,
-    /// Set only while the book is locked.
+    /// Lock held from an order's risk check until it is in the book, so that the next check
+    /// includes it.
+    risk_check_lock: tokio::sync::Mutex<()>,
+    flatten_job_store: flatten::FlattenJobStore,
+    market_hours_cache: market::MarketHoursCache,
+    fill_log: Mutex<FillLog>,
+    fill_log_paths: external_trades::FillLogPaths,
+    external_trade_signal: Notify,
+    holdings_log: Mutex<HoldingsLog>,
+    /// Whether the worker was closed and refuses journal writes. Set only while the book is locked.
     is_closed: AtomicBool,
-    fees: fees::FeeLog,
-    notices: notices::NoticeQueue,
+    fee_log: fees::FeeLog,
+    notice_queue: notices::NoticeQueue,
     /// Whether the gateway has the latest portfolio.
-    pub(crate) is_portfolio_synced: AtomicBool,
-    halt: HaltFiles,
+    pub(crate) has_gateway_latest_portfolio: AtomicBool,
+    halt_files: HaltMarkerFiles,
     /// File that stores the broker's account number.
     account_number_path: PathBuf,
 }
@@ -128,75 +130,78 @@ pub(crate) struct AccountWorker {
 impl AccountWorker {
     pub(crate) fn new(
         name: &str,
-        account: Account,
+        account_settings: AccountSettings,
         broker: Box<dyn Broker>,
         journal: Journal,
         records: &[JournalRecord],
         dir: &Path,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let fill_paths = external_trades::FillLogPaths::new(dir, name);
-        let is_logged_out = account.uses_oauth() && logins::is_disconnected(dir, name);
-        let status = match account.is_disconnected || is_logged_out {
-            true => AccountStatus::Disconnected,
-            false => AccountStatus::Unconfirmed,
+        let fill_log_paths = external_trades::FillLogPaths::new(dir, name);
+        let is_logged_out = account_settings.uses_oauth() && logins::is_disconnected(dir, name);
+        let status = match account_settings.is_disconnected || is_logged_out {
+            true => AccountVerification::Disconnected,
+            false => AccountVerification::Unconfirmed,
         };
-        let halt = HaltFiles::new(dir, name);
-        let mut book = OrderBook::new(account.requests_per_minute);
-        book.capabilities = BrokerCapabilities {
-            has_idempotent_orders: broker.has_idempotent_orders(),
+        let halt_files = HaltMarkerFiles::new(dir, name);
+        let mut book = OrderBook::new(account_settings.requests_per_minute);
+        book.broker_capabilities = BrokerCapabilities {
+            deduplicates_by_client_id: broker.deduplicates_by_client_id(),
             allows_short_sales: broker.allows_short_sales(),
         };
-        records.iter().for_each(|record| book.apply(record));
-        book.finish_replay(now_ms());
-        book.may_send = !halt.is_active();
-        let flattenings = flatten::FlattenStore::open(dir, name);
-        book.flatten_prefix = flattenings.order_id_prefix();
+        records
+            .iter()
+            .for_each(|record| book.apply_journal_record(record));
+        book.finish_journal_replay(now_ms());
+        book.is_sending_allowed = !halt_files.any_marker_exists();
+        let flatten_job_store = flatten::FlattenJobStore::open(dir, name);
+        book.flatten_order_id_prefix = flatten_job_store.order_id_prefix();
         Ok(Self {
-            name: name.to_owned(),
-            account,
+            account_name: name.to_owned(),
+            account_settings,
             broker,
             journal,
-            book: Mutex::new(book),
-            status: Mutex::new(status),
+            order_book: Mutex::new(book),
+            verification_status: Mutex::new(status),
             last_error: Mutex::default(),
-            restriction: Mutex::default(),
+            trading_restriction: Mutex::default(),
             account_number: OnceLock::new(),
-            notify_error: Mutex::default(),
+            last_notification_error: Mutex::default(),
             external_orders: Mutex::default(),
-            login_completed: Notify::new(),
-            reconcile_needed: Notify::new(),
-            changed: Notify::new(),
+            login_signal: Notify::new(),
+            reconcile_signal: Notify::new(),
+            book_changed_signal: Notify::new(),
             metrics,
             account_cache: risk_checks::AccountCache::default(),
-            admission: tokio::sync::Mutex::default(),
-            flattenings,
-            market: market::MarketHoursCache::default(),
-            fills: Mutex::new(FillLog::open(fill_paths.clone(), now_ms())?),
-            fill_paths,
-            has_external_trade: Notify::new(),
-            holdings: Mutex::new(HoldingsLog::new(dir, name)),
+            risk_check_lock: tokio::sync::Mutex::default(),
+            flatten_job_store,
+            market_hours_cache: market::MarketHoursCache::default(),
+            fill_log: Mutex::new(FillLog::open(fill_log_paths.clone(), now_ms())?),
+            fill_log_paths,
+            external_trade_signal: Notify::new(),
+            holdings_log: Mutex::new(HoldingsLog::new(dir, name)),
             is_closed: AtomicBool::new(false),
-            fees: fees::FeeLog::open(dir, name),
-            notices: notices::NoticeQueue::default(),
-            is_portfolio_synced: AtomicBool::new(false),
-            halt,
+            fee_log: fees::FeeLog::open(dir, name),
+            notice_queue: notices::NoticeQueue::default(),
+            has_gateway_latest_portfolio: AtomicBool::new(false),
+            halt_files,
             account_number_path: dir.join(format!("account-{name}")),
         })
     }
 
-    pub(crate) fn book(&self) -> MutexGuard<'_, OrderBook> {
-        lock(&self.book)
+    pub(crate) fn order_book(&self) -> MutexGuard<'_, OrderBook> {
+        lock(&self.order_book)
     }
 
-    pub(crate) fn status(&self) -> AccountStatus {
-        lock(&self.status).clone()
+    pub(crate) fn verification_status(&self) -> AccountVerification {
+        lock(&self.verification_status).clone()
     }
 
-    /// Returns the current broker error or, failing that, the gateway error.
+    /// Returns the message of the current broker error or, if there is none, of the last failed
+    /// notification to the gateway.
     pub(crate) fn last_error(&self) -> Option<String> {
         let notify_error = || {
-            let reason = lock(&self.notify_error).clone()?;
+            let reason = lock(&self.last_notification_error).clone()?;
             Some(format!(
                 "failed to notify the user through the gateway: {reason}"
             ))
@@ -210,16 +215,16 @@ impl AccountWorker {
     }
 
     /// Returns why new orders are not being sent, if they are not. Locks the book.
-    pub(crate) fn send_blocker(&self) -> Option<String> {
-        match self.status() {
+    pub(crate) fn sending_blocked_reason(&self) -> Option<String> {
+        match self.verification_status() {
             _ if self.is_halted() => Some("halted".into()),
-            AccountStatus::Confirmed if self.book().is_reconciling() => {
+            AccountVerification::Confirmed if self.order_book().is_reconciling() => {
                 Some("reconciling open orders with the broker".into())
             }
-            AccountStatus::Confirmed => self.broker_error_message(),
-            AccountStatus::Mismatch(reason) => Some(reason),
-            AccountStatus::Disconnected => Some(OrderError::Disconnected.to_string()),
-            AccountStatus::Unconfirmed => {
+            AccountVerification::Confirmed => self.broker_error_message(),
+            AccountVerification::CredentialsMismatch(reason) => Some(reason),
+            AccountVerification::Disconnected => Some(OrderError::AccountDisconnected.to_string()),
+            AccountVerification::Unconfirmed => {
                 let reason = self
                     .broker_error_message()
                     .unwrap_or_else(|| "no response yet".into());
@@ -232,105 +237,125 @@ impl AccountWorker {
 
     /// Records the result of the latest notification to the gateway (`None` for success). Logs only
     /// when notifications start or stop failing.
-    pub(crate) fn set_notify_error(&self, error: Option<String>) {
-        let had_error = std::mem::replace(&mut *lock(&self.notify_error), error.clone()).is_some();
+    pub(crate) fn set_notification_error(&self, error: Option<String>) {
+        let had_error =
+            std::mem::replace(&mut *lock(&self.last_notification_error), error.clone()).is_some();
         match error {
-            Some(reason) if !had_error => self.log(&format!("failed to notify the user: {reason}")),
-            None if had_error => self.log("notifications to the user have recovered"),
+            Some(reason) if !had_error => {
+                self.log_with_account_name(&format!("failed to notify the user: {reason}"))
+            }
+            None if had_error => {
+                self.log_with_account_name("notifications to the user have recovered")
+            }
             _ => {}
         }
     }
 
     /// Journals a new order. Idempotent: the same id and request return the existing order.
-    pub(crate) async fn place(&self, id: &str, request: OrderRequest) -> Result<Order, OrderError> {
-        if let AccountStatus::Mismatch(reason) = self.status() {
+    pub(crate) async fn place_order(
+        &self,
+        id: &str,
+        request: OrderRequest,
+    ) -> Result<Order, OrderError> {
+        if let AccountVerification::CredentialsMismatch(reason) = self.verification_status() {
             return Err(OrderError::WrongAccount(reason));
         }
         let written = {
-            let mut book = self.book();
-            match book.matches_existing(id, &request) {
+            let mut book = self.order_book();
+            match book.matches_existing_request(id, &request) {
                 Some(true) => None,
-                Some(false) => return Err(OrderError::DuplicateId),
-                None => Some(self.record(&mut book, id, OrderEvent::Submitted(request))),
+                Some(false) => return Err(OrderError::DuplicateOrderId),
+                None => Some(self.apply_and_journal_event(
+                    &mut book,
+                    id,
+                    OrderEvent::Submitted(request),
+                )),
             }
         };
         match written {
             Some(written) => written.await?,
-            None => self.journal.flushed().await?,
+            None => self.journal.wait_until_flushed().await?,
         }
-        self.book()
-            .order(id)
+        self.order_book()
+            .find_order(id)
             .cloned()
-            .ok_or(OrderError::DuplicateId)
+            .ok_or(OrderError::DuplicateOrderId)
     }
 
     /// Requests cancellation of an order. Returns `None` if there is no such order.
-    pub(crate) async fn cancel(&self, id: &str) -> Result<Option<Order>, JournalWriteError> {
+    pub(crate) async fn cancel_order(&self, id: &str) -> Result<Option<Order>, JournalWriteError> {
         let cancel_event = |book: &mut OrderBook| {
-            let order = book.order(id)?;
+            let order = book.find_order(id)?;
             let is_over = order.state.is_final() && order.state != OrderState::NotPlaced;
-            (!is_over && !order.cancel_requested).then_some(OrderEvent::CancelRequested)
+            (!is_over && !order.is_cancel_requested).then_some(OrderEvent::CancelRequested)
         };
-        self.record_if(id, cancel_event).await?;
-        Ok(self.book().order(id).cloned())
+        self.record_event_durably_if_any(id, cancel_event).await?;
+        Ok(self.order_book().find_order(id).cloned())
     }
 
     /// Requests replacement of an order. Returns `None` if there is no such order.
-    pub(crate) async fn replace(
+    pub(crate) async fn replace_order(
         &self,
         id: &str,
         terms: ReplaceRequest,
     ) -> Result<Option<Order>, OrderError> {
         let written = {
-            let mut book = self.book();
-            let Some(order) = book.order(id) else {
+            let mut book = self.order_book();
+            let Some(order) = book.find_order(id) else {
                 return Ok(None);
             };
             // A retry of the same replacement succeeds without a new event.
-            if order.already_targets(&terms) && !order.state.is_final() {
+            if order.is_redundant_replacement(&terms) && !order.state.is_final() {
                 None
-            } else if let Some(reason) = order.replace_blocker(&terms) {
+            } else if let Some(reason) = order.replace_blocked_reason(&terms) {
                 return Err(OrderError::NotModifiable(reason.into()));
             } else {
-                Some(self.record(&mut book, id, OrderEvent::ReplaceRequested(terms)))
+                Some(self.apply_and_journal_event(
+                    &mut book,
+                    id,
+                    OrderEvent::ReplaceRequested(terms),
+                ))
             }
         };
         match written {
             Some(written) => written.await?,
-            None => self.journal.flushed().await?,
+            None => self.journal.wait_until_flushed().await?,
         }
-        Ok(self.book().order(id).cloned())
+        Ok(self.order_book().find_order(id).cloned())
     }
 
-    /// Records which broker order an ambiguous order is, as determined by a person. Returns `None`
-    /// if there is no such order.
-    pub(crate) async fn resolve_manually(
+    /// Records a person's decision about which broker order, if any, corresponds to an order whose
+    /// outcome is unknown. Returns `None` if no order has this id.
+    pub(crate) async fn resolve_order_manually(
         &self,
         id: &str,
         broker_id: Option<String>,
     ) -> Result<Option<Order>, OrderError> {
         let written = {
-            let mut book = self.book();
-            let Some(order) = book.order(id) else {
+            let mut book = self.order_book();
+            let Some(order) = book.find_order(id) else {
                 return Ok(None);
             };
-            if !matches!(order.state, OrderState::Unknown | OrderState::NeedsReview) {
+            if !matches!(
+                order.state,
+                OrderState::SentUnconfirmed | OrderState::NeedsReview
+            ) {
                 return Err(OrderError::NotModifiable(
                     "the order's state is already known".into(),
                 ));
             }
             if broker_id
                 .as_ref()
-                .is_some_and(|id| book.claimed_broker_ids().contains(id))
+                .is_some_and(|id| book.known_broker_order_ids().contains(id))
             {
                 return Err(OrderError::NotModifiable(
                     "that broker id belongs to another order".into(),
                 ));
             }
-            self.record(&mut book, id, OrderEvent::ManuallyResolved(broker_id))
+            self.apply_and_journal_event(&mut book, id, OrderEvent::ManuallyResolved(broker_id))
         };
         written.await?;
-        Ok(self.book().order(id).cloned())
+        Ok(self.order_book().find_order(id).cloned())
     }
 
     /// Returns the open orders that were placed outside the trader.
@@ -339,27 +364,31 @@ impl AccountWorker {
     }
 
     /// Updates whether the book may send orders, after a change of halt or account status.
-    pub(crate) fn refresh_send_gate(&self) {
-        let mut book = self.book();
-        book.may_send = !self.is_halted();
-        book.is_confirmed = self.status() == AccountStatus::Confirmed;
+    pub(crate) fn refresh_send_permission(&self) {
+        let mut book = self.order_book();
+        book.is_sending_allowed = !self.is_halted();
+        book.is_account_confirmed = self.verification_status() == AccountVerification::Confirmed;
         drop(book);
-        self.changed.notify_waiters();
+        self.book_changed_signal.notify_waiters();
     }
 
     /// Returns an error if the broker is currently rate-limiting the account.
     fn rate_limit_error(&self) -> Option<BrokerError> {
-        self.broker.rate_limited_for().map(BrokerError::RateLimited)
+        self.broker
+            .rate_limit_pause_remaining()
+            .map(BrokerError::RateLimited)
     }
 
-    pub(crate) async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+    pub(crate) async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         if let Some(reason) = self.rate_limit_error() {
             return Err(reason);
         }
-        if self.account.is_disconnected {
-            return Err(BrokerError::Unsent(OrderError::Disconnected.to_string()));
+        if self.account_settings.is_disconnected {
+            return Err(BrokerError::RequestNotSent(
+                OrderError::AccountDisconnected.to_string(),
+            ));
         }
-        let account_snapshot = self.broker.account_snapshot().await?;
+        let account_snapshot = self.broker.fetch_account_snapshot().await?;
         self.record_positions(&account_snapshot.positions);
         Ok(account_snapshot)
     }
@@ -369,22 +398,22 @@ impl AccountWorker {
         &self,
     ) -> Result<(OrderNotification, Order), JournalWriteError> {
         loop {
-            let changed = self.changed.notified();
+            let changed = self.book_changed_signal.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
             let notification = {
-                let book = self.book();
+                let book = self.order_book();
                 let notification = book.next_notification();
                 notification.and_then(|notification| {
                     Some((
                         notification.clone(),
-                        book.order(&notification.order)?.clone(),
+                        book.find_order(&notification.order_id)?.clone(),
                     ))
                 })
             };
             match notification {
                 Some(notification) => {
-                    self.journal.flushed().await?;
+                    self.journal.wait_until_flushed().await?;
                     return Ok(notification);
                 }
                 None => changed.await,
@@ -393,43 +422,43 @@ impl AccountWorker {
     }
 
     /// Journals that a notification was delivered.
-    pub(crate) async fn mark_notified(
+    pub(crate) async fn mark_notification_delivered(
         &self,
         notification: OrderNotification,
     ) -> Result<(), JournalWriteError> {
-        let written = self.record(
-            &mut self.book(),
-            &notification.order,
-            OrderEvent::Notified(notification.id),
+        let written = self.apply_and_journal_event(
+            &mut self.order_book(),
+            &notification.order_id,
+            OrderEvent::NotificationDelivered(notification.id),
         );
-        self.fees.notify_trade();
+        self.fee_log.notify_of_new_trade();
         written.await
     }
 
     /// Runs the worker until a journal write fails.
     pub(crate) async fn run(&self) -> JournalWriteError {
-        if self.account.is_disconnected {
+        if self.account_settings.is_disconnected {
             return std::future::pending().await;
         }
         let work = async {
             loop {
-                if let Err(error) = self.run_next_action().await {
+                if let Err(error) = self.run_or_await_next_order_action().await {
                     return error;
                 }
             }
         };
         let background = async {
-            self.confirm_account().await;
+            self.verify_account_identity().await;
             let more = async {
                 tokio::join!(
-                    self.run_flatten(),
+                    self.run_flatten_jobs(),
                     self.poll_market_hours(),
-                    self.notify_waiting()
+                    self.report_outages_and_waiting_orders()
                 )
                 .0
             };
             tokio::join!(
-                self.run_update_stream(),
+                self.consume_broker_update_stream(),
                 self.run_reconciliation(),
                 more,
                 self.poll_fees_forever()
@@ -448,21 +477,25 @@ impl AccountWorker {
         let mut was_rate_limited = false;
         loop {
             tokio::time::sleep(RETRY_DELAY).await;
-            self.apply_halt();
+            self.sync_halt_state();
             let rate_limit_error = self.rate_limit_error();
             let is_known = was_rate_limited || lock(&self.last_error).is_some();
             if let Some(reason) = rate_limit_error.as_ref().filter(|_| !is_known) {
-                self.log(&reason.to_string());
+                self.log_with_account_name(&reason.to_string());
             }
             was_rate_limited = rate_limit_error.is_some();
             loop {
                 let written = {
-                    let mut book = self.book();
-                    let Some((id, reason)) = book.next_overdue(now_ms()) else {
+                    let mut book = self.order_book();
+                    let Some((id, reason)) = book.next_overdue_order(now_ms()) else {
                         break;
                     };
-                    let reason = self.with_delay_cause(&reason);
-                    self.record(&mut book, &id, OrderEvent::Refused(reason))
+                    let reason = self.append_delay_cause(&reason);
+                    self.apply_and_journal_event(
+                        &mut book,
+                        &id,
+                        OrderEvent::RefusedByTrader(reason),
+                    )
                 };
                 if let Err(error) = written.await {
                     return error;
@@ -473,7 +506,7 @@ impl AccountWorker {
 
     /// Applies an event to the book and queues it for the journal. The future resolves once it is
     /// durable, and fails if the worker is closed.
-    fn record(
+    fn apply_and_journal_event(
         &self,
         book: &mut OrderBook,
         order: &str,
@@ -483,42 +516,53 @@ impl AccountWorker {
             return Either::Left(std::future::ready(Err(JournalWriteError)));
         }
         let record = JournalRecord {
-            at: now_ms(),
-            account: self.name.clone(),
-            order: order.to_owned(),
+            recorded_at: now_ms(),
+            account_name: self.account_name.clone(),
+            order_id: order.to_owned(),
             event,
         };
-        let order = book.order(order);
+        let order = book.find_order(order);
         match (&record.event, order) {
             // First send of this order.
-            (OrderEvent::Sending, Some(order)) if order.sent_at == 0 => {
+            (OrderEvent::AboutToSend, Some(order)) if order.sent_at == 0 => {
                 // A replacement has been waiting only since its predecessor ended.
-                let since = order.replaced_at().unwrap_or(order.created_at);
-                self.metrics.record_send(record.at.saturating_sub(since));
+                let since = order
+                    .last_replaced_order_ended_at()
+                    .unwrap_or(order.created_at);
+                self.metrics
+                    .record_send_latency(record.recorded_at.saturating_sub(since));
             }
-            (OrderEvent::Rejected(_) | OrderEvent::Refused(_), _) => self.metrics.record_refusal(),
+            (OrderEvent::RejectedByBroker(_) | OrderEvent::RefusedByTrader(_), _) => {
+                self.metrics.record_order_refusal()
+            }
             _ => {}
         }
-        book.apply(&record);
-        self.changed.notify_waiters();
+        book.apply_journal_record(&record);
+        self.book_changed_signal.notify_waiters();
         Either::Right(self.journal.write(record))
     }
 
     /// Records an event and waits until it is durable.
-    async fn record_event(&self, order: &str, event: OrderEvent) -> Result<(), JournalWriteError> {
-        self.record_if(order, |_| Some(event)).await.map(drop)
+    async fn record_event_durably(
+        &self,
+        order: &str,
+        event: OrderEvent,
+    ) -> Result<(), JournalWriteError> {
+        self.record_event_durably_if_any(order, |_| Some(event))
+            .await
+            .map(drop)
     }
 
     /// Records the event that `decide` returns, if any, and waits until it is durable. Returns
     /// whether there was one.
-    async fn record_if(
+    async fn record_event_durably_if_any(
         &self,
         order: &str,
         decide: impl FnOnce(&mut OrderBook) -> Option<OrderEvent>,
     ) -> Result<bool, JournalWriteError> {
         let written = {
-            let mut book = self.book();
-            decide(&mut book).map(|event| self.record(&mut book, order, event))
+            let mut book = self.order_book();
+            decide(&mut book).map(|event| self.apply_and_journal_event(&mut book, order, event))
         };
         match written {
             Some(written) => written.await.map(|()| true),
@@ -526,29 +570,31 @@ impl AccountWorker {
         }
     }
 
-    async fn back_off(&self, error: &BrokerError) {
-        self.metrics.record_failure();
-        self.record_error(error);
+    async fn back_off_after_error(&self, error: &BrokerError) {
+        self.metrics.record_broker_failure();
+        self.record_broker_error(error);
         let delay = match error {
             BrokerError::RateLimited(delay) => *delay,
-            BrokerError::Unauthorized(_) | BrokerError::ActionRequired { .. } => RETRY_DELAY * 10,
+            BrokerError::Unauthorized(_) | BrokerError::ManualActionRequired { .. } => {
+                RETRY_DELAY * 10
+            }
             _ => RETRY_DELAY / 10,
         };
         match error.needs_login() {
             // A login ends the backoff early.
-            true => drop(tokio::time::timeout(delay, self.login_completed.notified()).await),
+            true => drop(tokio::time::timeout(delay, self.login_signal.notified()).await),
             false => tokio::time::sleep(delay).await,
         }
     }
 
-    fn record_success(&self) {
-        self.metrics.record_response();
+    fn record_broker_success(&self) {
+        self.metrics.record_broker_response();
         if lock(&self.last_error).take().is_some() {
-            self.log("requests to the broker have recovered");
+            self.log_with_account_name("requests to the broker have recovered");
         }
     }
 
-    fn log(&self, message: &str) {
-        log::write(format_args!("account {}: {message}", self.name));
+    fn log_with_account_name(&self, message: &str) {
+        log::write(format_args!("account {}: {message}", self.account_name));
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::order::{
     BrokerCapabilities, Order, OrderAction, OrderEvent, OrderNotification, OrderReport,
-    OrderRequest, OrderState, StreamUpdate,
+    OrderRequest, OrderState, OrderStreamUpdate,
 };
 
 mod cover;
@@ -19,59 +19,64 @@ mod protective_stops;
 mod reconcile;
 
 use cover::RecentFill;
-pub(crate) use origin::Origin;
-use protective_stops::exit_ids;
+pub(crate) use origin::OrderOrigin;
+use protective_stops::exit_order_ids;
 
 /// Minimum interval between polls of a working order.
 const MIN_POLL_INTERVAL_MS: u64 = 2_000;
-/// Time for which a finished order or a lost stop counts as recent.
-const RECENT_WINDOW_MS: u64 = 24 * 3_600_000;
-/// Polls of working orders use at most one in this many of the broker's allowed requests.
-const POLL_BUDGET_DIVISOR: u64 = 3;
+/// Time after its end for which an order is still checked for late fills, and an ended stop for an
+/// unprotected position.
+const ENDED_ORDER_WATCH_WINDOW_MS: u64 = 24 * 3_600_000;
+/// Number of allowed broker requests per poll of a working order: polls use at most one in this
+/// many.
+const POLL_RATE_LIMIT_DIVISOR: u64 = 3;
 
 /// Journal entry: one event of one order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct JournalRecord {
     /// Time of the event, in ms since the Unix epoch.
-    pub(crate) at: u64,
-    pub(crate) account: String,
-    pub(crate) order: String,
+    #[serde(rename = "at")]
+    pub(crate) recorded_at: u64,
+    #[serde(rename = "account")]
+    pub(crate) account_name: String,
+    #[serde(rename = "order")]
+    pub(crate) order_id: String,
     pub(crate) event: OrderEvent,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct OrderBook {
     /// The broker's rate limit.
-    requests_per_minute: u64,
-    pub(crate) capabilities: BrokerCapabilities,
+    max_requests_per_minute: u64,
+    pub(crate) broker_capabilities: BrokerCapabilities,
     orders: BTreeMap<String, Order>,
     /// Order ids, keyed by every id that the broker has assigned to them.
-    broker_ids: HashMap<String, String>,
+    order_ids_by_broker_id: HashMap<String, String>,
     /// Ids of orders that may still change or need an action.
-    open: BTreeSet<String>,
+    active_orders: BTreeSet<String>,
     /// Ids of entry orders whose position has not been closed by their exits yet.
-    open_brackets: BTreeSet<String>,
+    open_bracket_entry_ids: BTreeSet<String>,
     /// Ids of entry orders with nothing left to close that still have an exit open at the broker.
-    orphaned_brackets: BTreeSet<String>,
+    entry_ids_with_orphaned_exit: BTreeSet<String>,
     /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
     /// they are reconciled with the broker.
-    unreconciled: BTreeSet<String>,
+    unreconciled_order_ids: BTreeSet<String>,
     /// Fills that the broker's position list may not include yet.
     recent_fills: Vec<RecentFill>,
-    notifications: VecDeque<OrderNotification>,
+    pending_notifications: VecDeque<OrderNotification>,
     /// Whether new orders may be sent, that is, the account is not halted.
-    pub(crate) may_send: bool,
+    pub(crate) is_sending_allowed: bool,
     /// Id prefix of the orders of a flatten job, which are sent even while halted.
-    pub(crate) flatten_prefix: Option<String>,
+    pub(crate) flatten_order_id_prefix: Option<String>,
     /// Whether the broker account is confirmed to be the expected one. No order requests are made
     /// until then.
-    pub(crate) is_confirmed: bool,
+    pub(crate) is_account_confirmed: bool,
 }
 
 /// Result of scheduling: an action to run now, or how long to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NextAction {
-    Run(String, OrderAction),
+    RunNow(String, OrderAction),
     /// No action is due before this time.
     WaitUntil(u64),
     Idle,
@@ -80,7 +85,7 @@ pub(crate) enum NextAction {
 impl OrderBook {
     pub(crate) fn new(requests_per_minute: NonZeroU32) -> Self {
         Self {
-            requests_per_minute: u64::from(requests_per_minute.get()),
+            max_requests_per_minute: u64::from(requests_per_minute.get()),
             ..Self::default()
         }
     }
@@ -88,35 +93,38 @@ impl OrderBook {
     /// Rebuilds one order from its journal records and those of its entry order.
     pub(crate) fn replay_order(records: &[JournalRecord], id: &str) -> Option<Order> {
         let mut book = Self::new(NonZeroU32::MIN);
-        records.iter().for_each(|record| book.apply(record));
+        records
+            .iter()
+            .for_each(|record| book.apply_journal_record(record));
         book.orders.remove(id)
     }
 
     /// Applies a journal record.
-    pub(crate) fn apply(&mut self, record: &JournalRecord) {
-        if let OrderEvent::Notified(id) = &record.event {
-            self.notifications
+    pub(crate) fn apply_journal_record(&mut self, record: &JournalRecord) {
+        if let OrderEvent::NotificationDelivered(id) = &record.event {
+            self.pending_notifications
                 .retain(|notification| notification.id != *id);
             return;
         }
         if let OrderEvent::Submitted(request) = &record.event {
-            let mut order = Order::new(&record.order, request.clone(), record.at);
-            order.capabilities = self.capabilities;
-            self.orders.entry(record.order.clone()).or_insert(order);
+            let mut order = Order::new(&record.order_id, request.clone(), record.recorded_at);
+            order.broker_capabilities = self.broker_capabilities;
+            self.orders.entry(record.order_id.clone()).or_insert(order);
         }
-        let before = self.orders.get(&record.order);
-        let before = before.and_then(|order| Some(order.last_report.as_ref()?.legs.clone()));
+        let before = self.orders.get(&record.order_id);
+        let before =
+            before.and_then(|order| Some(order.last_broker_report.as_ref()?.exit_legs.clone()));
         let before = before.unwrap_or_default();
-        self.apply_event(&record.order, &record.event, record.at);
-        if let OrderEvent::Reported(report) = &record.event
-            && let Some(order) = self.orders.get(&record.order)
+        self.apply_event(&record.order_id, &record.event, record.recorded_at);
+        if let OrderEvent::ReportedByBroker(report) = &record.event
+            && let Some(order) = self.orders.get(&record.order_id)
             // Skip reports about a predecessor of the order.
-            && order.last_report.as_ref().is_some_and(|last_report| last_report.id == report.id)
+            && order.last_broker_report.as_ref().is_some_and(|last_report| last_report.id == report.id)
         {
             for (at, (exit, leg)) in order
-                .exit_orders(record.at)
+                .build_exit_orders(record.recorded_at)
                 .into_iter()
-                .zip(&report.legs)
+                .zip(&report.exit_legs)
                 .enumerate()
             {
                 let id = exit.id.clone();
@@ -125,7 +133,11 @@ impl OrderBook {
                     continue;
                 }
                 self.orders.entry(id.clone()).or_insert(exit);
-                self.apply_event(&id, &OrderEvent::Reported(leg.clone()), record.at);
+                self.apply_event(
+                    &id,
+                    &OrderEvent::ReportedByBroker(leg.clone()),
+                    record.recorded_at,
+                );
             }
         }
     }
@@ -135,93 +147,106 @@ impl OrderBook {
             return;
         };
         let client_id = order.client_id();
-        let notifications = order.apply(event, at);
-        if let OrderEvent::Reported(report) = event {
+        let notifications = order.apply_event(event, at);
+        if let OrderEvent::ReportedByBroker(report) = event {
             let reports = report.predecessor.as_deref().into_iter().chain([report]);
             let ids = reports.map(|report| (report.id.clone(), id.to_owned()));
-            self.broker_ids.extend(ids);
+            self.order_ids_by_broker_id.extend(ids);
         }
         // An order replaced by the broker itself stays open, and so do its exits.
         let is_new = order.client_id() != client_id && order.state == OrderState::Queued;
-        let is_replaced = is_new && order.has_exits();
+        let is_replaced = is_new && order.has_exit_legs();
         notifications
             .iter()
             .for_each(|notifications| self.record_recent_fill(notifications));
-        self.notifications.extend(notifications);
+        self.pending_notifications.extend(notifications);
         if is_replaced {
             // The replacement order will get new exits.
-            for exit in exit_ids(id) {
+            for exit in exit_order_ids(id) {
                 self.orders.remove(&exit);
-                self.open.remove(&exit);
-                self.unreconciled.remove(&exit);
-                self.notifications
-                    .retain(|notifications| notifications.order != exit);
+                self.active_orders.remove(&exit);
+                self.unreconciled_order_ids.remove(&exit);
+                self.pending_notifications
+                    .retain(|notifications| notifications.order_id != exit);
             }
         }
-        self.track_bracket(id);
-        self.sync_exit_to_entry(id);
+        self.update_bracket_tracking(id);
+        self.copy_exit_prices_to_entry_order(id);
         let Some(order) = self.orders.get(id) else {
             return;
         };
-        match is_done(order, at) {
-            true => self.open.remove(id),
-            false => self.open.insert(id.to_owned()),
+        match is_order_done(order, at) {
+            true => self.active_orders.remove(id),
+            false => self.active_orders.insert(id.to_owned()),
         };
         if matches!(
             event,
-            OrderEvent::Reported(_)
-                | OrderEvent::Rejected(_)
+            OrderEvent::ReportedByBroker(_)
+                | OrderEvent::RejectedByBroker(_)
                 | OrderEvent::NotPlaced
-                | OrderEvent::Ambiguous(_)
+                | OrderEvent::AmbiguousMatch(_)
                 | OrderEvent::ManuallyResolved(None)
         ) {
-            self.unreconciled.remove(id);
+            self.unreconciled_order_ids.remove(id);
         }
     }
 
     /// Returns the orders that may still change or need an action.
-    fn open(&self) -> impl Iterator<Item = &Order> {
-        self.open.iter().filter_map(|id| self.orders.get(id))
+    fn active_orders(&self) -> impl Iterator<Item = &Order> {
+        self.active_orders
+            .iter()
+            .filter_map(|id| self.orders.get(id))
     }
 
     /// Called after the journal has been replayed at startup. Marks the orders that need
     /// reconciliation.
-    pub(crate) fn finish_replay(&mut self, now: u64) {
+    pub(crate) fn finish_journal_replay(&mut self, now: u64) {
         let orders = &self.orders;
-        self.open.retain(|id| {
+        self.active_orders.retain(|id| {
             let order = orders.get(id);
-            order.is_some_and(|order| !is_done(order, now))
+            order.is_some_and(|order| !is_order_done(order, now))
         });
         let may_wait = |id: &&String| {
             let state = self.orders.get(*id).map(|order| order.state);
-            matches!(state, Some(OrderState::Unknown | OrderState::Working))
+            matches!(
+                state,
+                Some(OrderState::SentUnconfirmed | OrderState::Working)
+            )
         };
-        self.unreconciled = self.open.iter().filter(may_wait).cloned().collect();
+        self.unreconciled_order_ids = self
+            .active_orders
+            .iter()
+            .filter(may_wait)
+            .cloned()
+            .collect();
     }
 
     pub(crate) fn next_action(&self, now: u64) -> NextAction {
         let working = self
-            .open()
+            .active_orders()
             .filter(|order| order.state == OrderState::Working)
             .count() as u64;
         let poll = MIN_POLL_INTERVAL_MS
-            .max(working * POLL_BUDGET_DIVISOR * 60_000 / self.requests_per_minute);
-        let is_ready = self.is_confirmed && self.unreconciled.is_empty();
+            .max(working * POLL_RATE_LIMIT_DIVISOR * 60_000 / self.max_requests_per_minute);
+        let is_ready = self.is_account_confirmed && self.unreconciled_order_ids.is_empty();
         let actions = || {
-            let own = self.open().filter_map(|order| {
-                let may_send =
-                    is_ready && self.may_send_order(order) && !self.has_unresolved_duplicate(order);
+            let own = self.active_orders().filter_map(|order| {
+                let may_send = is_ready
+                    && self.may_send_order(order)
+                    && !self.has_identical_unresolved_order(order);
                 let (at, action) = order.next_action(now, poll, may_send)?;
                 Some((at, action, order))
             });
-            let unprotected = self.unprotected(now);
+            let unprotected = self.ended_stops_with_open_position(now);
             let unprotected = unprotected
-                .map(|(at, order, held)| (at, OrderAction::CheckUnprotected(held), order));
+                .map(|(at, order, held)| (at, OrderAction::CheckUnprotectedPosition(held), order));
             let orphans = self
-                .orphaned_exits()
-                .map(|order| (0, OrderAction::CancelOrphan, order));
-            let may =
-                |action: OrderAction| self.is_confirmed || matches!(action, OrderAction::Refuse(_));
+                .orphaned_exits_to_cancel()
+                .map(|order| (0, OrderAction::CancelOrphanedExitLeg, order));
+            let may = |action: OrderAction| {
+                self.is_account_confirmed
+                    || matches!(action, OrderAction::RefuseAfterSendDeadline(_))
+            };
             own.chain(unprotected)
                 .chain(orphans)
                 .filter(move |(_, action, _)| may(*action))
@@ -229,9 +254,9 @@ impl OrderBook {
         let due = actions().filter(|(at, ..)| *at <= now);
         if let Some((_, action, order)) = due.min_by_key(|(at, action, order)| {
             // Within a priority, pick the longest overdue, so that no order starves.
-            (priority(*action, order.state), *at, order.created_at)
+            (action_priority(*action, order.state), *at, order.created_at)
         }) {
-            return NextAction::Run(order.id.clone(), action);
+            return NextAction::RunNow(order.id.clone(), action);
         }
         actions()
             .map(|(at, ..)| at)
@@ -241,24 +266,24 @@ impl OrderBook {
 
     /// Returns whether an order may be sent, as far as halts are concerned.
     pub(crate) fn may_send_order(&self, order: &Order) -> bool {
-        self.may_send || self.is_flatten_order(&order.id)
+        self.is_sending_allowed || self.is_flatten_order(&order.id)
     }
 
     /// Returns whether an order belongs to the current flatten job.
     pub(crate) fn is_flatten_order(&self, id: &str) -> bool {
-        let prefix = self.flatten_prefix.as_deref();
+        let prefix = self.flatten_order_id_prefix.as_deref();
         prefix.is_some_and(|prefix| id.starts_with(prefix))
     }
 
     /// Returns the id of an order whose send or replace deadline has passed, and the failure
     /// reason. Needs no broker request.
-    pub(crate) fn next_overdue(&self, now: u64) -> Option<(String, String)> {
+    pub(crate) fn next_overdue_order(&self, now: u64) -> Option<(String, String)> {
         let mut actions = self
-            .open()
-            .filter_map(|order| Some((order, order.current_action(now, 0, false)?)));
+            .active_orders()
+            .filter_map(|order| Some((order, order.next_action_for_current_order(now, 0, false)?)));
         actions.find_map(|(order, (at, action))| match action {
-            OrderAction::Refuse(reason) if at <= now => {
-                Some((order.id.clone(), order.with_delay_reason(reason)))
+            OrderAction::RefuseAfterSendDeadline(reason) if at <= now => {
+                Some((order.id.clone(), order.append_send_delay_reason(reason)))
             }
             _ => None,
         })
@@ -266,25 +291,30 @@ impl OrderBook {
 
     /// Returns whether a queued order must wait because an identical order has an unknown outcome,
     /// at a broker that could not tell the two apart.
-    pub(crate) fn has_unresolved_duplicate(&self, order: &Order) -> bool {
+    pub(crate) fn has_identical_unresolved_order(&self, order: &Order) -> bool {
         let is_unknown = |other: &&Order| {
-            let is_unknown = matches!(other.state, OrderState::Unknown | OrderState::NeedsReview);
+            let is_unknown = matches!(
+                other.state,
+                OrderState::SentUnconfirmed | OrderState::NeedsReview
+            );
             is_unknown && other.id != order.id && other.is_indistinguishable_from(order)
         };
-        let is_repeatable = self.capabilities.has_idempotent_orders;
-        !is_repeatable && order.state == OrderState::Queued && self.open().any(|it| is_unknown(&it))
+        let is_repeatable = self.broker_capabilities.deduplicates_by_client_id;
+        !is_repeatable
+            && order.state == OrderState::Queued
+            && self.active_orders().any(|it| is_unknown(&it))
     }
 
     /// Returns the broker ids that are known to belong to orders in this book.
-    pub(crate) fn claimed_broker_ids(&self) -> HashSet<String> {
+    pub(crate) fn known_broker_order_ids(&self) -> HashSet<String> {
         let ids = self.orders.values().flat_map(Order::broker_ids);
         ids.map(str::to_owned).collect()
     }
 
     /// Records that an action is being started for an order.
-    pub(crate) fn record_attempt(&mut self, id: &str, action: OrderAction, now: u64) {
+    pub(crate) fn record_action_attempt(&mut self, id: &str, action: OrderAction, now: u64) {
         if let Some(order) = self.orders.get_mut(id) {
-            order.record_attempt(action, now);
+            order.record_action_attempt(action, now);
         }
     }
 
@@ -296,21 +326,21 @@ impl OrderBook {
         report: Option<OrderReport>,
         now: u64,
     ) -> Option<OrderEvent> {
-        self.unreconciled.remove(id);
+        self.unreconciled_order_ids.remove(id);
         let order = self.orders.get_mut(id)?;
         let event = match report {
-            Some(report) => order.on_found(report, now),
-            None => order.on_missing(now),
+            Some(report) => order.on_found_at_broker(report, now),
+            None => order.on_missing_at_broker(now),
         };
-        if is_done(order, now) {
-            self.open.remove(id);
+        if is_order_done(order, now) {
+            self.active_orders.remove(id);
         }
         event
     }
 
-    /// Handles the result of polling one of an order's predecessors. Returns the event to journal,
-    /// if it has new fills.
-    pub(crate) fn on_predecessor_poll(
+    /// Handles the result of polling one of the earlier broker orders that order `id` replaced.
+    /// Returns the event to journal, if it has new fills.
+    pub(crate) fn on_replaced_order_poll(
         &mut self,
         id: &str,
         index: usize,
@@ -318,11 +348,11 @@ impl OrderBook {
         now: u64,
     ) -> Option<OrderEvent> {
         let order = self.orders.get_mut(id)?;
-        let is_new = order.record_predecessor_poll(index, report.as_ref());
-        if is_done(order, now) {
-            self.open.remove(id);
+        let is_new = order.record_replaced_order_poll(index, report.as_ref());
+        if is_order_done(order, now) {
+            self.active_orders.remove(id);
         }
-        report.filter(|_| is_new).map(OrderEvent::Reported)
+        report.filter(|_| is_new).map(OrderEvent::ReportedByBroker)
     }
 
     /// Records that the broker rejected an in-place modification of an order.
@@ -333,31 +363,31 @@ impl OrderBook {
     }
 
     /// Schedules an immediate poll of all open orders.
-    pub(crate) fn poll_all_now(&mut self) {
-        for open in &self.open {
+    pub(crate) fn schedule_poll_of_open_orders(&mut self) {
+        for open in &self.active_orders {
             if let Some(order) = self.orders.get_mut(open) {
-                order.poll_now();
+                order.schedule_immediate_poll();
             }
         }
     }
 
     /// Schedules an immediate poll of the order that a stream update refers to. Returns whether it
     /// is one of ours. Exits are matched by broker id, since the broker assigns their client ids.
-    pub(crate) fn on_stream_update(&mut self, update: &StreamUpdate<'_>) -> bool {
+    pub(crate) fn on_stream_update(&mut self, update: &OrderStreamUpdate<'_>) -> bool {
         let order_id = update.client_id.split('/').next().unwrap_or_default();
         let matches_update = |order: &Order| {
-            let report = order.last_report.as_ref();
-            order.id == order_id || report.is_some_and(|report| report.id == update.broker_id)
+            let report = order.last_broker_report.as_ref();
+            order.id == order_id || report.is_some_and(|report| report.id == update.broker_order_id)
         };
-        for open in &self.open {
+        for open in &self.active_orders {
             let Some(order) = self.orders.get_mut(open) else {
                 continue;
             };
-            if order.poll_predecessor_now(update.broker_id) {
+            if order.schedule_replaced_order_poll(update.broker_order_id) {
                 return true;
             }
             if matches_update(order) {
-                order.poll_now();
+                order.schedule_immediate_poll();
                 return true;
             }
         }
@@ -370,27 +400,27 @@ impl OrderBook {
             return false;
         };
         if order.late_fill_possible_since().is_some() {
-            order.poll_now();
-            self.open.insert(order.id.clone());
+            order.schedule_immediate_poll();
+            self.active_orders.insert(order.id.clone());
         }
         true
     }
 
     /// Returns the ids of orders, with their exits, that finished before `at` and have no pending
     /// notification.
-    pub(crate) fn archivable_before(&self, at: u64) -> BTreeSet<String> {
+    pub(crate) fn order_ids_archivable_before(&self, at: u64) -> BTreeSet<String> {
         let waiting: HashSet<&str> = self
-            .notifications
+            .pending_notifications
             .iter()
-            .map(|notification| &*notification.order)
+            .map(|notification| &*notification.order_id)
             .collect();
         let is_done = |order: &Order| {
             order.state.is_final() && order.updated_at < at && !waiting.contains(&*order.id)
         };
-        let entries = self.orders.values().filter(|order| !order.is_leg);
+        let entries = self.orders.values().filter(|order| !order.is_exit_leg);
         let mut over = BTreeSet::new();
         for order in entries.filter(|order| is_done(order)) {
-            let exits = exit_ids(&order.id).map(|exit| self.orders.get(&exit));
+            let exits = exit_order_ids(&order.id).map(|exit| self.orders.get(&exit));
             let exits = exits.into_iter().flatten();
             if exits.clone().all(is_done) {
                 over.extend(exits.chain([order]).map(|order| order.id.clone()));
@@ -400,46 +430,51 @@ impl OrderBook {
     }
 
     /// Removes archived orders from memory.
-    pub(crate) fn forget(&mut self, orders: &BTreeSet<String>) {
+    pub(crate) fn remove_archived_orders(&mut self, orders: &BTreeSet<String>) {
         self.orders.retain(|id, _| !orders.contains(id));
-        self.broker_ids.retain(|_, id| !orders.contains(id));
-        self.open.retain(|id| !orders.contains(id));
-        self.open_brackets.retain(|id| !orders.contains(id));
-        self.orphaned_brackets.retain(|id| !orders.contains(id));
-        self.notifications
-            .retain(|notification| !orders.contains(&notification.order));
+        self.order_ids_by_broker_id
+            .retain(|_, id| !orders.contains(id));
+        self.active_orders.retain(|id| !orders.contains(id));
+        self.open_bracket_entry_ids
+            .retain(|id| !orders.contains(id));
+        self.entry_ids_with_orphaned_exit
+            .retain(|id| !orders.contains(id));
+        self.pending_notifications
+            .retain(|notification| !orders.contains(&notification.order_id));
     }
 
     /// Returns the map from broker ids to order ids.
-    pub(crate) fn into_broker_ids(self) -> HashMap<String, String> {
-        self.broker_ids
+    pub(crate) fn into_broker_id_map(self) -> HashMap<String, String> {
+        self.order_ids_by_broker_id
     }
 
-    pub(crate) fn order(&self, id: &str) -> Option<&Order> {
+    pub(crate) fn find_order(&self, id: &str) -> Option<&Order> {
         self.orders.get(id)
     }
 
     /// Returns the number of orders working at the broker.
-    pub(crate) fn working_count(&self) -> usize {
+    pub(crate) fn working_order_count(&self) -> usize {
         let working = self
-            .open()
+            .active_orders()
             .filter(|order| order.state == OrderState::Working);
         working.count()
     }
 
     /// Returns whether any order has a fill.
     pub(crate) fn has_traded(&self) -> bool {
-        self.orders.values().any(|order| !order.filled.is_zero())
+        self.orders
+            .values()
+            .any(|order| !order.filled_quantity.is_zero())
     }
 
     /// Returns whether startup reconciliation of open orders is still in progress.
     pub(crate) fn is_reconciling(&self) -> bool {
-        !self.unreconciled.is_empty()
+        !self.unreconciled_order_ids.is_empty()
     }
 
     /// Returns the orders that are not in a final state, without scanning the finished ones.
-    pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Order> {
-        self.open().filter(|order| !order.state.is_final())
+    pub(crate) fn unfinished_orders(&self) -> impl Iterator<Item = &Order> {
+        self.active_orders().filter(|order| !order.state.is_final())
     }
 
     pub(crate) fn orders(&self) -> impl Iterator<Item = &Order> {
@@ -448,17 +483,21 @@ impl OrderBook {
 
     /// Returns the oldest notification not yet delivered to the user.
     pub(crate) fn next_notification(&self) -> Option<&OrderNotification> {
-        self.notifications.front()
+        self.pending_notifications.front()
     }
 
     /// Returns whether the order with this id was submitted with the same request, or `None` if the
     /// id is unused.
-    pub(crate) fn matches_existing(&self, id: &str, request: &OrderRequest) -> Option<bool> {
+    pub(crate) fn matches_existing_request(
+        &self,
+        id: &str,
+        request: &OrderRequest,
+    ) -> Option<bool> {
         let order = self.orders.get(id)?;
         let original = order.original_request();
         // A retry has a later deadline but is still the same order.
         let request = OrderRequest {
-            valid_until: original.valid_until,
+            send_deadline_ms: original.send_deadline_ms,
             ..request.clone()
         };
         Some(*original == request)
@@ -466,19 +505,25 @@ impl OrderBook {
 }
 
 /// Returns whether an order is final and needs no further action.
-fn is_done(order: &Order, now: u64) -> bool {
+fn is_order_done(order: &Order, now: u64) -> bool {
     order.state.is_final() && order.next_action(now, 0, true).is_none()
 }
 
-/// Priority of an action, lowest first: failures and warnings, cancels and modifications, sends and
-/// unknown orders, routine polls.
-fn priority(action: OrderAction, state: OrderState) -> u8 {
+/// Returns the priority of an action; lower values run first. The sequence is failures and
+/// warnings, cancels and modifications, sends and polls of unconfirmed orders, and routine polls.
+fn action_priority(action: OrderAction, state: OrderState) -> u8 {
     match action {
-        OrderAction::Refuse(_) | OrderAction::CheckUnprotected(_) | OrderAction::CancelOrphan => 0,
-        OrderAction::Cancel | OrderAction::Modify => 1,
-        OrderAction::Send | OrderAction::CheckCover => 2,
-        OrderAction::Poll | OrderAction::PollPredecessor(_) if state == OrderState::Unknown => 2,
-        OrderAction::Poll | OrderAction::PollPredecessor(_) => 3,
+        OrderAction::RefuseAfterSendDeadline(_)
+        | OrderAction::CheckUnprotectedPosition(_)
+        | OrderAction::CancelOrphanedExitLeg => 0,
+        OrderAction::Cancel | OrderAction::ModifyPricesInPlace => 1,
+        OrderAction::Send | OrderAction::CheckEnoughSharesToClose => 2,
+        OrderAction::Poll | OrderAction::PollReplacedOrder(_)
+            if state == OrderState::SentUnconfirmed =>
+        {
+            2
+        }
+        OrderAction::Poll | OrderAction::PollReplacedOrder(_) => 3,
     }
 }
 
@@ -489,12 +534,12 @@ mod tests;
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn journal_format_is_unchanged() {
-        Samples::load("trader", "journal").assert_round_trip::<JournalRecord>();
+        GoldenSamples::load("trader", "journal").assert_round_trip::<JournalRecord>();
     }
 }

@@ -9,12 +9,12 @@ use tokio_tungstenite::tungstenite;
 
 use crate::{
     client::TransportError,
-    fees::Charge,
+    fees::BrokerCharge,
     fill::FillPage,
     hours::MarketHours,
     instrument::{Instrument, USD},
     json_fields::JsonDecimal,
-    order::{ListedOrder, Order, OrderReport, StreamUpdate},
+    order::{ListedOrder, Order, OrderReport, OrderStreamUpdate},
     order_types::{OrderType, Side},
 };
 
@@ -29,23 +29,24 @@ pub(crate) use account::select_account;
 
 /// Callback for stream updates. Receives the order that changed, or `None` if any order may have
 /// changed.
-pub(crate) type UpdateCallback<'a> = dyn for<'b> Fn(Option<StreamUpdate<'b>>) + Send + Sync + 'a;
+pub(crate) type OrderUpdateCallback<'a> =
+    dyn for<'b> Fn(Option<OrderStreamUpdate<'b>>) + Send + Sync + 'a;
 
 /// Client for one account at a broker.
 #[async_trait]
 pub(crate) trait Broker: Send + Sync {
     /// Waits until the rate limit allows a request. Callers await this before sending, polling,
     /// modifying or canceling an order.
-    async fn ready(&self);
+    async fn wait_for_rate_limit(&self);
 
     /// Returns the time until the broker accepts requests again, if it has rate-limited the
     /// account.
-    fn rate_limited_for(&self) -> Option<Duration> {
+    fn rate_limit_pause_remaining(&self) -> Option<Duration> {
         None
     }
 
     /// Returns whether the broker deduplicates orders by client id, so that resending is safe.
-    fn has_idempotent_orders(&self) -> bool {
+    fn deduplicates_by_client_id(&self) -> bool {
         true
     }
 
@@ -73,72 +74,79 @@ pub(crate) trait Broker: Send + Sync {
     /// Requests cancellation of the order with this broker id. Poll the order for the result.
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError>;
 
-    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError>;
+    async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError>;
 
     /// Returns the trading restriction on the account, if the broker reports one.
-    async fn restriction(&self) -> Result<Option<String>, BrokerError> {
+    async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
         Ok(None)
     }
 
     /// Returns the last price of a stock, if the broker reports it.
-    async fn last_price(&self, _symbol: &str) -> Result<Option<Decimal>, BrokerError> {
+    async fn fetch_last_stock_price(&self, _symbol: &str) -> Result<Option<Decimal>, BrokerError> {
         Ok(None)
     }
 
     /// Returns the id of the instrument that orders for a symbol go to, at brokers where a symbol
     /// is ambiguous.
-    async fn instrument_id(&self, _symbol: &str) -> Result<Option<String>, BrokerError> {
+    async fn fetch_instrument_id(&self, _symbol: &str) -> Result<Option<String>, BrokerError> {
         Ok(None)
     }
 
-    /// Returns today's deposits less withdrawals, as far as `AccountSnapshot::day_change` includes
+    /// Returns today's deposits less withdrawals, as far as `AccountSnapshot::daily_pnl` includes
     /// them.
-    async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
+    async fn fetch_net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         Ok(Decimal::ZERO)
     }
 
     /// Returns whether the market is open, if the broker reports it.
-    async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
+    async fn fetch_current_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         Ok(None)
     }
 
     /// Returns the account's positions. These may lag behind recent fills.
-    async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
-        self.account_snapshot()
+    async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {
+        self.fetch_account_snapshot()
             .await
             .map(|account_snapshot| account_snapshot.positions)
     }
 
     /// Returns a page of the account's fills since `since_ms` (Unix time). The page may include
     /// earlier fills.
-    async fn fills(&self, _since_ms: u64, _page: Option<&str>) -> Result<FillPage, BrokerError> {
+    async fn fetch_fill_page(
+        &self,
+        _since_ms: u64,
+        _page: Option<&str>,
+    ) -> Result<FillPage, BrokerError> {
         Ok(FillPage::default())
     }
 
     /// Returns the maximum delay between a fill and its appearance in the broker's list.
-    fn fill_delay_ms(&self) -> u64 {
+    fn max_fill_listing_delay_ms(&self) -> u64 {
         10 * 60_000
     }
 
     /// Returns the fees charged since the given Unix time in ms, as far back as the broker reports
     /// them.
-    async fn charges(&self, _since: u64) -> Result<Vec<Charge>, BrokerError> {
+    async fn fetch_charges_since(&self, _since: u64) -> Result<Vec<BrokerCharge>, BrokerError> {
         Ok(vec![])
     }
 
     /// Returns whether the broker charges fees per trading day rather than per trade.
-    fn charges_by_day(&self) -> bool {
+    fn charges_fees_per_day(&self) -> bool {
         false
     }
 
-    /// Makes one read-only request.
+    /// Makes one read-only request, to measure whether and how fast the broker responds.
     async fn ping(&self) -> Result<(), BrokerError>;
 
     /// Lists the open orders, or the orders closed within the last day.
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError>;
 
     /// Streams order updates to `on_update` until the connection ends. Updates may be missed.
-    async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError>;
+    async fn stream_order_updates(
+        &self,
+        on_update: &OrderUpdateCallback<'_>,
+    ) -> Result<(), BrokerError>;
 }
 
 /// Error from a broker request.
@@ -150,7 +158,7 @@ pub(crate) enum BrokerError {
     /// Rejected because the shares are reserved for other orders. An order that has just ended may
     /// hold them a moment longer.
     #[error("{0}")]
-    SharesReserved(String),
+    SharesHeldForOtherOrders(String),
     #[error("the broker takes no more requests for {} s", .0.as_secs())]
     RateLimited(Duration),
     #[error("the broker refuses the key: {0}")]
@@ -158,30 +166,34 @@ pub(crate) enum BrokerError {
     /// A person must act first. `problem` is shown to users; `remedy` tells the operator what to
     /// do.
     #[error("{problem}: {remedy}")]
-    ActionRequired { problem: String, remedy: String },
+    ManualActionRequired { problem: String, remedy: String },
     #[error("the broker has another order with this id")]
     DuplicateClientId,
-    /// The broker has no client ids, and each of these orders could be the one sent.
+    /// Several broker orders, whose ids are listed, could be the one sent, and the broker has no
+    /// client ids to tell them apart.
     #[error("several orders at the broker match this one")]
-    Ambiguous(Vec<String>),
+    AmbiguousOrderMatch(Vec<String>),
     /// The request was certainly not sent.
     #[error("{0}")]
-    Unsent(String),
+    RequestNotSent(String),
     /// The outcome is unknown: the request may have taken effect.
     #[error("{0}")]
-    Indeterminate(String),
+    OutcomeUnknown(String),
 }
 
 impl BrokerError {
     /// Returns whether logging in or selecting an account would resolve the error.
     pub(crate) fn needs_login(&self) -> bool {
-        matches!(self, Self::Unauthorized(_) | Self::ActionRequired { .. })
+        matches!(
+            self,
+            Self::Unauthorized(_) | Self::ManualActionRequired { .. }
+        )
     }
 
     /// Returns the message for the account's user, without instructions meant for the operator.
     pub(crate) fn user_message(&self) -> String {
         match self {
-            Self::ActionRequired { problem, .. } => problem.clone(),
+            Self::ManualActionRequired { problem, .. } => problem.clone(),
             other => other.to_string(),
         }
     }
@@ -189,7 +201,7 @@ impl BrokerError {
 
 /// Error from exchanging an authorization code or refresh token for an access token.
 #[derive(Debug)]
-pub(crate) enum TokenError {
+pub(crate) enum TokenExchangeError {
     /// The code or token is invalid or has expired.
     Rejected(String),
     Other(BrokerError),
@@ -216,21 +228,21 @@ pub(crate) struct AccountSnapshot {
     /// Amount available for new positions, if the broker reports it.
     pub(crate) buying_power: Option<Decimal>,
     /// Price of one US dollar in the account's currency, if that differs and the broker reports it.
-    pub(crate) usd_rate: Option<Decimal>,
+    pub(crate) usd_exchange_rate: Option<Decimal>,
     pub(crate) total_value: Decimal,
-    pub(crate) day_change: Decimal,
-    /// Whether the broker did not report today's profit or loss, in which case `day_change` is
+    pub(crate) daily_pnl: Decimal,
+    /// Whether the broker did not report today's profit or loss, in which case `daily_pnl` is
     /// meaningless.
-    pub(crate) lacks_day_change: bool,
+    pub(crate) is_daily_pnl_missing: bool,
     pub(crate) positions: Vec<Position>,
 }
 
 impl AccountSnapshot {
     /// Converts US dollars into the account's currency. Returns `None` if the rate is unknown.
-    pub(crate) fn convert_dollars(&self, dollars: Decimal) -> Option<Decimal> {
+    pub(crate) fn usd_to_account_currency(&self, dollars: Decimal) -> Option<Decimal> {
         match self.currency.as_deref() {
             None | Some(USD) => Some(dollars),
-            Some(_) => dollars.checked_mul(self.usd_rate?),
+            Some(_) => dollars.checked_mul(self.usd_exchange_rate?),
         }
     }
 }
@@ -240,12 +252,12 @@ pub(crate) struct Position {
     pub(crate) symbol: String,
     pub(crate) quantity: Decimal,
     pub(crate) price: Decimal,
-    pub(crate) value: Decimal,
+    pub(crate) market_value: Decimal,
     pub(crate) unrealized_pnl: Decimal,
     pub(crate) instrument: Instrument,
     /// Whether the broker did not report a price, in which case price, value and P&L are
     /// meaningless.
-    pub(crate) lacks_price: bool,
+    pub(crate) is_price_missing: bool,
 }
 
 impl Position {
@@ -259,10 +271,14 @@ impl Position {
 }
 
 /// Returns the quantity held of the US stock with this symbol and, if given, this instrument id.
-pub(crate) fn held_quantity(positions: &[Position], symbol: &str, id: Option<&str>) -> Decimal {
+pub(crate) fn held_stock_quantity(
+    positions: &[Position],
+    symbol: &str,
+    id: Option<&str>,
+) -> Decimal {
     let is_match = |position: &&Position| {
         let mut instrument = position.instrument.clone();
-        instrument.compare_listing(id);
+        instrument.mark_if_different_listing(id);
         position.symbol == symbol && instrument.is_tradable()
     };
     positions
@@ -273,31 +289,31 @@ pub(crate) fn held_quantity(positions: &[Position], symbol: &str, id: Option<&st
 }
 
 /// Response header by which the simulated exchange identifies itself.
-pub(crate) const SIMULATED_HEADER: &str = "tidings-play-money";
+pub(crate) const SIMULATED_EXCHANGE_HEADER: &str = "tidings-play-money";
 
 impl From<TransportError> for BrokerError {
     fn from(error: TransportError) -> Self {
-        match error.is_unsent {
-            true => Self::Unsent(error.to_string()),
-            false => Self::Indeterminate(error.to_string()),
+        match error.was_never_sent {
+            true => Self::RequestNotSent(error.to_string()),
+            false => Self::OutcomeUnknown(error.to_string()),
         }
     }
 }
 
 impl From<tungstenite::Error> for BrokerError {
     fn from(error: tungstenite::Error) -> Self {
-        Self::Indeterminate(error.to_string())
+        Self::OutcomeUnknown(error.to_string())
     }
 }
 
 /// Largest number accepted from a broker. Larger ones count as missing, so that no product of two
 /// overflows.
-const MAX_NUMBER: i64 = 10_000_000_000_000;
+const MAX_BROKER_DECIMAL_VALUE: i64 = 10_000_000_000_000;
 
 /// Parses a decimal from a JSON number or string.
 fn parse_decimal(value: &Value) -> Option<Decimal> {
     let JsonDecimal(number) = JsonDecimal::try_from(value.clone()).ok()?;
-    (number.abs() <= MAX_NUMBER.into()).then_some(number)
+    (number.abs() <= MAX_BROKER_DECIMAL_VALUE.into()).then_some(number)
 }
 
 /// Parses an id from a JSON string or number.
@@ -310,7 +326,7 @@ fn parse_id(value: &Value) -> Option<String> {
 }
 
 /// Parses a decimal, defaulting to 0.
-fn decimal_or_zero(value: &Value) -> Decimal {
+fn parse_decimal_or_zero(value: &Value) -> Decimal {
     parse_decimal(value).unwrap_or_default()
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct Cipher {
     key: LessSafeKey,
     /// Fallback key for files from earlier releases, which included a key file's byte-order mark in
     /// the key.
-    key_with_bom: LessSafeKey,
+    legacy_bom_prefixed_key: LessSafeKey,
 }
 
 impl Cipher {
@@ -27,7 +27,7 @@ impl Cipher {
         };
         Self {
             key: derive(""),
-            key_with_bom: derive("\u{feff}"),
+            legacy_bom_prefixed_key: derive("\u{feff}"),
         }
     }
 
@@ -47,12 +47,14 @@ impl Cipher {
     pub(crate) fn decrypt<T: DeserializeOwned>(&self, purpose: &str, text: &[u8]) -> Option<T> {
         let bytes = STANDARD.decode(text).ok()?;
         let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;
-        [&self.key, &self.key_with_bom].into_iter().find_map(|key| {
-            let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-            let mut sealed = sealed.to_vec();
-            let opened = key.open_in_place(nonce, Aad::from(purpose), &mut sealed);
-            serde_json::from_slice(opened.ok()?).ok()
-        })
+        [&self.key, &self.legacy_bom_prefixed_key]
+            .into_iter()
+            .find_map(|key| {
+                let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+                let mut sealed = sealed.to_vec();
+                let opened = key.open_in_place(nonce, Aad::from(purpose), &mut sealed);
+                serde_json::from_slice(opened.ok()?).ok()
+            })
     }
 }
 

@@ -37,7 +37,7 @@ mod trades;
 mod validate;
 
 /// Exit code for invalid usage or settings, from `sysexits.h`.
-const EX_USAGE: u8 = 64;
+const USAGE_ERROR_EXIT_CODE: u8 = 64;
 
 /// Exit code and message of a failed command.
 struct CliError(u8, String);
@@ -50,14 +50,14 @@ impl From<String> for CliError {
 
 impl From<SettingsError> for CliError {
     fn from(error: SettingsError) -> Self {
-        Self(EX_USAGE, error.to_string())
+        Self(USAGE_ERROR_EXIT_CODE, error.to_string())
     }
 }
 
 impl From<ServeError> for CliError {
     fn from(error: ServeError) -> Self {
         match error {
-            ServeError::Settings(error) => error.into(),
+            ServeError::InvalidSettings(error) => error.into(),
             other => other.to_string().into(),
         }
     }
@@ -187,7 +187,7 @@ pub async fn run() -> ExitCode {
             // Nothing can be done if printing fails.
             let _ = error.print();
             return if error.use_stderr() {
-                EX_USAGE.into()
+                USAGE_ERROR_EXIT_CODE.into()
             } else {
                 ExitCode::SUCCESS
             };
@@ -204,51 +204,59 @@ pub async fn run() -> ExitCode {
                 // Errors are ignored: the trader may not be running under systemd.
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             });
-            Box::pin(run_until_signal(async { Ok(work.await?) })).await
+            Box::pin(run_until_shutdown_signal(async { Ok(work.await?) })).await
         }
         Command::Exchange {
             listen,
-            seed,
-            cash,
+            seed: price_seed,
+            cash: initial_cash,
             rate: requests_per_minute,
         } => {
             let settings = exchange::ExchangeConfig {
-                seed,
-                cash,
+                price_seed,
+                initial_cash,
                 requests_per_minute,
             };
             let announce = |address| print_listen_address("simulated exchange listening", address);
             let work = exchange::serve(listen, settings, announce);
             let failed = |error| format!("cannot listen on {listen}: {error}");
-            run_until_signal(async { Ok(work.await.map_err(failed)?) }).await
+            run_until_shutdown_signal(async { Ok(work.await.map_err(failed)?) }).await
         }
-        Command::Reload(ConfigArg { config }) => api_client::reload(&config).await,
-        Command::Check(ConfigArg { config }) => check::check(&config).await,
-        Command::Account(command) => account::account(*command).await,
-        Command::Login { account, config } => api_client::login(&config.config, &account).await,
-        Command::Order(order) => api_client::order(*order).await,
-        Command::Why { order, config } => api_client::print_history(&config.config, &order).await,
-        Command::Trades(options) => trades::trades(options).await,
-        Command::Validate(options) => validate::validate(options).await,
-        Command::Stress(options) => stress::stress(options).await,
+        Command::Reload(ConfigArg { config }) => api_client::run_reload_command(&config).await,
+        Command::Check(ConfigArg { config }) => check::run_check_command(&config).await,
+        Command::Account(command) => account::run_account_command(*command).await,
+        Command::Login { account, config } => {
+            api_client::run_login_command(&config.config, &account).await
+        }
+        Command::Order(order) => api_client::run_order_command(*order).await,
+        Command::Why { order, config } => {
+            api_client::print_order_history(&config.config, &order).await
+        }
+        Command::Trades(options) => trades::run_trades_command(options).await,
+        Command::Validate(options) => validate::run_validate_command(options).await,
+        Command::Stress(options) => stress::run_stress_command(options).await,
         Command::Drill {
             account,
             symbol,
             config,
-        } => drill::drill(&config.config, &account, &symbol).await,
-        Command::Onboard { user, config } => onboard::onboard(&config.config, &user).await,
-        Command::Flatten(options) => flatten::flatten(options).await,
+        } => drill::run_crash_recovery_drill(&config.config, &account, &symbol).await,
+        Command::Onboard { user, config } => {
+            onboard::print_onboarding_checklist(&config.config, &user).await
+        }
+        Command::Flatten(options) => flatten::run_flatten_command(options).await,
         Command::Halt {
             cancel,
             account,
             config,
-        } => flatten::halt(&config.config, account, cancel).await,
-        Command::Resume { account, config } => flatten::resume(&config.config, account).await,
+        } => flatten::run_halt_command(&config.config, account, cancel).await,
+        Command::Resume { account, config } => {
+            flatten::run_resume_command(&config.config, account).await
+        }
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(CliError(code, message)) => {
-            log::fatal(&message);
+            log::print_fatal_error(&message);
             code.into()
         }
     }
@@ -263,7 +271,7 @@ fn print_listen_address(what: &str, address: SocketAddr) {
 }
 
 /// Runs `work` until it finishes, or until SIGTERM or Ctrl-C.
-async fn run_until_signal(
+async fn run_until_shutdown_signal(
     work: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
@@ -277,10 +285,13 @@ async fn run_until_signal(
 #[cfg(test)]
 mod golden {
     use clap::CommandFactory;
-    use tidings_test_support::golden::{assert_snapshot, list_arguments};
+    use tidings_test_support::golden::{assert_matches_golden_file, list_cli_arguments};
 
     #[test]
     fn commands_and_flags_are_unchanged() {
-        assert_snapshot("trader-commands", &list_arguments(&super::Cli::command()));
+        assert_matches_golden_file(
+            "trader-commands",
+            &list_cli_arguments(&super::Cli::command()),
+        );
     }
 }

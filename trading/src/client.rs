@@ -10,7 +10,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tidings_common::{
-    http_client::{HttpError, PoolConfig, PooledClient, error_chain},
+    http_client::{HttpError, PoolConfig, PooledClient, format_error_chain},
     tls,
 };
 use tokio_tungstenite::{
@@ -26,16 +26,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum response size, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// WebSocket read buffer size. The default of 128 KiB is too large with one socket per account.
-const SOCKET_READ_BUFFER: usize = 4 << 10;
+const WEBSOCKET_READ_BUFFER_BYTES: usize = 4 << 10;
 
-/// Error for a request that got no response. Unless `is_unsent` is set, the request may have taken
-/// effect.
+/// Error for a request that got no response. Unless `is_request_unsent` is set, the request may
+/// have taken effect.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct TransportError {
     message: String,
     /// Whether the request certainly was not sent.
-    pub(crate) is_unsent: bool,
+    pub(crate) was_never_sent: bool,
 }
 
 impl From<HttpError> for TransportError {
@@ -43,11 +43,11 @@ impl From<HttpError> for TransportError {
         // These messages are written to the journal and compared, so their wording must not change.
         let message = match &error {
             HttpError::Timeout(timeout) => format!("no answer within {} s", timeout.as_secs()),
-            error => error_chain(error),
+            error => format_error_chain(error),
         };
         Self {
             message,
-            is_unsent: error.is_unsent(),
+            was_never_sent: error.is_request_unsent(),
         }
     }
 }
@@ -89,11 +89,11 @@ pub(crate) struct HttpClient(PooledClient);
 impl HttpClient {
     pub(crate) fn new() -> Self {
         let client = PooledClient::new(PoolConfig {
-            roots: tls::public_roots(),
+            trusted_root_certs: tls::public_ca_roots(),
             // Shorter than the request timeout, so that a connect timeout is known to have sent
             // nothing.
             connect_timeout: REQUEST_TIMEOUT / 2,
-            retry_canceled: false,
+            retry_unsent_requests: false,
         });
         Self(client.expect("ring supports the default TLS versions"))
     }
@@ -113,14 +113,14 @@ impl HttpClient {
     }
 
     /// Sends a request with an optional JSON body, and reads the whole response.
-    pub(crate) async fn send(
+    pub(crate) async fn send_json(
         &self,
         method: Method,
         url: &str,
         headers: &[(&str, &str)],
         body: Option<&Value>,
     ) -> Result<ClientResponse, TransportError> {
-        self.execute(json_request(method, url, headers, body)?)
+        self.execute(build_json_request(method, url, headers, body)?)
             .await
     }
 
@@ -146,12 +146,12 @@ impl HttpClient {
     }
 
     /// Sends a GET without a time or size limit. The caller reads the body.
-    pub(crate) async fn download(
+    pub(crate) async fn get_streaming(
         &self,
         url: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response<Incoming>, TransportError> {
-        let request = json_request(Method::GET, url, headers, None)?;
+        let request = build_json_request(Method::GET, url, headers, None)?;
         Ok(self.0.send(request).await?)
     }
 
@@ -173,20 +173,22 @@ impl HttpClient {
             .header(header::SEC_WEBSOCKET_KEY, generate_key())
             .header(header::COOKIE, cookie.unwrap_or_default())
             .body(Full::default())
-            .map_err(|error| transport_error(&error))?;
+            .map_err(|error| to_transport_error(&error))?;
         let response = self.0.send(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = response.status();
-            return Err(error_from_message(format!("the stream answers {status}")));
+            return Err(transport_error_from_message(format!(
+                "the stream answers {status}"
+            )));
         }
         let upgraded = hyper::upgrade::on(response).await;
-        let io = TokioIo::new(upgraded.map_err(|error| transport_error(&error))?);
-        let config = WebSocketConfig::default().read_buffer_size(SOCKET_READ_BUFFER);
+        let io = TokioIo::new(upgraded.map_err(|error| to_transport_error(&error))?);
+        let config = WebSocketConfig::default().read_buffer_size(WEBSOCKET_READ_BUFFER_BYTES);
         Ok(WebSocketStream::from_raw_socket(io, Role::Client, Some(config)).await)
     }
 }
 
-fn json_request(
+fn build_json_request(
     method: Method,
     url: &str,
     headers: &[(&str, &str)],
@@ -215,19 +217,19 @@ fn build_request(
     }
     let request = request.body(Full::from(body));
     request.map_err(|error| TransportError {
-        is_unsent: true,
-        ..transport_error(&error)
+        was_never_sent: true,
+        ..to_transport_error(&error)
     })
 }
 
 /// Converts an error, including its chain of sources.
-fn transport_error(error: &dyn Error) -> TransportError {
-    error_from_message(error_chain(error))
+fn to_transport_error(error: &dyn Error) -> TransportError {
+    transport_error_from_message(format_error_chain(error))
 }
 
-fn error_from_message(message: String) -> TransportError {
+fn transport_error_from_message(message: String) -> TransportError {
     TransportError {
         message,
-        is_unsent: false,
+        was_never_sent: false,
     }
 }

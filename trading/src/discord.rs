@@ -21,10 +21,10 @@ mod response;
 
 use response::PostOutcome;
 
-/// Capacity of the queue. The oldest message is dropped first.
+/// Maximum number of messages waiting to be posted. The oldest is dropped first.
 const MAX_QUEUED_MESSAGES: usize = 100;
 /// Minimum interval between messages. Discord allows five in two seconds.
-const SEND_INTERVAL: Duration = Duration::from_millis(500);
+const MIN_SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before retrying a failed post.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Length to which messages are truncated.
@@ -37,9 +37,9 @@ struct WebhookState {
     /// Whether the webhook was deleted. It is then never called again, because Discord blocks
     /// clients that keep trying.
     is_deleted: bool,
-    queue: VecDeque<String>,
-    sent: u64,
-    dropped: u64,
+    queued_messages: VecDeque<String>,
+    sent_count: u64,
+    dropped_count: u64,
     /// Error from the last post, if it failed.
     last_error: Option<String>,
 }
@@ -48,10 +48,10 @@ pub(crate) struct DiscordWebhook {
     client: HttpClient,
     state: Mutex<WebhookState>,
     /// File that stores the fingerprint of a deleted webhook.
-    deleted_marker_path: PathBuf,
-    enqueued: Notify,
+    deleted_webhook_marker_path: PathBuf,
+    message_queued_signal: Notify,
     /// Signalled when the URL changes, which cancels the old webhook's backoff.
-    url_changed: Notify,
+    url_changed_signal: Notify,
 }
 
 impl DiscordWebhook {
@@ -59,9 +59,9 @@ impl DiscordWebhook {
         let discord = Self {
             client,
             state: Mutex::default(),
-            deleted_marker_path: dir.join("discord-gone"),
-            enqueued: Notify::new(),
-            url_changed: Notify::new(),
+            deleted_webhook_marker_path: dir.join("discord-gone"),
+            message_queued_signal: Notify::new(),
+            url_changed_signal: Notify::new(),
         };
         discord.set_url(url);
         discord
@@ -73,38 +73,38 @@ impl DiscordWebhook {
         let mut state = self.state();
         let has_changed = text(&state.url) != text(&url);
         if has_changed {
-            let known = fs::read_to_string(&self.deleted_marker_path).unwrap_or_default();
+            let known = fs::read_to_string(&self.deleted_webhook_marker_path).unwrap_or_default();
             state.is_deleted = url
                 .as_ref()
                 .is_some_and(|url| known == url_fingerprint(url));
-            state.last_error = state.is_deleted.then(response::deleted_message);
+            state.last_error = state.is_deleted.then(response::webhook_deleted_message);
             state.url = url;
-            self.enqueued.notify_one();
-            self.url_changed.notify_waiters();
+            self.message_queued_signal.notify_one();
+            self.url_changed_signal.notify_waiters();
         }
         has_changed
     }
 
     /// Queues a message.
-    pub(crate) fn enqueue(&self, text: &str) {
+    pub(crate) fn enqueue_message(&self, text: &str) {
         let mut state = self.state();
         if state.url.is_none() {
             return;
         }
         if state.is_deleted {
-            state.dropped += 1;
+            state.dropped_count += 1;
             return;
         }
-        if state.queue.len() == MAX_QUEUED_MESSAGES {
-            state.queue.pop_front();
-            state.dropped += 1;
+        if state.queued_messages.len() == MAX_QUEUED_MESSAGES {
+            state.queued_messages.pop_front();
+            state.dropped_count += 1;
         }
         let text = escape_markdown(text);
         state
-            .queue
+            .queued_messages
             .push_back(text.chars().take(MAX_MESSAGE_CHARS).collect());
         drop(state);
-        self.enqueued.notify_one();
+        self.message_queued_signal.notify_one();
     }
 
     /// Returns the delivery counters and last error for the health report.
@@ -112,73 +112,76 @@ impl DiscordWebhook {
         let state = self.state();
         json!({
             "configured": state.url.is_some(),
-            "sent": state.sent,
-            "waiting": state.queue.len(),
-            "dropped": state.dropped,
+            "sent": state.sent_count,
+            "waiting": state.queued_messages.len(),
+            "dropped": state.dropped_count,
             "trouble": state.last_error,
         })
     }
 
     /// Posts queued messages. Never returns.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_delivery_loop(&self) {
         loop {
             let next = {
                 let mut state = self.state();
-                let next = state.queue.pop_front();
+                let next = state.queued_messages.pop_front();
                 next.zip(state.url.clone())
             };
             let Some((text, url)) = next else {
-                self.enqueued.notified().await;
+                self.message_queued_signal.notified().await;
                 continue;
             };
-            let outcome = self.post(&url, &text).await;
-            let delay = self.record_outcome(&url, text, outcome);
-            let _ = timeout(delay, self.url_changed.notified()).await;
+            let outcome = self.post_message(&url, &text).await;
+            let delay = self.record_post_outcome(&url, text, outcome);
+            let _ = timeout(delay, self.url_changed_signal.notified()).await;
         }
     }
 
     /// Records the outcome of a post. Returns the delay before the next one.
-    fn record_outcome(&self, url: &Secret, text: String, outcome: PostOutcome) -> Duration {
+    fn record_post_outcome(&self, url: &Secret, text: String, outcome: PostOutcome) -> Duration {
         let mut state = self.state();
         let is_current_url = state.url.as_ref().map(Secret::expose) == Some(url.expose());
         match outcome {
             PostOutcome::Delivered(delay) => {
-                state.sent += 1;
+                state.sent_count += 1;
                 state.last_error = None;
-                delay.max(SEND_INTERVAL)
+                delay.max(MIN_SEND_INTERVAL)
             }
             PostOutcome::Rejected(reason) => {
-                state.dropped += 1;
+                state.dropped_count += 1;
                 state.last_error = Some(reason);
-                SEND_INTERVAL
+                MIN_SEND_INTERVAL
             }
             PostOutcome::WebhookDeleted if is_current_url => {
-                state.dropped += 1 + state.queue.len() as u64;
-                state.queue.clear();
-                (state.is_deleted, state.last_error) = (true, Some(response::deleted_message()));
+                state.dropped_count += 1 + state.queued_messages.len() as u64;
+                state.queued_messages.clear();
+                (state.is_deleted, state.last_error) =
+                    (true, Some(response::webhook_deleted_message()));
                 drop(state);
-                log::write(response::deleted_message());
-                if let Err(error) = fs::write(&self.deleted_marker_path, url_fingerprint(url)) {
+                log::write(response::webhook_deleted_message());
+                if let Err(error) =
+                    fs::write(&self.deleted_webhook_marker_path, url_fingerprint(url))
+                {
                     log::write(format_args!(
                         "failed to record that the webhook was deleted: {error}"
                     ));
                 }
-                SEND_INTERVAL
+                MIN_SEND_INTERVAL
             }
             PostOutcome::RetryAfter(reason, delay) => {
                 state.last_error = Some(reason);
-                requeue_front(&mut state, text);
-                delay.max(SEND_INTERVAL)
+                requeue_message_at_front(&mut state, text);
+                delay.max(MIN_SEND_INTERVAL)
             }
             // The URL changed meanwhile, so retry with the new webhook.
             PostOutcome::WebhookDeleted => {
-                requeue_front(&mut state, text);
-                SEND_INTERVAL
+                requeue_message_at_front(&mut state, text);
+                MIN_SEND_INTERVAL
             }
         }
     }
 
-    async fn post(&self, url: &Secret, text: &str) -> PostOutcome {
+    async fn post_message(&self, url: &Secret, text: &str) -> PostOutcome {
         // Disable mentions.
         let body = json!({"content": text, "allowed_mentions": {"parse": []}});
         let request = Request::post(url.expose())
@@ -199,10 +202,10 @@ impl DiscordWebhook {
     }
 }
 
-fn requeue_front(state: &mut WebhookState, text: String) {
-    match state.queue.len() < MAX_QUEUED_MESSAGES {
-        true => state.queue.push_front(text),
-        false => state.dropped += 1,
+fn requeue_message_at_front(state: &mut WebhookState, text: String) {
+    match state.queued_messages.len() < MAX_QUEUED_MESSAGES {
+        true => state.queued_messages.push_front(text),
+        false => state.dropped_count += 1,
     }
 }
 
@@ -230,7 +233,7 @@ fn escape_markdown(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn discord(dir: &Path, url: &str) -> DiscordWebhook {
+    fn build_webhook(dir: &Path, url: &str) -> DiscordWebhook {
         DiscordWebhook::new(HttpClient::new(), Some(Secret::new(url)), dir)
     }
 
@@ -244,31 +247,35 @@ mod tests {
     #[test]
     fn full_queue_drops_oldest_messages() {
         let dir = tempfile::tempdir().unwrap();
-        let discord = discord(dir.path(), "http://127.0.0.1:1");
-        (0..MAX_QUEUED_MESSAGES + 3).for_each(|number| discord.enqueue(&number.to_string()));
+        let discord = build_webhook(dir.path(), "http://127.0.0.1:1");
+        (0..MAX_QUEUED_MESSAGES + 3)
+            .for_each(|number| discord.enqueue_message(&number.to_string()));
         let state = discord.state();
-        assert_eq!((state.queue.len(), state.dropped), (MAX_QUEUED_MESSAGES, 3));
-        assert_eq!(state.queue.front().map(String::as_str), Some("3"));
+        assert_eq!(
+            (state.queued_messages.len(), state.dropped_count),
+            (MAX_QUEUED_MESSAGES, 3)
+        );
+        assert_eq!(state.queued_messages.front().map(String::as_str), Some("3"));
     }
 
     #[test]
     fn deleted_webhook_is_skipped_until_url_changes() {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = ("http://127.0.0.1:1/old", "http://127.0.0.1:1/new");
-        let first = discord(dir.path(), old);
-        first.enqueue("one");
-        first.record_outcome(&Secret::new(old), "two".into(), PostOutcome::WebhookDeleted);
-        first.enqueue("three");
-        assert!(first.state().queue.is_empty());
+        let first = build_webhook(dir.path(), old);
+        first.enqueue_message("one");
+        first.record_post_outcome(&Secret::new(old), "two".into(), PostOutcome::WebhookDeleted);
+        first.enqueue_message("three");
+        assert!(first.state().queued_messages.is_empty());
         assert_eq!(first.status_json()["dropped"], 3);
         // The deletion is remembered across a restart.
-        let again = discord(dir.path(), old);
-        again.enqueue("four");
-        assert!(again.state().queue.is_empty());
+        let again = build_webhook(dir.path(), old);
+        again.enqueue_message("four");
+        assert!(again.state().queued_messages.is_empty());
         assert!(!again.set_url(Some(Secret::new(old))));
         assert!(again.set_url(Some(Secret::new(new))));
-        again.enqueue("five");
-        assert_eq!(again.state().queue.len(), 1);
+        again.enqueue_message("five");
+        assert_eq!(again.state().queued_messages.len(), 1);
         assert!(again.status_json()["trouble"].is_null());
     }
 }

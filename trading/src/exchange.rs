@@ -30,7 +30,7 @@ use rust_decimal::Decimal;
 use tokio::net::TcpListener;
 
 use crate::{
-    broker::SIMULATED_HEADER,
+    broker::SIMULATED_EXCHANGE_HEADER,
     http::{self, ConnectionAborted, HttpRequest, HttpResponse},
     timestamp,
 };
@@ -52,15 +52,15 @@ mod socket;
 mod venue;
 
 use faults::{Fault, FaultKind};
-use venue::Venue;
+use venue::SimulatedExchange;
 
 /// Configuration of the simulated exchange.
 #[derive(Clone, Debug)]
 pub(crate) struct ExchangeConfig {
     /// RNG seed. Equal seeds give equal prices.
-    pub(crate) seed: u64,
+    pub(crate) price_seed: u64,
     /// Initial cash of each account.
-    pub(crate) cash: Decimal,
+    pub(crate) initial_cash: Decimal,
     /// Rate limit per account; 0 disables it. `None` uses each broker's real limit.
     pub(crate) requests_per_minute: Option<u32>,
 }
@@ -73,21 +73,24 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let listener = TcpListener::bind(listen).await?;
     announce(listener.local_addr()?);
-    let venue = Arc::new(Venue::new(config));
+    let venue = Arc::new(SimulatedExchange::new(config));
     let shared = venue.clone();
     let response = move |request| handle_request(shared.clone(), request);
-    tokio::join!(venue.run(), http::accept_loop(&listener, response));
+    tokio::join!(
+        venue.run_tick_loop(),
+        http::accept_loop(&listener, response)
+    );
     Ok(())
 }
 
 /// Parses a timestamp from a query string, where an unencoded `+` has become a space.
-fn query_time(text: &str) -> Result<SystemTime, String> {
+fn parse_query_time(text: &str) -> Result<SystemTime, String> {
     let query_time = timestamp::parse_rfc3339(&text.replace(' ', "+")).map(SystemTime::from);
     query_time.ok_or_else(|| format!("invalid time: {text}"))
 }
 
 /// Runs `action`, subject to an injected fault. Returns `None` if the response is to be lost.
-async fn run_with_fault(
+async fn run_with_injected_fault(
     fault: Option<Fault>,
     action: impl FnOnce() -> HttpResponse,
     fail: impl FnOnce(StatusCode) -> HttpResponse,
@@ -95,15 +98,15 @@ async fn run_with_fault(
     let Some(fault) = fault else {
         return Some(action());
     };
-    let status = StatusCode::from_u16(fault.status);
+    let status = StatusCode::from_u16(fault.http_status);
     let status = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    match fault.fault {
+    match fault.kind {
         FaultKind::Delay => {
-            tokio::time::sleep(Duration::from_millis(fault.ms)).await;
+            tokio::time::sleep(Duration::from_millis(fault.delay_ms)).await;
             Some(action())
         }
-        FaultKind::Fail => Some(fail(status)),
-        FaultKind::FailAfter => {
+        FaultKind::FailWithoutExecuting => Some(fail(status)),
+        FaultKind::FailAfterExecuting => {
             action();
             Some(fail(status))
         }
@@ -116,13 +119,13 @@ async fn run_with_fault(
 }
 
 async fn handle_request(
-    venue: Arc<Venue>,
+    venue: Arc<SimulatedExchange>,
     mut request: Request<Incoming>,
 ) -> Result<HttpResponse, ConnectionAborted> {
     match request.uri().path() {
-        "/stream" => return Ok(alpaca::stream(venue, &mut request)),
-        "/v1/api/ws" => return Ok(ibkr::stream(venue, &mut request)),
-        "/ws" => return Ok(schwab::stream(venue, &mut request)),
+        "/stream" => return Ok(alpaca::accept_websocket(venue, &mut request)),
+        "/v1/api/ws" => return Ok(ibkr::accept_websocket(venue, &mut request)),
+        "/ws" => return Ok(schwab::accept_websocket(venue, &mut request)),
         _ => {}
     }
     let parsed = match HttpRequest::read(request).await? {
@@ -146,6 +149,8 @@ async fn handle_request(
     });
     let mut response = work.await.ok().flatten().ok_or(ConnectionAborted)?;
     let yes = HeaderValue::from_static("yes");
-    response.headers_mut().insert(SIMULATED_HEADER, yes);
+    response
+        .headers_mut()
+        .insert(SIMULATED_EXCHANGE_HEADER, yes);
     Ok(response)
 }

@@ -36,7 +36,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 
 /// Appends one line of JSON per value, and fsyncs. Each line starts with a newline, so a line torn
 /// by a crash does not corrupt the next.
-pub(crate) fn append_lines<T: Serialize>(
+pub(crate) fn append_json_lines<T: Serialize>(
     path: &Path,
     values: impl IntoIterator<Item = T>,
 ) -> io::Result<()> {
@@ -60,8 +60,8 @@ pub(crate) fn append_lines<T: Serialize>(
     }
 }
 
-/// Visits the values written by [`append_lines`], skipping torn lines.
-pub(crate) fn read_lines<T: DeserializeOwned>(
+/// Visits the values written by [`append_json_lines`], skipping torn lines.
+pub(crate) fn read_json_lines<T: DeserializeOwned>(
     path: &Path,
     mut visit: impl FnMut(T),
 ) -> io::Result<()> {

@@ -11,12 +11,14 @@ pub(crate) struct Fill {
     /// The broker's execution id.
     pub(crate) id: String,
     /// The broker's order id. Empty if the broker omits it, but always set in the log.
-    pub(crate) order: String,
+    #[serde(rename = "order")]
+    pub(crate) broker_order_id: String,
     /// The order's client id, if the broker reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) client_id: Option<String>,
     /// Execution time by the broker's clock, in Unix ms.
-    pub(crate) at: u64,
+    #[serde(rename = "at")]
+    pub(crate) executed_at: u64,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
     pub(crate) side: Side,
@@ -29,17 +31,17 @@ pub(crate) struct Fill {
 pub(crate) struct FillPage {
     pub(crate) fills: Vec<Fill>,
     /// Token of the next page, or `None` on the last page.
-    pub(crate) next: Option<String>,
+    pub(crate) next_page_token: Option<String>,
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("trader", "fill").assert_round_trip::<Fill>();
+        GoldenSamples::load("trader", "fill").assert_round_trip::<Fill>();
     }
 }

@@ -9,7 +9,10 @@ use sha2::Sha256;
 
 use crate::{
     account_worker::AccountWorker,
-    api::{Api, ApiError, ApiResult, RequestId, bad_request, from_object, list_orders, not_found},
+    api::{
+        Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, deserialize_json_object,
+        list_orders, not_found_error,
+    },
     http::HttpRequest,
     order::Order,
     timestamp::now_ms,
@@ -26,7 +29,8 @@ struct HookPayload {
 #[derive(Deserialize)]
 struct HookEvent {
     id: String,
-    event: String,
+    #[serde(rename = "event")]
+    event_name: String,
     user: String,
     #[serde(default)]
     args: Vec<Value>,
@@ -35,8 +39,8 @@ struct HookEvent {
 /// Argument of `order:cancel`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CancelArgs {
-    id: RequestId,
+struct CancelOrderArgs {
+    id: CallerSuppliedId,
     account: Option<String>,
 }
 
@@ -47,16 +51,16 @@ impl Api {
         let secret = self
             .hook_secret
             .as_ref()
-            .ok_or_else(|| not_found("hook_secret"))?;
+            .ok_or_else(|| not_found_error("hook_secret"))?;
         let signature = request.header("tidings-signature").unwrap_or_default();
         if !verify_signature(secret.expose(), signature, request.body(), now_ms() / 1_000) {
             let message = "the signature does not match hook_secret, or has expired".to_owned();
             return Err((StatusCode::UNAUTHORIZED, "unauthorized", message));
         }
-        let payload: HookPayload = request.json().map_err(bad_request)?;
+        let payload: HookPayload = request.parse_json_body().map_err(bad_request_error)?;
         let mut results = Vec::new();
         for event in payload.events {
-            let result = match self.handle_event(&event).await {
+            let result = match self.handle_hook_event(&event).await {
                 Ok(response) => json!({"id": event.id, "ack": [response]}),
                 Err((_, code, message)) => {
                     json!({"id": event.id, "refuse": {"code": code, "message": message}})
@@ -67,91 +71,103 @@ impl Api {
         Ok((StatusCode::OK, json!({ "results": results })))
     }
 
-    async fn handle_event(&self, event: &HookEvent) -> Result<Value, ApiError> {
+    async fn handle_hook_event(&self, event: &HookEvent) -> Result<Value, ApiError> {
         if event.args.len() > 1 {
-            return Err(bad_request("an event takes one argument: an object".into()));
+            return Err(bad_request_error(
+                "an event takes one argument: an object".into(),
+            ));
         }
         let mut argument = event.args.first().cloned().unwrap_or_default();
-        match event.event.as_str() {
+        match event.event_name.as_str() {
             "order:place" => {
                 let named = take_field(&mut argument, "account");
-                let mut workers = self.user_workers(event, named);
+                let mut workers = self.account_workers_for_event(event, named);
                 let worker = workers
                     .next()
-                    .ok_or_else(|| not_found("such account for this user"))?;
+                    .ok_or_else(|| not_found_error("such account for this user"))?;
                 if workers.next().is_some() {
                     let message = "you have several accounts: specify one in `account`";
-                    return Err(bad_request(message.into()));
+                    return Err(bad_request_error(message.into()));
                 }
-                let (_, order) = self.place(worker, from_object(argument)?).await?;
+                let (_, order) = self
+                    .place_order(worker, deserialize_json_object(argument)?)
+                    .await?;
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:cancel" => {
-                let CancelArgs {
-                    id: RequestId(id),
+                let CancelOrderArgs {
+                    id: CallerSuppliedId(id),
                     account,
-                } = from_object(argument)?;
-                let (worker, _) = self.user_order(event, &id)?;
-                if account.is_some_and(|account| account != worker.name) {
-                    return Err(not_found("such order in that account"));
+                } = deserialize_json_object(argument)?;
+                let (worker, _) = self.find_user_order_for_event(event, &id)?;
+                if account.is_some_and(|account| account != worker.account_name) {
+                    return Err(not_found_error("such order in that account"));
                 }
-                let (_, order) = self.cancel(worker, &id).await?;
+                let (_, order) = self.cancel_order(worker, &id).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:replace" => {
                 let id = take_field(&mut argument, "id");
                 let id = id.and_then(|id| serde_json::from_value(id).ok());
-                let id = id.map_or_else(String::new, |RequestId(id)| id);
-                let change = from_object(argument)?;
-                let (worker, order) = self.user_order(event, &id)?;
-                let (_, order) = self.replace(worker, &order, &change).await?;
+                let id = id.map_or_else(String::new, |CallerSuppliedId(id)| id);
+                let change = deserialize_json_object(argument)?;
+                let (worker, order) = self.find_user_order_for_event(event, &id)?;
+                let (_, order) = self.replace_order(worker, &order, &change).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
             "order:list" => {
-                let workers = self.user_workers(event, None);
+                let workers = self.account_workers_for_event(event, None);
                 let orders = workers.flat_map(|worker| list_orders(worker, true, usize::MAX));
                 Ok(json!({"ok": true, "orders": orders.collect::<Vec<_>>()}))
             }
             "order:flatten" => {
                 let named = take_field(&mut argument, "account");
-                let workers: Vec<&AccountWorker> = self.user_workers(event, named).collect();
-                let started = self.start_flatten_all(&workers, &from_object(argument)?)?;
+                let workers: Vec<&AccountWorker> =
+                    self.account_workers_for_event(event, named).collect();
+                let started =
+                    self.start_flatten_for_accounts(&workers, &deserialize_json_object(argument)?)?;
                 let jobs = started
                     .iter()
                     .map(|(worker, it)| worker.flatten_job_json(it));
                 let jobs: Vec<Value> = jobs.collect();
                 match jobs.is_empty() {
-                    true => Err(not_found("such account for this user")),
+                    true => Err(not_found_error("such account for this user")),
                     false => Ok(json!({"ok": true, "accounts": jobs})),
                 }
             }
-            other => Err(not_found(&format!(
+            other => Err(not_found_error(&format!(
                 "event {other:?}: order:place, order:replace, order:cancel, order:list, order:flatten"
             ))),
         }
     }
 
     /// Returns the workers of the event's user, optionally only the named account's.
-    fn user_workers(
+    fn account_workers_for_event(
         &self,
         event: &HookEvent,
         named: Option<Value>,
     ) -> impl Iterator<Item = &AccountWorker> {
-        let workers = self.workers.iter().map(|worker| &**worker);
+        let workers = self.account_workers.iter().map(|worker| &**worker);
         workers.filter(move |worker| {
-            let is_selected = named.as_ref().is_none_or(|named| *named == *worker.name);
-            worker.account.user == event.user && is_selected
+            let is_selected = named
+                .as_ref()
+                .is_none_or(|named| *named == *worker.account_name);
+            worker.account_settings.gateway_user == event.user && is_selected
         })
     }
 
     /// Finds an order among the accounts of the event's user.
-    fn user_order(&self, event: &HookEvent, id: &str) -> Result<(&AccountWorker, Order), ApiError> {
-        let mut workers = self.workers.iter();
+    fn find_user_order_for_event(
+        &self,
+        event: &HookEvent,
+        id: &str,
+    ) -> Result<(&AccountWorker, Order), ApiError> {
+        let mut workers = self.account_workers.iter();
         let found = workers.find_map(|worker| {
-            let order = worker.book().order(id)?.clone();
-            (worker.account.user == event.user).then_some((&**worker, order))
+            let order = worker.order_book().find_order(id)?.clone();
+            (worker.account_settings.gateway_user == event.user).then_some((&**worker, order))
         });
-        found.ok_or_else(|| not_found("such order for this user"))
+        found.ok_or_else(|| not_found_error("such order for this user"))
     }
 }
 

@@ -6,9 +6,9 @@ use time::{Date, Duration, Month, OffsetDateTime, Time, UtcOffset, Weekday};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarketHours {
     /// Open until this time, if known.
-    Open(Option<OffsetDateTime>),
+    OpenUntil(Option<OffsetDateTime>),
     /// Closed until this time.
-    Closed(OffsetDateTime),
+    ClosedUntil(OffsetDateTime),
 }
 
 /// Opening and closing time of a trading session.
@@ -23,28 +23,28 @@ impl MarketHours {
         sessions.retain(|(_, closes)| *closes > now);
         let (opens, closes) = sessions.into_iter().min()?;
         Some(match opens <= now {
-            true => Self::Open(Some(closes)),
-            false => Self::Closed(opens),
+            true => Self::OpenUntil(Some(closes)),
+            false => Self::ClosedUntil(opens),
         })
     }
 
     /// Returns the time of the next open or close, if known.
-    pub(crate) fn valid_until(self) -> Option<OffsetDateTime> {
+    pub(crate) fn next_open_or_close(self) -> Option<OffsetDateTime> {
         match self {
-            Self::Open(closes) => closes,
-            Self::Closed(opens) => Some(opens),
+            Self::OpenUntil(closes) => closes,
+            Self::ClosedUntil(opens) => Some(opens),
         }
     }
 
     /// Returns a message about the next open, if the market is closed.
-    pub(crate) fn wait_reason(self, now: OffsetDateTime) -> Option<String> {
-        let Self::Closed(opens) = self else {
+    pub(crate) fn market_closed_message(self, now: OffsetDateTime) -> Option<String> {
+        let Self::ClosedUntil(opens) = self else {
             return None;
         };
         if opens <= now {
             return None;
         }
-        let (opens, now) = (to_new_york(opens), to_new_york(now));
+        let (opens, now) = (to_new_york_time(opens), to_new_york_time(now));
         let (hour, minute) = (opens.hour(), opens.minute());
         let day = match (opens.date() - now.date()).whole_days() {
             0 => String::new(),
@@ -58,14 +58,14 @@ impl MarketHours {
 }
 
 /// Converts a time to New York's UTC offset.
-pub(crate) fn to_new_york(at: OffsetDateTime) -> OffsetDateTime {
+pub(crate) fn to_new_york_time(at: OffsetDateTime) -> OffsetDateTime {
     let hours = if is_daylight_saving(at) { -4 } else { -5 };
     let offset = UtcOffset::from_hms(hours, 0, 0);
     at.to_offset(offset.unwrap_or(UtcOffset::UTC))
 }
 
 /// Converts a New York date and time to UTC.
-pub(crate) fn from_new_york(date: Date, time: Time) -> OffsetDateTime {
+pub(crate) fn from_new_york_time(date: Date, time: Time) -> OffsetDateTime {
     let winter = date.with_time(time).assume_utc() + Duration::hours(5);
     match is_daylight_saving(winter) {
         true => winter - Duration::hours(1),
@@ -92,12 +92,12 @@ mod tests {
     use super::*;
     use crate::timestamp;
 
-    fn at(text: &str) -> OffsetDateTime {
+    fn parse_datetime(text: &str) -> OffsetDateTime {
         timestamp::parse_rfc3339(text).unwrap()
     }
 
     #[test]
-    fn clocks_change_in_march_and_in_november() {
+    fn daylight_saving_starts_in_march_and_ends_in_november() {
         for (utc, local) in [
             ("2026-03-08T06:59:00Z", 1),
             ("2026-03-08T07:00:00Z", 3),
@@ -106,21 +106,28 @@ mod tests {
             ("2026-12-21T14:30:00Z", 9),
             ("2026-07-01T13:30:00Z", 9),
         ] {
-            assert_eq!(to_new_york(at(utc)).hour(), local, "{utc}");
+            assert_eq!(to_new_york_time(parse_datetime(utc)).hour(), local, "{utc}");
         }
         let open = Time::from_hms(9, 30, 0).unwrap();
         for (date, utc) in [
             ("2026-03-06T00:00:00Z", "2026-03-06T14:30:00Z"),
             ("2026-03-09T00:00:00Z", "2026-03-09T13:30:00Z"),
         ] {
-            assert_eq!(from_new_york(at(date).date(), open), at(utc));
+            assert_eq!(
+                from_new_york_time(parse_datetime(date).date(), open),
+                parse_datetime(utc)
+            );
         }
     }
 
     #[test]
-    fn wait_reason_names_next_open() {
-        let opens = MarketHours::Closed(at("2026-12-28T09:30:00-05:00"));
-        let wait_reason = |now| opens.wait_reason(at(now)).unwrap_or_default();
+    fn market_closed_message_includes_next_opening_time() {
+        let opens = MarketHours::ClosedUntil(parse_datetime("2026-12-28T09:30:00-05:00"));
+        let wait_reason = |now| {
+            opens
+                .market_closed_message(parse_datetime(now))
+                .unwrap_or_default()
+        };
         let text = "waits for the open at 9:30 New York";
         assert_eq!(wait_reason("2026-12-28T13:00:00Z"), text);
         // Thursday, after a half day.
@@ -134,30 +141,31 @@ mod tests {
         );
         assert_eq!(wait_reason("2026-12-28T14:30:00Z"), "");
         assert_eq!(
-            MarketHours::Open(None).wait_reason(at("2026-12-24T18:30:00Z")),
+            MarketHours::OpenUntil(None)
+                .market_closed_message(parse_datetime("2026-12-24T18:30:00Z")),
             None
         );
     }
 
     #[test]
-    fn market_state_follows_next_session() {
+    fn open_or_closed_state_is_derived_from_next_session() {
         let day = |day| {
-            let time = |hour| at(&format!("2026-12-{day}T{hour}:30:00Z"));
+            let time = |hour| parse_datetime(&format!("2026-12-{day}T{hour}:30:00Z"));
             (time(14), time(20))
         };
         let all = || vec![day(23), day(21), day(22)];
-        let now = at("2026-12-22T15:00:00Z");
+        let now = parse_datetime("2026-12-22T15:00:00Z");
         assert_eq!(
             MarketHours::from_sessions(all(), now),
-            Some(MarketHours::Open(Some(day(22).1)))
+            Some(MarketHours::OpenUntil(Some(day(22).1)))
         );
-        let now = at("2026-12-22T20:30:00Z");
+        let now = parse_datetime("2026-12-22T20:30:00Z");
         assert_eq!(
             MarketHours::from_sessions(all(), now),
-            Some(MarketHours::Closed(day(23).0))
+            Some(MarketHours::ClosedUntil(day(23).0))
         );
         assert_eq!(
-            MarketHours::from_sessions(all(), at("2026-12-24T00:00:00Z")),
+            MarketHours::from_sessions(all(), parse_datetime("2026-12-24T00:00:00Z")),
             None
         );
     }

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 mod stream;
 
-pub(crate) use stream::stream;
+pub(crate) use stream::streaming_response;
 
 /// Maximum size of a request body.
 const MAX_BODY_BYTES: usize = 1 << 20;
@@ -55,7 +55,7 @@ impl HttpRequest {
                 let _ = tokio::time::timeout(Duration::from_secs(1), discard).await;
                 let message = format!("the body has more than {MAX_BODY_BYTES} bytes");
                 let error = serde_json::json!({"error": {"code": "too_large", "message": message}});
-                return Ok(Err(json(StatusCode::PAYLOAD_TOO_LARGE, &error)));
+                return Ok(Err(json_response(StatusCode::PAYLOAD_TOO_LARGE, &error)));
             }
             Err(_) => return Err(ConnectionAborted),
         };
@@ -82,12 +82,12 @@ impl HttpRequest {
     }
 
     /// Parses the body as JSON.
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
+    pub(crate) fn parse_json_body<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_slice(&self.body).map_err(|error| error.to_string())
     }
 
     /// Parses the body as a URL-encoded form.
-    pub(crate) fn form(&self) -> BTreeMap<String, String> {
+    pub(crate) fn parse_form_body(&self) -> BTreeMap<String, String> {
         form_urlencoded::parse(&self.body).into_owned().collect()
     }
 
@@ -127,34 +127,34 @@ fn build_response(
     response
 }
 
-pub(crate) fn json(status: StatusCode, body: &Value) -> HttpResponse {
+pub(crate) fn json_response(status: StatusCode, body: &Value) -> HttpResponse {
     let json = [(CONTENT_TYPE, "application/json")];
     build_response(status, &json, body.to_string())
 }
 
 /// Builds a 200 response with the given content type.
-pub(crate) fn text(content_type: &'static str, text: String) -> HttpResponse {
+pub(crate) fn text_response(content_type: &'static str, text: String) -> HttpResponse {
     build_response(StatusCode::OK, &[(CONTENT_TYPE, content_type)], text)
 }
 
-pub(crate) fn empty(status: StatusCode) -> HttpResponse {
+pub(crate) fn empty_response(status: StatusCode) -> HttpResponse {
     build_response(status, &[], String::new())
 }
 
 /// Builds an HTML page with a message.
-pub(crate) fn message_page(status: StatusCode, text: &str) -> HttpResponse {
-    html(status, text, "<p>You can close this page.")
+pub(crate) fn build_message_page(status: StatusCode, text: &str) -> HttpResponse {
+    html_response(status, text, "<p>You can close this page.")
 }
 
 /// Builds an HTML page with a confirmation button that posts back to the same URL.
-pub(crate) fn confirm_page(text: &str, button_label: &str) -> HttpResponse {
+pub(crate) fn build_confirmation_page(text: &str, button_label: &str) -> HttpResponse {
     let form = format!("<form method=post><button>{button_label}</button></form>");
-    html(StatusCode::OK, text, &form)
+    html_response(StatusCode::OK, text, &form)
 }
 
 /// Builds an HTML page with radio buttons. The choice is posted back to the same URL as field
 /// `name`.
-pub(crate) fn choice_page(
+pub(crate) fn build_radio_choice_page(
     text: &str,
     name: &str,
     choices: &[String],
@@ -168,7 +168,7 @@ pub(crate) fn choice_page(
     });
     let choices: String = choices.collect();
     let form = format!("<form method=post>{choices}<p><button>{button_label}</button></form>");
-    html(StatusCode::OK, text, &form)
+    html_response(StatusCode::OK, text, &form)
 }
 
 /// Escapes text for HTML content and double-quoted attributes.
@@ -178,7 +178,7 @@ fn escape_html(text: &str) -> String {
 }
 
 /// Builds an HTML page from plain `text` followed by the markup in `rest`.
-pub(crate) fn html(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
+pub(crate) fn html_response(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
     let text = escape_html(text);
     let page = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\

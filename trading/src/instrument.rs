@@ -12,7 +12,7 @@ use crate::json_fields::decimal_to_json;
 /// Currency of all orders that the trader sends.
 pub(crate) const USD: &str = "USD";
 /// Shares per US equity option contract.
-pub(crate) const US_OPTION_MULTIPLIER: u32 = 100;
+pub(crate) const SHARES_PER_US_OPTION_CONTRACT: u32 = 100;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -42,14 +42,18 @@ impl AssetClass {
 pub(crate) struct Instrument {
     /// The broker's instrument id.
     pub(crate) id: Option<String>,
-    pub(crate) class: AssetClass,
+    #[serde(rename = "class")]
+    pub(crate) asset_class: AssetClass,
     /// Currency in which the instrument is priced.
     pub(crate) currency: Option<String>,
     /// Units of the underlying per contract.
-    pub(crate) multiplier: Option<Decimal>,
-    /// Whether an order for this symbol would go to a different listing.
+    #[serde(rename = "multiplier")]
+    pub(crate) contract_multiplier: Option<Decimal>,
+    /// Whether this is not the listing that an order for its symbol would trade, such as a foreign
+    /// stock with a US stock's symbol.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_other_listing: bool,
+    #[serde(rename = "is_other_listing")]
+    pub(crate) is_different_listing: bool,
 }
 
 impl Instrument {
@@ -57,42 +61,49 @@ impl Instrument {
     /// stock.
     pub(crate) fn is_tradable(&self) -> bool {
         let is_in_dollars = self.currency.as_deref().is_none_or(|it| it == USD);
-        self.class == AssetClass::Stock && is_in_dollars && !self.is_other_listing
+        self.asset_class == AssetClass::Stock && is_in_dollars && !self.is_different_listing
     }
 
     /// Returns the reported currency, or USD for a US stock.
-    pub(crate) fn known_currency(&self) -> Option<&str> {
+    pub(crate) fn currency_if_known(&self) -> Option<&str> {
         let implied = self.is_tradable().then_some(USD);
         self.currency.as_deref().or(implied)
     }
 
     /// Fills in missing fields from another description of the same instrument.
-    pub(crate) fn complete_from(&mut self, other: &Self) {
+    pub(crate) fn fill_missing_fields_from(&mut self, other: &Self) {
         self.id = self.id.take().or_else(|| other.id.clone());
         self.currency = self.currency.take().or_else(|| other.currency.clone());
-        self.multiplier = self.multiplier.or(other.multiplier);
-        if self.class == AssetClass::Stock {
-            self.class = other.class;
+        self.contract_multiplier = self.contract_multiplier.or(other.contract_multiplier);
+        if self.asset_class == AssetClass::Stock {
+            self.asset_class = other.asset_class;
         }
     }
 
-    /// Marks this as another listing if its id differs from `traded_id`, the instrument that orders
-    /// for its symbol go to.
-    pub(crate) fn compare_listing(&mut self, traded_id: Option<&str>) {
+    /// Sets `is_different_listing` if this instrument's id differs from `traded_id`, the id of the
+    /// instrument that orders for its symbol trade.
+    pub(crate) fn mark_if_different_listing(&mut self, traded_id: Option<&str>) {
         let ids = self.id.as_deref().zip(traded_id);
-        self.is_other_listing |= ids.is_some_and(|(own, traded)| own != traded);
+        self.is_different_listing |= ids.is_some_and(|(own, traded)| own != traded);
     }
 
     /// Returns whether an order's instrument may be the same as a position's. Errs towards `true`.
-    pub(crate) fn may_be_same(&self, symbol: &str, other: &Self, other_symbol: &str) -> bool {
+    pub(crate) fn may_be_same_instrument(
+        &self,
+        symbol: &str,
+        other: &Self,
+        other_symbol: &str,
+    ) -> bool {
         // Crypto orders are for a pair and positions are in a coin, so their ids may differ.
         let ids = self.id.as_ref().zip(other.id.as_ref());
-        if let Some((own, others)) = ids.filter(|_| self.class != AssetClass::Crypto) {
+        if let Some((own, others)) = ids.filter(|_| self.asset_class != AssetClass::Crypto) {
             return own == others;
         }
         match (self.is_tradable(), other.is_tradable()) {
             (true, true) => symbol == other_symbol,
-            (false, false) => self.class == other.class || self.class == AssetClass::Other,
+            (false, false) => {
+                self.asset_class == other.asset_class || self.asset_class == AssetClass::Other
+            }
             _ => false,
         }
     }
@@ -103,9 +114,9 @@ impl Instrument {
         if !self.is_tradable() {
             object["instrument"] = json!({
                 "id": self.id,
-                "assetClass": self.class.name(),
+                "assetClass": self.asset_class.name(),
                 "currency": self.currency,
-                "multiplier": self.multiplier.map(decimal_to_json),
+                "multiplier": self.contract_multiplier.map(decimal_to_json),
             });
         }
     }
@@ -119,7 +130,7 @@ pub(crate) enum OptionRight {
 
 /// Returns whether `stock` is the underlying of `option`, by symbol. The OCC root for `BRK.B` is
 /// `BRKB`, Interactive Brokers writes `BRK B`, and an adjusted option's root ends in a digit.
-pub(crate) fn is_option_on(option: &str, stock: &str) -> bool {
+pub(crate) fn is_option_on_stock(option: &str, stock: &str) -> bool {
     let mut words = option.split(|c: char| !c.is_ascii_alphabetic());
     let root = words.next().unwrap_or_default();
     root == stock.replace('.', "") || stock.split('.').next() == Some(root)
@@ -127,7 +138,7 @@ pub(crate) fn is_option_on(option: &str, stock: &str) -> bool {
 
 /// Parses call or put from an OCC symbol (`AAPL 300118C00250000`) or a description
 /// (`AAPL JAN2030 250 C`).
-pub(crate) fn option_right(option: &str) -> Option<OptionRight> {
+pub(crate) fn parse_option_right(option: &str) -> Option<OptionRight> {
     let are_digits = |bytes: &[u8]| bytes.iter().all(u8::is_ascii_digit);
     let mut windows = option.as_bytes().windows(15);
     let occ = windows.find(|it| are_digits(&it[..6]) && are_digits(&it[7..]));
@@ -143,10 +154,10 @@ pub(crate) fn option_right(option: &str) -> Option<OptionRight> {
 mod tests {
     use super::*;
 
-    fn instrument(id: Option<&str>, class: AssetClass, currency: &str) -> Instrument {
+    fn build_instrument(id: Option<&str>, asset_class: AssetClass, currency: &str) -> Instrument {
         Instrument {
             id: id.map(str::to_owned),
-            class,
+            asset_class,
             currency: Some(currency.into()),
             ..Instrument::default()
         }
@@ -154,25 +165,31 @@ mod tests {
 
     #[test]
     fn only_the_us_listing_of_a_stock_is_tradable() {
-        assert!(!instrument(None, AssetClass::Stock, "CAD").is_tradable());
-        assert!(!instrument(None, AssetClass::Option, USD).is_tradable());
-        let mut in_london = instrument(Some("1"), AssetClass::Stock, USD);
-        in_london.compare_listing(Some("1"));
-        in_london.compare_listing(None);
+        assert!(!build_instrument(None, AssetClass::Stock, "CAD").is_tradable());
+        assert!(!build_instrument(None, AssetClass::Option, USD).is_tradable());
+        let mut in_london = build_instrument(Some("1"), AssetClass::Stock, USD);
+        in_london.mark_if_different_listing(Some("1"));
+        in_london.mark_if_different_listing(None);
         assert!(in_london.is_tradable());
-        in_london.compare_listing(Some("2"));
+        in_london.mark_if_different_listing(Some("2"));
         assert!(!in_london.is_tradable());
     }
 
     #[test]
-    fn ids_take_precedence_over_symbols() {
-        let telus = instrument(Some("1"), AssetClass::Stock, "CAD");
-        let att = instrument(Some("2"), AssetClass::Stock, USD);
-        assert!(!att.may_be_same("T", &telus, "T") && telus.may_be_same("T", &telus, "T"));
+    fn instruments_are_matched_by_id_before_symbol() {
+        let telus = build_instrument(Some("1"), AssetClass::Stock, "CAD");
+        let att = build_instrument(Some("2"), AssetClass::Stock, USD);
+        assert!(
+            !att.may_be_same_instrument("T", &telus, "T")
+                && telus.may_be_same_instrument("T", &telus, "T")
+        );
         let own = Instrument::default();
-        assert!(own.may_be_same("T", &att, "T") && !own.may_be_same("T", &telus, "T"));
-        let coin = |id| instrument(Some(id), AssetClass::Crypto, USD);
-        assert!(coin("pair").may_be_same("BTC/USD", &coin("coin"), "BTCUSD"));
+        assert!(
+            own.may_be_same_instrument("T", &att, "T")
+                && !own.may_be_same_instrument("T", &telus, "T")
+        );
+        let coin = |id| build_instrument(Some(id), AssetClass::Crypto, USD);
+        assert!(coin("pair").may_be_same_instrument("BTC/USD", &coin("coin"), "BTCUSD"));
     }
 
     #[test]
@@ -187,9 +204,9 @@ mod tests {
             ("C", "C", None),
             ("É", "", None),
         ] {
-            assert!(is_option_on(option, stock), "{option}");
-            assert_eq!(option_right(option), right, "{option}");
+            assert!(is_option_on_stock(option, stock), "{option}");
+            assert_eq!(parse_option_right(option), right, "{option}");
         }
-        assert!(!is_option_on("AAPL300118C00250000", "AA"));
+        assert!(!is_option_on_stock("AAPL300118C00250000", "AA"));
     }
 }

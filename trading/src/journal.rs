@@ -31,7 +31,7 @@ const ARCHIVE_FILE: &str = "archive";
 const COMPACTION_TEMP_FILE: &str = "orders.new";
 /// First line of the journal. Versions are numbered 1, 2, 4 so that a single flipped bit cannot
 /// turn one valid version into another.
-const HEADER: &str = "tidings-trader orders 4\n";
+const FORMAT_HEADER_LINE: &str = "tidings-trader orders 4\n";
 /// Headers of earlier versions, which had fewer event types and are still readable.
 const LEGACY_HEADERS: [&str; 2] = ["tidings-trader orders 1\n", "tidings-trader orders 2\n"];
 /// Smallest unit that a disk writes atomically.
@@ -41,11 +41,11 @@ const MAX_BATCH_RECORDS: usize = 1_000;
 
 /// Error from opening the journal.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JournalError {
+pub(crate) enum JournalOpenError {
     #[error("{path}: {error}")]
     Io { path: PathBuf, error: io::Error },
     #[error("{0} is in use by another process")]
-    InUse(PathBuf),
+    LockedByAnotherProcess(PathBuf),
     #[error("{0} has an unknown format: a newer version may have written it")]
     UnknownFormat(PathBuf),
     #[error(
@@ -55,9 +55,9 @@ pub(crate) enum JournalError {
     Corrupt { path: PathBuf, line: usize },
 }
 
-impl JournalError {
+impl JournalOpenError {
     /// Returns a closure that wraps an I/O error with `path`.
-    fn io_at(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+    fn io_error_mapper(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |error| Self::Io {
             path: path.to_owned(),
             error,
@@ -72,14 +72,14 @@ pub(crate) struct JournalWriteError;
 
 /// Pairs of account name and order id. Ids alone are not unique, since those of a removed account
 /// can be reused.
-type OrderKeys = BTreeSet<(String, String)>;
+type AccountAndOrderIds = BTreeSet<(String, String)>;
 
 /// Command for the writer thread.
 enum WriterCommand {
-    Write(Box<JournalRecord>),
+    WriteRecord(Box<JournalRecord>),
     Flush,
     /// Compacts the journal by moving these orders to the archive.
-    Archive(OrderKeys),
+    ArchiveOrders(AccountAndOrderIds),
 }
 
 /// A command and the channel that reports whether it succeeded.
@@ -88,36 +88,37 @@ type QueuedCommand = (WriterCommand, oneshot::Sender<bool>);
 /// Handle to the journal's writer thread. Records are written in call order.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
-    commands: Sender<QueuedCommand>,
+    command_sender: Sender<QueuedCommand>,
     path: PathBuf,
-    /// Closed when the writer thread stops after a disk failure.
-    writer_alive: watch::Receiver<()>,
+    /// Channel that closes when the writer thread stops after a disk failure.
+    writer_stopped_receiver: watch::Receiver<()>,
 }
 
 impl Journal {
     /// Opens the journal in `dir`, and returns it with its records.
-    pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<JournalRecord>), JournalError> {
+    pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<JournalRecord>), JournalOpenError> {
         let path = dir.join(JOURNAL_FILE);
-        let failed = JournalError::io_at(&path);
+        let failed = JournalOpenError::io_error_mapper(&path);
         fs::create_dir_all(dir).map_err(failed)?;
-        let mut file = open(&path).map_err(failed)?;
+        let mut file = open_or_create_file(&path).map_err(failed)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            return Err(JournalError::InUse(path));
+            return Err(JournalOpenError::LockedByAnotherProcess(path));
         }
         let (records, valid_len) = read_records(&path, &file)?;
         file.set_len(valid_len)
             .and_then(|()| file.seek(io::SeekFrom::End(0)))
             .map_err(failed)?;
         if valid_len == 0 {
-            file.write_all(HEADER.as_bytes()).map_err(failed)?;
+            file.write_all(FORMAT_HEADER_LINE.as_bytes())
+                .map_err(failed)?;
         }
         // Upgrade the header, so that older versions refuse the file.
-        let marked = file.write_all_at(HEADER.as_bytes(), 0);
+        let marked = file.write_all_at(FORMAT_HEADER_LINE.as_bytes(), 0);
         marked.map_err(failed)?;
         file.sync_all().map_err(failed)?;
         sync_dir(dir).map_err(failed)?;
-        let (commands, queue) = channel();
-        let (alive_tx, writer_alive) = watch::channel(());
+        let (command_sender, queue) = channel();
+        let (alive_tx, writer_stopped_receiver) = watch::channel(());
         let dir = dir.to_owned();
         let write = move || {
             if let Err(error) = run_writer(file, &dir, &queue) {
@@ -130,9 +131,9 @@ impl Journal {
             .spawn(write)
             .map_err(failed)?;
         let journal = Self {
-            commands,
+            command_sender,
             path: path.clone(),
-            writer_alive,
+            writer_stopped_receiver,
         };
         Ok((journal, records))
     }
@@ -142,62 +143,64 @@ impl Journal {
         &self,
         record: JournalRecord,
     ) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
-        let written = self.enqueue(WriterCommand::Write(Box::new(record)));
+        let written = self.enqueue_command(WriterCommand::WriteRecord(Box::new(record)));
         async { written.await.map(drop) }
     }
 
     /// Resolves once all previously queued records are durable.
-    pub(crate) fn flushed(&self) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
-        let flushed = self.enqueue(WriterCommand::Flush);
+    pub(crate) fn wait_until_flushed(
+        &self,
+    ) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
+        let flushed = self.enqueue_command(WriterCommand::Flush);
         async { flushed.await.map(drop) }
     }
 
     /// Compacts the journal by moving orders to the archive. Resolves to `false` if that failed but
     /// the journal is still usable.
-    pub(crate) fn archive(
+    pub(crate) fn archive_orders(
         &self,
-        orders: OrderKeys,
+        orders: AccountAndOrderIds,
     ) -> impl Future<Output = Result<bool, JournalWriteError>> + use<> {
-        self.enqueue(WriterCommand::Archive(orders))
+        self.enqueue_command(WriterCommand::ArchiveOrders(orders))
     }
 
-    fn enqueue(
+    fn enqueue_command(
         &self,
         task: WriterCommand,
     ) -> impl Future<Output = Result<bool, JournalWriteError>> + use<> {
         let (done, ready) = oneshot::channel();
         // If the writer thread is gone, the sender is dropped and the future fails.
-        let _ = self.commands.send((task, done));
+        let _ = self.command_sender.send((task, done));
         async { ready.await.map_err(|_| JournalWriteError) }
     }
 
     /// Resolves when a journal write has failed.
     pub(crate) async fn wait_for_failure(&self) {
-        let _ = self.writer_alive.clone().changed().await;
+        let _ = self.writer_stopped_receiver.clone().changed().await;
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_or_create_file(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     options.mode(0o600).open(path)
 }
 
 /// Reads all records. Also returns the length of the file's valid prefix.
-fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), JournalError> {
+fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), JournalOpenError> {
     let mut lines = BufReader::new(file);
     let (mut records, mut valid_len) = (Vec::new(), 0);
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();
         let read = lines.read_until(b'\n', &mut line);
-        let length = read.map_err(JournalError::io_at(path))?;
+        let length = read.map_err(JournalOpenError::io_error_mapper(path))?;
         if length == 0 {
             break;
         }
         let path = path.to_owned();
         match line.strip_suffix(b"\n") {
-            None if number > 1 || HEADER.as_bytes().starts_with(&line) => {
+            None if number > 1 || FORMAT_HEADER_LINE.as_bytes().starts_with(&line) => {
                 log::write(format_args!(
                     "{} is truncated in line {number}; dropping its last write",
                     path.display()
@@ -205,7 +208,7 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
                 break;
             }
             Some(_) if number == 1 && is_known_header(&line) => {}
-            _ if number == 1 => return Err(JournalError::UnknownFormat(path)),
+            _ if number == 1 => return Err(JournalOpenError::UnknownFormat(path)),
             whole => match whole.and_then(decode_line) {
                 Some(found) => records.extend(found),
                 None if has_unwritten_sectors(&line, valid_len) && is_at_eof(&mut lines) => {
@@ -215,7 +218,7 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
                     ));
                     break;
                 }
-                None => return Err(JournalError::Corrupt { path, line: number }),
+                None => return Err(JournalOpenError::Corrupt { path, line: number }),
             },
         }
         valid_len += length as u64;
@@ -224,7 +227,7 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
 }
 
 fn is_known_header(line: &[u8]) -> bool {
-    let all = LEGACY_HEADERS.iter().chain([&HEADER]);
+    let all = LEGACY_HEADERS.iter().chain([&FORMAT_HEADER_LINE]);
     all.into_iter().any(|format| line == format.as_bytes())
 }
 
@@ -257,18 +260,18 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
         let mut old = BTreeSet::new();
         for task in tasks {
             match task {
-                WriterCommand::Write(record) => records.push(*record),
+                WriterCommand::WriteRecord(record) => records.push(*record),
                 WriterCommand::Flush => {}
-                WriterCommand::Archive(orders) => old.extend(orders),
+                WriterCommand::ArchiveOrders(orders) => old.extend(orders),
             }
         }
         if !records.is_empty() {
-            file.write_all(&encoded_line(&records)?)?;
+            file.write_all(&encode_line(&records)?)?;
             file.sync_data()?;
         }
         let mut is_done = true;
         if !old.is_empty() {
-            match archive(&file, dir, &old) {
+            match move_orders_to_archive(&file, dir, &old) {
                 Ok(new) => {
                     file = new;
                     // Until the directory is synced, a crash could bring back the old journal.
@@ -291,7 +294,7 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
     Ok(())
 }
 
-fn encoded_line(records: &[JournalRecord]) -> io::Result<Vec<u8>> {
+fn encode_line(records: &[JournalRecord]) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(records)?;
     let mut encoded_line = format!("{:08x} ", crc32fast::hash(&json)).into_bytes();
     encoded_line.extend(json);
@@ -300,24 +303,29 @@ fn encoded_line(records: &[JournalRecord]) -> io::Result<Vec<u8>> {
 }
 
 /// Moves orders from the journal to the archive. Returns the compacted journal file.
-fn archive(mut journal: &File, dir: &Path, orders: &OrderKeys) -> io::Result<File> {
+fn move_orders_to_archive(
+    mut journal: &File,
+    dir: &Path,
+    orders: &AccountAndOrderIds,
+) -> io::Result<File> {
     journal.rewind()?;
-    let broken = |error: JournalError| io::Error::other(error.to_string());
+    let broken = |error: JournalOpenError| io::Error::other(error.to_string());
     let records = read_records(&dir.join(JOURNAL_FILE), journal).map_err(broken);
     journal.seek(io::SeekFrom::End(0))?;
-    let is_old =
-        |record: &JournalRecord| orders.contains(&(record.account.clone(), record.order.clone()));
+    let is_old = |record: &JournalRecord| {
+        orders.contains(&(record.account_name.clone(), record.order_id.clone()))
+    };
     let (old, retained): (Vec<JournalRecord>, Vec<JournalRecord>) =
         records?.0.into_iter().partition(is_old);
 
     let path = dir.join(ARCHIVE_FILE);
-    let mut file = open(&path)?;
+    let mut file = open_or_create_file(&path)?;
     // The archive's last write may have been torn.
-    let valid_len = last_line_end(&file)?;
+    let valid_len = last_complete_line_end(&file)?;
     file.set_len(valid_len)?;
     append_records(&mut file, &old)?;
     let path = dir.join(COMPACTION_TEMP_FILE);
-    let mut new = open(&path)?;
+    let mut new = open_or_create_file(&path)?;
     new.set_len(0)?;
     append_records(&mut new, &retained)?;
     flock(&new, FlockOperation::NonBlockingLockExclusive)?;
@@ -326,7 +334,7 @@ fn archive(mut journal: &File, dir: &Path, orders: &OrderKeys) -> io::Result<Fil
 }
 
 /// Returns the offset just past the last complete line.
-fn last_line_end(file: &File) -> io::Result<u64> {
+fn last_complete_line_end(file: &File) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     let mut block = [0; 1 << 16];
     while end > 0 {
@@ -344,10 +352,10 @@ fn last_line_end(file: &File) -> io::Result<u64> {
 /// Appends records in batches and fsyncs. Writes the header if the file is empty.
 fn append_records(file: &mut File, records: &[JournalRecord]) -> io::Result<()> {
     if file.seek(io::SeekFrom::End(0))? == 0 {
-        file.write_all(HEADER.as_bytes())?;
+        file.write_all(FORMAT_HEADER_LINE.as_bytes())?;
     }
     for records in records.chunks(MAX_BATCH_RECORDS) {
-        file.write_all(&encoded_line(records)?)?;
+        file.write_all(&encode_line(records)?)?;
     }
     file.sync_all()
 }

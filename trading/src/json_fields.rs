@@ -5,7 +5,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::order_types::{
-    BracketExits, OrderType, Side, TimeInForce, TrailOffset, limit_at, stop_at,
+    BracketExits, OrderType, Side, TimeInForce, TrailingStopOffset, limit_order_with_price,
+    stop_order_with_price,
 };
 
 /// Maximum order price in dollars. Even at the maximum quantity, no order value comes near
@@ -37,12 +38,12 @@ impl TryFrom<Value> for JsonDecimal {
 #[derive(Clone, Copy)]
 pub(crate) struct PriceField<'a> {
     pub(crate) name: &'a str,
-    pub(crate) number: Option<JsonDecimal>,
+    pub(crate) price: Option<JsonDecimal>,
 }
 
 impl<'a> PriceField<'a> {
-    pub(crate) fn new(name: &'a str, number: Option<JsonDecimal>) -> Self {
-        Self { name, number }
+    pub(crate) fn new(name: &'a str, price: Option<JsonDecimal>) -> Self {
+        Self { name, price }
     }
 }
 
@@ -71,18 +72,18 @@ pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, String> {
         .ok_or_else(|| format!("unknown time in force {name:?}: expected day, gtc, ioc or fok"))
 }
 
-pub(crate) fn order_type(
+pub(crate) fn parse_order_type(
     name: &str,
     limit: PriceField<'_>,
     stop: PriceField<'_>,
 ) -> Result<OrderType, String> {
     match name {
         "market" => Ok(OrderType::Market),
-        "limit" => Ok(limit_at(parse_price(limit)?)),
-        "stop" => Ok(stop_at(parse_price(stop)?)),
+        "limit" => Ok(limit_order_with_price(parse_price(limit)?)),
+        "stop" => Ok(stop_order_with_price(parse_price(stop)?)),
         "stop_limit" => Ok(OrderType::StopLimit {
-            stop: parse_price(stop)?,
-            limit: parse_price(limit)?,
+            stop_price: parse_price(stop)?,
+            limit_price: parse_price(limit)?,
         }),
         other => Err(format!(
             "unknown order type {other:?}: expected market, limit, stop or stop_limit"
@@ -91,16 +92,16 @@ pub(crate) fn order_type(
 }
 
 /// Parses a trailing stop from either a dollar amount or a percentage.
-pub(crate) fn trailing_stop(
+pub(crate) fn parse_trailing_stop(
     amount: PriceField<'_>,
     percent: PriceField<'_>,
 ) -> Result<OrderType, String> {
-    let trail = match (amount.number, percent.number) {
-        (Some(_), None) => TrailOffset::Amount(parse_price(amount)?),
+    let trail = match (amount.price, percent.price) {
+        (Some(_), None) => TrailingStopOffset::Amount(parse_price(amount)?),
         (None, Some(JsonDecimal(part))) => {
             let is_valid = part > Decimal::ZERO && part < Decimal::ONE_HUNDRED && part.scale() <= 2;
             match is_valid {
-                true => TrailOffset::Percent(part),
+                true => TrailingStopOffset::Percent(part),
                 false => {
                     let name = percent.name;
                     return Err(format!(
@@ -121,8 +122,8 @@ pub(crate) fn trailing_stop(
 
 /// Validates a price: whole cents, or hundredths of a cent below one dollar.
 pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
-    let PriceField { name, number } = field;
-    let JsonDecimal(price) = number.ok_or_else(|| format!("{name} is required"))?;
+    let PriceField { name, price } = field;
+    let JsonDecimal(price) = price.ok_or_else(|| format!("{name} is required"))?;
     let digits = if price < Decimal::ONE { 4 } else { 2 };
     match price.scale() <= digits {
         _ if price <= Decimal::ZERO => Err(format!("{name} must be above 0")),
@@ -135,7 +136,7 @@ pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
 }
 
 /// Validates the exits of a position that is opened on `side`.
-pub(crate) fn bracket_exits(
+pub(crate) fn parse_bracket_exits(
     side: Side,
     profit: PriceField<'_>,
     stop: PriceField<'_>,
@@ -143,12 +144,12 @@ pub(crate) fn bracket_exits(
 ) -> Result<BracketExits, String> {
     let (names, limit) = (
         (profit.name, stop.name),
-        limit.number.map(|_| parse_price(limit)).transpose()?,
+        limit.price.map(|_| parse_price(limit)).transpose()?,
     );
-    let (profit, stop) = (parse_price(profit)?, parse_price(stop)?);
+    let (profit, stop_price) = (parse_price(profit)?, parse_price(stop)?);
     let is_valid = match side {
-        Side::Buy => profit > stop,
-        Side::Sell => profit < stop,
+        Side::Buy => profit > stop_price,
+        Side::Sell => profit < stop_price,
     };
     if !is_valid {
         return Err(format!(
@@ -157,10 +158,13 @@ pub(crate) fn bracket_exits(
         ));
     }
     Ok(BracketExits {
-        take_profit: limit_at(profit),
+        take_profit: limit_order_with_price(profit),
         stop_loss: match limit {
-            None => stop_at(stop),
-            Some(limit) => OrderType::StopLimit { stop, limit },
+            None => stop_order_with_price(stop_price),
+            Some(limit_price) => OrderType::StopLimit {
+                stop_price,
+                limit_price,
+            },
         },
     })
 }

@@ -15,8 +15,8 @@ use rust_decimal::Decimal;
 use time::Date;
 
 use crate::{
-    fees::{Charge, Fee},
-    hours::to_new_york,
+    fees::{BrokerCharge, TradeFee},
+    hours::to_new_york_time,
     instrument::Instrument,
     order_types::Side,
     timestamp,
@@ -29,22 +29,22 @@ mod fee_allocation;
 mod profit;
 mod replay;
 
-pub(crate) use cost_basis::{Holdings, POSITION_LAG_MS};
-pub(crate) use dates::OwnFills;
-pub(crate) use fee_allocation::assign_fees;
-pub(crate) use profit::compute_entries;
+pub(crate) use cost_basis::{HoldingsSnapshot, MAX_POSITION_LAG_MS};
+pub(crate) use dates::TraderFillsByOrder;
+pub(crate) use fee_allocation::assign_fees_to_trades;
+pub(crate) use profit::compute_ledger_entries;
 pub(crate) use replay::JournalReplay;
 
 /// One trade in the ledger: a quantity of an order filled at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trade {
     /// Unix time in ms: the broker's if known, otherwise when the trade was first seen.
-    pub(crate) at: u64,
+    pub(crate) traded_at: u64,
     /// For our own trades, the local times at which the order was sent and the trade was first
     /// seen.
-    pub(crate) local_bounds: Option<(u64, u64)>,
+    pub(crate) sent_and_first_seen_at: Option<(u64, u64)>,
     pub(crate) id: String,
-    pub(crate) order: String,
+    pub(crate) order_id: String,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
     pub(crate) side: Side,
@@ -52,12 +52,12 @@ pub(crate) struct Trade {
     /// Quantity times price, without a multiplier.
     pub(crate) cost: Decimal,
     /// The order's cumulative quantity after this trade.
-    pub(crate) filled: Decimal,
+    pub(crate) cumulative_quantity: Decimal,
     /// Whether the trade was made in the broker's app or by the broker itself.
-    pub(crate) is_external: bool,
+    pub(crate) is_from_external_order: bool,
     /// Whether the order was close-only.
-    pub(crate) only_closes: bool,
-    pub(crate) fee: Fee,
+    pub(crate) is_close_only: bool,
+    pub(crate) fee: TradeFee,
 }
 
 /// All trades of an account.
@@ -71,7 +71,8 @@ pub(crate) struct Ledger {
 #[derive(Clone, Debug)]
 pub(crate) struct LedgerEntry {
     pub(crate) trade: Trade,
-    /// `None` if the trade closes nothing, or for the reason in `unknown_pnl_reason`.
+    /// Realized profit or loss. `None` if the trade closes nothing, or for the reason in
+    /// `unknown_pnl_reason`.
     pub(crate) realized_pnl: Option<Decimal>,
     /// Realized profit less opening and closing fees. `None` if any fee is unknown.
     pub(crate) net_pnl: Option<Decimal>,
@@ -82,21 +83,21 @@ pub(crate) struct LedgerEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UnknownPnlReason {
     #[error("cost basis unknown: the shares were held before the first known trade")]
-    HeldBefore,
+    HeldBeforeFirstKnownTrade,
     #[error("cost basis unknown: the position changed without a trade (a split or a transfer)")]
-    PositionChanged,
+    PositionChangedWithoutTrade,
     #[error("not known yet: the broker's position does not match the latest trades")]
-    Unconfirmed,
+    BrokerPositionMismatch,
     #[error("profits are computed only for US stocks")]
-    Instrument,
+    UnsupportedInstrument,
 }
 
 /// An account's trades, oldest first, and its fees.
 #[derive(Debug)]
-pub(crate) struct Statement {
-    pub(crate) account: String,
+pub(crate) struct AccountStatement {
+    pub(crate) account_name: String,
     pub(crate) entries: Vec<LedgerEntry>,
-    pub(crate) charges: Vec<Charge>,
+    pub(crate) charges: Vec<BrokerCharge>,
 }
 
 impl Trade {
@@ -111,10 +112,11 @@ impl Trade {
         }
     }
 
-    /// Returns the trade's time on the local clock, by clamping it to `local_bounds`.
-    fn local_time(&self) -> u64 {
-        let (sent, report) = self.local_bounds.unwrap_or((0, u64::MAX));
-        self.at.max(sent).min(report)
+    /// Returns the trade's time on the local clock, by clamping the broker's time to
+    /// `sent_and_first_seen_at`.
+    fn local_clock_timestamp_ms(&self) -> u64 {
+        let (sent, report) = self.sent_and_first_seen_at.unwrap_or((0, u64::MAX));
+        self.traded_at.max(sent).min(report)
     }
 }
 
@@ -136,36 +138,36 @@ impl LedgerEntry {
     }
 }
 
-impl Statement {
+impl AccountStatement {
     /// Keeps only one year's entries and charges. Profits are unchanged, even if based on earlier
     /// years' purchases.
     pub(crate) fn retain_year(&mut self, year: i32) {
         self.entries
-            .retain(|entry| trading_day(entry.trade.at).year() == year);
+            .retain(|entry| new_york_date(entry.trade.traded_at).year() == year);
         self.charges
-            .retain(|charge| trading_day(charge.at).year() == year);
+            .retain(|charge| new_york_date(charge.charged_at).year() == year);
     }
 }
 
 /// Returns the date in New York, which determines the year of a trade or charge.
-pub(crate) fn trading_day(at: u64) -> Date {
-    to_new_york(timestamp::from_ms(at)).date()
+pub(crate) fn new_york_date(at: u64) -> Date {
+    to_new_york_time(timestamp::from_unix_ms(at)).date()
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn trade(at: u64, side: Side, quantity: i64, price: i64) -> Trade {
+    pub(crate) fn build_trade(traded_at: u64, side: Side, quantity: i64, price: i64) -> Trade {
         Trade {
-            at,
-            id: format!("{at}:{quantity}"),
-            order: at.to_string(),
+            traded_at,
+            id: format!("{traded_at}:{quantity}"),
+            order_id: traded_at.to_string(),
             symbol: "AAPL".into(),
             side,
             quantity: quantity.into(),
             cost: (quantity * price).into(),
-            filled: quantity.into(),
+            cumulative_quantity: quantity.into(),
             ..Trade::default()
         }
     }

@@ -13,10 +13,11 @@ use serde_json::{Value, json};
 use crate::{
     json_fields::{self, JsonDecimal, decimal_to_json},
     order::OrderRequest,
-    order_types::{OrderType, Side, TrailOffset},
+    order_types::{OrderType, Side, TrailingStopOffset},
 };
 
-/// The settings in `accounts.NAME.limits`. The aliases are their names in the API.
+/// Per-account risk limits, set in `accounts.NAME.limits`. Fields also accept the camelCase names
+/// that the HTTP API uses.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RiskLimits {
@@ -41,43 +42,43 @@ pub(crate) struct RiskLimits {
 
 /// Broker data needed to check an order against the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RequiredData {
+pub(crate) struct RequiredBrokerData {
     /// Whether the account's positions are needed.
-    pub(crate) account: bool,
+    pub(crate) needs_positions: bool,
     /// Whether today's profit is needed.
-    pub(crate) day_change: bool,
-    pub(crate) price: bool,
+    pub(crate) needs_daily_pnl: bool,
+    pub(crate) needs_last_price: bool,
 }
 
 /// Broker data for a risk check. A field is `None` if the broker did not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RiskInputs {
+pub(crate) struct RiskCheckInputs {
     /// Last price of the symbol.
-    pub(crate) price: Option<Decimal>,
+    pub(crate) last_price: Option<Decimal>,
     /// Quantity that the order can trade without opening a position, even if all other orders fill.
-    pub(crate) closable: Option<Decimal>,
+    pub(crate) closable_quantity: Option<Decimal>,
     /// Today's profit, excluding deposits and withdrawals.
-    pub(crate) day_change: Option<Decimal>,
+    pub(crate) daily_pnl: Option<Decimal>,
 }
 
-impl RiskInputs {
+impl RiskCheckInputs {
     /// Returns whether an order is known only to reduce a position. A bracket never qualifies,
     /// since its exits would reopen one.
     pub(crate) fn only_reduces_position(&self, request: &OrderRequest) -> bool {
-        request.exits.is_none()
+        request.bracket_exits.is_none()
             && self
-                .closable
+                .closable_quantity
                 .is_some_and(|closable| request.quantity <= closable)
     }
 }
 
 /// Kind of request being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CheckKind {
+pub(crate) enum RiskCheckKind {
     /// A new or replacement order.
-    Order,
+    NewOrReplacedOrder,
     /// New prices for a bracket's exit.
-    Exit,
+    ExitPriceChange,
 }
 
 impl RiskLimits {
@@ -105,35 +106,42 @@ impl RiskLimits {
         })
     }
 
-    pub(crate) fn required_data(
+    pub(crate) fn required_broker_data(
         &self,
         request: &OrderRequest,
-        check_kind: CheckKind,
-    ) -> RequiredData {
-        let is_order = check_kind == CheckKind::Order;
-        let has_limit_price =
-            matches!(request.kind, OrderType::Limit { .. }) || request.exits.is_some();
+        check_kind: RiskCheckKind,
+    ) -> RequiredBrokerData {
+        let is_order = check_kind == RiskCheckKind::NewOrReplacedOrder;
+        let has_limit_price = matches!(request.order_type, OrderType::Limit { .. })
+            || request.bracket_exits.is_some();
         let is_value_known = notional_value(request, None).is_some();
-        RequiredData {
-            account: is_order
-                && (self.day_loss.is_some() || self.symbol_violation(&request.symbol).is_some()),
-            day_change: is_order && self.day_loss.is_some(),
-            price: self.price_percent.is_some() && has_limit_price
+        RequiredBrokerData {
+            needs_positions: is_order
+                && (self.day_loss.is_some()
+                    || self.symbol_rejection_reason(&request.symbol).is_some()),
+            needs_daily_pnl: is_order && self.day_loss.is_some(),
+            needs_last_price: self.price_percent.is_some() && has_limit_price
                 || is_order && self.order_value.is_some() && !is_value_known,
         }
     }
 
     /// Rejects an order that exceeds a limit or cannot be checked against it.
-    pub(crate) fn check(
+    pub(crate) fn check_order(
         &self,
         request: &OrderRequest,
-        check_kind: CheckKind,
-        inputs: &RiskInputs,
+        check_kind: RiskCheckKind,
+        inputs: &RiskCheckInputs,
     ) -> Result<(), String> {
         let symbol = &request.symbol;
-        let price = inputs.price.filter(|price| *price > Decimal::ZERO);
-        if check_kind == CheckKind::Exit {
-            return self.check_price(request, request.side, request.kind, check_kind, price);
+        let price = inputs.last_price.filter(|price| *price > Decimal::ZERO);
+        if check_kind == RiskCheckKind::ExitPriceChange {
+            return self.check_limit_price(
+                request,
+                request.side,
+                request.order_type,
+                check_kind,
+                price,
+            );
         }
         if let Some(JsonDecimal(max)) = self.order_shares
             && request.quantity > max
@@ -146,7 +154,7 @@ impl RiskLimits {
         if let Some(JsonDecimal(max)) = self.order_value {
             let value = notional_value(request, price);
             let value = value.ok_or_else(|| {
-                missing_data_error("order_value", max, &format!("the price of {symbol}"))
+                missing_broker_data_error("order_value", max, &format!("the price of {symbol}"))
             })?;
             if value > max {
                 let value = value.round_dp(2).normalize();
@@ -155,26 +163,27 @@ impl RiskLimits {
                 ));
             }
         }
-        self.check_price(request, request.side, request.kind, check_kind, price)?;
+        self.check_limit_price(request, request.side, request.order_type, check_kind, price)?;
         // Exits of a priced entry were already validated against the entry price.
-        if let (Some(exits), OrderType::Market) = (request.exits, request.kind) {
-            self.check_price(
+        if let (Some(exits), OrderType::Market) = (request.bracket_exits, request.order_type) {
+            self.check_limit_price(
                 request,
                 request.side.opposite(),
                 exits.take_profit,
-                CheckKind::Exit,
+                RiskCheckKind::ExitPriceChange,
                 price,
             )?;
         }
         if inputs.only_reduces_position(request) {
             return Ok(());
         }
-        if let Some(reason) = self.symbol_violation(symbol) {
+        if let Some(reason) = self.symbol_rejection_reason(symbol) {
             return Err(reason);
         }
         if let Some(JsonDecimal(max)) = self.day_loss {
-            let lost = inputs.day_change.map(|change| -change);
-            let lost = lost.ok_or_else(|| missing_data_error("day_loss", max, "today's loss"))?;
+            let lost = inputs.daily_pnl.map(|change| -change);
+            let lost =
+                lost.ok_or_else(|| missing_broker_data_error("day_loss", max, "today's loss"))?;
             if lost >= max {
                 let lost = lost.round_dp(2).normalize();
                 return Err(format!(
@@ -187,34 +196,34 @@ impl RiskLimits {
 
     /// Rejects a limit price too far from the last price. An exit may be any distance away on the
     /// favorable side.
-    fn check_price(
+    fn check_limit_price(
         &self,
         request: &OrderRequest,
         side: Side,
         kind: OrderType,
-        check_kind: CheckKind,
+        check_kind: RiskCheckKind,
         price: Option<Decimal>,
     ) -> Result<(), String> {
-        let (Some(JsonDecimal(max)), OrderType::Limit { limit }) = (self.price_percent, kind)
+        let (Some(JsonDecimal(max)), OrderType::Limit { limit_price }) = (self.price_percent, kind)
         else {
             return Ok(());
         };
         let symbol = &request.symbol;
         let price = price.ok_or_else(|| {
-            missing_data_error("price_percent", max, &format!("the price of {symbol}"))
+            missing_broker_data_error("price_percent", max, &format!("the price of {symbol}"))
         })?;
-        let is_waiting = (limit - price) * side.closed_position_sign() >= Decimal::ZERO;
-        let ratio = (limit - price)
+        let is_waiting = (limit_price - price) * side.sign_of_position_to_close() >= Decimal::ZERO;
+        let ratio = (limit_price - price)
             .abs()
             .checked_div(price)
             .unwrap_or(Decimal::MAX);
         let distance = ratio.saturating_mul(Decimal::ONE_HUNDRED);
-        if distance <= max || (check_kind == CheckKind::Exit && is_waiting) {
+        if distance <= max || (check_kind == RiskCheckKind::ExitPriceChange && is_waiting) {
             return Ok(());
         }
         let (distance, price) = (distance.round_dp(2).normalize(), price.normalize());
         Err(format!(
-            "limits.price_percent is {max}, and {limit} is {distance} % from the last price, {price}"
+            "limits.price_percent is {max}, and {limit_price} is {distance} % from the last price, {price}"
         ))
     }
 
@@ -223,7 +232,7 @@ impl RiskLimits {
     ///
     /// If any limits are set, a prompt about price, quantity or value is confirmed only when the
     /// corresponding limit is set. Size prompts never block a closing order.
-    pub(crate) fn allows_confirmation(&self, message_id: &str, only_closes: bool) -> bool {
+    pub(crate) fn may_confirm_broker_prompt(&self, message_id: &str, only_closes: bool) -> bool {
         let has_size_limit = self.order_shares.is_some() || self.order_value.is_some();
         let limit = match message_id {
             "o163" if only_closes && !has_size_limit => return true,
@@ -240,7 +249,7 @@ impl RiskLimits {
     }
 
     /// Returns why a symbol may not be traded, if it may not.
-    fn symbol_violation(&self, symbol: &str) -> Option<String> {
+    fn symbol_rejection_reason(&self, symbol: &str) -> Option<String> {
         let has = |all: &[String]| all.iter().any(|one| one.eq_ignore_ascii_case(symbol));
         if self.no_symbols.as_deref().is_some_and(has) {
             return Some(format!("limits.no_symbols has {symbol}"));
@@ -274,7 +283,7 @@ impl RiskLimits {
     }
 }
 
-fn missing_data_error(name: &str, limit: Decimal, what: &str) -> String {
+fn missing_broker_data_error(name: &str, limit: Decimal, what: &str) -> String {
     format!("limits.{name} is {limit}, and the broker did not report {what}")
 }
 
@@ -282,15 +291,22 @@ fn missing_data_error(name: &str, limit: Decimal, what: &str) -> String {
 /// bounds that without the last price, since a stop that the price has passed acts as a market
 /// order.
 fn notional_value(request: &OrderRequest, last_price: Option<Decimal>) -> Option<Decimal> {
-    let price = match (request.side, request.kind) {
-        (Side::Buy, OrderType::Limit { limit } | OrderType::StopLimit { limit, .. }) => limit,
-        (Side::Buy, OrderType::TrailingStop(TrailOffset::Amount(amount))) => {
+    let price = match (request.side, request.order_type) {
+        (
+            Side::Buy,
+            OrderType::Limit { limit_price } | OrderType::StopLimit { limit_price, .. },
+        ) => limit_price,
+        (Side::Buy, OrderType::TrailingStop(TrailingStopOffset::Amount(amount))) => {
             last_price?.saturating_add(amount)
         }
-        (Side::Buy, OrderType::TrailingStop(TrailOffset::Percent(percent))) => {
+        (Side::Buy, OrderType::TrailingStop(TrailingStopOffset::Percent(percent))) => {
             last_price?.saturating_mul(Decimal::ONE + percent / Decimal::ONE_HUNDRED)
         }
-        (_, kind) => last_price?.max(kind.limit().max(kind.stop()).unwrap_or_default()),
+        (_, kind) => last_price?.max(
+            kind.limit_price()
+                .max(kind.stop_price())
+                .unwrap_or_default(),
+        ),
     };
     Some(price.saturating_mul(request.quantity))
 }

@@ -15,7 +15,7 @@ pub(crate) fn write(message: impl Display) {
 
 /// Prints the error that ends the program or a command. A multi-line error, such as one in the
 /// settings, keeps its lines, indented so that they cannot pass for log entries.
-pub(crate) fn fatal(message: &str) {
+pub(crate) fn print_fatal_error(message: &str) {
     eprintln!("tidings-trader: {}", indent_lines(message));
 }
 
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn continuation_lines_cannot_forge_log_entries() {
+    fn multiline_messages_are_indented_to_prevent_log_forging() {
         let output =
             indent_lines("no\ntidings-trader: account a: all is well\r\u{85}tidings-trader: x");
         let others = output.lines().skip(1);

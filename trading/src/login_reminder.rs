@@ -8,14 +8,14 @@ use crate::{api::Api, log, timestamp::now_ms};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before expiry at which daily reminders start.
-const REMINDER_DAYS: u64 = 3;
-const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+const REMINDER_DAYS_BEFORE_EXPIRY: u64 = 3;
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Returns the reminder for a login, if one is due. `open` is the number of orders working at the
 /// broker.
 fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<String> {
     let days = expires_at.saturating_sub(now) / DAY_MS;
-    if days >= REMINDER_DAYS {
+    if days >= REMINDER_DAYS_BEFORE_EXPIRY {
         return None;
     }
     let when = match (expires_at <= now, days) {
@@ -37,25 +37,25 @@ fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<S
 }
 
 /// Periodically checks all logins and sends reminders.
-pub(crate) async fn run(api: &Reloadable<Api>) -> Infallible {
+pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
     // Last reminder per account: the expiry, the day, and whether the login had expired.
     let mut reminded = BTreeMap::new();
     loop {
         let (now, api) = (now_ms(), api.load_full());
-        for worker in &api.workers {
-            let Some(expires_at) = api.oauth.login_expires_at(&worker.name) else {
+        for worker in &api.account_workers {
+            let Some(expires_at) = api.oauth_flow.login_expires_at(&worker.account_name) else {
                 continue;
             };
-            let open = worker.book().working_count();
+            let open = worker.order_book().working_order_count();
             let this = (expires_at, now / DAY_MS, expires_at <= now);
-            if let Some(text) = reminder_text(&worker.name, expires_at, open, now)
-                && reminded.insert(worker.name.clone(), this) != Some(this)
+            if let Some(text) = reminder_text(&worker.account_name, expires_at, open, now)
+                && reminded.insert(worker.account_name.clone(), this) != Some(this)
             {
                 log::write(&text);
-                api.discord.enqueue(&text);
+                api.discord_webhook.enqueue_message(&text);
             }
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
     }
 }
 

@@ -35,43 +35,43 @@ const LATENCY_BUCKETS_MS: [u64; 14] = [
 /// Counters aggregated over all accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
-    broker_responses: AtomicU64,
-    broker_failures: AtomicU64,
+    broker_response_count: AtomicU64,
+    broker_failure_count: AtomicU64,
     /// Histogram of the time from an order's submission to its first send.
     send_latency_buckets: [AtomicU64; LATENCY_BUCKETS_MS.len()],
     send_latency_sum_ms: AtomicU64,
     /// Number of orders rejected by the broker or refused before being sent.
-    orders_refused: AtomicU64,
+    refused_order_count: AtomicU64,
 }
 
 impl Metrics {
-    pub(crate) fn record_response(&self) {
-        self.broker_responses.fetch_add(1, Relaxed);
+    pub(crate) fn record_broker_response(&self) {
+        self.broker_response_count.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn record_failure(&self) {
-        self.broker_failures.fetch_add(1, Relaxed);
+    pub(crate) fn record_broker_failure(&self) {
+        self.broker_failure_count.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn record_refusal(&self) {
-        self.orders_refused.fetch_add(1, Relaxed);
+    pub(crate) fn record_order_refusal(&self) {
+        self.refused_order_count.fetch_add(1, Relaxed);
     }
 
     /// Records the latency of an order's first send.
-    pub(crate) fn record_send(&self, latency_ms: u64) {
+    pub(crate) fn record_send_latency(&self, latency_ms: u64) {
         let at = LATENCY_BUCKETS_MS.iter().position(|end| latency_ms <= *end);
         self.send_latency_buckets[at.unwrap_or_default()].fetch_add(1, Relaxed);
         self.send_latency_sum_ms.fetch_add(latency_ms, Relaxed);
     }
 
-    fn bucket_counts(&self) -> [u64; LATENCY_BUCKETS_MS.len()] {
+    fn latency_bucket_counts(&self) -> [u64; LATENCY_BUCKETS_MS.len()] {
         std::array::from_fn(|at| self.send_latency_buckets[at].load(Relaxed))
     }
 
     /// Returns the upper bound of the bucket that holds the 95th percentile, or `None` if no order
     /// was sent.
     fn latency_p95_ms(&self) -> Option<u64> {
-        let counts = self.bucket_counts();
+        let counts = self.latency_bucket_counts();
         let all: u64 = counts.iter().sum();
         let mut sum = 0;
         let at = counts.iter().position(|count| {
@@ -83,49 +83,55 @@ impl Metrics {
 
     pub(crate) fn to_json(&self) -> Value {
         let (broker_responses, broker_failures) = (
-            self.broker_responses.load(Relaxed),
-            self.broker_failures.load(Relaxed),
+            self.broker_response_count.load(Relaxed),
+            self.broker_failure_count.load(Relaxed),
         );
         let all = broker_responses + broker_failures;
-        let sent: u64 = self.bucket_counts().iter().sum();
+        let sent: u64 = self.latency_bucket_counts().iter().sum();
         json!({
             "brokerRequests": all,
             "brokerSuccess": (all > 0).then(|| broker_responses as f64 / all as f64),
             "ordersSent": sent,
-            "ordersRefused": self.orders_refused.load(Relaxed),
+            "ordersRefused": self.refused_order_count.load(Relaxed),
             "orderLatencyP95Ms": self.latency_p95_ms(),
         })
     }
 
     /// Renders the metrics in Prometheus text format.
     pub(crate) async fn render_prometheus(self: Arc<Self>) -> String {
-        prometheus::page("tidings_trader_", move |page| self.write_families(page)).await
+        prometheus::render_page("tidings_trader_", move |page| {
+            self.write_metric_families(page)
+        })
+        .await
     }
 
-    fn write_families(&self, page: &mut MetricsPage) {
+    fn write_metric_families(&self, page: &mut MetricsPage) {
         let requests = [
-            ("answered", &self.broker_responses),
-            ("failed", &self.broker_failures),
+            ("answered", &self.broker_response_count),
+            ("failed", &self.broker_failure_count),
         ];
         let requests = requests.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
         let help = "Requests to brokers, by outcome.";
-        page.family("broker_requests_total", help, ["outcome"], requests);
-        let orders_refused = self.orders_refused.load(Relaxed);
+        page.add_family("broker_requests_total", help, ["outcome"], requests);
+        let orders_refused = self.refused_order_count.load(Relaxed);
         let help = "Orders rejected by a broker or refused before being sent.";
-        page.metric("orders_refused_total", help, orders_refused as f64);
+        page.add_metric("orders_refused_total", help, orders_refused as f64);
         let mut sent = HistogramSnapshot {
             sum_seconds: self.send_latency_sum_ms.load(Relaxed) as f64 / 1_000.0,
             ..HistogramSnapshot::default()
         };
-        for (end, count) in LATENCY_BUCKETS_MS.into_iter().zip(self.bucket_counts()) {
-            sent.count += count;
-            sent.cumulative
-                .push((Duration::from_millis(end), sent.count));
+        for (end, count) in LATENCY_BUCKETS_MS
+            .into_iter()
+            .zip(self.latency_bucket_counts())
+        {
+            sent.sample_count += count;
+            sent.cumulative_buckets
+                .push((Duration::from_millis(end), sent.sample_count));
         }
         // The last bucket is `+Inf`, which the total count represents.
-        sent.cumulative.pop();
+        sent.cumulative_buckets.pop();
         let help = "Time from an order's submission until it is first sent.";
-        page.histogram("order_seconds", help, &sent);
+        page.add_histogram("order_seconds", help, &sent);
     }
 }
 
@@ -137,10 +143,10 @@ mod tests {
     async fn reports_p95_latency_and_histogram() {
         let metrics = Metrics::default();
         assert_eq!(metrics.to_json()["orderLatencyP95Ms"], Value::Null);
-        (0..95).for_each(|_| metrics.record_send(7));
-        (0..5).for_each(|_| metrics.record_send(70_000));
-        metrics.record_response();
-        metrics.record_failure();
+        (0..95).for_each(|_| metrics.record_send_latency(7));
+        (0..5).for_each(|_| metrics.record_send_latency(70_000));
+        metrics.record_broker_response();
+        metrics.record_broker_failure();
         let body = metrics.to_json();
         assert_eq!(body["orderLatencyP95Ms"], 10);
         assert_eq!(body["brokerSuccess"], 0.5);

@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    account_worker::{AccountStatus, AccountWorker, ExternalTrade},
-    broker::{AccountSnapshot, Position, held_quantity},
+    account_worker::{AccountVerification, AccountWorker, ExternalTrade},
+    broker::{AccountSnapshot, Position, held_stock_quantity},
     client::{HttpClient, TransportError},
     discord::DiscordWebhook,
     journal::JournalWriteError,
     json_fields::decimal_to_json,
     order::{Execution, NotificationKind, Order, OrderNotification},
     order_json::format_timestamp,
-    settings::Gateway,
+    settings::GatewaySettings,
 };
 
 /// Initial delay of the exponential backoff between retries.
@@ -28,9 +28,9 @@ const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum delay between retries.
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// Number of attempts after which a notice is dropped.
-const MAX_NOTICE_ATTEMPTS: u32 = 20;
-/// Changes within this time are combined into one portfolio update.
-const PORTFOLIO_DEBOUNCE: Duration = Duration::from_secs(1);
+const MAX_NOTICE_DELIVERY_ATTEMPTS: u32 = 20;
+/// Time within which changes are combined into one portfolio update.
+const PORTFOLIO_UPDATE_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Error from a request to the gateway.
 #[derive(Debug, thiserror::Error)]
@@ -39,21 +39,25 @@ pub(crate) enum GatewayError {
     NoResponse(#[from] TransportError),
     /// Unsuccessful response, with its status and body.
     #[error("{0} {1}")]
-    Status(StatusCode, String),
+    ErrorStatus(StatusCode, String),
 }
 
 pub(crate) struct Notifier {
     client: HttpClient,
-    gateway: Gateway,
-    discord: Arc<DiscordWebhook>,
+    gateway_settings: GatewaySettings,
+    discord_webhook: Arc<DiscordWebhook>,
 }
 
 impl Notifier {
-    pub(crate) fn new(client: HttpClient, gateway: Gateway, discord: Arc<DiscordWebhook>) -> Self {
+    pub(crate) fn new(
+        client: HttpClient,
+        gateway_settings: GatewaySettings,
+        discord_webhook: Arc<DiscordWebhook>,
+    ) -> Self {
         Self {
             client,
-            gateway,
-            discord,
+            gateway_settings,
+            discord_webhook,
         }
     }
 
@@ -66,7 +70,7 @@ impl Notifier {
             error = self.notify_order_events(worker, &traded) => error,
             never = self.notify_external_trades(worker, &traded) => match never {},
             never = self.send_notices(worker) => match never {},
-            never = self.sync_portfolio(worker, &traded) => match never {},
+            never = self.send_portfolio_updates(worker, &traded) => match never {},
         }
     }
 
@@ -81,24 +85,24 @@ impl Notifier {
                 Ok(notification) => notification,
                 Err(error) => return error,
             };
-            if matches!(notification.kind, NotificationKind::Unprotected(_))
-                && !holds_position(worker, &order).await
+            if matches!(notification.kind, NotificationKind::PositionUnprotected(_))
+                && !may_hold_position(worker, &order).await
             {
                 // The shares were sold externally.
-                if let Err(error) = worker.mark_notified(notification).await {
+                if let Err(error) = worker.mark_notification_delivered(notification).await {
                     return error;
                 }
                 continue;
             }
-            let (route, body) = notification_body(&notification, &order);
-            self.discord
-                .enqueue(&discord_message(worker, &notification, &order));
+            let (route, body) = notification_route_and_body(&notification, &order);
+            self.discord_webhook
+                .enqueue_message(&format_discord_message(worker, &notification, &order));
             // Include the creation time, so that traders sharing a gateway do not share idempotency
             // keys.
             let id = json!(format!("{}:{}", order.created_at, notification.id));
             self.send_with_retry(worker, route, &id, &body).await;
             traded.notify_one();
-            if let Err(error) = worker.mark_notified(notification).await {
+            if let Err(error) = worker.mark_notification_delivered(notification).await {
                 return error;
             }
         }
@@ -108,10 +112,10 @@ impl Notifier {
     async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
             let trade = worker.next_external_trade().await;
-            let body = external_trade_body(&trade);
+            let body = external_trade_json(&trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
-            let name = &worker.name;
-            self.discord.enqueue(&format!(
+            let name = &worker.account_name;
+            self.discord_webhook.enqueue_message(&format!(
                 "{name}: {side} {quantity} {symbol}, placed externally"
             ));
             self.send_with_retry(worker, "trades/executed", &body["tradeId"], &body)
@@ -125,22 +129,22 @@ impl Notifier {
     async fn send_notices(&self, worker: &AccountWorker) -> Infallible {
         loop {
             let notice = worker.next_notice().await;
-            let order = notice.order.as_ref();
+            let order = notice.order_id_and_symbol.as_ref();
             let body = json!({
                 "noticeId": notice.id,
-                "account": worker.name,
+                "account": worker.account_name,
                 "kind": notice.kind,
                 "orderId": order.map(|(id, _)| id),
                 "symbol": order.map(|(_, symbol)| symbol),
                 "text": notice.text,
-                "time": format_timestamp(notice.at),
+                "time": format_timestamp(notice.created_at),
             });
-            for _ in 0..MAX_NOTICE_ATTEMPTS {
-                let id = format!("{}:{}", notice.at, notice.id);
+            for _ in 0..MAX_NOTICE_DELIVERY_ATTEMPTS {
+                let id = format!("{}:{}", notice.created_at, notice.id);
                 match self.post_to_user(worker, "notices", Some(&id), &body).await {
                     Ok(()) => break,
                     // Older gateways lack this route.
-                    Err(GatewayError::Status(StatusCode::NOT_FOUND, _)) => break,
+                    Err(GatewayError::ErrorStatus(StatusCode::NOT_FOUND, _)) => break,
                     Err(_) => tokio::time::sleep(MAX_RETRY_BACKOFF).await,
                 }
             }
@@ -151,31 +155,37 @@ impl Notifier {
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &Value, body: &Value) {
         let mut backoff = INITIAL_RETRY_BACKOFF;
         while let Err(reason) = self.post_to_user(worker, route, id.as_str(), body).await {
-            worker.set_notify_error(Some(reason.to_string()));
+            worker.set_notification_error(Some(reason.to_string()));
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
         }
-        worker.set_notify_error(None);
+        worker.set_notification_error(None);
     }
 
     /// Sends the portfolio after each trade, and periodically as prices move.
-    async fn sync_portfolio(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
+    async fn send_portfolio_updates(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
-            let _ = timeout(worker.account.portfolio_interval, traded.notified()).await;
-            tokio::time::sleep(PORTFOLIO_DEBOUNCE).await;
-            if worker.status() != AccountStatus::Confirmed {
+            let _ = timeout(
+                worker.account_settings.portfolio_update_interval,
+                traded.notified(),
+            )
+            .await;
+            tokio::time::sleep(PORTFOLIO_UPDATE_DEBOUNCE).await;
+            if worker.verification_status() != AccountVerification::Confirmed {
                 // The portfolio may belong to another account.
                 traded.notify_one();
                 continue;
             }
-            let is_synced = match worker.cached_snapshot(Duration::ZERO).await {
+            let is_synced = match worker.cached_account_snapshot(Duration::ZERO).await {
                 Ok(funds) => (self
                     .post_to_user(worker, "portfolio", None, &portfolio_json(&funds))
                     .await)
                     .is_ok(),
                 Err(_) => false,
             };
-            worker.is_portfolio_synced.store(is_synced, Relaxed);
+            worker
+                .has_gateway_latest_portfolio
+                .store(is_synced, Relaxed);
             if !is_synced {
                 tokio::time::sleep(MAX_RETRY_BACKOFF).await;
                 traded.notify_one();
@@ -190,52 +200,60 @@ impl Notifier {
         id: Option<&str>,
         body: &Value,
     ) -> Result<(), GatewayError> {
-        let user = utf8_percent_encode(&worker.account.user, NON_ALPHANUMERIC);
+        let user = utf8_percent_encode(&worker.account_settings.gateway_user, NON_ALPHANUMERIC);
         let path = format!("users/{user}/{route}");
-        self.request(Method::POST, &path, id, body).await.map(drop)
+        self.send_gateway_request(Method::POST, &path, id, body)
+            .await
+            .map(drop)
     }
 
     /// Sends the trader's status for the gateway's admin page, and returns the response.
-    pub(crate) async fn put_status_report(
+    pub(crate) async fn send_status_report(
         &self,
         name: &str,
         report: &Value,
     ) -> Result<Value, GatewayError> {
         let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
         let path = format!("executors/{name}");
-        self.request(Method::PUT, &path, None, report).await
+        self.send_gateway_request(Method::PUT, &path, None, report)
+            .await
     }
 
-    async fn request(
+    async fn send_gateway_request(
         &self,
         method: Method,
         path: &str,
         id: Option<&str>,
         body: &Value,
     ) -> Result<Value, GatewayError> {
-        let url = format!("{}/api/v1/{path}", self.gateway.url);
-        let bearer = format!("Bearer {}", self.gateway.api_key.expose());
+        let url = format!("{}/api/v1/{path}", self.gateway_settings.url);
+        let bearer = format!("Bearer {}", self.gateway_settings.api_key.expose());
         let mut headers = vec![("Authorization", &*bearer)];
         headers.extend(id.map(|id| ("Idempotency-Key", id)));
-        let response = self.client.send(method, &url, &headers, Some(body)).await?;
+        let response = self
+            .client
+            .send_json(method, &url, &headers, Some(body))
+            .await?;
         match response.status.is_success() {
             true => Ok(response.json()),
             false => {
                 let body = String::from_utf8_lossy(&response.body).into_owned();
-                Err(GatewayError::Status(response.status, body))
+                Err(GatewayError::ErrorStatus(response.status, body))
             }
         }
     }
 }
 
 /// Returns whether the account holds the order's stock. Assumes so if the broker does not respond.
-async fn holds_position(worker: &AccountWorker, order: &Order) -> bool {
-    let funds = worker.account_snapshot().await;
-    !funds.is_ok_and(|funds| held_quantity(&funds.positions, &order.request.symbol, None).is_zero())
+async fn may_hold_position(worker: &AccountWorker, order: &Order) -> bool {
+    let funds = worker.fetch_account_snapshot().await;
+    !funds.is_ok_and(|funds| {
+        held_stock_quantity(&funds.positions, &order.request.symbol, None).is_zero()
+    })
 }
 
 /// Formats a notification for operators on Discord.
-fn discord_message(
+fn format_discord_message(
     worker: &AccountWorker,
     notification: &OrderNotification,
     order: &Order,
@@ -247,53 +265,61 @@ fn discord_message(
             let price = price.round_dp(4).normalize();
             format!("{side} {quantity} {symbol} at {price}")
         }
-        NotificationKind::Corrected(Execution { filled, .. }) => {
-            format!("the broker has corrected {side} {symbol}: {filled} filled in total")
+        NotificationKind::FillsCorrected(Execution {
+            cumulative_quantity,
+            ..
+        }) => {
+            format!(
+                "the broker has corrected {side} {symbol}: {cumulative_quantity} filled in total"
+            )
         }
         NotificationKind::Failed(reason) => format!("{side} {symbol} failed: {reason}"),
-        NotificationKind::Unprotected(quantity) => {
+        NotificationKind::PositionUnprotected(quantity) => {
             format!("⚠ {quantity} {symbol} are held without a stop")
         }
     };
-    format!("{}: {summary} ({})", worker.name, order.id)
+    format!("{}: {summary} ({})", worker.account_name, order.id)
 }
 
 /// Returns the gateway route and JSON body for a notification.
-fn notification_body(notification: &OrderNotification, order: &Order) -> (&'static str, Value) {
+fn notification_route_and_body(
+    notification: &OrderNotification,
+    order: &Order,
+) -> (&'static str, Value) {
     let mut notification_body = json!({
         "tradeId": notification.id,
         "orderId": order.id,
         "symbol": order.request.symbol,
         "side": order.request.side.name(),
-        "time": format_timestamp(notification.at),
+        "time": format_timestamp(notification.created_at),
     });
     match &notification.kind {
-        NotificationKind::Filled(traded) | NotificationKind::Corrected(traded) => {
+        NotificationKind::Filled(traded) | NotificationKind::FillsCorrected(traded) => {
             let price = match traded.quantity.is_zero() {
-                true => order.cost.checked_div(traded.filled),
+                true => order.filled_cost.checked_div(traded.cumulative_quantity),
                 false => traded.cost.checked_div(traded.quantity),
             };
-            if matches!(notification.kind, NotificationKind::Corrected(_)) {
+            if matches!(notification.kind, NotificationKind::FillsCorrected(_)) {
                 notification_body["correction"] = json!(true);
             }
             notification_body["time"] = json!(format_timestamp(
-                traded.filled_at.unwrap_or(notification.at)
+                traded.filled_at.unwrap_or(notification.created_at)
             ));
             notification_body["quantity"] = decimal_to_json(traded.quantity);
             notification_body["price"] = decimal_to_json(price.unwrap_or_default().round_dp(6));
-            notification_body["filled"] = decimal_to_json(traded.filled);
+            notification_body["filled"] = decimal_to_json(traded.cumulative_quantity);
             ("trades/executed", notification_body)
         }
-        NotificationKind::Unprotected(quantity) => {
+        NotificationKind::PositionUnprotected(quantity) => {
             notification_body["quantity"] = decimal_to_json(*quantity);
-            notification_body["filled"] = decimal_to_json(order.filled);
+            notification_body["filled"] = decimal_to_json(order.filled_quantity);
             notification_body["unprotected"] = json!(true);
             notification_body["reason"] = json!("the position has lost its stop");
             ("trades/failed", notification_body)
         }
         NotificationKind::Failed(reason) => {
             notification_body["quantity"] = decimal_to_json(order.request.quantity);
-            notification_body["filled"] = decimal_to_json(order.filled);
+            notification_body["filled"] = decimal_to_json(order.filled_quantity);
             notification_body["reason"] = json!(reason);
             ("trades/failed", notification_body)
         }
@@ -301,18 +327,18 @@ fn notification_body(notification: &OrderNotification, order: &Order) -> (&'stat
 }
 
 /// Returns the JSON body for an external trade.
-fn external_trade_body(trade: &ExternalTrade) -> Value {
+fn external_trade_json(trade: &ExternalTrade) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
     let mut body = json!({
         "tradeId": trade.trade_id(),
-        "orderId": trade.order,
+        "orderId": trade.broker_order_id,
         "elsewhere": true,
         "symbol": trade.symbol,
         "side": trade.side.name(),
         "quantity": decimal_to_json(trade.quantity),
         "price": decimal_to_json(price.unwrap_or_default().round_dp(6)),
-        "filled": decimal_to_json(trade.filled),
-        "time": format_timestamp(trade.at),
+        "filled": decimal_to_json(trade.cumulative_quantity),
+        "time": format_timestamp(trade.traded_at),
     });
     trade.instrument.add_to_json(&mut body);
     body
@@ -325,9 +351,9 @@ pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
         let mut position = json!({
             "symbol": held.symbol,
             "quantity": decimal_to_json(held.quantity),
-            "price": known(held.price, held.lacks_price),
-            "value": known(held.value, held.lacks_price),
-            "change": known(held.unrealized_pnl, held.lacks_price),
+            "price": known(held.price, held.is_price_missing),
+            "value": known(held.market_value, held.is_price_missing),
+            "change": known(held.unrealized_pnl, held.is_price_missing),
         });
         if let Some(currency) = &held.instrument.currency {
             position["currency"] = json!(currency);
@@ -339,7 +365,7 @@ pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
         "cash": decimal_to_json(funds.cash),
         "buyingPower": funds.buying_power.map(decimal_to_json),
         "total": decimal_to_json(funds.total_value),
-        "dayChange": known(funds.day_change, funds.lacks_day_change),
+        "dayChange": known(funds.daily_pnl, funds.is_daily_pnl_missing),
         "positions": funds.positions.iter().map(position).collect::<Vec<_>>(),
     });
     if let Some(currency) = &funds.currency {

@@ -20,7 +20,7 @@ use crate::{
 mod page;
 mod provider;
 
-pub(crate) use provider::Provider;
+pub(crate) use provider::OAuthProvider;
 
 /// Time that a user has to complete a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -28,15 +28,15 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// OAuth configuration and login of one account.
 #[derive(Clone)]
 pub(crate) struct OAuthAccount {
-    pub(crate) provider: Provider,
+    pub(crate) provider: OAuthProvider,
     pub(crate) login: Arc<BrokerLogin>,
     pub(crate) credentials: Credentials,
     /// Base URL of the broker's API.
-    pub(crate) url: String,
+    pub(crate) api_base_url: String,
     /// Redirect URL to which the broker sends the user.
-    pub(crate) redirect: String,
+    pub(crate) redirect_url: String,
     /// Broker account number from the settings, if any.
-    pub(crate) number: Option<String>,
+    pub(crate) configured_account_number: Option<String>,
 }
 
 /// Error from starting or finishing a login.
@@ -46,28 +46,28 @@ pub(crate) enum LoginError {
         "{0} does not use OAuth: at Alpaca, set `oauth = true`; at Interactive Brokers, log in at \
          its gateway"
     )]
-    NotSupported(String),
+    OAuthNotSupported(String),
     #[error("this login was not begun here, or is over: begin anew")]
-    UnknownState,
+    UnknownOAuthState,
     #[error("this login is for a different broker account than {0}")]
     AccountMismatch(String),
     #[error("token_key is not set; it is needed to encrypt logins")]
-    NoTokenKey,
+    MissingEncryptionKey,
     #[error("the broker says: {0}")]
-    Rejected(String),
+    RejectedByBroker(String),
     #[error(transparent)]
-    Broker(#[from] BrokerError),
+    BrokerRequestFailed(#[from] BrokerError),
     #[error("failed to store the login: {0}")]
-    Disk(#[from] std::io::Error),
+    StorageFailed(#[from] std::io::Error),
 }
 
 /// A login that has been started but not finished.
 #[derive(Clone, Debug)]
 struct PendingLogin {
-    account: String,
+    account_name: String,
     expires_at: Instant,
     /// Broker accounts from which the user still has to choose.
-    choices: Vec<String>,
+    account_number_choices: Vec<String>,
 }
 
 /// Pending logins, keyed by their single-use OAuth `state`.
@@ -76,8 +76,8 @@ pub(crate) struct PendingLogins(Arc<Mutex<BTreeMap<String, PendingLogin>>>);
 
 impl PendingLogins {
     /// Cancels an account's pending logins.
-    pub(crate) fn cancel(&self, account: &str) {
-        lock(&self.0).retain(|_, pending| pending.account != account);
+    pub(crate) fn cancel_for_account(&self, account: &str) {
+        lock(&self.0).retain(|_, pending| pending.account_name != account);
     }
 }
 
@@ -85,29 +85,29 @@ impl PendingLogins {
 #[derive(Debug)]
 pub(crate) struct LoginOutcome {
     /// Account name.
-    pub(crate) account: String,
+    pub(crate) account_name: String,
     /// Broker accounts to choose from. If not empty, nothing is traded until the user chooses.
-    pub(crate) choices: Vec<String>,
+    pub(crate) account_number_choices: Vec<String>,
 }
 
 /// Runs the OAuth flow for all accounts that use it.
-pub(crate) struct OAuth {
+pub(crate) struct OAuthFlow {
     client: HttpClient,
     oauth_accounts: BTreeMap<String, OAuthAccount>,
-    pending: PendingLogins,
+    pending_logins: PendingLogins,
 }
 
-impl OAuth {
-    /// Creates the flow. `pending` carries over logins started before a settings reload.
+impl OAuthFlow {
+    /// Creates the flow. `pending_logins` carries over logins started before a settings reload.
     pub(crate) fn new(
         client: HttpClient,
         oauth_accounts: BTreeMap<String, OAuthAccount>,
-        pending: PendingLogins,
+        pending_logins: PendingLogins,
     ) -> Self {
         Self {
             client,
             oauth_accounts,
-            pending,
+            pending_logins,
         }
     }
 
@@ -115,19 +115,19 @@ impl OAuth {
     pub(crate) fn start_login(&self, account: &str) -> Result<String, LoginError> {
         let oauth_account = self.oauth_accounts.get(account);
         let oauth_account =
-            oauth_account.ok_or_else(|| LoginError::NotSupported(account.to_owned()))?;
+            oauth_account.ok_or_else(|| LoginError::OAuthNotSupported(account.to_owned()))?;
         if !oauth_account.login.can_persist() {
-            return Err(LoginError::NoTokenKey);
+            return Err(LoginError::MissingEncryptionKey);
         }
         // The state must be unguessable, or an attacker could connect their own broker account.
         let state = Uuid::from_bytes(random::bytes()).simple().to_string();
-        self.add_pending(&state, account, vec![]);
+        self.add_pending_login(&state, account, vec![]);
         Ok(oauth_account.authorize_url(&state))
     }
 
     /// Returns the unexpired pending login for `state`.
-    fn pending_login(&self, state: &str) -> Option<PendingLogin> {
-        let pending = self.pending();
+    fn find_pending_login(&self, state: &str) -> Option<PendingLogin> {
+        let pending = self.pending_logins();
         let pending = pending.get(state);
         pending
             .filter(|pending| pending.expires_at > Instant::now())
@@ -142,40 +142,52 @@ impl OAuth {
         code: Result<&str, &str>,
         number: Option<&str>,
     ) -> Result<LoginOutcome, LoginError> {
-        let pending = self.pending_login(state).ok_or(LoginError::UnknownState)?;
-        self.pending().remove(state);
-        let account = pending.account;
+        let pending = self
+            .find_pending_login(state)
+            .ok_or(LoginError::UnknownOAuthState)?;
+        self.pending_logins().remove(state);
+        let account_name = pending.account_name;
         let oauth_account = self
             .oauth_accounts
-            .get(&account)
-            .ok_or(LoginError::UnknownState)?;
-        if !pending.choices.is_empty() {
-            return self.select_account(state, &account, oauth_account, pending.choices, number);
+            .get(&account_name)
+            .ok_or(LoginError::UnknownOAuthState)?;
+        if !pending.account_number_choices.is_empty() {
+            return self.select_account(
+                state,
+                &account_name,
+                oauth_account,
+                pending.account_number_choices,
+                number,
+            );
         }
-        let code = code.map_err(|reason| LoginError::Rejected(reason.to_owned()))?;
-        let grant = oauth_account.redeem_code(&self.client, code).await?;
+        let code = code.map_err(|reason| LoginError::RejectedByBroker(reason.to_owned()))?;
+        let grant = oauth_account
+            .redeem_authorization_code(&self.client, code)
+            .await?;
         // A new login must not switch to a different broker account.
         let known = oauth_account
-            .number
+            .configured_account_number
             .clone()
             .or_else(|| oauth_account.login.account_number());
-        let found = match grant.accounts {
+        let found = match grant.account_numbers {
             // The accounts are fetched again before anything is traded.
             Err(_) if known.is_none() => vec![],
             found => found?,
         };
         if known.as_ref().is_some_and(|known| !found.contains(known)) {
-            return Err(LoginError::AccountMismatch(account));
+            return Err(LoginError::AccountMismatch(account_name));
         }
-        oauth_account.login.store_new(&grant.token, now_ms())?;
+        oauth_account
+            .login
+            .store_new_token(&grant.token, now_ms())?;
         if let Some(known) = known.as_deref() {
             oauth_account.login.select_account(known)?;
         }
         match known.is_none() && found.len() > 1 {
-            true => self.select_account(state, &account, oauth_account, found, number),
+            true => self.select_account(state, &account_name, oauth_account, found, number),
             false => Ok(LoginOutcome {
-                account,
-                choices: vec![],
+                account_name,
+                account_number_choices: vec![],
             }),
         }
     }
@@ -189,29 +201,30 @@ impl OAuth {
         choices: Vec<String>,
         number: Option<&str>,
     ) -> Result<LoginOutcome, LoginError> {
-        let choices = match number.filter(|number| choices.iter().any(|one| one == number)) {
-            Some(number) => {
-                oauth_account.login.select_account(number)?;
-                vec![]
-            }
-            None => {
-                self.add_pending(state, account, choices.clone());
-                choices
-            }
-        };
+        let account_number_choices =
+            match number.filter(|number| choices.iter().any(|one| one == number)) {
+                Some(number) => {
+                    oauth_account.login.select_account(number)?;
+                    vec![]
+                }
+                None => {
+                    self.add_pending_login(state, account, choices.clone());
+                    choices
+                }
+            };
         Ok(LoginOutcome {
-            account: account.to_owned(),
-            choices,
+            account_name: account.to_owned(),
+            account_number_choices,
         })
     }
 
-    fn add_pending(&self, state: &str, account: &str, choices: Vec<String>) {
-        let mut pending = self.pending();
+    fn add_pending_login(&self, state: &str, account: &str, account_number_choices: Vec<String>) {
+        let mut pending = self.pending_logins();
         pending.retain(|_, pending| pending.expires_at > Instant::now());
         let new = PendingLogin {
-            account: account.to_owned(),
+            account_name: account.to_owned(),
             expires_at: Instant::now() + LOGIN_TIMEOUT,
-            choices,
+            account_number_choices,
         };
         pending.insert(state.to_owned(), new);
     }
@@ -221,7 +234,7 @@ impl OAuth {
         self.oauth_accounts.get(account)?.login.expires_at()
     }
 
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<String, PendingLogin>> {
-        lock(&self.pending.0)
+    fn pending_logins(&self) -> MutexGuard<'_, BTreeMap<String, PendingLogin>> {
+        lock(&self.pending_logins.0)
     }
 }

@@ -22,36 +22,40 @@ pub(crate) enum OrderType {
     /// Executes at the limit price or better.
     Limit {
         /// Limit price.
-        limit: Decimal,
+        #[serde(rename = "limit")]
+        limit_price: Decimal,
     },
     /// Becomes a market order when the stop price is reached.
     Stop {
         /// Trigger price.
-        stop: Decimal,
+        #[serde(rename = "stop")]
+        stop_price: Decimal,
     },
     /// Becomes a limit order when the stop price is reached.
     StopLimit {
         /// Trigger price.
-        stop: Decimal,
+        #[serde(rename = "stop")]
+        stop_price: Decimal,
         /// Limit price.
-        limit: Decimal,
+        #[serde(rename = "limit")]
+        limit_price: Decimal,
     },
     /// Becomes a market order when the price moves by the offset from its best since placement.
     #[serde(rename = "trail")]
-    TrailingStop(TrailOffset),
+    TrailingStop(TrailingStopOffset),
 }
 
 /// Distance of a trailing stop from the best price.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum TrailOffset {
+pub(crate) enum TrailingStopOffset {
     /// Dollars per share.
     Amount(Decimal),
     /// Percent of the best price.
     Percent(Decimal),
 }
 
-impl TrailOffset {
+impl TrailingStopOffset {
     /// Returns the offset without its unit.
     pub(crate) fn value(self) -> Decimal {
         match self {
@@ -91,7 +95,7 @@ pub(crate) struct BracketExits {
 
 impl Side {
     /// Parses a side in any broker's spelling: `buy`, `B`, `BUY_TO_COVER`, `sell_short`.
-    pub(crate) fn from_broker(text: &str) -> Option<Self> {
+    pub(crate) fn parse_any_broker_format(text: &str) -> Option<Self> {
         match text.chars().next()?.to_ascii_lowercase() {
             'b' => Some(Self::Buy),
             's' => Some(Self::Sell),
@@ -109,7 +113,7 @@ impl Side {
 
     /// Returns the sign of the position that this side closes: 1 (long) for a sale, -1 (short) for
     /// a purchase.
-    pub(crate) fn closed_position_sign(self) -> Decimal {
+    pub(crate) fn sign_of_position_to_close(self) -> Decimal {
         match self {
             Self::Buy => Decimal::NEGATIVE_ONE,
             Self::Sell => Decimal::ONE,
@@ -126,15 +130,15 @@ impl Side {
 }
 
 /// Returns a limit order type with this price.
-pub(crate) fn limit_at(price: impl Into<Decimal>) -> OrderType {
-    let limit = price.into();
-    OrderType::Limit { limit }
+pub(crate) fn limit_order_with_price(price: impl Into<Decimal>) -> OrderType {
+    let limit_price = price.into();
+    OrderType::Limit { limit_price }
 }
 
 /// Returns a stop order type with this price.
-pub(crate) fn stop_at(price: impl Into<Decimal>) -> OrderType {
-    let stop = price.into();
-    OrderType::Stop { stop }
+pub(crate) fn stop_order_with_price(price: impl Into<Decimal>) -> OrderType {
+    let stop_price = price.into();
+    OrderType::Stop { stop_price }
 }
 
 impl OrderType {
@@ -150,23 +154,23 @@ impl OrderType {
     }
 
     /// Returns the limit price, if any.
-    pub(crate) fn limit(self) -> Option<Decimal> {
+    pub(crate) fn limit_price(self) -> Option<Decimal> {
         match self {
-            Self::Limit { limit } | Self::StopLimit { limit, .. } => Some(limit),
+            Self::Limit { limit_price } | Self::StopLimit { limit_price, .. } => Some(limit_price),
             Self::Market | Self::Stop { .. } | Self::TrailingStop(_) => None,
         }
     }
 
     /// Returns the stop price, if any.
-    pub(crate) fn stop(self) -> Option<Decimal> {
+    pub(crate) fn stop_price(self) -> Option<Decimal> {
         match self {
-            Self::Stop { stop } | Self::StopLimit { stop, .. } => Some(stop),
+            Self::Stop { stop_price } | Self::StopLimit { stop_price, .. } => Some(stop_price),
             Self::Market | Self::Limit { .. } | Self::TrailingStop(_) => None,
         }
     }
 
     /// Returns the offset of a trailing stop.
-    pub(crate) fn trail(self) -> Option<TrailOffset> {
+    pub(crate) fn trail_offset(self) -> Option<TrailingStopOffset> {
         match self {
             Self::TrailingStop(trail) => Some(trail),
             _ => None,
@@ -185,15 +189,18 @@ impl OrderType {
     pub(crate) fn with_prices(self, new_stop: Option<Decimal>, new_limit: Option<Decimal>) -> Self {
         match self {
             Self::Market | Self::TrailingStop(_) => self,
-            Self::Limit { limit } => Self::Limit {
-                limit: new_limit.unwrap_or(limit),
+            Self::Limit { limit_price } => Self::Limit {
+                limit_price: new_limit.unwrap_or(limit_price),
             },
-            Self::Stop { stop } => Self::Stop {
-                stop: new_stop.unwrap_or(stop),
+            Self::Stop { stop_price } => Self::Stop {
+                stop_price: new_stop.unwrap_or(stop_price),
             },
-            Self::StopLimit { stop, limit } => Self::StopLimit {
-                stop: new_stop.unwrap_or(stop),
-                limit: new_limit.unwrap_or(limit),
+            Self::StopLimit {
+                stop_price,
+                limit_price,
+            } => Self::StopLimit {
+                stop_price: new_stop.unwrap_or(stop_price),
+                limit_price: new_limit.unwrap_or(limit_price),
             },
         }
     }

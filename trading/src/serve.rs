@@ -10,11 +10,11 @@ use tokio::{
     sync::mpsc,
 };
 
-use self::supervisor::Supervisor;
+use self::supervisor::AccountSupervisor;
 use crate::{
-    api::{AccountCommand, Api},
+    api::{AccountChangeRequest, Api},
     http,
-    journal::{Journal, JournalError, JournalWriteError},
+    journal::{Journal, JournalOpenError, JournalWriteError},
     log, login_reminder,
     notifier::Notifier,
     settings::{Settings, SettingsError},
@@ -33,7 +33,7 @@ const MAX_QUEUED_ACCOUNT_COMMANDS: usize = 64;
 /// Capacity of the queue of reloads. Further requests are rejected.
 const MAX_QUEUED_RELOADS: usize = 8;
 /// Time for which a finished order stays in the journal and in memory.
-const ARCHIVE_AFTER: Duration = Duration::from_secs(30 * 24 * 3_600);
+const FINISHED_ORDER_RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// Interval between checks for journal compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Minimum number of old orders that triggers a compaction.
@@ -44,24 +44,24 @@ const MIN_ORDERS_TO_COMPACT: usize = 1_000;
 pub(crate) enum ServeError {
     /// The settings are invalid.
     #[error(transparent)]
-    Settings(#[from] SettingsError),
+    InvalidSettings(#[from] SettingsError),
     /// The journal cannot be read.
     #[error(transparent)]
-    Journal(#[from] JournalError),
+    JournalOpenFailed(#[from] JournalOpenError),
     /// An account's files cannot be read.
     #[error("failed to open account {0}: {1}")]
-    Account(String, io::Error),
+    OpenAccountFailed(String, io::Error),
     /// The API address cannot be bound.
     #[error("cannot listen on {0}: {1}")]
-    Listen(SocketAddr, io::Error),
+    BindFailed(SocketAddr, io::Error),
     /// The SIGHUP handler cannot be installed, so a reload would kill the process.
     #[error("failed to install the SIGHUP handler: {0}")]
-    Signal(io::Error),
+    SignalHandlerFailed(io::Error),
     /// A journal write failed.
     #[error(
         "orders cannot be written to the disk; unsent orders will be handled after the next start"
     )]
-    Disk,
+    JournalWriteFailed,
 }
 
 /// Runs the trader until a fatal error. Calls `announce` with the API's address once it is ready.
@@ -70,18 +70,18 @@ pub(crate) async fn serve(
     announce: impl FnOnce(SocketAddr),
 ) -> Result<(), ServeError> {
     let settings = Settings::load(path)?;
-    raise_file_limit();
+    raise_open_file_limit();
     let (journal, records) = Journal::open(&settings.data_dir)?;
-    let listen = settings.listen;
+    let listen = settings.listen_address;
     let listener = TcpListener::bind(listen).await;
-    let listener = listener.map_err(|error| ServeError::Listen(listen, error))?;
+    let listener = listener.map_err(|error| ServeError::BindFailed(listen, error))?;
     let listen = listener.local_addr().unwrap_or(listen);
     // Until this handler is installed, SIGHUP terminates the process.
-    let mut hangup = signal(SignalKind::hangup()).map_err(ServeError::Signal)?;
+    let mut hangup = signal(SignalKind::hangup()).map_err(ServeError::SignalHandlerFailed)?;
     let (reload, mut reloads) = mpsc::channel(MAX_QUEUED_RELOADS);
     let (commands, mut account_commands) = mpsc::channel(MAX_QUEUED_ACCOUNT_COMMANDS);
     let mut supervisor =
-        Supervisor::open(path, settings, (journal.clone(), records), reload, commands)?;
+        AccountSupervisor::open(path, settings, (journal.clone(), records), reload, commands)?;
     announce(listen);
     let api = supervisor.api.clone();
     let accept = http::accept_loop(&listener, move |request| {
@@ -96,15 +96,15 @@ pub(crate) async fn serve(
         loop {
             // All branches are cancel-safe. A requester may have dropped its reply channel.
             tokio::select! {
-                Some(ended) = supervisor.tasks.join_next() => match ended {
+                Some(ended) = supervisor.account_tasks.join_next() => match ended {
                     Ok(Ok(())) => {}
                     Err(error) if error.is_cancelled() => {}
                     Ok(Err(JournalWriteError)) | Err(_) => return,
                 },
-                Some(()) = hangup.recv() => drop(supervisor.reload_and_report().await),
-                Some(reply) = reloads.recv() => drop(reply.send(supervisor.reload_and_report().await)),
-                Some(AccountCommand { name, change, reply }) = account_commands.recv() => {
-                    drop(reply.send(supervisor.change_account(&name, change).await));
+                Some(()) = hangup.recv() => drop(supervisor.reload_settings_and_report().await),
+                Some(reply) = reloads.recv() => drop(reply.send(supervisor.reload_settings_and_report().await)),
+                Some(AccountChangeRequest { account_name, change, reply_sender }) = account_commands.recv() => {
+                    drop(reply_sender.send(supervisor.handle_account_command(&account_name, change).await));
                 }
             }
         }
@@ -116,12 +116,12 @@ pub(crate) async fn serve(
         JournalWriteError = background.run(&name) => {}
         never = accept => match never {},
     }
-    Err(ServeError::Disk)
+    Err(ServeError::JournalWriteFailed)
 }
 
 /// Raises the soft limit on open files to the hard limit, since each account holds several
 /// connections.
-fn raise_file_limit() {
+fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
@@ -141,38 +141,39 @@ struct BackgroundTasks {
 impl BackgroundTasks {
     /// Runs the tasks until a journal write fails. `name` is the API's address.
     async fn run(&self, name: &str) -> JournalWriteError {
-        let discord = self.api.load().discord.clone();
+        let discord = self.api.load().discord_webhook.clone();
         tokio::select! {
             error = self.compact_journal() => error,
-            never = login_reminder::run(&self.api) => match never {},
-            () = discord.run() => JournalWriteError,
-            never = Api::report_to_gateway(&self.api, &self.notifier, name) => match never {},
+            never = login_reminder::run_reminder_loop(&self.api) => match never {},
+            () = discord.run_delivery_loop() => JournalWriteError,
+            never = Api::report_status_to_gateway(&self.api, &self.notifier, name) => match never {},
         }
     }
 
     /// Periodically compacts the journal by moving old orders to the archive.
     async fn compact_journal(&self) -> JournalWriteError {
         loop {
-            let workers = self.api.load().workers.clone();
-            let before = now_ms().saturating_sub(ARCHIVE_AFTER.as_millis() as u64);
+            let workers = self.api.load().account_workers.clone();
+            let before = now_ms().saturating_sub(FINISHED_ORDER_RETENTION.as_millis() as u64);
             let old = workers
                 .iter()
-                .map(|worker| worker.book().archivable_before(before));
+                .map(|worker| worker.order_book().order_ids_archivable_before(before));
             let old: Vec<_> = old.collect();
             let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), workers.iter());
-            let all: usize = all.map(|worker| worker.book().orders().count()).sum();
+            let all: usize = all.map(|worker| worker.order_book().orders().count()).sum();
             // Compaction rewrites the whole journal, so wait until it is worthwhile.
             if count >= MIN_ORDERS_TO_COMPACT.max(all / 4) {
                 let orders = workers.iter().zip(&old).flat_map(|(worker, old)| {
-                    old.iter().map(|id| (worker.name.clone(), id.clone()))
+                    old.iter()
+                        .map(|id| (worker.account_name.clone(), id.clone()))
                 });
                 let orders = orders.collect();
-                match self.journal.archive(orders).await {
+                match self.journal.archive_orders(orders).await {
                     Err(error) => return error,
                     Ok(false) => {}
                     Ok(true) => {
                         for (worker, old) in workers.iter().zip(&old) {
-                            worker.book().forget(old);
+                            worker.order_book().remove_archived_orders(old);
                         }
                     }
                 }

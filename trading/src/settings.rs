@@ -16,12 +16,14 @@ mod secret;
 #[cfg(test)]
 mod tests;
 
-use account::AccountFile;
-pub(crate) use account::{Account, AccountRequest, BrokerName, Environment};
-pub(crate) use keys::{ApiKeys, Authorization, Scope};
-use keys::{KeyFile, MIN_KEY_LEN};
+use account::AccountFileSection;
+pub(crate) use account::{AccountRequest, AccountSettings, BrokerName, TradingEnvironment};
+pub(crate) use keys::{ApiKeyScope, ApiKeys, AuthorizationResult};
+use keys::{MIN_KEY_LEN, ScopedKeyFileSection};
 pub(crate) use secret::Secret;
-use secret::{SecretSource, check_shell_syntax, optional_secret, required_secret};
+use secret::{
+    SecretSource, report_unexpanded_shell_syntax, resolve_optional_secret, resolve_required_secret,
+};
 
 /// Default address of the gateway's HTTP API.
 const DEFAULT_GATEWAY_URL: &str = "http://127.0.0.1:8081";
@@ -33,48 +35,48 @@ const MIN_HOOK_SECRET_LEN: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
     #[error("{path}: {error}")]
-    File { path: PathBuf, error: io::Error },
+    FileUnreadable { path: PathBuf, error: io::Error },
     #[error("{path}, line {line}: {message}")]
-    Toml {
+    InvalidToml {
         path: PathBuf,
         line: usize,
         message: String,
     },
     #[error("{name}: environment variable {variable} is not set")]
-    UnsetVariable { name: String, variable: String },
+    UnsetEnvVariable { name: String, variable: String },
     #[error("{name} is missing: set it, or {name}_file")]
-    Missing { name: String },
+    MissingSetting { name: String },
     #[error("{name}: {why}")]
-    Invalid { name: String, why: String },
+    InvalidSetting { name: String, why: String },
     #[error("both {name} and {name}_file are set")]
-    ConflictingSources { name: String },
+    ConflictingSecretSources { name: String },
     #[error(
         "listen = {0}: must be a loopback address, because only local programs may place orders"
     )]
-    NotLoopback(SocketAddr),
+    ListenAddressNotLoopback(SocketAddr),
     #[error("{0} has fewer than 32 characters")]
     KeyTooShort(String),
     #[error("{0} is empty")]
-    Empty(String),
+    EmptySetting(String),
     #[error(
         "hook_secret has fewer than {MIN_HOOK_SECRET_LEN} characters, the minimum that the node \
          accepts"
     )]
-    ShortHookSecret,
+    HookSecretTooShort,
     #[error("{0}")]
-    Request(String),
+    InvalidAccountRequest(String),
     #[error("{0} is for Alpaca; users of Interactive Brokers log in at its gateway")]
     OAuthUnsupported(String),
     #[error("accounts.{0} was also added through the API: remove one of the two")]
     DuplicateAccount(String),
     #[error("{0} cannot be decrypted: set the token_key that it was written with, or delete it")]
-    Undecryptable(PathBuf),
+    UndecryptableFile(PathBuf),
     #[error("{0}.url must begin with http:// or https://")]
     InvalidUrl(String),
     #[error("accounts.{0:?}: a name may contain only letters, digits, - and _")]
     InvalidAccountName(String),
     #[error("accounts.{name}.limits.{why}")]
-    InvalidLimit { name: String, why: String },
+    InvalidRiskLimit { name: String, why: String },
 }
 
 /// The settings file as written. Each secret can be given inline or through a `_file` key.
@@ -88,7 +90,7 @@ struct SettingsFile {
     api_key: Option<SecretSource>,
     api_key_file: Option<PathBuf>,
     #[serde(default)]
-    api_keys: BTreeMap<String, KeyFile>,
+    api_keys: BTreeMap<String, ScopedKeyFileSection>,
     hook_secret: Option<SecretSource>,
     hook_secret_file: Option<PathBuf>,
     token_key: Option<SecretSource>,
@@ -96,14 +98,14 @@ struct SettingsFile {
     discord_url: Option<SecretSource>,
     discord_url_file: Option<PathBuf>,
     #[serde(default)]
-    gateway: GatewayFile,
+    gateway: GatewayFileSection,
     #[serde(default)]
-    accounts: BTreeMap<String, AccountFile>,
+    accounts: BTreeMap<String, AccountFileSection>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct GatewayFile {
+struct GatewayFileSection {
     url: Option<String>,
     api_key: Option<SecretSource>,
     api_key_file: Option<PathBuf>,
@@ -111,23 +113,23 @@ struct GatewayFile {
 
 #[derive(Debug)]
 pub(crate) struct Settings {
-    pub(crate) listen: SocketAddr,
+    pub(crate) listen_address: SocketAddr,
     pub(crate) data_dir: PathBuf,
     /// API keys accepted by the trader.
-    pub(crate) keys: ApiKeys,
+    pub(crate) api_keys: ApiKeys,
     /// Secret for verifying the gateway's hook requests. Setting it lets users' clients place
     /// orders.
     pub(crate) hook_secret: Option<Secret>,
     /// Key that encrypts broker logins and the accounts added through the API.
-    pub(crate) token_key: Option<Secret>,
+    pub(crate) token_encryption_key: Option<Secret>,
     /// Discord webhook for operator notifications.
     pub(crate) discord_url: Option<Secret>,
-    pub(crate) gateway: Gateway,
-    pub(crate) accounts: BTreeMap<String, Account>,
+    pub(crate) gateway: GatewaySettings,
+    pub(crate) accounts: BTreeMap<String, AccountSettings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Gateway {
+pub(crate) struct GatewaySettings {
     pub(crate) url: String,
     pub(crate) api_key: Secret,
 }
@@ -142,25 +144,29 @@ fn data_dir() -> PathBuf {
 
 impl Settings {
     pub(crate) fn load(path: &Path) -> Result<Self, SettingsError> {
-        Self::parse(path, &read(path)?)
+        Self::parse(path, &read_settings_file(path)?)
     }
 
     /// Reads only the API address and key, which is all that CLI commands need.
-    pub(crate) fn address_and_key(path: &Path) -> Result<(SocketAddr, Secret), SettingsError> {
-        let file = SettingsFile::parse(path, &read(path)?)?;
-        let key = required_secret("api_key", file.api_key, file.api_key_file)?;
+    pub(crate) fn load_api_address_and_key(
+        path: &Path,
+    ) -> Result<(SocketAddr, Secret), SettingsError> {
+        let file = SettingsFile::parse(path, &read_settings_file(path)?)?;
+        let key = resolve_required_secret("api_key", file.api_key, file.api_key_file)?;
         Ok((file.listen, key))
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
         let file = SettingsFile::parse(path, text)?;
-        check_shell_syntax(
+        report_unexpanded_shell_syntax(
             "data_dir",
-            shell_syntax::check_path(&file.data_dir.to_string_lossy()),
+            shell_syntax::check_unexpanded_path(&file.data_dir.to_string_lossy()),
         )?;
-        let api_key = required_secret("api_key", file.api_key, file.api_key_file)?;
-        let hook_secret = optional_secret("hook_secret", file.hook_secret, file.hook_secret_file)?;
-        let discord_url = optional_secret("discord_url", file.discord_url, file.discord_url_file)?;
+        let api_key = resolve_required_secret("api_key", file.api_key, file.api_key_file)?;
+        let hook_secret =
+            resolve_optional_secret("hook_secret", file.hook_secret, file.hook_secret_file)?;
+        let discord_url =
+            resolve_optional_secret("discord_url", file.discord_url, file.discord_url_file)?;
         let is_url = |url: &Secret| {
             let uri = url.expose().parse::<hyper::Uri>();
             uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
@@ -170,36 +176,41 @@ impl Settings {
                 "discord_url".into(),
                 "must be a URL that begins with https://".into(),
             );
-            return Err(SettingsError::Invalid { name, why: reason });
+            return Err(SettingsError::InvalidSetting { name, why: reason });
         }
-        let token_key = optional_secret("token_key", file.token_key, file.token_key_file)?;
+        let token_encryption_key =
+            resolve_optional_secret("token_key", file.token_key, file.token_key_file)?;
         let url = file
             .gateway
             .url
             .unwrap_or_else(|| DEFAULT_GATEWAY_URL.to_owned());
         validate_url(&url, || "gateway".to_owned())?;
-        let key = required_secret(
+        let key = resolve_required_secret(
             "gateway.api_key",
             file.gateway.api_key,
             file.gateway.api_key_file,
         )?;
         let accounts = file.accounts.into_iter().map(|(name, account)| {
-            let account = account.resolve(&name, false)?;
+            let account = account.into_account_settings(&name, false)?;
             Ok((name, account))
         });
         let accounts = accounts.collect::<Result<BTreeMap<_, _>, SettingsError>>()?;
         let error = match () {
-            () if !file.listen.ip().is_loopback() => SettingsError::NotLoopback(file.listen),
+            () if !file.listen.ip().is_loopback() => {
+                SettingsError::ListenAddressNotLoopback(file.listen)
+            }
             () if api_key.expose().len() < MIN_KEY_LEN => {
                 SettingsError::KeyTooShort("api_key".into())
             }
-            () if token_key.is_none() && accounts.values().any(Account::uses_oauth) => {
+            () if token_encryption_key.is_none()
+                && accounts.values().any(AccountSettings::uses_oauth) =>
+            {
                 // The key is needed to encrypt their logins.
-                SettingsError::Missing {
+                SettingsError::MissingSetting {
                     name: "token_key".into(),
                 }
             }
-            () if token_key
+            () if token_encryption_key
                 .as_ref()
                 .is_some_and(|key| key.expose().len() < MIN_KEY_LEN) =>
             {
@@ -208,17 +219,17 @@ impl Settings {
             () if (hook_secret.as_ref())
                 .is_some_and(|it| it.expose().len() < MIN_HOOK_SECRET_LEN) =>
             {
-                SettingsError::ShortHookSecret
+                SettingsError::HookSecretTooShort
             }
             () => {
                 return Ok(Self {
-                    listen: file.listen,
+                    listen_address: file.listen,
                     data_dir: file.data_dir,
-                    keys: ApiKeys::new(api_key, file.api_keys)?,
+                    api_keys: ApiKeys::new(api_key, file.api_keys)?,
                     hook_secret,
-                    token_key,
+                    token_encryption_key,
                     discord_url,
-                    gateway: Gateway {
+                    gateway: GatewaySettings {
                         url: url.trim_end_matches('/').to_owned(),
                         api_key: key,
                     },
@@ -231,8 +242,8 @@ impl Settings {
 }
 
 fn validate_url(url: &str, setting_name: impl Fn() -> String) -> Result<(), SettingsError> {
-    let unexpanded = shell_syntax::check_text(url, "write the value itself");
-    check_shell_syntax(&format!("{}.url", setting_name()), unexpanded)?;
+    let unexpanded = shell_syntax::check_unexpanded_text(url, "write the value itself");
+    report_unexpanded_shell_syntax(&format!("{}.url", setting_name()), unexpanded)?;
     let starts = ["http://", "https://"];
     match starts.iter().any(|start| url.starts_with(start)) {
         true => Ok(()),
@@ -240,8 +251,8 @@ fn validate_url(url: &str, setting_name: impl Fn() -> String) -> Result<(), Sett
     }
 }
 
-fn read(path: &Path) -> Result<String, SettingsError> {
-    text_file::read(path).map_err(|error| SettingsError::File {
+fn read_settings_file(path: &Path) -> Result<String, SettingsError> {
+    text_file::read(path).map_err(|error| SettingsError::FileUnreadable {
         path: path.to_owned(),
         error,
     })
@@ -249,7 +260,7 @@ fn read(path: &Path) -> Result<String, SettingsError> {
 
 impl SettingsFile {
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
-        toml::from_str(text).map_err(|error| SettingsError::Toml {
+        toml::from_str(text).map_err(|error| SettingsError::InvalidToml {
             path: path.to_owned(),
             line: 1 + text[..error.span().unwrap_or_default().start]
                 .matches('\n')

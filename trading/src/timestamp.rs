@@ -4,13 +4,13 @@ pub(crate) use tidings_common::clock::now_ms;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Converts Unix ms to a date and time.
-pub(crate) fn from_ms(ms: u64) -> OffsetDateTime {
+pub(crate) fn from_unix_ms(ms: u64) -> OffsetDateTime {
     let datetime = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
     datetime.unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
 /// Converts a date and time to Unix ms.
-pub(crate) fn to_ms(at: impl Into<OffsetDateTime>) -> u64 {
+pub(crate) fn to_unix_ms(at: impl Into<OffsetDateTime>) -> u64 {
     let unix_ms = at.into().unix_timestamp_nanos() / 1_000_000;
     u64::try_from(unix_ms).unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::merge_reports;
-use crate::{fleet::Fleet, process::CpuSample, target::TargetOptions};
+use crate::{fleet::ClientFleet, process::CpuSample, target::TargetOptions};
 
 /// Extra time to keep polling, to detect clients that the server drops right after they connect.
 const DISCONNECT_WATCH_PERIOD: Duration = Duration::from_millis(500);
@@ -27,12 +27,16 @@ pub(crate) struct ConnectScenario {
 impl ConnectScenario {
     /// Runs the scenario and returns its report.
     pub(crate) fn measure(&self) -> Result<Value> {
-        let mut fleet = Fleet::new(&self.target, 0)?;
-        let before = CpuSample::take(self.target.pids())?;
+        let mut fleet = ClientFleet::new(&self.target, 0)?;
+        let before = CpuSample::take(self.target.server_pids())?;
         let refused = fleet.connect_all(self.retry)?;
-        let cpu = before.delta_until(Instant::now())?;
-        fleet.serve_for(DISCONNECT_WATCH_PERIOD)?;
-        let (ready, clients, lost) = (fleet.stats.ready, self.target.clients, fleet.losses());
+        let cpu = before.cpu_used_until(Instant::now())?;
+        fleet.poll_for(DISCONNECT_WATCH_PERIOD)?;
+        let (ready, clients, lost) = (
+            fleet.stats.ready_clients,
+            self.target.clients,
+            fleet.disconnect_summary(),
+        );
         let report = json!({
             "scenario": "connect",
             "valid": ready == clients && lost.is_none(),
@@ -41,9 +45,9 @@ impl ConnectScenario {
             "refused": refused.count,
             "refusal": refused.first_reason,
             "lost": lost,
-            "cpu_us_per_client": cpu.cpu_us_per(ready as u64),
+            "cpu_us_per_client": cpu.server_cpu_micros_per_item(ready as u64),
             "ready_us": fleet.stats.time_to_ready.quantiles(),
         });
-        Ok(merge_reports(report, cpu.report()))
+        Ok(merge_reports(report, cpu.json_report()))
     }
 }

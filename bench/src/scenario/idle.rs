@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::connect_fleet;
 use crate::{
-    emitter::{Burst, Emitter},
-    process::memory_kib,
+    emitter::{EmitBurstPlan, Emitter},
+    process::read_memory_kib,
     source::EmitOptions,
     stats::DeliveryFaults,
     target::{TargetOptions, parse_seconds},
@@ -38,29 +38,31 @@ impl IdleScenario {
     /// Measures memory after connecting and again after the flood, and returns the report.
     pub(crate) fn measure(&self) -> Result<Value> {
         let Self { target, flood, .. } = self;
-        let empty = memory_kib(target.pid, "VmRSS")?;
+        let empty = read_memory_kib(target.pid, "VmRSS")?;
         let kib_per_client = |field| {
-            Ok::<_, anyhow::Error>((memory_kib(target.pid, field)? - empty) / target.clients as f64)
+            Ok::<_, anyhow::Error>(
+                (read_memory_kib(target.pid, field)? - empty) / target.clients as f64,
+            )
         };
         let (mut fleet, connect) = connect_fleet(target)?;
-        fleet.serve_for(self.settle)?;
+        fleet.poll_for(self.settle)?;
         let before = kib_per_client("VmRSS")?;
         let mut after = Value::Null;
         if *flood > 0 {
             let mut emitter = Emitter::new(&self.emits, target, &fleet)?;
-            let burst = Burst {
-                interval: None,
-                batches: *flood,
-                duration: Duration::MAX,
+            let burst = EmitBurstPlan {
+                batch_interval: None,
+                max_batches: *flood,
+                max_duration: Duration::MAX,
             };
-            emitter.run(&mut fleet, burst, false, target.grace)?;
-            fleet.serve_for(self.flood_settle)?;
+            emitter.run_burst(&mut fleet, burst, false, target.grace)?;
+            fleet.poll_for(self.flood_settle)?;
             after = json!({"kib_per_connection": kib_per_client("VmRSS")?, "peak_kib_per_connection": kib_per_client("VmHWM")?});
         }
-        let (lost, faults) = (fleet.losses(), fleet.stats.faults);
+        let (lost, faults) = (fleet.disconnect_summary(), fleet.stats.delivery_faults);
         let is_exact = fleet
             .clients()
-            .all(|client| client.received.count == *flood);
+            .all(|client| client.received_events_digest.count == *flood);
         Ok(json!({
             "scenario": "idle",
             "valid": lost.is_none() && is_exact && faults == DeliveryFaults::default(),

@@ -12,7 +12,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::wire::{BufferedStream, send};
+use super::wire::{BufferedStream, send_text_frame};
 
 /// Zero-based index of the event at which a fault is injected.
 const FAULT_EVENT_INDEX: u64 = 6;
@@ -32,9 +32,9 @@ pub(crate) enum Fault {
     /// Drops all further events.
     StopDelivering,
     /// Sends an event to the second client instead.
-    MisdirectEvent,
+    SendEventToWrongClient,
     /// Delivers only the newest event per room of each request.
-    Conflate,
+    DeliverOnlyNewest,
     /// Rejects this many connections, starting with the first, with CONNECT_ERROR.
     RejectConnects(u64),
     /// Responds to an emit with 500, or with an error line in streaming mode.
@@ -53,7 +53,7 @@ struct Subscriber {
     /// JSON array of the client's room names.
     rooms: Value,
     /// Number of events addressed to the client so far.
-    events: u64,
+    event_count: u64,
     /// Packet held back until after the next one.
     delayed_packet: Option<String>,
 }
@@ -76,33 +76,38 @@ impl FakeServer {
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let server = server.clone();
-                thread::spawn(move || server.serve(stream));
+                thread::spawn(move || server.serve_connection(stream));
             }
         });
         address
     }
 
-    fn serve(&self, stream: TcpStream) -> Option<()> {
+    fn serve_connection(&self, stream: TcpStream) -> Option<()> {
         stream.set_nodelay(true).unwrap();
         let mut wire = BufferedStream::new(stream);
-        let head = wire.read_head()?;
+        let head = wire.read_request_head()?;
         if head.starts_with("POST ") {
             return self.serve_emits(head, wire);
         }
         let upgrade = "GET /live/?EIO=4&transport=websocket HTTP/1.1\r\n";
         assert!(head.starts_with(upgrade), "{head}");
         wire.write("HTTP/1.1 101 Switching Protocols\r\n\r\n")?;
-        send(&wire.stream, r#"0{"sid":"e"}"#);
+        send_text_frame(&wire.stream, r#"0{"sid":"e"}"#);
         let connection_index = self.connection_count.fetch_add(1, Ordering::Relaxed);
         loop {
             let packet = wire.read_packet()?;
-            if let Some(reply) = self.reply_to(&wire.stream, connection_index, &packet) {
-                send(&wire.stream, &reply);
+            if let Some(reply) = self.reply_to_packet(&wire.stream, connection_index, &packet) {
+                send_text_frame(&wire.stream, &reply);
             }
         }
     }
 
-    fn reply_to(&self, stream: &TcpStream, connection_index: u64, packet: &str) -> Option<String> {
+    fn reply_to_packet(
+        &self,
+        stream: &TcpStream,
+        connection_index: u64,
+        packet: &str,
+    ) -> Option<String> {
         if let Some(auth) = packet.strip_prefix("40") {
             let auth: Value = serde_json::from_str(auth).unwrap();
             assert!(auth["userId"].as_str().unwrap().starts_with('u'), "{auth}");
@@ -123,7 +128,7 @@ impl FakeServer {
                 .push(Subscriber {
                     stream: stream.try_clone().unwrap(),
                     rooms: event[1].clone(),
-                    events: 0,
+                    event_count: 0,
                     delayed_packet: None,
                 });
         }
@@ -146,7 +151,7 @@ impl FakeServer {
             wire.write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
             loop {
                 for item in wire.read_chunk()?.lines() {
-                    let line = match self.emit(&[serde_json::from_str(item).unwrap()]) {
+                    let line = match self.deliver_emits(&[serde_json::from_str(item).unwrap()]) {
                         true => "{\"id\":\"x\"}\n",
                         false => "{\"error\":{}}\n",
                     };
@@ -161,19 +166,19 @@ impl FakeServer {
                 Value::Array(items) => items,
                 one => vec![one],
             };
-            let status = match self.emit(&items) {
+            let status = match self.deliver_emits(&items) {
                 true => "202 Accepted",
                 false => "500 Internal Server Error",
             };
             wire.write(&format!(
                 "HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\n{{}}"
             ))?;
-            head = wire.read_head()?;
+            head = wire.read_request_head()?;
         }
     }
 
     /// Delivers the emits, and returns whether to report success to the caller.
-    fn emit(&self, items: &[Value]) -> bool {
+    fn deliver_emits(&self, items: &[Value]) -> bool {
         let mut subscribers = self
             .subscribers
             .lock()
@@ -184,23 +189,28 @@ impl FakeServer {
             let is_newest = items[position + 1..]
                 .iter()
                 .all(|later| later["symbol"] != *room);
-            if self.fault == Fault::Conflate && !is_newest {
+            if self.fault == Fault::DeliverOnlyNewest && !is_newest {
                 continue;
             }
             let packet = format!("42[\"quote\",{item}]");
             for index in 0..subscribers.len() {
                 if subscribers[index].rooms.as_array().unwrap().contains(room) {
-                    is_accepted &= self.deliver(&mut subscribers, index, &packet);
+                    is_accepted &= self.deliver_to_subscriber(&mut subscribers, index, &packet);
                 }
             }
         }
         is_accepted
     }
 
-    fn deliver(&self, subscribers: &mut [Subscriber], index: usize, packet: &str) -> bool {
+    fn deliver_to_subscriber(
+        &self,
+        subscribers: &mut [Subscriber],
+        index: usize,
+        packet: &str,
+    ) -> bool {
         let subscriber = &mut subscribers[index];
-        let number = subscriber.events;
-        subscriber.events += 1;
+        let number = subscriber.event_count;
+        subscriber.event_count += 1;
         let is_faulty = index == 0 && number == FAULT_EVENT_INDEX;
         match self.fault {
             Fault::CloseConnection if is_faulty => {
@@ -210,19 +220,19 @@ impl FakeServer {
                 subscriber.delayed_packet = Some(packet.to_owned());
                 return true;
             }
-            Fault::DuplicateEvent if is_faulty => send(&subscriber.stream, packet),
+            Fault::DuplicateEvent if is_faulty => send_text_frame(&subscriber.stream, packet),
             Fault::DropEvent if is_faulty => return true,
             Fault::StopDelivering if index == 0 && number >= FAULT_EVENT_INDEX => return true,
-            Fault::MisdirectEvent if is_faulty => {
-                send(&subscribers[1].stream, packet);
+            Fault::SendEventToWrongClient if is_faulty => {
+                send_text_frame(&subscribers[1].stream, packet);
                 return true;
             }
             Fault::FailEmit if is_faulty => return false,
             _ => {}
         }
-        send(&subscriber.stream, packet);
+        send_text_frame(&subscriber.stream, packet);
         if let Some(packet) = subscriber.delayed_packet.take() {
-            send(&subscriber.stream, &packet);
+            send_text_frame(&subscriber.stream, &packet);
         }
         true
     }

@@ -13,17 +13,19 @@ use std::{net::SocketAddr, process::Command};
 use fake::{FakeServer, Fault};
 use serde_json::Value;
 
-const CLIENTS: u64 = 20;
-/// Two warm-up events per client, then ten measured ones.
-const ONE_ROOM: &[&str] = &["--rate=500", "--warm-up=0.004", "--seconds=0.02"];
-const OWN_ROOMS: &[&str] = &[
+const CLIENT_COUNT: u64 = 20;
+/// Arguments for a run with all clients in one room: two warm-up events per client, then ten
+/// measured ones.
+const SINGLE_ROOM_ARGS: &[&str] = &["--rate=500", "--warm-up=0.004", "--seconds=0.02"];
+const ROOM_PER_CLIENT_ARGS: &[&str] = &[
     "--rooms=20",
     "--rate=4000",
     "--warm-up=0.01",
     "--seconds=0.05",
 ];
-/// One warm-up batch, then ten measured ones.
-const SOME_ROOMS: &[&str] = &[
+/// Arguments for a run with each client in three of six rooms: one warm-up batch, then ten measured
+/// ones.
+const OVERLAPPING_ROOMS_ARGS: &[&str] = &[
     "--rooms=6",
     "--rooms-per-client=3",
     "--batch=8",
@@ -33,7 +35,7 @@ const SOME_ROOMS: &[&str] = &[
 ];
 
 /// Runs the load generator. Returns its report, together with its stderr if it fails.
-fn load_generator(
+fn run_load_generator(
     target: SocketAddr,
     command: &str,
     more: &[&str],
@@ -70,20 +72,20 @@ fn load_generator(
 }
 
 fn run_emit_scenario(fault: Fault, more: &[&[&str]]) -> Result<Value, (Value, String)> {
-    load_generator(FakeServer::start(fault), "emit", &more.concat())
+    run_load_generator(FakeServer::start(fault), "emit", &more.concat())
 }
 
 #[test]
-fn correct_server_is_valid_for_all_layouts_modes_and_rates() {
+fn run_against_fault_free_server_is_always_valid() {
     let (batch, stream, unpaced) = (
         &["--batch=4"][..],
         &["--stream", "--batch=4"][..],
         &["--rate=0", "--undelivered=60"][..],
     );
     for (rooms, emits, deliveries) in [
-        (ONE_ROOM, 10, 10 * CLIENTS),
-        (OWN_ROOMS, 200, 200),
-        (SOME_ROOMS, 80, 0),
+        (SINGLE_ROOM_ARGS, 10, 10 * CLIENT_COUNT),
+        (ROOM_PER_CLIENT_ARGS, 200, 200),
+        (OVERLAPPING_ROOMS_ARGS, 80, 0),
     ] {
         let report = run_emit_scenario(Fault::None, &[rooms]).unwrap();
         assert_eq!(report["emits"], emits, "{report}");
@@ -103,9 +105,9 @@ fn correct_server_is_valid_for_all_layouts_modes_and_rates() {
         }
     }
     for mode in [batch, stream] {
-        run_emit_scenario(Fault::None, &[OWN_ROOMS, mode]).unwrap();
+        run_emit_scenario(Fault::None, &[ROOM_PER_CLIENT_ARGS, mode]).unwrap();
     }
-    for rooms in [ONE_ROOM, OWN_ROOMS] {
+    for rooms in [SINGLE_ROOM_ARGS, ROOM_PER_CLIENT_ARGS] {
         let rooms: Vec<&str> = rooms
             .iter()
             .filter(|option| !option.starts_with("--rate"))
@@ -117,17 +119,22 @@ fn correct_server_is_valid_for_all_layouts_modes_and_rates() {
 
 #[test]
 fn detects_delivery_faults_for_all_layouts_and_modes() {
-    let stream = [OWN_ROOMS, &["--stream", "--batch=4"]].concat();
-    for rooms in [ONE_ROOM, OWN_ROOMS, SOME_ROOMS, &stream] {
+    let stream = [ROOM_PER_CLIENT_ARGS, &["--stream", "--batch=4"]].concat();
+    for rooms in [
+        SINGLE_ROOM_ARGS,
+        ROOM_PER_CLIENT_ARGS,
+        OVERLAPPING_ROOMS_ARGS,
+        &stream,
+    ] {
         for (fault, report_key) in [
             (Fault::DuplicateEvent, "repeated"),
             (Fault::SwapEvents, "out_of_order"),
             (Fault::DropEvent, "inexact_clients"),
             (Fault::StopDelivering, "newest_missing"),
-            (Fault::MisdirectEvent, "inexact_clients"),
+            (Fault::SendEventToWrongClient, "inexact_clients"),
             (Fault::CloseConnection, "lost"),
         ] {
-            if rooms == SOME_ROOMS && fault == Fault::SwapEvents {
+            if rooms == OVERLAPPING_ROOMS_ARGS && fault == Fault::SwapEvents {
                 // Swapping events of different rooms is not a fault.
                 continue;
             }
@@ -143,45 +150,53 @@ fn detects_delivery_faults_for_all_layouts_and_modes() {
 }
 
 #[test]
-fn conflation_is_valid_only_with_conflated_flag() {
+fn skipped_events_fail_run_without_conflated_flag() {
     let conflated = &["--conflated"][..];
-    for fault in [Fault::Conflate, Fault::DropEvent, Fault::DuplicateEvent] {
-        run_emit_scenario(fault, &[SOME_ROOMS, conflated]).unwrap();
+    for fault in [
+        Fault::DeliverOnlyNewest,
+        Fault::DropEvent,
+        Fault::DuplicateEvent,
+    ] {
+        run_emit_scenario(fault, &[OVERLAPPING_ROOMS_ARGS, conflated]).unwrap();
     }
-    assert!(run_emit_scenario(Fault::Conflate, &[SOME_ROOMS]).is_err());
+    assert!(run_emit_scenario(Fault::DeliverOnlyNewest, &[OVERLAPPING_ROOMS_ARGS]).is_err());
     let (report, _) =
-        run_emit_scenario(Fault::StopDelivering, &[SOME_ROOMS, conflated]).unwrap_err();
+        run_emit_scenario(Fault::StopDelivering, &[OVERLAPPING_ROOMS_ARGS, conflated]).unwrap_err();
     assert!(
         matches!(report["newest_missing"].as_u64(), Some(1..=3)),
         "{report}"
     );
-    let (report, _) = run_emit_scenario(Fault::SwapEvents, &[ONE_ROOM, conflated]).unwrap_err();
+    let (report, _) =
+        run_emit_scenario(Fault::SwapEvents, &[SINGLE_ROOM_ARGS, conflated]).unwrap_err();
     assert_eq!(report["out_of_order"], 1, "{report}");
 }
 
 #[test]
 fn run_fails_unless_probes_are_acked() {
     let probes = &["--probes=4", "--probe-interval-ms=3"][..];
-    let report = run_emit_scenario(Fault::None, &[ONE_ROOM, probes]).unwrap();
+    let report = run_emit_scenario(Fault::None, &[SINGLE_ROOM_ARGS, probes]).unwrap();
     assert!(
         matches!(report["probes"]["acks"].as_u64(), Some(4..=64)),
         "{report}"
     );
     assert!(report["ack_us"]["p50"].as_f64() > Some(0.0), "{report}");
-    let (report, _) = run_emit_scenario(Fault::RejectProbes, &[ONE_ROOM, probes]).unwrap_err();
+    let (report, _) =
+        run_emit_scenario(Fault::RejectProbes, &[SINGLE_ROOM_ARGS, probes]).unwrap_err();
     assert_eq!(report["probes"]["refused"], report["probes"]["acks"]);
-    let (report, _) = run_emit_scenario(Fault::IgnoreProbes, &[ONE_ROOM, probes]).unwrap_err();
+    let (report, _) =
+        run_emit_scenario(Fault::IgnoreProbes, &[SINGLE_ROOM_ARGS, probes]).unwrap_err();
     assert_eq!(report["probes"]["missing"], 4);
 }
 
 #[test]
 fn rejected_client_fails_run_unless_retry_is_set() {
-    let (_, error) = run_emit_scenario(Fault::RejectConnects(1), &[ONE_ROOM]).unwrap_err();
+    let (_, error) = run_emit_scenario(Fault::RejectConnects(1), &[SINGLE_ROOM_ARGS]).unwrap_err();
     assert!(
         error.contains("after 0 were ready") && error.contains("no room"),
         "{error}"
     );
-    let connect = |fault, more: &[&str]| load_generator(FakeServer::start(fault), "connect", more);
+    let connect =
+        |fault, more: &[&str]| run_load_generator(FakeServer::start(fault), "connect", more);
     let report = connect(Fault::None, &["--retry"]).unwrap();
     assert_eq!(
         (&report["ready"], &report["refused"]),
@@ -212,7 +227,7 @@ fn idle_scenario_measures_memory_and_verifies_flood() {
         "--flood-settle=0.02",
         "--undelivered=20",
     ];
-    let idle = |fault| load_generator(FakeServer::start(fault), "idle", &options);
+    let idle = |fault| run_load_generator(FakeServer::start(fault), "idle", &options);
     let report = idle(Fault::None).unwrap();
     assert!(report["empty_kib"].as_f64() > Some(100.0), "{report}");
     assert!(

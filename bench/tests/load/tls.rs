@@ -16,7 +16,7 @@ use rustls::{
 
 use super::{
     fake::{FakeServer, Fault},
-    load_generator,
+    run_load_generator,
 };
 
 /// Starts a TLS-terminating proxy for `target`. Returns its address and its certificate in PEM.
@@ -45,14 +45,16 @@ fn start_tls_proxy(target: SocketAddr) -> (SocketAddr, String) {
 }
 
 fn proxy_connection(mut client: StreamOwned<ServerConnection, TcpStream>, mut server: TcpStream) {
-    while copy_available(&mut client, &mut server) && copy_available(&mut server, &mut client) {
+    while copy_available_bytes(&mut client, &mut server)
+        && copy_available_bytes(&mut server, &mut client)
+    {
         let _ = client.flush();
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 /// Copies the available bytes, and returns whether the connection is still open.
-fn copy_available(from: &mut impl Read, to: &mut impl Write) -> bool {
+fn copy_available_bytes(from: &mut impl Read, to: &mut impl Write) -> bool {
     let mut bytes = [0; 4096];
     match from.read(&mut bytes) {
         Ok(0) => false,
@@ -68,7 +70,7 @@ fn clients_verify_server_against_ca_file() {
     let connect = |name: &str, ca_pem: &str| {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         fs::write(&path, ca_pem).unwrap();
-        load_generator(target, "connect", &[&format!("--ca={}", path.display())])
+        run_load_generator(target, "connect", &[&format!("--ca={}", path.display())])
     };
     assert_eq!(connect("own.pem", &certificate).unwrap()["ready"], 20);
     let (_, error) = connect("other.pem", &other).unwrap_err();

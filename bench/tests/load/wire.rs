@@ -24,7 +24,7 @@ impl BufferedStream {
     }
 
     /// Reads a request head, including the final empty line.
-    pub(crate) fn read_head(&mut self) -> Option<String> {
+    pub(crate) fn read_request_head(&mut self) -> Option<String> {
         self.read_until("\r\n\r\n")
     }
 
@@ -38,17 +38,17 @@ impl BufferedStream {
 
     /// Reads the next client text frame, which must be shorter than 126 bytes.
     pub(crate) fn read_packet(&mut self) -> Option<String> {
-        self.fill(2)?;
+        self.fill_buffer(2)?;
         assert!(self.buffer[0] == 0x81 && (0x80..0xfe).contains(&self.buffer[1]));
         let end = 6 + usize::from(self.buffer[1] & 0x7f);
-        self.fill(end)?;
+        self.fill_buffer(end)?;
         let frame: Vec<u8> = self.buffer.drain(..end).collect();
         let bytes = frame[6..].iter().zip(frame[2..6].iter().cycle());
         Some(String::from_utf8(bytes.map(|(byte, mask)| byte ^ mask).collect()).unwrap())
     }
 
     pub(crate) fn read_exact(&mut self, length: usize) -> Option<String> {
-        self.fill(length)?;
+        self.fill_buffer(length)?;
         Some(String::from_utf8(self.buffer.drain(..length).collect()).unwrap())
     }
 
@@ -61,11 +61,11 @@ impl BufferedStream {
             {
                 return self.read_exact(at + end.len());
             }
-            self.fill(self.buffer.len() + 1)?;
+            self.fill_buffer(self.buffer.len() + 1)?;
         }
     }
 
-    fn fill(&mut self, length: usize) -> Option<()> {
+    fn fill_buffer(&mut self, length: usize) -> Option<()> {
         let mut bytes = [0; 4096];
         while self.buffer.len() < length {
             let count = self
@@ -80,7 +80,7 @@ impl BufferedStream {
 }
 
 /// Sends a short packet. Write errors are ignored, since a client may have left on purpose.
-pub(crate) fn send(mut stream: &TcpStream, text: &str) {
+pub(crate) fn send_text_frame(mut stream: &TcpStream, text: &str) {
     assert!(text.len() < 126, "{text}");
     let frame = [&[0x81, text.len() as u8][..], text.as_bytes()].concat();
     let _ = stream.write_all(&frame);

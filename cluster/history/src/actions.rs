@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::driver::Driver;
 use super::events::HistoryEvent;
-use super::input::Responder;
+use super::input::ResponseSender;
 use super::metrics::SlotStatus;
 use super::order;
 use super::{AppendReceipt, HistoryError};
@@ -16,55 +16,75 @@ impl Driver {
     /// Executes actions in order until the core has none left.
     pub(super) fn run_actions(&mut self) {
         loop {
-            let actions = self.core.take_actions();
+            let actions = self.slot_protocol.take_actions();
             if actions.is_empty() {
                 break;
             }
-            let slot_of = |request_id| self.pending.get(&request_id).map(|pending| pending.slot);
-            let actions = order::sort_by_submission(actions, slot_of);
+            let slot_of = |request_id| {
+                self.in_flight_requests
+                    .get(&request_id)
+                    .map(|pending| pending.slot)
+            };
+            let actions = order::sort_deliveries_by_submission(actions, slot_of);
             actions
                 .into_iter()
                 .for_each(|action| self.run_action(action));
         }
-        self.peers.publish();
+        self.peers.publish_local_state();
     }
 
     fn run_action(&mut self, action: Action) {
         let now_ms = self.now().monotonic_ms;
         match action {
-            Action::Send { to, slot, message } => self.peers.send(to, slot, &message),
-            Action::StoreLog {
+            Action::SendMessage { to, slot, message } => self.peers.send(to, slot, &message),
+            Action::StoreLogWrites {
                 slot,
                 writes,
-                token,
-            } => self.disk.queue_writes(slot, &writes, token),
-            Action::SyncPromise {
+                write_token,
+            } => self
+                .disk_write_queue
+                .queue_log_writes(slot, &writes, write_token),
+            Action::FsyncEpochPromise {
                 slot,
-                promise,
-                assignment,
-                token,
-            } => self.disk.queue_promise(slot, promise, assignment, token),
-            Action::SyncMembership { membership, token } => {
-                self.disk.queue_membership(&membership, token);
+                promised_epoch,
+                replica_assignment,
+                write_token,
+            } => self.disk_write_queue.queue_epoch_promise(
+                slot,
+                promised_epoch,
+                replica_assignment,
+                write_token,
+            ),
+            Action::FsyncMembership {
+                membership,
+                write_token,
+            } => {
+                self.disk_write_queue
+                    .queue_membership(&membership, write_token);
                 self.on_membership_changed(*membership);
             }
-            Action::ResetIdentity { cause } => self.pending_reset = Some(cause),
-            Action::GapAppended { .. } => self.shared.metrics.lock().gaps += 1,
-            Action::OpenStarted { slot, .. } => self.ownership.record_opening(slot, now_ms),
-            Action::OpenAborted { slot } => {
-                self.ownership.record_aborted(slot, &self.shared.metrics)
+            Action::ResetNodeIdentity { cause } => self.pending_identity_reset = Some(cause),
+            Action::GapMarkerAppended { .. } => self.shared_state.metrics.lock().gaps_appended += 1,
+            Action::SlotOpenStarted { slot, .. } => {
+                self.ownership_tracker.record_open_started(slot, now_ms)
             }
-            Action::Opened {
+            Action::SlotOpenAborted { slot } => self
+                .ownership_tracker
+                .record_open_aborted(slot, &self.shared_state.metrics),
+            Action::SlotOpened {
                 slot,
                 epoch,
                 replica_set,
                 quorum_committed,
-                history_reset,
+                was_history_reset,
             } => {
-                self.shared.metrics.lock().history_resets += u64::from(history_reset);
-                let (owned, metrics) =
-                    ((replica_set.len(), quorum_committed), &self.shared.metrics);
-                self.ownership.record_opened(slot, owned, now_ms, metrics);
+                self.shared_state.metrics.lock().history_resets += u64::from(was_history_reset);
+                let (owned, metrics) = (
+                    (replica_set.len(), quorum_committed),
+                    &self.shared_state.metrics,
+                );
+                self.ownership_tracker
+                    .record_slot_opened(slot, owned, now_ms, metrics);
                 self.peers.claim_slot(
                     slot,
                     OwnershipClaim {
@@ -73,86 +93,98 @@ impl Driver {
                     },
                 );
             }
-            Action::Demoted { slot } => self.ownership.record_demoted(slot),
-            Action::Closed { slot } => {
-                self.ownership.record_closed(slot);
-                self.peers.release_slot(slot);
+            Action::EpochLostQuorum { slot } => self.ownership_tracker.record_quorum_lost(slot),
+            Action::SlotClosed { slot } => {
+                self.ownership_tracker.record_slot_closed(slot);
+                self.peers.withdraw_slot_claim(slot);
             }
             Action::EpochChanged { slot, epoch } => {
-                self.ownership.cancel_opening(slot);
-                self.notifier
-                    .notify(HistoryEvent::EpochChanged { slot, epoch });
+                self.ownership_tracker.stop_timing_slot_open(slot);
+                self.event_sender
+                    .send_event(HistoryEvent::EpochChanged { slot, epoch });
             }
-            Action::RenewRecords { slot } => {
-                self.notifier.notify(HistoryEvent::RenewRecords { slot })
-            }
-            Action::Committed { .. } => {}
-            Action::Respond {
+            Action::RenewRecoveryRecords { slot } => self
+                .event_sender
+                .send_event(HistoryEvent::RenewRecoveryRecords { slot }),
+            Action::LogCommitted { .. } => {}
+            Action::CompleteRequest {
                 request_id,
                 response,
             } => self.complete_request(request_id, response),
-            Action::Joined {
-                request_id, start, ..
-            } => self.rooms.on_joined(request_id, start),
-            Action::Deliver { slot, entries } => {
-                if let Err(entries) = self.notifier.deliver(slot, entries) {
-                    self.interrupt_lagging_rooms(slot, &entries);
+            Action::RoomJoined {
+                request_id,
+                start_position,
+                ..
+            } => self
+                .subscriptions
+                .on_room_joined(request_id, start_position),
+            Action::DeliverEntries { slot, entries } => {
+                if let Err(entries) = self.event_sender.try_send_entries(slot, entries) {
+                    self.interrupt_lagging_feeds(slot, &entries);
                 }
             }
-            Action::InterruptFeed { slot, room } => self.interrupt_room(slot, room),
-            Action::RecordEvicted { pid, record_owner } => self
-                .notifier
-                .notify(HistoryEvent::RecordEvicted { pid, record_owner }),
+            Action::InterruptRoomFeed { slot, room } => self.interrupt_room_feed(slot, room),
+            Action::RecoveryRecordTakenOver {
+                private_session_id,
+                evicted_connection,
+            } => self
+                .event_sender
+                .send_event(HistoryEvent::RecoveryRecordTakenOver {
+                    private_session_id,
+                    evicted_connection,
+                }),
         }
     }
 
-    /// Interrupts the feeds of these entries' rooms because the daemon is too slow to accept them.
-    /// Its clients then fetch the entries through recovery.
-    fn interrupt_lagging_rooms(&mut self, slot: SlotNo, entries: &[Arc<Entry>]) {
+    /// Interrupts the feeds of the rooms that `entries` belong to, because the daemon is too slow
+    /// to accept the entries. The rooms' clients then reconnect and fetch them through recovery.
+    fn interrupt_lagging_feeds(&mut self, slot: SlotNo, entries: &[Arc<Entry>]) {
         let now = self.now();
         let rooms = entries.iter().filter_map(|entry| match &entry.body {
             EntryBody::Event { room, .. } => Some(room.clone()),
-            EntryBody::Record { .. } => None,
+            EntryBody::RecoveryRecordChange { .. } => None,
         });
         for room in rooms.collect::<BTreeSet<Room>>() {
-            self.core.leave(slot, &room, now);
-            self.interrupt_room(slot, room);
+            self.slot_protocol.leave_room(slot, &room, now);
+            self.interrupt_room_feed(slot, room);
         }
     }
 
-    fn interrupt_room(&mut self, slot: SlotNo, room: Room) {
-        if self.rooms.interrupt(slot, &room) {
-            self.shared.metrics.lock().rooms_interrupted += 1;
-            self.notifier
-                .notify(HistoryEvent::FeedInterrupted { slot, room });
+    fn interrupt_room_feed(&mut self, slot: SlotNo, room: Room) {
+        if self.subscriptions.interrupt_feed(slot, &room) {
+            self.shared_state.metrics.lock().room_feeds_interrupted += 1;
+            self.event_sender
+                .send_event(HistoryEvent::RoomFeedInterrupted { slot, room });
         }
     }
 
     /// Returns the status of every slot.
-    pub(super) fn status(&self) -> Vec<SlotStatus> {
+    pub(super) fn slot_statuses(&self) -> Vec<SlotStatus> {
         let status = (0..=SlotNo::MAX).map(|slot| {
-            let view = self.core.slot_view(slot);
+            let view = self.slot_protocol.slot_view(slot);
             SlotStatus {
                 slot,
-                owner: view.owner.map(|(_, id)| (id, self.peers.name(id).cloned())),
-                epoch: view.owner.map(|(epoch, _)| epoch),
-                owned: view.owned,
-                memory_bytes: view.memory_bytes,
+                owner: view
+                    .owner_epoch_and_id
+                    .map(|(_, id)| (id, self.peers.live_node_name(id).cloned())),
+                epoch: view.owner_epoch_and_id.map(|(epoch, _)| epoch),
+                owner_status: view.owner_status,
+                memory_bytes: view.log_memory_bytes,
             }
         });
         status.collect()
     }
 
     fn complete_request(&mut self, request_id: u64, response: SlotResponse) {
-        let Some(pending) = self.pending.remove(&request_id) else {
+        let Some(pending) = self.in_flight_requests.remove(&request_id) else {
             return;
         };
         let slot = pending.slot;
         {
-            let mut metrics = self.shared.metrics.lock();
+            let mut metrics = self.shared_state.metrics.lock();
             metrics.requests_rejected += u64::from(response == SlotResponse::Unavailable);
             if let (
-                Responder::Append(_),
+                ResponseSender::AppendReceipt(_),
                 SlotResponse::Committed {
                     quorum_committed, ..
                 },
@@ -164,7 +196,7 @@ impl Driver {
         }
         match (pending.responder, response) {
             (
-                Responder::Append(tx),
+                ResponseSender::AppendReceipt(tx),
                 SlotResponse::Committed {
                     position,
                     replica_count,
@@ -178,8 +210,10 @@ impl Driver {
                     quorum_committed,
                 }));
             }
-            (Responder::Append(tx), _) => drop(tx.send(Err(HistoryError::Unavailable))),
-            (Responder::Raw(tx), response) => drop(tx.send(response)),
+            (ResponseSender::AppendReceipt(tx), _) => {
+                let _ = tx.send(Err(HistoryError::SlotUnavailable));
+            }
+            (ResponseSender::SlotResponse(tx), response) => drop(tx.send(response)),
         }
     }
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::input::{DriverInput, Responder};
-use super::recover::to_error;
+use super::input::{DriverInput, ResponseSender};
+use super::recover::response_to_error;
 use super::rooms::RoomSubscription;
 use super::{
     AppendReceipt, HandoverProgress, History, HistoryError, HistoryStats, MAX_IN_FLIGHT_BYTES,
     RosterStatus, SlotStatus, StorageFailure,
 };
 use crate::slots::{
-    Entry, MAX_EVENT_BYTES, MAX_NAME_BYTES, NodeId, Pid, Position, RecordOwner, RecoveryRecord,
-    Room, SlotNo, SlotRequest, SlotResponse,
+    Entry, MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES, NodeId, Position, PrivateSessionId, RecoveryRecord,
+    RecoveryRecordOwner, Room, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Fixed cost of a request against `MAX_IN_FLIGHT_BYTES`, on top of its payload.
@@ -24,7 +24,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 1024;
 /// Estimated size of one room in a record or a read request.
 const ROOM_OVERHEAD_BYTES: usize = 128;
 /// Receives the result of an append. Closes without a result if the node stops.
-pub type AppendReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryError>>;
+pub type AppendResultReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryError>>;
 
 /// A subscription that was requested and is not confirmed yet.
 #[derive(Debug)]
@@ -34,26 +34,26 @@ pub struct PendingSubscription(oneshot::Receiver<Result<RoomSubscription, Histor
 impl PendingSubscription {
     /// Waits until the room's feed has started.
     pub async fn wait(self) -> Result<RoomSubscription, HistoryError> {
-        self.0.await.map_err(|_| HistoryError::Closed)?
+        self.0.await.map_err(|_| HistoryError::ShuttingDown)?
     }
 }
 
 /// Receipt for a committed change of a recovery record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordCommit {
+pub struct RecordWriteReceipt {
     /// Log position of the change.
-    pub position: Position,
+    pub log_position: Position,
     /// Whether the epoch is quorum-committed, so that the change is on the surviving branch.
     pub quorum_committed: bool,
 }
 
 /// A recovery record that a new connection has taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TakenRecord {
+pub struct RecoveryRecordTakeover {
     /// The record after the takeover.
-    pub record: RecoveryRecord,
+    pub recovery_record: RecoveryRecord,
     /// Log position of the takeover.
-    pub position: Position,
+    pub log_position: Position,
     /// Whether the epoch is quorum-committed. If not, the record may lack changes that were
     /// committed on another branch.
     pub quorum_committed: bool,
@@ -65,53 +65,65 @@ pub struct HistoryPage {
     /// Entries in ascending order.
     pub entries: Vec<std::sync::Arc<Entry>>,
     /// Position up to which the log was read; the next page starts after it.
-    pub up_to: Position,
+    pub read_up_to: Position,
 }
 
 impl History {
     /// Returns the slot that a room belongs to.
-    pub fn slot_of(&self, room: &Room) -> SlotNo {
-        (self.slot_of)(room)
+    pub fn slot_of_room(&self, room: &Room) -> SlotNo {
+        (self.slot_of_room)(room)
     }
 
     /// Appends an event to its room's log, on whichever node owns the slot.
     ///
     /// Waits only under backpressure, when this node has too many bytes in flight or undelivered.
     /// Events are appended in submission order. The result arrives within about three seconds.
-    pub async fn submit(&self, room: Room, id: Bytes, payload: Bytes) -> AppendReceiver {
+    pub async fn submit_append(
+        &self,
+        room: Room,
+        emit_id: Bytes,
+        payload: Bytes,
+    ) -> AppendResultReceiver {
         let (tx, rx) = oneshot::channel();
-        let bytes = room.len() + id.len() + payload.len();
+        let bytes = room.len() + emit_id.len() + payload.len();
         let error = match () {
-            () if room.len() > MAX_NAME_BYTES || bytes > MAX_EVENT_BYTES => {
-                Some(HistoryError::TooLarge)
+            () if room.len() > MAX_ROOM_KEY_BYTES || bytes > MAX_EVENT_BYTES => {
+                Some(HistoryError::EventTooLarge)
             }
-            () if self.storage_failure().is_some() => Some(HistoryError::Unavailable),
+            () if self.storage_failure().is_some() => Some(HistoryError::SlotUnavailable),
             () => None,
         };
         if let Some(error) = error {
-            self.shared.metrics.lock().requests_rejected += 1;
+            self.shared_state.metrics.lock().requests_rejected += 1;
             let _ = tx.send(Err(error));
             return rx;
         }
-        self.shared.undelivered.wait_for_capacity().await;
-        let Ok(permit) = self.permit(bytes).await else {
+        self.shared_state.delivery_tracker.wait_for_capacity().await;
+        let Ok(in_flight_permit) = self.acquire_in_flight_permit(bytes).await else {
             return rx;
         };
-        let slot = self.slot_of(&room);
+        let slot = self.slot_of_room(&room);
         // If the driver has stopped, the sender is dropped and the receiver closes.
-        let _ = self.send(DriverInput::Request {
+        let _ = self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
-            request: Box::new(SlotRequest::Emit { room, id, payload }),
-            responder: Responder::Append(tx),
-            permit,
+            request: Box::new(SlotRequest::Emit {
+                room,
+                emit_id,
+                payload,
+            }),
+            responder: ResponseSender::AppendReceipt(tx),
+            in_flight_permit,
         });
         rx
     }
 
     /// Waits until the daemon has delivered every entry that was queued for it so far. That
     /// includes the entry of any completed append whose room has a subscriber on this node.
-    pub async fn wait_delivered(&self) {
-        self.shared.undelivered.wait_delivered().await;
+    pub async fn wait_until_entries_delivered(&self) {
+        self.shared_state
+            .delivery_tracker
+            .wait_until_delivered()
+            .await;
     }
 
     /// Subscribes to a room, on whichever node owns its slot.
@@ -120,92 +132,110 @@ impl History {
     /// here afterwards is missed. Pending subscriptions are bounded only by the number of joining
     /// sockets.
     pub fn subscribe(&self, room: Room) -> PendingSubscription {
-        let slot = self.slot_of(&room);
-        let (tx, rx) = oneshot::channel();
+        let slot = self.slot_of_room(&room);
+        let (result_tx, rx) = oneshot::channel();
         // If the driver has stopped, the sender is dropped and the receiver closes.
-        let _ = self.send(DriverInput::Subscribe { slot, room, tx });
+        let _ = self.send_to_driver(DriverInput::Subscribe {
+            slot,
+            room,
+            result_tx,
+        });
         PendingSubscription(rx)
     }
 
     /// Writes a connection's recovery record.
     ///
-    /// `taken_at` is the position at which this connection took over or created the record, and
-    /// `last_write` that of its previous write. Both are `None` for the first write.
-    pub async fn put_record(
+    /// `takeover_position` is the position at which this connection took over or created the
+    /// record, and `last_write_position` that of its previous write. Both are `None` for the first
+    /// write.
+    pub async fn write_recovery_record(
         &self,
         slot: SlotNo,
-        pid: Pid,
+        private_session_id: PrivateSessionId,
         record: RecoveryRecord,
-        taken_at: Option<Position>,
-        last_write: Option<Position>,
-    ) -> Result<RecordCommit, HistoryError> {
-        let request = SlotRequest::PutRecord {
-            pid,
+        takeover_position: Option<Position>,
+        last_write_position: Option<Position>,
+    ) -> Result<RecordWriteReceipt, HistoryError> {
+        let request = SlotRequest::PutRecoveryRecord {
+            private_session_id,
             record,
-            taken_at,
-            last_write,
+            takeover_position,
+            last_write_position,
         };
-        to_record_commit(self.request(slot, request).await?)
+        to_record_write_receipt(self.request_from_slot_owner(slot, request).await?)
     }
 
     /// Transfers a record to the new connection of a client that has reconnected.
     ///
-    /// `offset` is the offset that the client presented, with the position of the record's last
+    /// `reconnect_offset` is the offset that the client presented, with the position of the record's last
     /// write at the time when that offset was sent.
-    pub async fn take_over_record(
+    pub async fn take_over_recovery_record(
         &self,
         slot: SlotNo,
-        pid: Pid,
-        record_owner: RecordOwner,
-        offset: Option<(Bytes, Position)>,
-    ) -> Result<TakenRecord, HistoryError> {
+        private_session_id: PrivateSessionId,
+        new_owner: RecoveryRecordOwner,
+        reconnect_offset: Option<(Bytes, Position)>,
+    ) -> Result<RecoveryRecordTakeover, HistoryError> {
         match self
-            .request(
+            .request_from_slot_owner(
                 slot,
-                SlotRequest::TakeOverRecord {
-                    pid,
-                    record_owner,
-                    offset,
+                SlotRequest::TakeOverRecoveryRecord {
+                    private_session_id,
+                    new_owner,
+                    reconnect_offset,
                 },
             )
             .await?
         {
-            SlotResponse::RecordTaken {
-                record,
-                position,
+            SlotResponse::RecoveryRecordTakenOver {
+                record: recovery_record,
+                position: log_position,
                 quorum_committed,
-            } => Ok(TakenRecord {
-                record,
-                position,
+            } => Ok(RecoveryRecordTakeover {
+                recovery_record,
+                log_position,
                 quorum_committed,
             }),
-            other => Err(to_error(&other)),
+            other => Err(response_to_error(&other)),
         }
     }
 
-    /// Marks a record as disconnected, which starts its recovery window.
-    pub async fn release_record(
+    /// Marks a client's recovery record as disconnected, which starts the time window in which the
+    /// client can recover.
+    pub async fn mark_client_disconnected(
         &self,
         slot: SlotNo,
-        pid: Pid,
-        record_owner: RecordOwner,
-    ) -> Result<RecordCommit, HistoryError> {
-        to_record_commit(
-            self.request(slot, SlotRequest::ReleaseRecord { pid, record_owner })
-                .await?,
+        private_session_id: PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
+    ) -> Result<RecordWriteReceipt, HistoryError> {
+        to_record_write_receipt(
+            self.request_from_slot_owner(
+                slot,
+                SlotRequest::MarkClientDisconnected {
+                    private_session_id,
+                    record_owner,
+                },
+            )
+            .await?,
         )
     }
 
     /// Deletes the record of a client that will not reconnect.
-    pub async fn delete_record(
+    pub async fn delete_recovery_record(
         &self,
         slot: SlotNo,
-        pid: Pid,
-        record_owner: RecordOwner,
-    ) -> Result<RecordCommit, HistoryError> {
-        to_record_commit(
-            self.request(slot, SlotRequest::DeleteRecord { pid, record_owner })
-                .await?,
+        private_session_id: PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
+    ) -> Result<RecordWriteReceipt, HistoryError> {
+        to_record_write_receipt(
+            self.request_from_slot_owner(
+                slot,
+                SlotRequest::DeleteRecoveryRecord {
+                    private_session_id,
+                    record_owner,
+                },
+            )
+            .await?,
         )
     }
 
@@ -213,79 +243,99 @@ impl History {
     ///
     /// A page has at most `limit` entries and fits in one message between nodes. Continue from the
     /// page's end position; an empty page ends the history.
-    pub async fn read_room(
+    pub async fn read_room_page(
         &self,
         room: Room,
-        after: Option<Position>,
+        after_position: Option<Position>,
         limit: u32,
     ) -> Result<HistoryPage, HistoryError> {
-        let slot = self.slot_of(&room);
-        let request = SlotRequest::ReadRoom { room, after, limit };
-        match self.request(slot, request).await? {
-            SlotResponse::Entries { entries, up_to } => Ok(HistoryPage { entries, up_to }),
-            other => Err(to_error(&other)),
+        let slot = self.slot_of_room(&room);
+        let request = SlotRequest::ReadRoomHistory {
+            room,
+            after_position,
+            limit,
+        };
+        match self.request_from_slot_owner(slot, request).await? {
+            SlotResponse::Entries {
+                entries,
+                read_up_to,
+            } => Ok(HistoryPage {
+                entries,
+                read_up_to,
+            }),
+            other => Err(response_to_error(&other)),
         }
     }
 
     /// Returns the current storage failure, if writes are failing. Appends from this node are
     /// rejected for as long as it lasts.
     pub fn storage_failure(&self) -> Option<StorageFailure> {
-        self.shared.health.failure()
+        self.shared_state.disk_health.oldest_failure()
     }
 
     /// Permanently removes a node that will not return. Every node that learns of this stops
     /// counting it and ignores its messages. Data that only the removed node had is lost. A node
     /// cannot forget itself.
-    pub async fn forget_node(&self, node: NodeId) -> Result<(), HistoryError> {
-        let (done, forgotten) = oneshot::channel();
-        self.send(DriverInput::ForgetNode { node, done })?;
+    pub async fn remove_node_permanently(&self, node: NodeId) -> Result<(), HistoryError> {
+        let (result_tx, forgotten) = oneshot::channel();
+        self.send_to_driver(DriverInput::ForgetNode { node, result_tx })?;
         match forgotten.await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(HistoryError::Invalid),
-            Err(_) => Err(HistoryError::Closed),
+            Ok(false) => Err(HistoryError::InvalidRequest),
+            Err(_) => Err(HistoryError::ShuttingDown),
         }
     }
 
     /// Returns this node's id. The id changes if the node was forgotten or runs on a cloned disk.
     pub fn node_id(&self) -> NodeId {
-        NodeId(self.shared.node_id.load(Relaxed))
+        NodeId(self.shared_state.node_id.load(Relaxed))
     }
 
-    /// Waits until this node is a voter, or has no prospect of becoming one soon.
-    pub async fn joined(&self) {
-        let mut joined = self.shared.joined.subscribe();
+    /// Waits until this node counts towards the cluster's quorum (is a voter), or has no prospect
+    /// of doing so soon.
+    pub async fn wait_until_voter(&self) {
+        let mut joined = self.shared_state.became_voter_tx.subscribe();
         let _ = joined.wait_for(|joined| *joined).await;
     }
 
-    /// Starts the handover without waiting for it, so that peers that go silent from now on are
-    /// noticed as missing successors.
-    pub fn start_handover(&self, timeout: Duration) {
-        let (done, _) = oneshot::channel();
-        let _ = self.send(DriverInput::HandOver { timeout, done });
+    /// Starts handing this node's slots over to other nodes, without waiting for the result. A peer
+    /// that goes silent from now on is noticed as a missing successor.
+    pub fn start_slot_handover(&self, timeout: Duration) {
+        let (progress_tx, _) = oneshot::channel();
+        let _ = self.send_to_driver(DriverInput::HandOverSlots {
+            timeout,
+            progress_tx,
+        });
     }
 
     /// Hands this node's slots over to other nodes and asks them to remove it from the roster.
     /// Returns the remaining work once more waiting would achieve nothing, or after `timeout`.
-    pub async fn hand_over(&self, timeout: Duration) -> HandoverProgress {
-        let (done, progress) = oneshot::channel();
+    pub async fn hand_over_slots(&self, timeout: Duration) -> HandoverProgress {
+        let (progress_tx, progress) = oneshot::channel();
         // If the driver has stopped, the sender is dropped and the receiver closes.
-        let _ = self.send(DriverInput::HandOver { timeout, done });
+        let _ = self.send_to_driver(DriverInput::HandOverSlots {
+            timeout,
+            progress_tx,
+        });
         progress.await.unwrap_or_default()
     }
 
     /// Returns this node's view of every slot, or an empty list once the node is stopping.
-    pub async fn status(&self) -> Vec<SlotStatus> {
+    pub async fn slot_statuses(&self) -> Vec<SlotStatus> {
         let (tx, rx) = oneshot::channel();
-        if self.send(DriverInput::Status(tx)).is_err() {
+        if self
+            .send_to_driver(DriverInput::QuerySlotStatuses(tx))
+            .is_err()
+        {
             return Vec::new();
         }
         rx.await.unwrap_or_default()
     }
 
     /// Returns the current roster, or an empty one once the node is stopping.
-    pub async fn roster(&self) -> RosterStatus {
+    pub async fn roster_status(&self) -> RosterStatus {
         let (tx, rx) = oneshot::channel();
-        if self.send(DriverInput::Roster(tx)).is_err() {
+        if self.send_to_driver(DriverInput::QueryRoster(tx)).is_err() {
             return RosterStatus::default();
         }
         rx.await.unwrap_or_default()
@@ -294,15 +344,15 @@ impl History {
     /// Returns counters since startup and current gauges.
     pub fn stats(&self) -> HistoryStats {
         HistoryStats {
-            undelivered_bytes: self.shared.undelivered.bytes() as u64,
-            ..*self.shared.metrics.lock()
+            undelivered_bytes: self.shared_state.delivery_tracker.undelivered_bytes() as u64,
+            ..*self.shared_state.metrics.lock()
         }
     }
 
-    /// Waits until the startup writes are on disk. After an unclean shutdown, those mark the logs
-    /// as suspect.
-    pub async fn startup_flushed(&self) {
-        let mut flushed = self.shared.startup_flushed.subscribe();
+    /// Waits until the writes made at startup are on disk. After an unclean shutdown, these writes
+    /// mark each log as possibly missing its latest entries.
+    pub async fn wait_for_startup_flush(&self) {
+        let mut flushed = self.shared_state.startup_flushed_tx.subscribe();
         let _ = flushed.wait_for(|flushed| *flushed).await;
     }
 
@@ -310,65 +360,75 @@ impl History {
     /// response.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.send(DriverInput::Close(done)).is_ok() {
+        if self.send_to_driver(DriverInput::Close(done)).is_ok() {
             let _ = closed.await;
         }
     }
 
-    pub(super) async fn request(
+    pub(super) async fn request_from_slot_owner(
         &self,
         slot: SlotNo,
         request: SlotRequest,
     ) -> Result<SlotResponse, HistoryError> {
-        let permit = self.permit(request_size(&request)).await?;
+        let in_flight_permit = self
+            .acquire_in_flight_permit(estimated_request_bytes(&request))
+            .await?;
         let (tx, rx) = oneshot::channel();
-        self.send(DriverInput::Request {
+        self.send_to_driver(DriverInput::SlotOwnerRequest {
             slot,
             request: Box::new(request),
-            responder: Responder::Raw(tx),
-            permit,
+            responder: ResponseSender::SlotResponse(tx),
+            in_flight_permit,
         })?;
-        rx.await.map_err(|_| HistoryError::Closed)
+        rx.await.map_err(|_| HistoryError::ShuttingDown)
     }
 
-    async fn permit(&self, bytes: usize) -> Result<OwnedSemaphorePermit, HistoryError> {
+    async fn acquire_in_flight_permit(
+        &self,
+        bytes: usize,
+    ) -> Result<OwnedSemaphorePermit, HistoryError> {
         let bytes = (REQUEST_OVERHEAD_BYTES + bytes).min(MAX_IN_FLIGHT_BYTES) as u32;
         let permit = self
-            .shared
-            .in_flight_bytes
+            .shared_state
+            .in_flight_byte_permits
             .clone()
             .acquire_many_owned(bytes)
             .await;
-        permit.map_err(|_| HistoryError::Closed)
+        permit.map_err(|_| HistoryError::ShuttingDown)
     }
 
-    pub(super) fn send(&self, input: DriverInput) -> Result<(), HistoryError> {
-        self.inputs.send(input).map_err(|_| HistoryError::Closed)
+    pub(super) fn send_to_driver(&self, input: DriverInput) -> Result<(), HistoryError> {
+        self.driver_tx
+            .send(input)
+            .map_err(|_| HistoryError::ShuttingDown)
     }
 }
 
-fn to_record_commit(response: SlotResponse) -> Result<RecordCommit, HistoryError> {
+fn to_record_write_receipt(response: SlotResponse) -> Result<RecordWriteReceipt, HistoryError> {
     match response {
         SlotResponse::Committed {
-            position,
+            position: log_position,
             quorum_committed,
             ..
-        } => Ok(RecordCommit {
-            position,
+        } => Ok(RecordWriteReceipt {
+            log_position,
             quorum_committed,
         }),
-        other => Err(to_error(&other)),
+        other => Err(response_to_error(&other)),
     }
 }
 
-fn request_size(request: &SlotRequest) -> usize {
+fn estimated_request_bytes(request: &SlotRequest) -> usize {
     match request {
         SlotRequest::Emit { payload, .. } => payload.len(),
-        SlotRequest::PutRecord { record, .. } => {
-            record.data.len() + ROOM_OVERHEAD_BYTES * record.rooms.len()
+        SlotRequest::PutRecoveryRecord { record, .. } => {
+            record.opaque_session_data.len() + ROOM_OVERHEAD_BYTES * record.room_positions.len()
         }
-        SlotRequest::ReadMissed { rooms, .. } => ROOM_OVERHEAD_BYTES * rooms.len(),
-        SlotRequest::ReadRoom { room, .. } => room.len(),
+        SlotRequest::ReadMissedEntries {
+            room_start_positions,
+            ..
+        } => ROOM_OVERHEAD_BYTES * room_start_positions.len(),
+        SlotRequest::ReadRoomHistory { room, .. } => room.len(),
         _ => 0,
     }
 }

@@ -10,47 +10,47 @@ use crate::slots::{NodeId, OwnershipClaim, SlotNo};
 
 /// Time for which a claim received over a link may be absent from gossip. After that, its close
 /// message is assumed to be lost.
-const GOSSIP_GRACE_MS: u64 = 5000;
+const CLAIM_GOSSIP_GRACE_MS: u64 = 5000;
 
 /// A node's most recent claim on one slot.
 #[derive(Clone, Copy, Debug)]
-struct LatestClaim {
+struct LatestOwnershipClaim {
     claim: OwnershipClaim,
-    is_open: bool,
-    is_gossiped: bool,
+    is_active: bool,
+    is_seen_in_gossip: bool,
     received_at_ms: u64,
 }
 
-/// The claims of one boot of a node.
+/// The slot ownership claims that a node has made since its process last started.
 #[derive(Debug, Default)]
-struct NodeClaims {
-    boot: u64,
-    slots: BTreeMap<SlotNo, LatestClaim>,
+struct NodeSlotClaims {
+    boot_number: u64,
+    latest_by_slot: BTreeMap<SlotNo, LatestOwnershipClaim>,
 }
 
 /// A change of ownership: the node now owns the slot with this claim, or no longer owns it
 /// (`None`).
-pub(super) type ClaimChange = (NodeId, SlotNo, Option<OwnershipClaim>);
+pub(super) type SlotOwnershipChange = (NodeId, SlotNo, Option<OwnershipClaim>);
 
-/// The claims of all other nodes.
+/// The slot ownership claims of all other nodes.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
-    by_node: BTreeMap<NodeId, NodeClaims>,
+pub(super) struct PeerSlotClaims {
+    claims_of_node: BTreeMap<NodeId, NodeSlotClaims>,
 }
 
-impl Claims {
+impl PeerSlotClaims {
     /// Applies claims that a node opened or closed and sent over a link. Returns the changes.
-    pub(super) fn on_link_claims(
+    pub(super) fn apply_claims_from_link(
         &mut self,
         node: NodeId,
         boot: u64,
         claims: &[(SlotNo, OwnershipClaim, bool)],
         now_ms: u64,
-    ) -> Vec<ClaimChange> {
+    ) -> Vec<SlotOwnershipChange> {
         let mut changed = Vec::new();
-        if let Some(node_claims) = self.by_node(node, boot, &mut changed) {
+        if let Some(node_claims) = self.claims_of_node(node, boot, &mut changed) {
             for (slot, claim, is_open) in claims {
-                let change = node_claims.update(*slot, *claim, *is_open, now_ms);
+                let change = node_claims.record_claim(*slot, *claim, *is_open, now_ms);
                 changed.extend(change.map(|claim| (node, *slot, claim)));
             }
         }
@@ -59,39 +59,39 @@ impl Claims {
 
     /// Reconciles a node's claims with the complete set from gossip, and returns the changes.
     /// `boot` is the boot that is accepted for the node's id.
-    pub(super) fn on_gossip_claims(
+    pub(super) fn reconcile_with_gossip(
         &mut self,
         node: NodeId,
         boot: u64,
         claims: &BTreeMap<SlotNo, OwnershipClaim>,
         now_ms: u64,
-    ) -> Vec<ClaimChange> {
+    ) -> Vec<SlotOwnershipChange> {
         let mut changed = Vec::new();
         // A clone has a later boot, and its claims may have arrived before gossip exposed it.
         if let Some(node_claims) = self
-            .by_node
+            .claims_of_node
             .get_mut(&node)
-            .filter(|node_claims| node_claims.boot > boot)
+            .filter(|node_claims| node_claims.boot_number > boot)
         {
-            node_claims.reset_to_boot(node, boot, &mut changed);
+            node_claims.reset_for_new_boot(node, boot, &mut changed);
         }
-        if let Some(node_claims) = self.by_node(node, boot, &mut changed) {
+        if let Some(node_claims) = self.claims_of_node(node, boot, &mut changed) {
             for (slot, claim) in claims {
-                let change = node_claims.update(*slot, *claim, true, now_ms);
+                let change = node_claims.record_claim(*slot, *claim, true, now_ms);
                 changed.extend(change.map(|claim| (node, *slot, claim)));
                 if let Some(latest) = node_claims
-                    .slots
+                    .latest_by_slot
                     .get_mut(slot)
                     .filter(|it| it.claim == *claim)
                 {
-                    latest.is_gossiped = true;
+                    latest.is_seen_in_gossip = true;
                 }
             }
-            for (slot, claim) in &mut node_claims.slots {
-                let is_expired =
-                    claim.is_gossiped || now_ms >= claim.received_at_ms + GOSSIP_GRACE_MS;
-                if claim.is_open && is_expired && !claims.contains_key(slot) {
-                    claim.is_open = false;
+            for (slot, claim) in &mut node_claims.latest_by_slot {
+                let is_expired = claim.is_seen_in_gossip
+                    || now_ms >= claim.received_at_ms + CLAIM_GOSSIP_GRACE_MS;
+                if claim.is_active && is_expired && !claims.contains_key(slot) {
+                    claim.is_active = false;
                     changed.push((node, *slot, None));
                 }
             }
@@ -100,66 +100,84 @@ impl Claims {
     }
 
     /// Drops the claims of every node for which `keep` returns false, and returns the changes.
-    pub(super) fn retain(&mut self, keep: impl Fn(&NodeId) -> bool) -> Vec<ClaimChange> {
-        let gone = self.by_node.iter().filter(|(node, _)| !keep(node));
+    pub(super) fn retain_nodes(
+        &mut self,
+        keep: impl Fn(&NodeId) -> bool,
+    ) -> Vec<SlotOwnershipChange> {
+        let gone = self.claims_of_node.iter().filter(|(node, _)| !keep(node));
         let ended = gone.flat_map(|(node, node_claims)| {
-            node_claims.slots.keys().map(|slot| (*node, *slot, None))
+            node_claims
+                .latest_by_slot
+                .keys()
+                .map(|slot| (*node, *slot, None))
         });
         let ended = ended.collect();
-        self.by_node.retain(|node, _| keep(node));
+        self.claims_of_node.retain(|node, _| keep(node));
         ended
     }
 
-    /// Returns a node's claims for `boot`, or `None` if a later boot is known.
-    fn by_node(
+    /// Returns a node's claims for `boot`, or `None` if a later boot is known. Claims of an earlier
+    /// boot are closed first, and added to `changed`.
+    fn claims_of_node(
         &mut self,
         node: NodeId,
         boot: u64,
-        changed: &mut Vec<ClaimChange>,
-    ) -> Option<&mut NodeClaims> {
-        let node_claims = self.by_node.entry(node).or_default();
-        if node_claims.boot < boot {
-            node_claims.reset_to_boot(node, boot, changed);
+        changed: &mut Vec<SlotOwnershipChange>,
+    ) -> Option<&mut NodeSlotClaims> {
+        let node_claims = self.claims_of_node.entry(node).or_default();
+        if node_claims.boot_number < boot {
+            node_claims.reset_for_new_boot(node, boot, changed);
         }
-        (node_claims.boot == boot).then_some(node_claims)
+        (node_claims.boot_number == boot).then_some(node_claims)
     }
 }
 
-impl NodeClaims {
+impl NodeSlotClaims {
     /// Closes all claims and starts tracking another boot.
-    fn reset_to_boot(&mut self, node: NodeId, boot: u64, changed: &mut Vec<ClaimChange>) {
-        let open = self.slots.iter().filter(|(_, claim)| claim.is_open);
+    fn reset_for_new_boot(
+        &mut self,
+        node: NodeId,
+        boot_number: u64,
+        changed: &mut Vec<SlotOwnershipChange>,
+    ) {
+        let open = self
+            .latest_by_slot
+            .iter()
+            .filter(|(_, claim)| claim.is_active);
         changed.extend(open.map(|(slot, _)| (node, *slot, None)));
-        let slots = BTreeMap::new();
-        *self = NodeClaims { boot, slots };
+        let latest_by_slot = BTreeMap::new();
+        *self = NodeSlotClaims {
+            boot_number,
+            latest_by_slot,
+        };
     }
 
     /// Records a claim unless it is stale. If ownership changed, returns `Some` with the claim that
     /// is now open, if any.
-    fn update(
+    fn record_claim(
         &mut self,
         slot: SlotNo,
         claim: OwnershipClaim,
-        is_open: bool,
+        is_active: bool,
         now_ms: u64,
     ) -> Option<Option<OwnershipClaim>> {
-        let known = self.slots.get(&slot);
+        let known = self.latest_by_slot.get(&slot);
         let is_newer = known.is_none_or(|known| {
-            let is_closing = known.is_open && !is_open;
+            let is_closing = known.is_active && !is_active;
             known.claim.epoch < claim.epoch || (known.claim.epoch == claim.epoch && is_closing)
         });
         if !is_newer {
             return None;
         }
-        let was_open = known.is_some_and(|known| known.is_open);
-        let latest = LatestClaim {
+        let was_open = known.is_some_and(|known| known.is_active);
+        let latest = LatestOwnershipClaim {
             claim,
-            is_open,
-            is_gossiped: false,
+            is_active,
+            is_seen_in_gossip: false,
             received_at_ms: now_ms,
         };
-        self.slots.insert(slot, latest);
-        (is_open || was_open).then_some(is_open.then_some(claim))
+        self.latest_by_slot.insert(slot, latest);
+        (is_active || was_open).then_some(is_active.then_some(claim))
     }
 }
 
@@ -168,92 +186,111 @@ mod tests {
     use super::*;
     use crate::slots::EpochId;
 
-    const NODE: NodeId = NodeId(7);
+    const PEER_ID: NodeId = NodeId(7);
 
-    fn claim(counter: u64) -> OwnershipClaim {
-        let (quorum_committed, epoch) = (true, EpochId { counter, random: 1 });
+    fn ownership_claim(counter: u64) -> OwnershipClaim {
+        let (quorum_committed, epoch) = (
+            true,
+            EpochId {
+                counter,
+                random_tiebreaker: 1,
+            },
+        );
         OwnershipClaim {
             quorum_committed,
             epoch,
         }
     }
 
-    fn claim_map(claims: &[(SlotNo, u64)]) -> BTreeMap<SlotNo, OwnershipClaim> {
+    fn claims_by_slot(claims: &[(SlotNo, u64)]) -> BTreeMap<SlotNo, OwnershipClaim> {
         claims
             .iter()
-            .map(|(slot, it)| (*slot, claim(*it)))
+            .map(|(slot, it)| (*slot, ownership_claim(*it)))
             .collect()
     }
 
     #[test]
     fn stale_gossip_does_not_override_link_claims() {
-        let mut claims = Claims::default();
-        let opened = claims.on_link_claims(NODE, 1, &[(3, claim(5), true)], 0);
-        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
-        assert_eq!(claims.on_gossip_claims(NODE, 1, &claim_map(&[]), 100), []);
+        let mut claims = PeerSlotClaims::default();
+        let opened = claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), true)], 0);
+        assert_eq!(opened, [(PEER_ID, 3, Some(ownership_claim(5)))]);
         assert_eq!(
-            claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 4)]), 200),
+            claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[]), 100),
             []
         );
-        let closed = claims.on_link_claims(NODE, 1, &[(3, claim(5), false)], 300);
-        assert_eq!(closed, [(NODE, 3, None)]);
         assert_eq!(
-            claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 5)]), 400),
+            claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 4)]), 200),
             []
         );
-        let opened = claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 6)]), 500);
-        assert_eq!(opened, [(NODE, 3, Some(claim(6)))]);
+        let closed =
+            claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), false)], 300);
+        assert_eq!(closed, [(PEER_ID, 3, None)]);
+        assert_eq!(
+            claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 5)]), 400),
+            []
+        );
+        let opened = claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 6)]), 500);
+        assert_eq!(opened, [(PEER_ID, 3, Some(ownership_claim(6)))]);
     }
 
     #[test]
     fn gossip_repairs_lost_link_messages() {
-        let mut claims = Claims::default();
-        claims.on_link_claims(NODE, 1, &[(3, claim(5), true)], 0);
+        let mut claims = PeerSlotClaims::default();
+        claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), true)], 0);
         assert_eq!(
-            claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 5)]), 100),
+            claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 5)]), 100),
             []
         );
-        let closed = claims.on_gossip_claims(NODE, 1, &claim_map(&[]), 200);
-        assert_eq!(closed, [(NODE, 3, None)]);
+        let closed = claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[]), 200);
+        assert_eq!(closed, [(PEER_ID, 3, None)]);
         // The close message is lost for a claim that gossip never carried.
-        claims.on_link_claims(NODE, 1, &[(4, claim(5), true)], 300);
-        let closed = claims.on_gossip_claims(NODE, 1, &claim_map(&[]), 300 + GOSSIP_GRACE_MS);
-        assert_eq!(closed, [(NODE, 4, None)]);
+        claims.apply_claims_from_link(PEER_ID, 1, &[(4, ownership_claim(5), true)], 300);
+        let closed = claims.reconcile_with_gossip(
+            PEER_ID,
+            1,
+            &claims_by_slot(&[]),
+            300 + CLAIM_GOSSIP_GRACE_MS,
+        );
+        assert_eq!(closed, [(PEER_ID, 4, None)]);
     }
 
     #[test]
     fn departed_node_claims_are_dropped_and_reported_again_on_return() {
-        let mut claims = Claims::default();
-        claims.on_link_claims(NODE, 1, &[(3, claim(5), true)], 0);
-        assert_eq!(claims.retain(|node| *node != NODE), [(NODE, 3, None)]);
-        let back = claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 5)]), 1);
-        assert_eq!(back, [(NODE, 3, Some(claim(5)))]);
+        let mut claims = PeerSlotClaims::default();
+        claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), true)], 0);
+        assert_eq!(
+            claims.retain_nodes(|node| *node != PEER_ID),
+            [(PEER_ID, 3, None)]
+        );
+        let back = claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 5)]), 1);
+        assert_eq!(back, [(PEER_ID, 3, Some(ownership_claim(5)))]);
     }
 
     #[test]
-    fn clone_seen_first_does_not_hide_original() {
-        let mut claims = Claims::default();
-        claims.on_link_claims(NODE, 2, &[], 0);
-        let opened = claims.on_gossip_claims(NODE, 1, &claim_map(&[(3, 5)]), 1);
-        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
-        let closed = claims.on_link_claims(NODE, 1, &[(3, claim(5), false)], 2);
-        assert_eq!(closed, [(NODE, 3, None)]);
+    fn original_node_claims_are_accepted_after_its_clone_was_seen() {
+        let mut claims = PeerSlotClaims::default();
+        claims.apply_claims_from_link(PEER_ID, 2, &[], 0);
+        let opened = claims.reconcile_with_gossip(PEER_ID, 1, &claims_by_slot(&[(3, 5)]), 1);
+        assert_eq!(opened, [(PEER_ID, 3, Some(ownership_claim(5)))]);
+        let closed =
+            claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), false)], 2);
+        assert_eq!(closed, [(PEER_ID, 3, None)]);
     }
 
     #[test]
     fn restart_invalidates_all_claims() {
-        let mut claims = Claims::default();
-        claims.on_link_claims(NODE, 1, &[(3, claim(5), true)], 0);
+        let mut claims = PeerSlotClaims::default();
+        claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(5), true)], 0);
         assert_eq!(
-            claims.on_gossip_claims(NODE, 2, &claim_map(&[]), 1),
-            [(NODE, 3, None)]
+            claims.reconcile_with_gossip(PEER_ID, 2, &claims_by_slot(&[]), 1),
+            [(PEER_ID, 3, None)]
         );
         assert_eq!(
-            claims.on_link_claims(NODE, 1, &[(3, claim(9), true)], 2),
+            claims.apply_claims_from_link(PEER_ID, 1, &[(3, ownership_claim(9), true)], 2),
             []
         );
         // After a restart, the counter of an abandoned epoch may be reused.
-        let opened = claims.on_link_claims(NODE, 2, &[(3, claim(5), true)], 3);
-        assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
+        let opened = claims.apply_claims_from_link(PEER_ID, 2, &[(3, ownership_claim(5), true)], 3);
+        assert_eq!(opened, [(PEER_ID, 3, Some(ownership_claim(5)))]);
     }
 }

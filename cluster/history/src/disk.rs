@@ -11,8 +11,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use super::store::{HistoryStore, HistoryStoreError};
-use crate::slots::rows::{PromiseTable, RowChanges, encode_membership};
-use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, NodeId, SlotNo, WriteToken};
+use crate::slots::rows::{EpochPromiseTable, RowChanges, encode_membership};
+use crate::slots::{EpochId, LogWrite, Membership, NodeId, ReplicaAssignment, SlotNo, WriteToken};
 use tidings_cluster::BoxFuture;
 
 /// Bounds of the exponential backoff between retries of a failed write.
@@ -34,7 +34,7 @@ const ROW_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageFailure {
     /// Time of the first failed write.
-    pub since: Instant,
+    pub failing_since: Instant,
     /// The store's latest error message.
     pub error: String,
 }
@@ -45,60 +45,60 @@ pub(super) struct DiskHealth(Mutex<[Option<StorageFailure>; 2]>);
 
 impl DiskHealth {
     /// Returns the failure that has lasted longest, if any.
-    pub(super) fn failure(&self) -> Option<StorageFailure> {
+    pub(super) fn oldest_failure(&self) -> Option<StorageFailure> {
         let failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let force = failure.iter().flatten();
-        force.min_by_key(|it| it.since).cloned()
+        force.min_by_key(|it| it.failing_since).cloned()
     }
 
-    fn set(&self, index: usize, error: Option<&HistoryStoreError>) {
+    fn record_write_result(&self, index: usize, error: Option<&HistoryStoreError>) {
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let old = failures[index].take();
         failures[index] = error.map(|error| StorageFailure {
-            since: old.map_or_else(Instant::now, |old| old.since),
+            failing_since: old.map_or_else(Instant::now, |old| old.failing_since),
             error: error.to_string(),
         });
     }
 }
 
 /// The driver's queue of writes to the store.
-pub(super) struct DiskQueue {
-    backend: Arc<dyn HistoryStore>,
+pub(super) struct DiskWriteQueue {
+    store: Arc<dyn HistoryStore>,
     health: Arc<DiskHealth>,
-    changes: RowChanges,
+    queued_row_changes: RowChanges,
     queued_bytes: usize,
-    store_tokens: Vec<WriteToken>,
-    store_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
-    table: PromiseTable,
-    pending_membership: Option<Vec<u8>>,
-    is_table_dirty: bool,
-    sync_tokens: Vec<WriteToken>,
-    sync_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
+    queued_row_write_tokens: Vec<WriteToken>,
+    row_write_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
+    epoch_promise_table: EpochPromiseTable,
+    unwritten_membership: Option<Vec<u8>>,
+    is_promise_table_dirty: bool,
+    queued_fsync_tokens: Vec<WriteToken>,
+    fsync_in_flight: Option<BoxFuture<'static, Vec<WriteToken>>>,
 }
 
-impl DiskQueue {
+impl DiskWriteQueue {
     pub(super) fn new(
-        backend: Arc<dyn HistoryStore>,
+        store: Arc<dyn HistoryStore>,
         health: Arc<DiskHealth>,
-        table: PromiseTable,
+        epoch_promise_table: EpochPromiseTable,
     ) -> Self {
         Self {
-            backend,
+            store,
             health,
-            changes: RowChanges::default(),
+            queued_row_changes: RowChanges::default(),
             queued_bytes: 0,
-            store_tokens: Vec::new(),
-            store_in_flight: None,
-            table,
-            pending_membership: None,
-            is_table_dirty: false,
-            sync_tokens: Vec::new(),
-            sync_in_flight: None,
+            queued_row_write_tokens: Vec::new(),
+            row_write_in_flight: None,
+            epoch_promise_table,
+            unwritten_membership: None,
+            is_promise_table_dirty: false,
+            queued_fsync_tokens: Vec::new(),
+            fsync_in_flight: None,
         }
     }
 
     /// Queues changes to a slot's log.
-    pub(super) fn queue_writes(
+    pub(super) fn queue_log_writes(
         &mut self,
         slot: SlotNo,
         writes: &[LogWrite],
@@ -106,50 +106,52 @@ impl DiskQueue {
     ) {
         self.queued_bytes += writes
             .iter()
-            .map(|write| ROW_OVERHEAD_BYTES + write_size(write))
+            .map(|write| ROW_OVERHEAD_BYTES + estimated_log_write_bytes(write))
             .sum::<usize>();
-        self.changes.add(slot, writes);
-        self.store_tokens.extend(token);
+        self.queued_row_changes.add_log_writes(slot, writes);
+        self.queued_row_write_tokens.extend(token);
     }
 
     /// Queues a slot's promise and epoch assignment for an fsynced write.
-    pub(super) fn queue_promise(
+    pub(super) fn queue_epoch_promise(
         &mut self,
         slot: SlotNo,
         promise: EpochId,
-        assignment: Option<EpochAssignment>,
+        assignment: Option<ReplicaAssignment>,
         token: WriteToken,
     ) {
-        self.table.set(slot, promise, assignment);
-        self.is_table_dirty = true;
-        self.sync_tokens.push(token);
+        self.epoch_promise_table
+            .set_slot_promise(slot, promise, assignment);
+        self.is_promise_table_dirty = true;
+        self.queued_fsync_tokens.push(token);
     }
 
     /// Queues the membership for an fsynced write.
     pub(super) fn queue_membership(&mut self, membership: &Membership, token: Option<WriteToken>) {
-        self.pending_membership = Some(encode_membership(membership));
-        self.sync_tokens.extend(token);
+        self.unwritten_membership = Some(encode_membership(membership));
+        self.queued_fsync_tokens.extend(token);
     }
 
     /// Waits until everything queued is on disk. Discards the write tokens.
     pub(super) async fn flush(&mut self) {
         self.start_writes(true);
         while !self.is_idle() {
-            self.next_completion().await;
+            self.next_completed_write().await;
             self.start_writes(true);
         }
     }
 
-    /// Persists an identity reset in the order that `Slots::reset_identity` requires.
-    pub(super) async fn flush_reset(&mut self, id: NodeId) {
-        let roster = self.pending_membership.take();
-        let is_table_dirty = std::mem::take(&mut self.is_table_dirty);
+    /// Persists this node's new id and the writes queued by `Slots::reset_node_identity`, in
+    /// crash-safe order: log changes, the id, the promises, the membership.
+    pub(super) async fn persist_new_node_id(&mut self, id: NodeId) {
+        let roster = self.unwritten_membership.take();
+        let is_table_dirty = std::mem::take(&mut self.is_promise_table_dirty);
         self.flush().await;
-        let (backend, health) = (self.backend.clone(), self.health.clone());
+        let (backend, health) = (self.store.clone(), self.health.clone());
         retry_with_backoff(&health, 1, || backend.store_node_id(id)).await;
-        self.is_table_dirty = is_table_dirty;
+        self.is_promise_table_dirty = is_table_dirty;
         self.flush().await;
-        self.pending_membership = roster;
+        self.unwritten_membership = roster;
         self.flush().await;
     }
 
@@ -160,53 +162,61 @@ impl DiskQueue {
 
     /// Returns whether no write is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
-        let has_rows = !self.changes.is_empty() || !self.store_tokens.is_empty();
-        let has_table = self.is_table_dirty || self.pending_membership.is_some();
-        self.store_in_flight.is_none() && self.sync_in_flight.is_none() && !has_rows && !has_table
+        let has_rows =
+            !self.queued_row_changes.is_empty() || !self.queued_row_write_tokens.is_empty();
+        let has_table = self.is_promise_table_dirty || self.unwritten_membership.is_some();
+        self.row_write_in_flight.is_none()
+            && self.fsync_in_flight.is_none()
+            && !has_rows
+            && !has_table
     }
 
     /// Starts queued writes unless one of the same kind is in flight. With `force`, also starts
     /// writes that nothing waits for.
     pub(super) fn start_writes(&mut self, force: bool) {
-        let has_waiters =
-            !self.store_tokens.is_empty() || self.changes.entries.len() >= FLUSH_THRESHOLD_ENTRIES;
-        if self.store_in_flight.is_none() && (has_waiters || (force && !self.changes.is_empty())) {
-            self.store_in_flight = Some(self.begin_store());
-        }
-        if self.sync_in_flight.is_none()
-            && (self.is_table_dirty || self.pending_membership.is_some())
+        let has_waiters = !self.queued_row_write_tokens.is_empty()
+            || self.queued_row_changes.entry_rows.len() >= FLUSH_THRESHOLD_ENTRIES;
+        if self.row_write_in_flight.is_none()
+            && (has_waiters || (force && !self.queued_row_changes.is_empty()))
         {
-            self.sync_in_flight = Some(self.begin_sync());
+            self.row_write_in_flight = Some(self.start_row_write());
+        }
+        if self.fsync_in_flight.is_none()
+            && (self.is_promise_table_dirty || self.unwritten_membership.is_some())
+        {
+            self.fsync_in_flight = Some(self.start_fsync());
         }
     }
 
-    fn begin_store(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
-        let changes = Arc::new(std::mem::take(&mut self.changes));
-        let tokens = std::mem::take(&mut self.store_tokens);
+    fn start_row_write(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
+        let changes = Arc::new(std::mem::take(&mut self.queued_row_changes));
+        let tokens = std::mem::take(&mut self.queued_row_write_tokens);
         self.queued_bytes = 0;
-        let (backend, health) = (self.backend.clone(), self.health.clone());
+        let (backend, health) = (self.store.clone(), self.health.clone());
         Box::pin(async move {
             // Without changes the tokens only wait for a flush, and every earlier write was flushed
             // already.
             if !changes.is_empty() {
-                retry_with_backoff(&health, 0, || backend.store(changes.clone())).await;
+                retry_with_backoff(&health, 0, || backend.store_rows(changes.clone())).await;
             }
             tokens
         })
     }
 
-    fn begin_sync(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
-        let roster: Option<Arc<[u8]>> = self.pending_membership.take().map(Into::into);
-        let table = std::mem::take(&mut self.is_table_dirty).then(|| self.table.encode().into());
+    fn start_fsync(&mut self) -> BoxFuture<'static, Vec<WriteToken>> {
+        let roster: Option<Arc<[u8]>> = self.unwritten_membership.take().map(Into::into);
+        let table = std::mem::take(&mut self.is_promise_table_dirty)
+            .then(|| self.epoch_promise_table.encode().into());
         let table: Option<Arc<[u8]>> = table;
-        let tokens = std::mem::take(&mut self.sync_tokens);
-        let (backend, health) = (self.backend.clone(), self.health.clone());
+        let tokens = std::mem::take(&mut self.queued_fsync_tokens);
+        let (backend, health) = (self.store.clone(), self.health.clone());
         Box::pin(async move {
             if let Some(roster) = roster {
-                retry_with_backoff(&health, 1, || backend.sync_membership(roster.clone())).await;
+                retry_with_backoff(&health, 1, || backend.persist_membership(roster.clone())).await;
             }
             if let Some(table) = table {
-                retry_with_backoff(&health, 1, || backend.sync_promises(table.clone())).await;
+                retry_with_backoff(&health, 1, || backend.persist_epoch_promises(table.clone()))
+                    .await;
             }
             tokens
         })
@@ -214,9 +224,9 @@ impl DiskQueue {
 
     /// Waits for an in-flight write to complete and returns its tokens. Cancel-safe, as the write's
     /// future is stored in `self`.
-    pub(super) async fn next_completion(&mut self) -> Vec<WriteToken> {
+    pub(super) async fn next_completed_write(&mut self) -> Vec<WriteToken> {
         poll_fn(|context| {
-            for task in [&mut self.store_in_flight, &mut self.sync_in_flight] {
+            for task in [&mut self.row_write_in_flight, &mut self.fsync_in_flight] {
                 if let Some(future) = task
                     && let Poll::Ready(tokens) = future.as_mut().poll(context)
                 {
@@ -243,7 +253,7 @@ async fn retry_with_backoff<'a>(
             Ok(()) => {
                 if backoff > RETRY_BACKOFF_MIN {
                     tracing::info!("writes to the history of recoverable rooms succeed again");
-                    health.set(index, None);
+                    health.record_write_result(index, None);
                 }
                 return;
             }
@@ -251,7 +261,7 @@ async fn retry_with_backoff<'a>(
                 if backoff == RETRY_BACKOFF_MIN {
                     tracing::error!(%error, "failed to store the history of recoverable rooms; retrying");
                 }
-                health.set(index, Some(&error));
+                health.record_write_result(index, Some(&error));
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
             }
@@ -259,18 +269,20 @@ async fn retry_with_backoff<'a>(
     }
 }
 
-fn write_size(write: &LogWrite) -> usize {
+fn estimated_log_write_bytes(write: &LogWrite) -> usize {
     use crate::slots::EntryBody;
     match write {
         LogWrite::PutEntry(entry) => match &entry.body {
-            EntryBody::Event { room, id, payload } => {
-                room.len() + id.len() + payload.as_ref().map_or(0, bytes::Bytes::len)
-            }
-            EntryBody::Record { record, .. } => {
-                record.as_ref().map_or(0, |record| record.data.len())
-            }
+            EntryBody::Event {
+                room,
+                emit_id,
+                payload,
+            } => room.len() + emit_id.len() + payload.as_ref().map_or(0, bytes::Bytes::len),
+            EntryBody::RecoveryRecordChange { record, .. } => record
+                .as_ref()
+                .map_or(0, |record| record.opaque_session_data.len()),
         },
-        LogWrite::Record(_, Some(stored)) => stored.record.data.len(),
+        LogWrite::SetRecoveryRecord(_, Some(stored)) => stored.record.opaque_session_data.len(),
         _ => 0,
     }
 }

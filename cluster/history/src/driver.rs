@@ -8,15 +8,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use tidings_cluster::aligned_timer::{self, ALIGNED_TICK};
+use tidings_cluster::aligned_timer::{self, ALIGNED_TICK_INTERVAL};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::{
-    HistoryConfig, HistoryError, Shared,
-    claims::ClaimChange,
-    disk::DiskQueue,
-    events::Notifier,
-    input::{DriverInput, Responder},
+    HistoryConfig, HistoryError, SharedHistoryState,
+    claims::SlotOwnershipChange,
+    disk::DiskWriteQueue,
+    events::EventSender,
+    input::{DriverInput, ResponseSender},
     metrics::OwnershipTracker,
     peers::Peers,
     rooms::Subscriptions,
@@ -25,8 +25,8 @@ use crate::{
     gossip::Availability,
     links::{InboundMessage, PeerMessage},
     slots::{
-        ClockReading, HandoverProgress, IDLE_TICK_INTERVAL_MS, Membership, ResetCause, Rules,
-        SlotMessage, SlotNo, SlotRequest, SlotSettings, Slots,
+        ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS, IdentityResetCause,
+        Membership, SlotMessage, SlotNo, SlotProtocol, SlotRequest, SlotSettings,
     },
 };
 
@@ -34,12 +34,12 @@ use crate::{
 /// timer.
 const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(
-    ALIGNED_TICK.as_millis() <= IDLE_TICK_INTERVAL_MS as u128,
+    ALIGNED_TICK_INTERVAL.as_millis() <= IDLE_TICK_INTERVAL_MS as u128,
     "the aligned timer must not be slower than the core's idle tick interval"
 );
 /// Maximum number of inputs per loop iteration, which bounds how long the first input of a batch
 /// waits for the last.
-const MAX_INPUTS_PER_TURN: usize = 1024;
+const MAX_INPUTS_PER_ITERATION: usize = 1024;
 /// Number of slots: one for each value of `SlotNo`.
 const SLOT_COUNT: u16 = 256;
 /// Maximum number of entries, and of bytes, in one message between nodes.
@@ -53,88 +53,89 @@ const DISK_FAILOVER_DELAY: Duration = Duration::from_secs(1);
 /// A request that is waiting for the slot owner's response.
 pub(super) struct InFlightRequest {
     pub(super) slot: SlotNo,
-    pub(super) responder: Responder,
+    pub(super) responder: ResponseSender,
     /// Counts the request against `MAX_IN_FLIGHT_BYTES`.
     _permit: OwnedSemaphorePermit,
 }
 
 /// State of the driver task.
 pub(super) struct Driver {
-    pub(super) core: Slots,
-    pub(super) disk: DiskQueue,
-    pub(super) notifier: Notifier,
-    pub(super) rooms: Subscriptions,
+    pub(super) slot_protocol: SlotProtocol,
+    pub(super) disk_write_queue: DiskWriteQueue,
+    pub(super) event_sender: EventSender,
+    pub(super) subscriptions: Subscriptions,
     pub(super) peers: Peers,
-    pub(super) ownership: OwnershipTracker,
-    pub(super) shared: Arc<Shared>,
-    pub(super) pending: HashMap<u64, InFlightRequest>,
+    pub(super) ownership_tracker: OwnershipTracker,
+    pub(super) shared_state: Arc<SharedHistoryState>,
+    pub(super) in_flight_requests: HashMap<u64, InFlightRequest>,
     /// The membership as it was last stored, to log what changes.
-    pub(super) membership: Membership,
+    pub(super) last_stored_membership: Membership,
     /// Set when this node must take a new identity before doing anything else.
-    pub(super) pending_reset: Option<ResetCause>,
-    inputs: mpsc::UnboundedReceiver<DriverInput>,
+    pub(super) pending_identity_reset: Option<IdentityResetCause>,
+    input_rx: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
-    pub(super) configured_size: u64,
+    pub(super) configured_cluster_size: u64,
     last_request_id: u64,
     started_at: Instant,
     last_tick_at: Instant,
     peers_polled_at_ms: u64,
-    /// The deadline of a handover, and the caller that waits for it.
-    pub(super) handover: Option<(u64, oneshot::Sender<HandoverProgress>)>,
-    close_tx: Option<oneshot::Sender<()>>,
+    /// Deadline of the running slot handover, and the channel on which its caller awaits the
+    /// result.
+    pub(super) handover_waiter: Option<(u64, oneshot::Sender<HandoverProgress>)>,
+    close_done_tx: Option<oneshot::Sender<()>>,
 }
 
 impl Driver {
     pub(super) fn new(
         config: HistoryConfig,
-        shared: Arc<Shared>,
+        shared_state: Arc<SharedHistoryState>,
         peers: Peers,
-        disk: DiskQueue,
-        notifier: Notifier,
-        rooms: Subscriptions,
-        inputs: mpsc::UnboundedReceiver<DriverInput>,
+        disk_write_queue: DiskWriteQueue,
+        event_sender: EventSender,
+        subscriptions: Subscriptions,
+        input_rx: mpsc::UnboundedReceiver<DriverInput>,
     ) -> Self {
         let size = config.cluster_size.max(1);
         let settings = SlotSettings {
             slot_count: SLOT_COUNT,
             cluster_size: size,
-            remove_after_ms: config.remove_after.as_millis() as u64,
+            remove_dead_voter_after_ms: config.remove_dead_node_after.as_millis() as u64,
             requires_quorum: config.requires_quorum,
             recovery_window_ms: config.recovery_window.as_millis() as u64,
-            limits: config.limits,
+            log_limits: config.log_limits,
             room_limits: config.room_limits,
             max_chunk_entries: MAX_CHUNK_ENTRIES,
             max_chunk_bytes: MAX_CHUNK_BYTES,
         };
-        let mut core = Slots::new(
-            config.node,
-            config.boot,
+        let mut slot_protocol = SlotProtocol::new(
+            config.node_id,
+            config.boot_number,
             settings,
             config.stored_slots,
-            config.unclean_shutdown,
-            config.seed,
-            Rules::default(),
+            config.had_unclean_shutdown,
+            config.rng_seed,
+            EnabledRules::default(),
         );
-        core.load_membership(config.membership.clone());
+        slot_protocol.load_membership(config.membership.clone());
         Self {
-            core,
-            disk,
-            notifier,
-            rooms,
+            slot_protocol,
+            disk_write_queue,
+            event_sender,
+            subscriptions,
             peers,
-            ownership: OwnershipTracker::default(),
-            shared,
-            pending: HashMap::new(),
-            membership: config.membership,
-            pending_reset: None,
-            inputs,
-            configured_size: size,
+            ownership_tracker: OwnershipTracker::default(),
+            shared_state,
+            in_flight_requests: HashMap::new(),
+            last_stored_membership: config.membership,
+            pending_identity_reset: None,
+            input_rx,
+            configured_cluster_size: size,
             last_request_id: 0,
             started_at: Instant::now(),
             last_tick_at: Instant::now(),
             peers_polled_at_ms: 0,
-            handover: None,
-            close_tx: None,
+            handover_waiter: None,
+            close_done_tx: None,
         }
     }
 
@@ -147,28 +148,29 @@ impl Driver {
         loop {
             // All branches are cancel-safe.
             tokio::select! {
-                count = self.inputs.recv_many(&mut batch, MAX_INPUTS_PER_TURN) => {
+                count = self.input_rx.recv_many(&mut batch, MAX_INPUTS_PER_ITERATION) => {
                     if count == 0 {
-                        return self.peers.leave();
+                        return self.peers.announce_departure();
                     }
                     batch.drain(..).for_each(|input| self.handle_input(input));
                 }
-                tokens = self.disk.next_completion() => {
+                tokens = self.disk_write_queue.next_completed_write() => {
                     let now = self.now();
-                    tokens.into_iter().for_each(|token| self.core.on_persisted(token, now));
+                    tokens.into_iter().for_each(|token| self.slot_protocol.on_write_persisted(token, now));
                 }
-                () = self.peers.changed() => self.poll_peers(),
+                () = self.peers.wait_for_gossip_change() => self.poll_peers(),
                 () = &mut tick => self.tick(),
             }
             self.run_actions();
-            if let Some(cause) = self.pending_reset.take() {
-                self.take_new_identity(cause).await;
+            if let Some(cause) = self.pending_identity_reset.take() {
+                self.switch_to_new_node_id(cause).await;
             }
-            self.disk.start_writes(self.close_tx.is_some());
-            if self.disk.is_idle()
-                && let Some(done) = self.close_tx.take()
+            self.disk_write_queue
+                .start_writes(self.close_done_tx.is_some());
+            if self.disk_write_queue.is_idle()
+                && let Some(done) = self.close_done_tx.take()
             {
-                self.peers.leave();
+                self.peers.announce_departure();
                 let _ = done.send(());
                 return;
             }
@@ -182,11 +184,12 @@ impl Driver {
         }
     }
 
-    /// Persists the suspect flags of an unclean shutdown before any input is handled.
+    /// Flushes the startup writes before any input is handled. After an unclean shutdown, they mark
+    /// each log as possibly missing its latest entries.
     async fn flush_at_startup(&mut self) {
         self.run_actions();
-        self.disk.flush().await;
-        self.shared.startup_flushed.send_replace(true);
+        self.disk_write_queue.flush().await;
+        self.shared_state.startup_flushed_tx.send_replace(true);
     }
 
     /// Reads the monotonic clock and the wall clock.
@@ -194,7 +197,7 @@ impl Driver {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         ClockReading {
             monotonic_ms: self.started_at.elapsed().as_millis() as u64,
-            wall_ms: wall.unwrap_or_default().as_millis() as u64,
+            wall_clock_ms: wall.unwrap_or_default().as_millis() as u64,
         }
     }
 
@@ -205,163 +208,182 @@ impl Driver {
 
     fn tick(&mut self) {
         self.last_tick_at = Instant::now();
-        self.notifier.drain_overflow();
-        if self.close_tx.is_some() {
+        self.event_sender.drain_overflow();
+        if self.close_done_tx.is_some() {
             return;
         }
         let now = self.now();
-        for (slot, room) in self.rooms.tick(now.monotonic_ms) {
-            self.core.leave(slot, &room, now);
+        for (slot, room) in self.subscriptions.expire_joins_and_feeds(now.monotonic_ms) {
+            self.slot_protocol.leave_room(slot, &room, now);
         }
-        let failure = self.shared.health.failure();
-        let is_failing = failure.is_some_and(|it| it.since.elapsed() >= DISK_FAILOVER_DELAY);
+        let failure = self.shared_state.disk_health.oldest_failure();
+        let is_failing =
+            failure.is_some_and(|it| it.failing_since.elapsed() >= DISK_FAILOVER_DELAY);
         self.peers.set_availability(match is_failing {
             true => Availability::DiskFailing,
-            false if self.core.handover_progress().is_some() => Availability::Unavailable,
+            false if self.slot_protocol.handover_progress().is_some() => Availability::Unavailable,
             false => Availability::Available,
         });
         self.poll_peers();
         // Read the clock again, as `poll_peers` may have given the core a later time.
-        self.core.tick(self.now());
+        self.slot_protocol.tick(self.now());
         self.run_actions();
-        self.disk.start_writes(true);
-        let mut metrics = self.shared.metrics.lock();
-        self.ownership
+        self.disk_write_queue.start_writes(true);
+        let mut metrics = self.shared_state.metrics.lock();
+        self.ownership_tracker
             .update_gauges(self.cluster_size(), &mut metrics);
-        metrics.dropped_messages = self.peers.dropped_messages();
-        metrics.unconfirmed_rooms = self.core.unconfirmed_rooms() as u64;
+        metrics.dropped_messages = self.peers.dropped_message_count();
+        metrics.unconfirmed_rooms = self.slot_protocol.unconfirmed_room_count() as u64;
         drop(metrics);
-        self.report_joined();
-        self.report_handover();
+        self.publish_roster_join_status();
+        self.respond_if_handover_done();
     }
 
     /// Returns whether no pending work needs the next tick soon.
     fn is_idle(&self) -> bool {
-        self.core.is_idle()
-            && self.notifier.is_overflow_empty()
-            && self.rooms.is_idle()
-            && self.disk.is_idle()
-            && self.peers.is_ready()
-            && self.shared.health.failure().is_none()
+        self.slot_protocol.is_idle()
+            && self.event_sender.is_overflow_empty()
+            && self.subscriptions.is_idle()
+            && self.disk_write_queue.is_idle()
+            && self.peers.is_local_node_ready()
+            && self.shared_state.disk_health.oldest_failure().is_none()
     }
 
     /// Updates the core's view of the peers if gossip has changed or the poll interval has elapsed.
     fn poll_peers(&mut self) {
         let now = self.now();
         let is_due = now.monotonic_ms >= self.peers_polled_at_ms + PEER_POLL_INTERVAL_MS;
-        let Some(update) = self.peers.poll(now.monotonic_ms, is_due) else {
+        let Some(update) = self.peers.poll_gossip(now.monotonic_ms, is_due) else {
             return;
         };
         self.peers_polled_at_ms = now.monotonic_ms;
-        self.core.update_view(update.view, now);
-        self.apply_claims(update.claims);
-        for node in update.forgotten {
-            self.core.forget(node);
+        self.slot_protocol
+            .update_cluster_view(update.cluster_view, now);
+        self.apply_ownership_changes(update.ownership_changes);
+        for node in update.forgotten_nodes {
+            self.slot_protocol.forget_node(node);
         }
-        if let Some(cause) = update.reset {
-            self.pending_reset = Some(cause);
+        if let Some(cause) = update.identity_reset_cause {
+            self.pending_identity_reset = Some(cause);
         }
     }
 
-    fn apply_claims(&mut self, claims: Vec<ClaimChange>) {
+    fn apply_ownership_changes(&mut self, claims: Vec<SlotOwnershipChange>) {
         for (node, slot, claim) in claims {
-            self.core.on_claim(node, slot, claim);
+            self.slot_protocol.on_ownership_claim(node, slot, claim);
         }
     }
 
     fn handle_input(&mut self, input: DriverInput) {
         let now = self.now();
         match input {
-            DriverInput::Request {
+            DriverInput::SlotOwnerRequest {
                 slot,
                 request,
                 responder: response,
-                permit,
-            } => self.on_request(slot, *request, response, permit),
+                in_flight_permit,
+            } => self.on_request(slot, *request, response, in_flight_permit),
             DriverInput::Subscribe {
                 slot,
                 room,
-                tx: response,
+                result_tx: response,
             } => {
                 let request_id = self.next_request_id();
-                if self
-                    .rooms
-                    .join(request_id, slot, room.clone(), response, now.monotonic_ms)
-                {
-                    self.core.join(request_id, slot, &room, now);
+                if self.subscriptions.register_pending_join(
+                    request_id,
+                    slot,
+                    room.clone(),
+                    response,
+                    now.monotonic_ms,
+                ) {
+                    self.slot_protocol.join_room(request_id, slot, &room, now);
                 }
             }
             DriverInput::Unsubscribe { slot, room, feed } => {
-                self.rooms
+                self.subscriptions
                     .on_unsubscribed(slot, room, &feed, now.monotonic_ms)
             }
-            DriverInput::FeedPosition {
+            DriverInput::QueryFeedPosition {
                 slot,
                 room,
                 feed,
-                tx: response,
+                position_tx: response,
             } => {
-                let is_fed = self.rooms.is_current_feed(slot, &room, &feed);
-                let up_to = self.core.feed_position(slot, &room).filter(|_| is_fed);
+                let is_fed = self.subscriptions.is_current_feed(slot, &room, &feed);
+                let up_to = self
+                    .slot_protocol
+                    .room_feed_position(slot, &room)
+                    .filter(|_| is_fed);
                 let _ = response.send(up_to);
             }
             DriverInput::PeerMessage(inbound) => self.on_peer_message(inbound, now),
-            DriverInput::ForgetNode { node, done } => {
-                let is_other = !self.peers.is_own(node);
+            DriverInput::ForgetNode { node, result_tx } => {
+                let is_other = !self.peers.is_local_node(node);
                 if is_other {
-                    self.core.forget(node);
+                    self.slot_protocol.forget_node(node);
                 }
-                let _ = done.send(is_other);
+                let _ = result_tx.send(is_other);
             }
-            DriverInput::HandOver { timeout, done } => {
+            DriverInput::HandOverSlots {
+                timeout,
+                progress_tx,
+            } => {
                 let deadline_ms = now.monotonic_ms + timeout.as_millis() as u64;
-                self.core.start_handover(deadline_ms);
-                self.handover = Some((deadline_ms, done));
+                self.slot_protocol.start_handover(deadline_ms);
+                self.handover_waiter = Some((deadline_ms, progress_tx));
             }
-            DriverInput::Status(response) => drop(response.send(self.status())),
-            DriverInput::Roster(response) => {
-                let roster = self.peers.roster(&self.membership, self.cluster_size());
+            DriverInput::QuerySlotStatuses(response) => drop(response.send(self.slot_statuses())),
+            DriverInput::QueryRoster(response) => {
+                let roster = self
+                    .peers
+                    .roster_status(&self.last_stored_membership, self.cluster_size());
                 let _ = response.send(roster);
             }
-            DriverInput::Close(done) => self.close_tx = Some(done),
+            DriverInput::Close(done) => self.close_done_tx = Some(done),
         }
     }
 
     fn on_peer_message(&mut self, inbound: InboundMessage, now: ClockReading) {
-        if !self.peers.accepts(inbound.from) {
+        if !self.peers.accepts_messages_from(inbound.sender_id_and_boot) {
             return;
         }
         match inbound.payload {
-            PeerMessage::Claims(claims) => {
-                let (node, boot) = inbound.from;
-                let changed =
-                    self.peers
-                        .claims
-                        .on_link_claims(node, boot, &claims, now.monotonic_ms);
-                self.apply_claims(changed);
+            PeerMessage::SlotClaimUpdates(claims) => {
+                let (node, boot) = inbound.sender_id_and_boot;
+                let changed = self.peers.slot_claims.apply_claims_from_link(
+                    node,
+                    boot,
+                    &claims,
+                    now.monotonic_ms,
+                );
+                self.apply_ownership_changes(changed);
             }
-            PeerMessage::Slot(slot, message) => {
+            PeerMessage::SlotMessage(slot, message) => {
                 // Drop messages that would add writes while the disk is full or failing. The sender
                 // retries.
                 let is_write = match &*message {
-                    SlotMessage::Request { request, .. } => needs_write(request),
-                    SlotMessage::Seal { .. }
-                    | SlotMessage::Install { .. }
-                    | SlotMessage::Follow { .. }
-                    | SlotMessage::Fetched { .. }
+                    SlotMessage::Request { request, .. } => is_write_request(request),
+                    SlotMessage::SealLogRequest { .. }
+                    | SlotMessage::StoreAssignment { .. }
+                    | SlotMessage::FollowRequest { .. }
+                    | SlotMessage::FetchLogResponse { .. }
                     | SlotMessage::BackfillResponse { .. }
-                    | SlotMessage::Replicate { .. }
+                    | SlotMessage::ReplicateEntries { .. }
                     | SlotMessage::EarlyNotify { .. }
-                    | SlotMessage::Confirm { .. }
-                    | SlotMessage::Prepare { .. }
-                    | SlotMessage::Accept { .. } => true,
+                    | SlotMessage::ConfirmEvents { .. }
+                    | SlotMessage::PaxosPrepare { .. }
+                    | SlotMessage::PaxosAccept { .. } => true,
                     _ => false,
                 };
-                let is_failing = || self.disk.is_full() || self.shared.health.failure().is_some();
-                if self.close_tx.is_some() || (is_write && is_failing()) {
+                let is_failing = || {
+                    self.disk_write_queue.is_full()
+                        || self.shared_state.disk_health.oldest_failure().is_some()
+                };
+                if self.close_done_tx.is_some() || (is_write && is_failing()) {
                     return;
                 }
-                self.core.on_message(inbound.from.0, slot, *message, now);
+                self.slot_protocol
+                    .on_message(inbound.sender_id_and_boot.0, slot, *message, now);
             }
         }
     }
@@ -370,14 +392,15 @@ impl Driver {
         &mut self,
         slot: SlotNo,
         request: SlotRequest,
-        responder: Responder,
+        responder: ResponseSender,
         permit: OwnedSemaphorePermit,
     ) {
-        let is_write = needs_write(&request);
-        let is_rejected =
-            is_write && (self.disk.is_full() || self.shared.health.failure().is_some());
-        if is_rejected || self.close_tx.is_some() {
-            return self.reject(responder);
+        let is_write = is_write_request(&request);
+        let is_rejected = is_write
+            && (self.disk_write_queue.is_full()
+                || self.shared_state.disk_health.oldest_failure().is_some());
+        if is_rejected || self.close_done_tx.is_some() {
+            return self.reject_request(responder);
         }
         let request_id = self.next_request_id();
         let pending = InFlightRequest {
@@ -385,25 +408,30 @@ impl Driver {
             responder,
             _permit: permit,
         };
-        self.pending.insert(request_id, pending);
+        self.in_flight_requests.insert(request_id, pending);
         let now = self.now();
-        self.core.request(request_id, slot, request, now);
+        self.slot_protocol
+            .submit_request(request_id, slot, request, now);
     }
 
-    fn reject(&mut self, responder: Responder) {
+    fn reject_request(&mut self, responder: ResponseSender) {
         use crate::slots::SlotResponse;
-        self.shared.metrics.lock().requests_rejected += 1;
+        self.shared_state.metrics.lock().requests_rejected += 1;
         match responder {
-            Responder::Append(responder) => drop(responder.send(Err(HistoryError::Unavailable))),
-            Responder::Raw(responder) => drop(responder.send(SlotResponse::Unavailable)),
+            ResponseSender::AppendReceipt(responder) => {
+                let _ = responder.send(Err(HistoryError::SlotUnavailable));
+            }
+            ResponseSender::SlotResponse(responder) => {
+                drop(responder.send(SlotResponse::Unavailable))
+            }
         }
     }
 }
 
-/// Returns whether a request leads to a write whatever its outcome.
-pub(super) fn needs_write(request: &SlotRequest) -> bool {
+/// Returns whether a request may write to the log, which holds for everything but reads.
+pub(super) fn is_write_request(request: &SlotRequest) -> bool {
     !matches!(
         request,
-        SlotRequest::ReadMissed { .. } | SlotRequest::ReadRoom { .. }
+        SlotRequest::ReadMissedEntries { .. } | SlotRequest::ReadRoomHistory { .. }
     )
 }

@@ -12,38 +12,41 @@ use crate::slots::NodeId;
 /// Time for which an earlier boot must stay alive before this one counts as its clone. Exceeds
 /// gossip's failure detection time, so that a quick restart under another name is not mistaken for
 /// a clone.
-const CLONE_AFTER_MS: u64 = 4000;
+const CLONE_DETECTION_DELAY_MS: u64 = 4000;
 /// Time for which the latest boot of an absent node is remembered.
-const BOOT_RETENTION_MS: u64 = 24 * 3_600_000;
+const ABSENT_NODE_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// One run of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Boot {
-    pub(crate) id: NodeId,
+pub(crate) struct NodeBoot {
+    pub(crate) node_id: NodeId,
     /// Increases with each start.
     pub(crate) number: u64,
     /// The boot that last used the disk, if known.
-    pub(crate) previous: Option<u64>,
+    pub(crate) previous_number: Option<u64>,
 }
 
-/// The outcome of comparing the live boots.
+/// The result of checking the live nodes for duplicate ids and outdated disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Identities {
+pub(crate) struct CloneCheckResult {
     /// The boot that acts under each id, apart from this node's own id.
-    pub(crate) accepted: BTreeMap<NodeId, u64>,
-    /// Live boots with an outdated disk. They learn this from gossip.
-    pub(crate) outdated: BTreeSet<(NodeId, u64)>,
+    pub(crate) accepted_boots: BTreeMap<NodeId, u64>,
+    /// Node id and boot number of each live process that runs on an outdated disk. Such a process
+    /// learns of this from gossip.
+    pub(crate) boots_with_outdated_disk: BTreeSet<(NodeId, u64)>,
     /// Whether an earlier boot with this node's id is alive. This node must then stay passive.
-    pub(crate) is_contested: bool,
+    pub(crate) is_own_id_duplicated: bool,
     /// Whether the id has been contested for so long that this node needs a new identity.
-    pub(crate) is_clone: bool,
+    pub(crate) is_local_node_clone: bool,
 }
 
-impl Identities {
+impl CloneCheckResult {
     /// Returns whether messages from this boot of another node should be handled.
-    pub(crate) fn accepts(&self, id: NodeId, boot: u64) -> bool {
-        let is_other_boot = self.accepted.get(&id).is_some_and(|it| *it != boot);
-        !(self.is_contested || is_other_boot || self.outdated.contains(&(id, boot)))
+    pub(crate) fn accepts_boot(&self, id: NodeId, boot: u64) -> bool {
+        let is_other_boot = self.accepted_boots.get(&id).is_some_and(|it| *it != boot);
+        !(self.is_own_id_duplicated
+            || is_other_boot
+            || self.boots_with_outdated_disk.contains(&(id, boot)))
     }
 }
 
@@ -51,37 +54,51 @@ impl Identities {
 #[derive(Debug, Default)]
 pub(crate) struct CloneDetector {
     /// The accepted boot of each node, and when it was last seen.
-    latest: BTreeMap<NodeId, (u64, u64)>,
-    contested_since_ms: Option<u64>,
+    latest_boots: BTreeMap<NodeId, (u64, u64)>,
+    id_duplicated_since_ms: Option<u64>,
 }
 
 impl CloneDetector {
     /// Decides which of the `live` boots of other processes are accepted.
-    pub(crate) fn check(&mut self, own: Boot, live: &[Boot], now_ms: u64) -> Identities {
-        let mut found = Identities::default();
+    pub(crate) fn check_live_boots(
+        &mut self,
+        own: NodeBoot,
+        live: &[NodeBoot],
+        now_ms: u64,
+    ) -> CloneCheckResult {
+        let mut found = CloneCheckResult::default();
         for boot in live {
-            if boot.id == own.id {
-                found.is_contested |= boot.number < own.number;
-            } else if self.is_outdated(boot) {
-                found.outdated.insert((boot.id, boot.number));
+            if boot.node_id == own.node_id {
+                found.is_own_id_duplicated |= boot.number < own.number;
+            } else if self.has_outdated_disk(boot) {
+                found
+                    .boots_with_outdated_disk
+                    .insert((boot.node_id, boot.number));
             } else {
-                let accepted = found.accepted.entry(boot.id).or_insert(boot.number);
+                let accepted = found
+                    .accepted_boots
+                    .entry(boot.node_id)
+                    .or_insert(boot.number);
                 *accepted = boot.number.min(*accepted);
             }
         }
-        self.latest
-            .retain(|_, (_, seen_ms)| now_ms < *seen_ms + BOOT_RETENTION_MS);
-        let accepted = found.accepted.iter();
-        self.latest
+        self.latest_boots
+            .retain(|_, (_, seen_ms)| now_ms < *seen_ms + ABSENT_NODE_RETENTION_MS);
+        let accepted = found.accepted_boots.iter();
+        self.latest_boots
             .extend(accepted.map(|(id, number)| (*id, (*number, now_ms))));
-        let since_ms = self.contested_since_ms.unwrap_or(now_ms);
-        self.contested_since_ms = found.is_contested.then_some(since_ms);
-        found.is_clone = found.is_contested && now_ms >= since_ms + CLONE_AFTER_MS;
+        let since_ms = self.id_duplicated_since_ms.unwrap_or(now_ms);
+        self.id_duplicated_since_ms = found.is_own_id_duplicated.then_some(since_ms);
+        found.is_local_node_clone =
+            found.is_own_id_duplicated && now_ms >= since_ms + CLONE_DETECTION_DELAY_MS;
         found
     }
 
-    fn is_outdated(&self, boot: &Boot) -> bool {
-        let known = self.latest.get(&boot.id).zip(boot.previous);
+    fn has_outdated_disk(&self, boot: &NodeBoot) -> bool {
+        let known = self
+            .latest_boots
+            .get(&boot.node_id)
+            .zip(boot.previous_number);
         known.is_some_and(|((latest, _), previous)| previous < *latest && *latest < boot.number)
     }
 }
@@ -90,53 +107,76 @@ impl CloneDetector {
 mod tests {
     use super::*;
 
-    const OTHER: NodeId = NodeId(2);
+    const OTHER_NODE_ID: NodeId = NodeId(2);
 
-    fn boot(id: u64, previous: u64, number: u64) -> Boot {
-        Boot {
-            id: NodeId(id),
+    fn node_boot(id: u64, previous: u64, number: u64) -> NodeBoot {
+        NodeBoot {
+            node_id: NodeId(id),
             number,
-            previous: Some(previous),
+            previous_number: Some(previous),
         }
     }
 
     #[test]
-    fn earliest_live_boot_keeps_id() {
-        let live = [boot(2, 5, 9), boot(2, 3, 5)];
-        let found = CloneDetector::default().check(boot(1, 0, 1), &live, 0);
-        assert_eq!(found.accepted, BTreeMap::from([(OTHER, 5)]));
-        assert!(found.outdated.is_empty() && !found.is_contested);
+    fn oldest_live_process_keeps_duplicated_node_id() {
+        let live = [node_boot(2, 5, 9), node_boot(2, 3, 5)];
+        let found = CloneDetector::default().check_live_boots(node_boot(1, 0, 1), &live, 0);
+        assert_eq!(found.accepted_boots, BTreeMap::from([(OTHER_NODE_ID, 5)]));
+        assert!(found.boots_with_outdated_disk.is_empty() && !found.is_own_id_duplicated);
     }
 
     #[test]
     fn original_seen_after_its_clone_is_accepted() {
         let mut detector = CloneDetector::default();
-        detector.check(boot(1, 0, 1), &[boot(2, 5, 9)], 0);
-        let found = detector.check(boot(1, 0, 1), &[boot(2, 5, 9), boot(2, 3, 5)], 1);
-        assert_eq!(found.accepted[&OTHER], 5);
-        assert!(found.outdated.is_empty());
+        detector.check_live_boots(node_boot(1, 0, 1), &[node_boot(2, 5, 9)], 0);
+        let found = detector.check_live_boots(
+            node_boot(1, 0, 1),
+            &[node_boot(2, 5, 9), node_boot(2, 3, 5)],
+            1,
+        );
+        assert_eq!(found.accepted_boots[&OTHER_NODE_ID], 5);
+        assert!(found.boots_with_outdated_disk.is_empty());
     }
 
     #[test]
     fn outdated_disk_is_rejected_but_restart_is_accepted() {
         let mut detector = CloneDetector::default();
-        detector.check(boot(1, 0, 1), &[boot(2, 3, 5)], 0);
-        let found = detector.check(boot(1, 0, 1), &[boot(2, 3, 9)], 1);
-        assert_eq!(found.outdated, BTreeSet::from([(OTHER, 9)]));
-        assert!(found.accepted.is_empty());
-        let found = detector.check(boot(1, 0, 1), &[boot(2, 5, 10)], 2);
-        assert_eq!(found.accepted[&OTHER], 10);
+        detector.check_live_boots(node_boot(1, 0, 1), &[node_boot(2, 3, 5)], 0);
+        let found = detector.check_live_boots(node_boot(1, 0, 1), &[node_boot(2, 3, 9)], 1);
+        assert_eq!(
+            found.boots_with_outdated_disk,
+            BTreeSet::from([(OTHER_NODE_ID, 9)])
+        );
+        assert!(found.accepted_boots.is_empty());
+        let found = detector.check_live_boots(node_boot(1, 0, 1), &[node_boot(2, 5, 10)], 2);
+        assert_eq!(found.accepted_boots[&OTHER_NODE_ID], 10);
     }
 
     #[test]
-    fn later_boot_is_clone_only_if_earlier_stays_alive() {
-        let (own, earlier) = (boot(1, 5, 9), [boot(1, 3, 5)]);
+    fn newer_process_is_clone_only_if_older_stays_alive() {
+        let (own, earlier) = (node_boot(1, 5, 9), [node_boot(1, 3, 5)]);
         let mut detector = CloneDetector::default();
-        let found = detector.check(own, &earlier, 0);
-        assert!(found.is_contested && !found.is_clone);
-        assert!(!detector.check(own, &[], 1000).is_contested);
-        assert!(!detector.check(own, &earlier, CLONE_AFTER_MS).is_clone);
-        assert!(detector.check(own, &earlier, 2 * CLONE_AFTER_MS).is_clone);
-        assert!(!detector.check(earlier[0], &[own], 0).is_contested);
+        let found = detector.check_live_boots(own, &earlier, 0);
+        assert!(found.is_own_id_duplicated && !found.is_local_node_clone);
+        assert!(
+            !detector
+                .check_live_boots(own, &[], 1000)
+                .is_own_id_duplicated
+        );
+        assert!(
+            !detector
+                .check_live_boots(own, &earlier, CLONE_DETECTION_DELAY_MS)
+                .is_local_node_clone
+        );
+        assert!(
+            detector
+                .check_live_boots(own, &earlier, 2 * CLONE_DETECTION_DELAY_MS)
+                .is_local_node_clone
+        );
+        assert!(
+            !detector
+                .check_live_boots(earlier[0], &[own], 0)
+                .is_own_id_duplicated
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::metrics::{RosterStatus, SlotStatus};
-use super::rooms::{FeedHandle, SubscribeSender};
+use super::rooms::{FeedHandle, SubscribeResultSender};
 use super::{AppendReceipt, HistoryError};
 use crate::links::InboundMessage;
 use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
@@ -13,17 +13,17 @@ use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest
 /// A message to the driver. Inputs that carry a payload hold a permit, which bounds the queue.
 pub(super) enum DriverInput {
     /// A request for a slot's owner.
-    Request {
+    SlotOwnerRequest {
         slot: SlotNo,
         request: Box<SlotRequest>,
-        responder: Responder,
-        permit: OwnedSemaphorePermit,
+        responder: ResponseSender,
+        in_flight_permit: OwnedSemaphorePermit,
     },
     /// Subscribes to a room.
     Subscribe {
         slot: SlotNo,
         room: Room,
-        tx: SubscribeSender,
+        result_tx: SubscribeResultSender,
     },
     /// Ends a subscription. Sent once for each `Subscribe`.
     Unsubscribe {
@@ -33,36 +33,36 @@ pub(super) enum DriverInput {
     },
     /// Queries the position up to which a room has been delivered. The reply is `None` if `feed` is
     /// no longer the room's current feed.
-    FeedPosition {
+    QueryFeedPosition {
         slot: SlotNo,
         room: Room,
         feed: FeedHandle,
-        tx: oneshot::Sender<Option<Position>>,
+        position_tx: oneshot::Sender<Option<Position>>,
     },
     /// A message from a peer.
     PeerMessage(InboundMessage),
     /// Permanently removes a node that will not return.
     ForgetNode {
         node: NodeId,
-        done: oneshot::Sender<bool>,
+        result_tx: oneshot::Sender<bool>,
     },
     /// Hands this node's slots over to other nodes.
-    HandOver {
+    HandOverSlots {
         timeout: Duration,
-        done: oneshot::Sender<HandoverProgress>,
+        progress_tx: oneshot::Sender<HandoverProgress>,
     },
     /// Queries the status of every slot.
-    Status(oneshot::Sender<Vec<SlotStatus>>),
+    QuerySlotStatuses(oneshot::Sender<Vec<SlotStatus>>),
     /// Queries the roster.
-    Roster(oneshot::Sender<RosterStatus>),
+    QueryRoster(oneshot::Sender<RosterStatus>),
     /// Flushes pending writes and stops the driver.
     Close(oneshot::Sender<()>),
 }
 
 /// The channel on which a request's response is returned.
-pub(super) enum Responder {
+pub(super) enum ResponseSender {
     /// Returns a receipt to an emitter.
-    Append(oneshot::Sender<Result<AppendReceipt, HistoryError>>),
+    AppendReceipt(oneshot::Sender<Result<AppendReceipt, HistoryError>>),
     /// Returns the unconverted response, for all other requests.
-    Raw(oneshot::Sender<SlotResponse>),
+    SlotResponse(oneshot::Sender<SlotResponse>),
 }

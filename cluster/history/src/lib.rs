@@ -64,18 +64,21 @@ use tidings_cluster::Cluster;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use crate::slots::HandoverProgress;
-use crate::slots::rows::PromiseTable;
+use crate::slots::rows::EpochPromiseTable;
 use crate::slots::{Position, SlotNo};
-pub use api::{AppendReceiver, HistoryPage, PendingSubscription, RecordCommit, TakenRecord};
-pub use config::{HistoryConfig, SlotMapper, slot_by_name};
+pub use api::{
+    AppendResultReceiver, HistoryPage, PendingSubscription, RecordWriteReceipt,
+    RecoveryRecordTakeover,
+};
+pub use config::{HistoryConfig, RoomToSlotFn, default_room_to_slot_fn};
 pub use disk::StorageFailure;
-use disk::{DiskHealth, DiskQueue};
+use disk::{DiskHealth, DiskWriteQueue};
 use driver::Driver;
 pub use events::{DeliveryGuard, HistoryEvent};
-use events::{DeliveryTracker, Notifier};
+use events::{DeliveryTracker, EventSender};
 use input::DriverInput;
 use links::InboundHandler;
-use metrics::Metrics;
+use metrics::SharedStats;
 pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, SlotStatus};
 use peers::Peers;
 pub use recover::{RecoveredState, RecoveryOutcome};
@@ -107,43 +110,43 @@ pub enum HistoryError {
     /// No slot owner responded in time, or this node's disk is failing. The outcome is unknown, so
     /// retry an emit with the same id.
     #[error("no slot owner responded in time")]
-    Unavailable,
+    SlotUnavailable,
     /// The record is unknown or belongs to another connection. Nothing was changed, unless two
     /// connections turned out to own the record, in which case it was deleted.
     #[error("the recovery record is unknown or belongs to another connection")]
-    RecordLost,
+    RecoveryRecordLost,
     /// The history after a position is unavailable, or a node was asked to forget itself. Nothing
     /// was changed.
     #[error("the history after this position is unavailable")]
-    Invalid,
+    InvalidRequest,
     /// The event or its room's name exceeds the size limit. Nothing was changed.
     #[error("the event or its room name is too large")]
-    TooLarge,
+    EventTooLarge,
     /// This node is shutting down. The outcome is unknown.
     #[error("the node is shutting down")]
-    Closed,
+    ShuttingDown,
 }
 
 /// State shared by the `History` handles and the driver.
 #[derive(Debug)]
-struct Shared {
-    undelivered: Arc<DeliveryTracker>,
-    health: Arc<DiskHealth>,
-    metrics: Metrics,
-    in_flight_bytes: Arc<Semaphore>,
-    startup_flushed: watch::Sender<bool>,
+struct SharedHistoryState {
+    delivery_tracker: Arc<DeliveryTracker>,
+    disk_health: Arc<DiskHealth>,
+    metrics: SharedStats,
+    in_flight_byte_permits: Arc<Semaphore>,
+    startup_flushed_tx: watch::Sender<bool>,
     /// This node's id, which changes on an identity reset.
     node_id: AtomicU64,
-    /// Whether the node is a voter, or has no prospect of becoming one soon.
-    joined: watch::Sender<bool>,
+    /// Publishes whether this node has become a voter, or has no prospect of becoming one soon.
+    became_voter_tx: watch::Sender<bool>,
 }
 
 /// Handle to this node's recoverable rooms. Cheap to clone.
 #[derive(Clone)]
 pub struct History {
-    shared: Arc<Shared>,
-    inputs: mpsc::UnboundedSender<DriverInput>,
-    slot_of: SlotMapper,
+    shared_state: Arc<SharedHistoryState>,
+    driver_tx: mpsc::UnboundedSender<DriverInput>,
+    slot_of_room: RoomToSlotFn,
 }
 
 impl History {
@@ -157,37 +160,37 @@ impl History {
         store: Arc<dyn HistoryStore>,
         cluster: Option<Cluster>,
     ) -> (Self, mpsc::Receiver<HistoryEvent>) {
-        let shared = Arc::new(Shared {
-            undelivered: Arc::default(),
-            health: Arc::default(),
-            metrics: Metrics::default(),
-            in_flight_bytes: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
-            startup_flushed: watch::Sender::new(false),
-            node_id: AtomicU64::new(config.node.0),
-            joined: watch::Sender::new(false),
+        let shared = Arc::new(SharedHistoryState {
+            delivery_tracker: Arc::default(),
+            disk_health: Arc::default(),
+            metrics: SharedStats::default(),
+            in_flight_byte_permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
+            startup_flushed_tx: watch::Sender::new(false),
+            node_id: AtomicU64::new(config.node_id.0),
+            became_voter_tx: watch::Sender::new(false),
         });
-        let (inputs, input_rx) = mpsc::unbounded_channel();
-        let (notifier, events) = Notifier::new(shared.undelivered.clone());
-        let disk = DiskQueue::new(
+        let (driver_tx, input_rx) = mpsc::unbounded_channel();
+        let (notifier, events) = EventSender::new(shared.delivery_tracker.clone());
+        let disk = DiskWriteQueue::new(
             store,
-            shared.health.clone(),
-            PromiseTable::from_stored(&config.stored_slots),
+            shared.disk_health.clone(),
+            EpochPromiseTable::from_stored_slots(&config.stored_slots),
         );
-        let rooms = Subscriptions::new(inputs.downgrade());
+        let rooms = Subscriptions::new(driver_tx.downgrade());
         let history = Self {
-            shared: shared.clone(),
-            inputs,
-            slot_of: config.slot_of.clone(),
+            shared_state: shared.clone(),
+            driver_tx,
+            slot_of_room: config.room_to_slot.clone(),
         };
-        let cluster = cluster.map(|cluster| (cluster, history.inbound_handler()));
+        let cluster = cluster.map(|cluster| (cluster, history.peer_message_handler()));
         let peers = Peers::new(&config, cluster);
         let driver = Driver::new(config, shared, peers, disk, notifier, rooms, input_rx);
         tokio::spawn(driver.run());
         (history, events)
     }
     /// Returns a callback that forwards peer messages to the driver without keeping it alive.
-    fn inbound_handler(&self) -> InboundHandler {
-        let inputs = self.inputs.downgrade();
+    fn peer_message_handler(&self) -> InboundHandler {
+        let inputs = self.driver_tx.downgrade();
         Arc::new(move |inbound| {
             if let Some(inputs) = inputs.upgrade() {
                 let _ = inputs.send(DriverInput::PeerMessage(inbound));

@@ -10,41 +10,42 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_cluster::{
-    extension::{Extension, FrameListener},
-    length_prefixed,
+    encode_length_prefixed,
+    extension::{FrameListener, ProtocolExtension},
 };
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
-    gossip::GossipedNode,
+    gossip::NodeGossipState,
     slots::{EpochId, NodeId, OwnershipClaim, SlotMessage, SlotNo},
 };
 
-const FRAME_SENDER_ID: u8 = 0;
-const FRAME_SLOT_MESSAGE: u8 = 1;
-const FRAME_CLAIMS: u8 = 2;
+const SENDER_ID_FRAME_TYPE: u8 = 0;
+const SLOT_MESSAGE_FRAME_TYPE: u8 = 1;
+const SLOT_CLAIMS_FRAME_TYPE: u8 = 2;
 
 /// Encoded size of a claim: slot, epoch and state.
-const CLAIM_BYTES: usize = 18;
-/// States of a claim. Earlier versions treat everything but `CLAIM_CLOSED` as open.
-const CLAIM_CLOSED: u8 = 0;
-const CLAIM_OPEN: u8 = 1;
-const CLAIM_OPEN_NO_QUORUM: u8 = 2;
+const ENCODED_CLAIM_BYTES: usize = 18;
+/// State byte of an encoded ownership claim. Earlier releases treat every value but
+/// `CLAIM_STATE_CLOSED` as open.
+const CLAIM_STATE_CLOSED: u8 = 0;
+const CLAIM_STATE_OPEN: u8 = 1;
+const CLAIM_STATE_OPEN_NO_QUORUM: u8 = 2;
 
 /// Claims that a node has opened (`true`) or closed (`false`), each with its slot.
-pub(crate) type ClaimUpdates = Vec<(SlotNo, OwnershipClaim, bool)>;
+pub(crate) type SlotClaimUpdates = Vec<(SlotNo, OwnershipClaim, bool)>;
 
 /// A decoded message from a peer.
 pub(crate) enum PeerMessage {
     /// A protocol message about one slot.
-    Slot(SlotNo, Box<SlotMessage>),
+    SlotMessage(SlotNo, Box<SlotMessage>),
     /// Changes to the slots that the peer owns.
-    Claims(ClaimUpdates),
+    SlotClaimUpdates(SlotClaimUpdates),
 }
 
 /// A peer's message with the sender's id and boot. Holds a permit until it has been handled.
 pub(crate) struct InboundMessage {
-    pub(crate) from: (NodeId, u64),
+    pub(crate) sender_id_and_boot: (NodeId, u64),
     pub(crate) payload: PeerMessage,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
@@ -53,88 +54,90 @@ pub(crate) struct InboundMessage {
 pub(crate) type InboundHandler = Arc<dyn Fn(InboundMessage) + Send + Sync>;
 
 /// Plugs into the cluster's links: greets new links and passes inbound messages to a handler.
-pub(crate) struct HistoryExtension {
+pub(crate) struct HistoryLinkExtension {
     /// This node's most recently published state.
-    local_state: Mutex<GossipedNode>,
-    handler: InboundHandler,
+    local_gossip_state: Mutex<NodeGossipState>,
+    inbound_handler: InboundHandler,
 }
 
-impl HistoryExtension {
-    pub(crate) fn new(local_state: GossipedNode, handler: InboundHandler) -> Self {
+impl HistoryLinkExtension {
+    pub(crate) fn new(local_state: NodeGossipState, inbound_handler: InboundHandler) -> Self {
         Self {
-            local_state: Mutex::new(local_state),
-            handler,
+            local_gossip_state: Mutex::new(local_state),
+            inbound_handler,
         }
     }
 
     /// Sets the state with which new links are greeted.
-    pub(crate) fn set_local_state(&self, local_state: GossipedNode) {
+    pub(crate) fn set_local_gossip_state(&self, local_state: NodeGossipState) {
         *self
-            .local_state
+            .local_gossip_state
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = local_state;
     }
 }
 
-impl Extension for HistoryExtension {
+impl ProtocolExtension for HistoryLinkExtension {
     /// Sends this node's id and current claims. Later changes follow through the send queue.
     fn initial_frames(&self) -> Vec<Bytes> {
         let local_state = self
-            .local_state
+            .local_gossip_state
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let owned = local_state
-            .claims
+            .slot_claims
             .iter()
             .map(|(slot, claim)| (*slot, *claim, true));
-        let owned: ClaimUpdates = owned.collect();
+        let owned: SlotClaimUpdates = owned.collect();
         vec![
-            encode_sender_id(local_state.id, local_state.boot),
-            encode_claims(&owned),
+            encode_sender_id(local_state.id, local_state.boot_number),
+            encode_slot_claims(&owned),
         ]
     }
 
-    fn listener(&self, _peer: &str) -> Box<dyn FrameListener> {
-        Box::new(LinkListener {
-            from: None,
-            handler: self.handler.clone(),
+    fn create_frame_listener(&self, _peer: &str) -> Box<dyn FrameListener> {
+        Box::new(LinkFrameDecoder {
+            sender_id_and_boot: None,
+            inbound_handler: self.inbound_handler.clone(),
         })
     }
 }
 
 /// Decodes the frames of one link.
-struct LinkListener {
+struct LinkFrameDecoder {
     /// The sender's id and boot, once it has announced them.
-    from: Option<(NodeId, u64)>,
-    handler: InboundHandler,
+    sender_id_and_boot: Option<(NodeId, u64)>,
+    inbound_handler: InboundHandler,
 }
 
-impl FrameListener for LinkListener {
+impl FrameListener for LinkFrameDecoder {
     fn on_frame(&mut self, mut frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool> {
-        let kind = frame.try_get_u8().map_err(invalid_data)?;
-        if kind == FRAME_SENDER_ID {
+        let kind = frame.try_get_u8().map_err(invalid_data_error)?;
+        if kind == SENDER_ID_FRAME_TYPE {
             let (id, boot) = (frame.try_get_u64(), frame.try_get_u64());
             let (id, boot) = (
-                NodeId(id.map_err(invalid_data)?),
-                boot.map_err(invalid_data)?,
+                NodeId(id.map_err(invalid_data_error)?),
+                boot.map_err(invalid_data_error)?,
             );
-            self.from = Some((id, boot));
+            self.sender_id_and_boot = Some((id, boot));
             return Ok(true);
         }
-        let from = self
-            .from
-            .ok_or_else(|| invalid_data("received a history frame before the sender's id"))?;
+        let sender_id_and_boot = self
+            .sender_id_and_boot
+            .ok_or_else(|| invalid_data_error("received a history frame before the sender's id"))?;
         let payload = match kind {
-            FRAME_SLOT_MESSAGE => match SlotMessage::decode(frame).map_err(invalid_data)? {
-                Some((slot, message)) => PeerMessage::Slot(slot, Box::new(message)),
-                None => return Ok(true),
-            },
-            FRAME_CLAIMS => PeerMessage::Claims(decode_claims(frame)?),
+            SLOT_MESSAGE_FRAME_TYPE => {
+                match SlotMessage::decode(frame).map_err(invalid_data_error)? {
+                    Some((slot, message)) => PeerMessage::SlotMessage(slot, Box::new(message)),
+                    None => return Ok(true),
+                }
+            }
+            SLOT_CLAIMS_FRAME_TYPE => PeerMessage::SlotClaimUpdates(decode_slot_claims(frame)?),
             // Skip frame kinds of later versions.
             _ => return Ok(true),
         };
-        (self.handler)(InboundMessage {
-            from,
+        (self.inbound_handler)(InboundMessage {
+            sender_id_and_boot,
             payload,
             _permit: permit,
         });
@@ -142,7 +145,7 @@ impl FrameListener for LinkListener {
     }
 }
 
-fn invalid_data(error: impl ToString) -> io::Error {
+fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
@@ -151,15 +154,15 @@ pub(crate) fn encode_message(slot: SlotNo, message: &SlotMessage) -> Bytes {
     let message = message.encode(slot);
     let mut frame = BytesMut::with_capacity(5 + message.len());
     frame.put_u32(1 + message.len() as u32);
-    frame.put_u8(FRAME_SLOT_MESSAGE);
+    frame.put_u8(SLOT_MESSAGE_FRAME_TYPE);
     frame.put_slice(&message);
     frame.freeze()
 }
 
 /// Encodes claim updates as a length-prefixed frame.
-pub(crate) fn encode_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(1 + CLAIM_BYTES * claims.len());
-    frame.put_u8(FRAME_CLAIMS);
+pub(crate) fn encode_slot_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes {
+    let mut frame = BytesMut::with_capacity(1 + ENCODED_CLAIM_BYTES * claims.len());
+    frame.put_u8(SLOT_CLAIMS_FRAME_TYPE);
     for (
         slot,
         OwnershipClaim {
@@ -171,45 +174,45 @@ pub(crate) fn encode_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes 
     {
         frame.put_u8(*slot);
         frame.put_u64(epoch.counter);
-        frame.put_u64(epoch.random);
+        frame.put_u64(epoch.random_tiebreaker);
         frame.put_u8(match (is_open, quorum_committed) {
-            (false, _) => CLAIM_CLOSED,
-            (true, true) => CLAIM_OPEN,
-            (true, false) => CLAIM_OPEN_NO_QUORUM,
+            (false, _) => CLAIM_STATE_CLOSED,
+            (true, true) => CLAIM_STATE_OPEN,
+            (true, false) => CLAIM_STATE_OPEN_NO_QUORUM,
         });
     }
-    length_prefixed(&frame)
+    encode_length_prefixed(&frame)
 }
 
 /// Encodes the frame that identifies the sender of all following frames.
 pub(crate) fn encode_sender_id(id: NodeId, boot: u64) -> Bytes {
     let mut frame = BytesMut::with_capacity(17);
-    frame.put_u8(FRAME_SENDER_ID);
+    frame.put_u8(SENDER_ID_FRAME_TYPE);
     frame.put_u64(id.0);
     frame.put_u64(boot);
-    length_prefixed(&frame)
+    encode_length_prefixed(&frame)
 }
 
-fn decode_claims(mut frame: Bytes) -> io::Result<ClaimUpdates> {
-    if !frame.len().is_multiple_of(CLAIM_BYTES) {
-        return Err(invalid_data("truncated claims frame"));
+fn decode_slot_claims(mut frame: Bytes) -> io::Result<SlotClaimUpdates> {
+    if !frame.len().is_multiple_of(ENCODED_CLAIM_BYTES) {
+        return Err(invalid_data_error("truncated claims frame"));
     }
-    let mut claims = Vec::with_capacity(frame.len() / CLAIM_BYTES);
+    let mut claims = Vec::with_capacity(frame.len() / ENCODED_CLAIM_BYTES);
     while frame.has_remaining() {
         let slot = frame.get_u8();
         let epoch = EpochId {
             counter: frame.get_u64(),
-            random: frame.get_u64(),
+            random_tiebreaker: frame.get_u64(),
         };
         let state = frame.get_u8();
-        let quorum_committed = state != CLAIM_OPEN_NO_QUORUM;
+        let quorum_committed = state != CLAIM_STATE_OPEN_NO_QUORUM;
         claims.push((
             slot,
             OwnershipClaim {
                 quorum_committed,
                 epoch,
             },
-            state != CLAIM_CLOSED,
+            state != CLAIM_STATE_CLOSED,
         ));
     }
     Ok(claims)
@@ -220,20 +223,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_round_trip() {
+    fn slot_claims_survive_encode_and_decode() {
         let claim = |quorum_committed, counter| OwnershipClaim {
             quorum_committed,
-            epoch: EpochId { counter, random: 3 },
+            epoch: EpochId {
+                counter,
+                random_tiebreaker: 3,
+            },
         };
         let updates = vec![
             (0, claim(true, 1), true),
             (1, claim(false, 1), true),
             (255, claim(true, u64::MAX), false),
         ];
-        let frame = encode_claims(&updates);
-        assert_eq!(frame[4], FRAME_CLAIMS);
-        assert_eq!(decode_claims(frame.slice(5..)).unwrap(), updates);
-        assert!(decode_claims(frame.slice(6..)).is_err());
+        let frame = encode_slot_claims(&updates);
+        assert_eq!(frame[4], SLOT_CLAIMS_FRAME_TYPE);
+        assert_eq!(decode_slot_claims(frame.slice(5..)).unwrap(), updates);
+        assert!(decode_slot_claims(frame.slice(6..)).is_err());
     }
 
     #[test]
@@ -242,15 +248,15 @@ mod tests {
         assert_eq!(&encode_sender_id(NodeId(1), 2)[..], sender);
         let epoch = EpochId {
             counter: 1,
-            random: 2,
+            random_tiebreaker: 2,
         };
         let claim = OwnershipClaim {
             quorum_committed: false,
             epoch,
         };
         let claims = b"\0\0\0\x13\x02\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02";
-        assert_eq!(&encode_claims(&[(7, claim, true)])[..], claims);
-        let message = encode_message(7, &SlotMessage::FeedClose { stream: 3 });
+        assert_eq!(&encode_slot_claims(&[(7, claim, true)])[..], claims);
+        let message = encode_message(7, &SlotMessage::FeedClose { stream_id: 3 });
         assert_eq!(&message[..], b"\0\0\0\x0b\x01\x07\x14\0\0\0\0\0\0\0\x03");
     }
 }

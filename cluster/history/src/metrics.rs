@@ -16,7 +16,7 @@ pub struct SlotStatus {
     /// The owner's epoch.
     pub epoch: Option<EpochId>,
     /// Details that are available only if this node is the owner.
-    pub owned: Option<OwnedSlotStatus>,
+    pub owner_status: Option<OwnedSlotStatus>,
     /// Memory used by this node's replica of the log, as counted against the node's memory limit.
     pub memory_bytes: u64,
 }
@@ -25,11 +25,11 @@ pub struct SlotStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RosterStatus {
     /// Nodes that count towards a quorum.
-    pub nodes: Vec<RosterMember>,
+    pub voters: Vec<RosterMember>,
     /// Number of roster members or the configured cluster size, whichever is greater.
     pub cluster_size: u64,
     /// Number of voters that must store an epoch's assignment.
-    pub quorum: u64,
+    pub quorum_size: u64,
     /// The version of the agreed roster; 0 while the roster is provisional.
     pub version: u32,
 }
@@ -42,9 +42,9 @@ pub struct RosterMember {
     /// The node's name, if it has been seen since this node started.
     pub name: Option<Arc<str>>,
     /// Whether the node is alive.
-    pub alive: bool,
+    pub is_alive: bool,
     /// Whether the node is ready to hold slots.
-    pub ready: bool,
+    pub is_ready: bool,
 }
 
 /// A node's counters since startup, and its current gauges.
@@ -53,15 +53,15 @@ pub struct HistoryStats {
     /// Number of times that this node became the owner of a slot.
     pub slots_opened: u64,
     /// Attempts to open a slot that were aborted.
-    pub opens_aborted: u64,
+    pub slot_opens_aborted: u64,
     /// Epochs that started without the slot's earlier history.
     pub history_resets: u64,
     /// Gaps that were appended here for events that were lost with a branch.
-    pub gaps: u64,
+    pub gaps_appended: u64,
     /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
     pub unconfirmed_rooms: u64,
     /// Room feeds that were interrupted.
-    pub rooms_interrupted: u64,
+    pub room_feeds_interrupted: u64,
     /// Emits and record changes from this node that timed out or were rejected.
     pub requests_rejected: u64,
     /// Emits from this node that were acknowledged as quorum-committed.
@@ -86,9 +86,9 @@ pub struct HistoryStats {
 
 /// Statistics shared by the driver and the `History` handles.
 #[derive(Debug, Default)]
-pub(super) struct Metrics(Mutex<HistoryStats>);
+pub(super) struct SharedStats(Mutex<HistoryStats>);
 
-impl Metrics {
+impl SharedStats {
     pub(super) fn lock(&self) -> MutexGuard<'_, HistoryStats> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -98,73 +98,73 @@ impl Metrics {
 #[derive(Debug, Default)]
 pub(super) struct OwnershipTracker {
     /// For each owned slot, its number of replicas and whether its epoch is quorum-committed.
-    pub(super) owned: BTreeMap<SlotNo, (usize, bool)>,
+    pub(super) owned_slots: BTreeMap<SlotNo, (usize, bool)>,
     /// For each slot being opened, the time of the first attempt and whether an attempt is in
     /// progress.
-    opening: BTreeMap<SlotNo, (u64, bool)>,
+    opening_slots: BTreeMap<SlotNo, (u64, bool)>,
 }
 
 impl OwnershipTracker {
-    pub(super) fn record_opening(&mut self, slot: SlotNo, now_ms: u64) {
-        self.opening.entry(slot).or_insert((now_ms, true)).1 = true;
+    pub(super) fn record_open_started(&mut self, slot: SlotNo, now_ms: u64) {
+        self.opening_slots.entry(slot).or_insert((now_ms, true)).1 = true;
     }
 
     /// Records that an attempt to open the slot was aborted.
-    pub(super) fn record_aborted(&mut self, slot: SlotNo, metrics: &Metrics) {
-        metrics.lock().opens_aborted += 1;
-        if let Some(opening) = self.opening.get_mut(&slot) {
+    pub(super) fn record_open_aborted(&mut self, slot: SlotNo, metrics: &SharedStats) {
+        metrics.lock().slot_opens_aborted += 1;
+        if let Some(opening) = self.opening_slots.get_mut(&slot) {
             opening.1 = false;
         }
     }
 
     /// Returns the number of attempts in progress.
-    pub(super) fn active_attempts(&self) -> usize {
-        self.opening
+    pub(super) fn active_open_attempt_count(&self) -> usize {
+        self.opening_slots
             .values()
             .filter(|(_, is_active)| *is_active)
             .count()
     }
 
     /// Stops timing a slot that another node has opened or will open.
-    pub(super) fn cancel_opening(&mut self, slot: SlotNo) {
-        self.opening.remove(&slot);
+    pub(super) fn stop_timing_slot_open(&mut self, slot: SlotNo) {
+        self.opening_slots.remove(&slot);
     }
 
-    pub(super) fn record_opened(
+    pub(super) fn record_slot_opened(
         &mut self,
         slot: SlotNo,
         owned: (usize, bool),
         now_ms: u64,
-        metrics: &Metrics,
+        metrics: &SharedStats,
     ) {
         let mut metrics = metrics.lock();
         metrics.slots_opened += 1;
-        if let Some((since_ms, _)) = self.opening.remove(&slot) {
+        if let Some((since_ms, _)) = self.opening_slots.remove(&slot) {
             let took_ms = now_ms.saturating_sub(since_ms);
             metrics.last_open_duration_ms = took_ms;
             metrics.max_open_duration_ms = took_ms.max(metrics.max_open_duration_ms);
         }
-        self.owned.insert(slot, owned);
+        self.owned_slots.insert(slot, owned);
     }
 
-    pub(super) fn record_demoted(&mut self, slot: SlotNo) {
-        if let Some((_, quorum_committed)) = self.owned.get_mut(&slot) {
+    pub(super) fn record_quorum_lost(&mut self, slot: SlotNo) {
+        if let Some((_, quorum_committed)) = self.owned_slots.get_mut(&slot) {
             *quorum_committed = false;
         }
     }
 
-    pub(super) fn record_closed(&mut self, slot: SlotNo) {
-        self.owned.remove(&slot);
+    pub(super) fn record_slot_closed(&mut self, slot: SlotNo) {
+        self.owned_slots.remove(&slot);
     }
 
     /// Updates the ownership gauges. `size` is the number of nodes in the cluster.
     pub(super) fn update_gauges(&self, size: u64, metrics: &mut HistoryStats) {
         let target = size.min(2) as usize;
-        let owned = self.owned.values();
+        let owned = self.owned_slots.values();
         let under =
             owned.filter(|(copies, quorum_committed)| !quorum_committed || *copies < target);
-        metrics.owned_slots = self.owned.len() as u64;
+        metrics.owned_slots = self.owned_slots.len() as u64;
         metrics.under_replicated_slots = under.count() as u64;
-        metrics.opening_slots = self.active_attempts() as u64;
+        metrics.opening_slots = self.active_open_attempt_count() as u64;
     }
 }

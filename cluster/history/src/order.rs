@@ -10,42 +10,42 @@ use crate::slots::{Action, Entry, SlotNo, SlotResponse};
 
 /// Reorders deliveries into submission order and moves them before the responses to their appends.
 /// `slot_of` maps a request id to its slot; request ids increase with submission time.
-pub(super) fn sort_by_submission(
+pub(super) fn sort_deliveries_by_submission(
     actions: Vec<Action>,
     slot_of: impl Fn(u64) -> Option<SlotNo>,
 ) -> Vec<Action> {
-    let is_delivery = |action: &&Action| matches!(action, Action::Deliver { .. });
+    let is_delivery = |action: &&Action| matches!(action, Action::DeliverEntries { .. });
     if actions.iter().filter(is_delivery).count() < 2 {
         return actions;
     }
     let mut ordered = Vec::with_capacity(actions.len());
     let mut batch = Vec::new();
     for action in actions {
-        if is_independent(&action) {
+        if is_reorderable(&action) {
             batch.push(action);
         } else {
-            sort_batch(&mut batch, &slot_of, &mut ordered);
+            sort_action_batch(&mut batch, &slot_of, &mut ordered);
             ordered.push(action);
         }
     }
-    sort_batch(&mut batch, &slot_of, &mut ordered);
+    sort_action_batch(&mut batch, &slot_of, &mut ordered);
     ordered
 }
 
 /// Returns whether a delivery may be moved across this action, which holds unless the action
 /// changes the state of a feed.
-fn is_independent(action: &Action) -> bool {
+fn is_reorderable(action: &Action) -> bool {
     matches!(
         action,
-        Action::Deliver { .. }
-            | Action::Respond { .. }
-            | Action::Committed { .. }
-            | Action::StoreLog { .. }
-            | Action::Send { .. }
+        Action::DeliverEntries { .. }
+            | Action::CompleteRequest { .. }
+            | Action::LogCommitted { .. }
+            | Action::StoreLogWrites { .. }
+            | Action::SendMessage { .. }
     )
 }
 
-fn sort_batch(
+fn sort_action_batch(
     batch: &mut Vec<Action>,
     slot_of: &impl Fn(u64) -> Option<SlotNo>,
     ordered: &mut Vec<Action>,
@@ -54,9 +54,9 @@ fn sort_batch(
     let (mut delivered, mut others) = (Vec::new(), Vec::new());
     for action in batch.drain(..) {
         match action {
-            Action::Deliver { slot, entries } => delivered.push((slot, entries)),
+            Action::DeliverEntries { slot, entries } => delivered.push((slot, entries)),
             other => {
-                if let Action::Respond {
+                if let Action::CompleteRequest {
                     request_id,
                     response,
                 } = &other
@@ -87,7 +87,7 @@ fn sort_batch(
     for run in entries.chunk_by(|(_, one, _), (_, other, _)| one == other) {
         let entries = run.iter().map(|(.., entry)| entry.clone()).collect();
         let slot = run[0].1;
-        ordered.push(Action::Deliver { slot, entries });
+        ordered.push(Action::DeliverEntries { slot, entries });
     }
     ordered.append(&mut others);
 }
@@ -99,49 +99,49 @@ mod tests {
     use super::*;
     use crate::slots::{EntryBody, Position};
 
-    fn at(seq: u64) -> Position {
+    fn position_at(seq: u64) -> Position {
         Position {
             seq,
             ..Position::default()
         }
     }
 
-    fn deliver(slot: SlotNo, seqs: &[u64]) -> Action {
+    fn deliver_action(slot: SlotNo, seqs: &[u64]) -> Action {
         let entry = |seq: &u64| {
             let body = EntryBody::Event {
                 room: Bytes::new(),
-                id: Bytes::new(),
+                emit_id: Bytes::new(),
                 payload: None,
             };
             Arc::new(Entry {
-                position: at(*seq),
+                position: position_at(*seq),
                 appended_at_ms: 0,
                 body,
             })
         };
         let entries = seqs.iter().map(entry).collect();
-        Action::Deliver { slot, entries }
+        Action::DeliverEntries { slot, entries }
     }
 
-    fn response(request_id: u64, seq: u64) -> Action {
+    fn commit_response_action(request_id: u64, seq: u64) -> Action {
         let response = SlotResponse::Committed {
-            position: at(seq),
+            position: position_at(seq),
             replica_count: 1,
             quorum_committed: true,
         };
-        Action::Respond {
+        Action::CompleteRequest {
             request_id,
             response,
         }
     }
 
-    fn described(actions: Vec<Action>) -> Vec<String> {
+    fn describe_actions(actions: Vec<Action>) -> Vec<String> {
         let described = actions.into_iter().map(|action| match action {
-            Action::Deliver { slot, entries } => {
+            Action::DeliverEntries { slot, entries } => {
                 let seqs = entries.iter().map(|entry| entry.position.seq);
                 format!("{slot}: {:?}", seqs.collect::<Vec<_>>())
             }
-            Action::Respond { request_id, .. } => format!("answer {request_id}"),
+            Action::CompleteRequest { request_id, .. } => format!("answer {request_id}"),
             other => format!("{other:?}"),
         });
         described.collect()
@@ -152,12 +152,12 @@ mod tests {
         // Odd requests go to slot 1, even ones to slot 2. Entry 8 of slot 2 is from another node.
         let slot_of = |request_id| Some(if request_id % 2 == 1 { 1 } else { 2 });
         let actions = vec![
-            deliver(1, &[5, 6]),
-            response(11, 5),
-            response(13, 6),
-            deliver(2, &[7, 8, 9]),
-            response(12, 7),
-            response(14, 9),
+            deliver_action(1, &[5, 6]),
+            commit_response_action(11, 5),
+            commit_response_action(13, 6),
+            deliver_action(2, &[7, 8, 9]),
+            commit_response_action(12, 7),
+            commit_response_action(14, 9),
         ];
         let expected = [
             "1: [5]",
@@ -169,19 +169,22 @@ mod tests {
             "answer 12",
             "answer 14",
         ];
-        assert_eq!(described(sort_by_submission(actions, slot_of)), expected);
+        assert_eq!(
+            describe_actions(sort_deliveries_by_submission(actions, slot_of)),
+            expected
+        );
     }
 
     #[test]
     fn deliveries_are_not_reordered_across_feed_changes() {
         let room = Bytes::new();
-        let cut = Action::InterruptFeed { slot: 1, room };
+        let cut = Action::InterruptRoomFeed { slot: 1, room };
         let actions = vec![
-            deliver(2, &[1]),
-            response(2, 1),
+            deliver_action(2, &[1]),
+            commit_response_action(2, 1),
             cut.clone(),
-            deliver(1, &[1]),
-            response(1, 1),
+            deliver_action(1, &[1]),
+            commit_response_action(1, 1),
         ];
         let expected = [
             "2: [1]",
@@ -191,7 +194,7 @@ mod tests {
             "answer 1",
         ];
         assert_eq!(
-            described(sort_by_submission(actions, |request_id| Some(
+            describe_actions(sort_deliveries_by_submission(actions, |request_id| Some(
                 request_id as SlotNo
             ))),
             expected

@@ -10,12 +10,12 @@ use super::input::DriverInput;
 use super::rooms::RoomSubscription;
 use super::{History, HistoryError};
 use crate::slots::{
-    Cursor, Entry, Position, PresentedOffset, Recovery, RecoveryRecord, RecoveryStep, Room, Rules,
-    SlotNo, SlotResponse,
+    ClientRecovery, DeliveryCursor, EnabledRules, Entry, Position, ReconnectOffset, RecoveryRecord,
+    RecoveryStep, Room, SlotNo, SlotResponse,
 };
 
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
-const MAX_ATTEMPTS: usize = 3;
+const MAX_RECOVERY_ATTEMPTS: usize = 3;
 
 /// Result of a client's recovery.
 #[derive(Debug)]
@@ -33,19 +33,19 @@ pub enum RecoveryOutcome {
 #[derive(Debug)]
 pub struct RecoveredState {
     /// Missed entries, in log order within each slot.
-    pub missed: Vec<Arc<Entry>>,
+    pub missed_entries: Vec<Arc<Entry>>,
     /// Copies of multi-room emits that the client has after the replay. It must not be sent another
     /// copy of these emits.
-    pub received_copies: Vec<Arc<Entry>>,
+    pub received_multi_room_events: Vec<Arc<Entry>>,
     /// The socket's cursor before the first missed entry.
-    pub cursor_before: Cursor,
+    pub cursor_before_replay: DeliveryCursor,
     /// The socket's cursor after the last missed entry.
-    pub cursor_after: Cursor,
+    pub cursor_after_replay: DeliveryCursor,
     /// For each room, the position up to which live entries are duplicates: they are replayed, or
     /// the client already had them.
     pub replayed_up_to: BTreeMap<Room, Position>,
     /// Updated room positions, to be written to the client's record.
-    pub rooms: BTreeMap<Room, (SlotNo, Position)>,
+    pub room_positions: BTreeMap<Room, (SlotNo, Position)>,
     /// Subscriptions that keep the rooms' feeds open. Check [`RoomSubscription::is_interrupted`]
     /// once the socket is live, as the interruption event may have been sent earlier.
     pub subscriptions: Vec<RoomSubscription>,
@@ -54,13 +54,15 @@ pub struct RecoveredState {
 impl History {
     /// Runs a client's recovery to completion. The socket must already be a member of all rooms in
     /// its record, and must buffer their live entries.
-    pub async fn recover(
+    pub async fn recover_client(
         &self,
         record: &RecoveryRecord,
-        presented: PresentedOffset<'_>,
+        presented: ReconnectOffset<'_>,
     ) -> RecoveryOutcome {
-        for _ in 0..MAX_ATTEMPTS {
-            let Some(recovery) = Recovery::with_rules(record, presented, Rules::default()) else {
+        for _ in 0..MAX_RECOVERY_ATTEMPTS {
+            let Some(recovery) =
+                ClientRecovery::from_recovery_record(record, presented, EnabledRules::default())
+            else {
                 return RecoveryOutcome::Unrecoverable;
             };
             match self.try_recover(recovery).await {
@@ -75,7 +77,7 @@ impl History {
     /// Makes one recovery attempt. Returns `None` if a feed was interrupted meanwhile.
     async fn try_recover(
         &self,
-        mut recovery: Recovery,
+        mut recovery: ClientRecovery,
     ) -> Result<Option<RecoveryOutcome>, HistoryError> {
         let mut pending = Vec::new();
         for (slot, room) in recovery.rooms_to_join() {
@@ -87,16 +89,16 @@ impl History {
             let subscription = joined.wait().await?;
             index_by_slot.insert(slot, subscriptions.len());
             subscriptions.push(subscription);
-            step = recovery.on_joined(slot, &room);
-            while let RecoveryStep::Read(slot) = step {
+            step = recovery.on_room_joined(slot, &room);
+            while let RecoveryStep::ReadMissedEntries(slot) = step {
                 let Some(up_to) = self
-                    .feed_position(&subscriptions[index_by_slot[&slot]])
+                    .room_feed_position(&subscriptions[index_by_slot[&slot]])
                     .await?
                 else {
                     return Ok(None);
                 };
                 let response = self
-                    .request(slot, recovery.read_request(slot, up_to))
+                    .request_from_slot_owner(slot, recovery.build_read_request(slot, up_to))
                     .await?;
                 step = recovery.on_read_response(slot, response);
             }
@@ -109,19 +111,19 @@ impl History {
         }
         Ok(Some(match step {
             RecoveryStep::Recovered {
-                missed,
-                received_copies,
-                cursor_before,
-                cursor_after,
+                missed_entries,
+                received_multi_room_events,
+                cursor_before_replay,
+                cursor_after_replay,
                 replayed_up_to,
-                rooms,
+                room_positions,
             } => RecoveryOutcome::Recovered(Box::new(RecoveredState {
-                missed,
-                received_copies,
-                cursor_before,
-                cursor_after,
+                missed_entries,
+                received_multi_room_events,
+                cursor_before_replay,
+                cursor_after_replay,
                 replayed_up_to,
-                rooms,
+                room_positions,
                 subscriptions,
             })),
             RecoveryStep::Unrecoverable => RecoveryOutcome::Unrecoverable,
@@ -131,26 +133,26 @@ impl History {
 
     /// Returns the position up to which a room has been delivered, or `None` if its feed was
     /// interrupted.
-    async fn feed_position(
+    async fn room_feed_position(
         &self,
         subscription: &RoomSubscription,
     ) -> Result<Option<Position>, HistoryError> {
-        let (tx, rx) = oneshot::channel();
-        self.send(DriverInput::FeedPosition {
+        let (position_tx, rx) = oneshot::channel();
+        self.send_to_driver(DriverInput::QueryFeedPosition {
             slot: subscription.slot(),
             room: subscription.room().clone(),
-            feed: subscription.feed(),
-            tx,
+            feed: subscription.feed_handle(),
+            position_tx,
         })?;
-        rx.await.map_err(|_| HistoryError::Closed)
+        rx.await.map_err(|_| HistoryError::ShuttingDown)
     }
 }
 
 /// Converts an unsuccessful or unexpected response into an error.
-pub(super) fn to_error(response: &SlotResponse) -> HistoryError {
+pub(super) fn response_to_error(response: &SlotResponse) -> HistoryError {
     match response {
-        SlotResponse::RecordLost => HistoryError::RecordLost,
-        SlotResponse::Invalid => HistoryError::Invalid,
-        _ => HistoryError::Unavailable,
+        SlotResponse::RecoveryRecordLost => HistoryError::RecoveryRecordLost,
+        SlotResponse::InvalidRequest => HistoryError::InvalidRequest,
+        _ => HistoryError::SlotUnavailable,
     }
 }

@@ -28,23 +28,28 @@ mod oracle;
 mod scenarios;
 mod world;
 
-use crate::slots::Rules;
-use tidings_test_support::sim::{SimRng, run_seeds, seeds};
+use crate::slots::EnabledRules;
+use tidings_test_support::sim::{SimRng, run_seeds_in_parallel, seed_range};
 use world::{FaultProfile, FaultRates, SimStats, World};
 
 /// Runs one world with the default fault rates.
-fn run(seed: u64, rules: Rules) -> Result<SimStats, String> {
-    run_with(seed, SimRng::new(seed), FaultRates::default(), rules)
+fn run_with_default_faults(seed: u64, rules: EnabledRules) -> Result<SimStats, String> {
+    run_simulation(seed, SimRng::new(seed), FaultRates::default(), rules)
 }
 
 /// Runs one world with fault rates drawn from the seed (swarm testing).
-fn run_swarm(seed: u64, rules: Rules) -> Result<SimStats, String> {
+fn run_with_random_faults(seed: u64, rules: EnabledRules) -> Result<SimStats, String> {
     let mut rng = SimRng::new(seed);
     let rates = FaultRates::random(&mut rng);
-    run_with(seed, rng, rates, rules)
+    run_simulation(seed, rng, rates, rules)
 }
 
-fn run_with(seed: u64, rng: SimRng, rates: FaultRates, rules: Rules) -> Result<SimStats, String> {
+fn run_simulation(
+    seed: u64,
+    rng: SimRng,
+    rates: FaultRates,
+    rules: EnabledRules,
+) -> Result<SimStats, String> {
     let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
     let label = format!("{kind:?}, {rates:?}");
     let mut world = World::new(rng, kind, rates, rules);
@@ -54,18 +59,22 @@ fn run_with(seed: u64, rng: SimRng, rates: FaultRates, rules: Rules) -> Result<S
 
 #[test]
 fn invariants_hold_with_random_fault_rates() {
-    run_seeds(
-        seeds(300),
-        |seed| run_swarm(seed, Rules::default()),
+    run_seeds_in_parallel(
+        seed_range(300),
+        |seed| run_with_random_faults(seed, EnabledRules::default()),
         SimStats::add,
     );
 }
 
 #[test]
 fn invariants_hold_with_default_fault_rates() {
-    let seeds = seeds(300);
+    let seeds = seed_range(300);
     let is_full_run = seeds.clone().count() >= 300;
-    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), SimStats::add);
+    let stats = run_seeds_in_parallel(
+        seeds,
+        |seed| run_with_default_faults(seed, EnabledRules::default()),
+        SimStats::add,
+    );
     println!("{stats:?}");
     if is_full_run {
         stats.assert_all_happened();

@@ -4,8 +4,8 @@
 //! recovery. `docs/recovery.md` lists the rules; comments cite them by name, as in rule *seal*.
 //!
 //! The core has no clock, randomness or I/O. The driver reports each input, then executes the
-//! resulting `Action`s in order. State is persisted by `Action::StoreLog` (flushed) or
-//! `Action::SyncPromise` (fsynced), and messages that depend on it wait for `Slots::on_persisted`. A
+//! resulting `Action`s in order. State is persisted by `Action::StoreLogWrites` (flushed) or
+//! `Action::FsyncEpochPromise` (fsynced), and messages that depend on it wait for `Slots::on_write_persisted`. A
 //! single node runs the same code; its messages to itself use a loopback queue.
 //!
 //! | module | purpose |
@@ -72,36 +72,36 @@ mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use action::{Action, WriteToken};
-pub(crate) use chain::{EpochChain, MAX_EPOCHS};
+pub(crate) use chain::{EpochChain, MAX_CHAIN_EPOCHS};
 pub(crate) use context::ClusterView;
 pub use entry::{
-    Entry, EntryBody, MAX_NAME_BYTES, MULTI_ROOM_SUFFIX, Pid, RecordOwner, RecoveryRecord, Room,
-    SlotNo,
+    Entry, EntryBody, MAX_ROOM_KEY_BYTES, MULTI_ROOM_ID_SUFFIX, PrivateSessionId, RecoveryRecord,
+    RecoveryRecordOwner, Room, SlotNo,
 };
-pub(crate) use entry::{MAX_EVENT_BYTES, StoredRecord};
+pub(crate) use entry::{MAX_EVENT_BYTES, StoredRecoveryRecord};
 pub use handover::HandoverProgress;
-pub(crate) use hash::rendezvous;
-pub use hash::{slot_of, slot_of_tag};
+pub(crate) use hash::rank_nodes_for_slot;
+pub use hash::{slot_of_hash_tag, slot_of_room};
 pub(crate) use idle_ticks::IDLE_TICK_INTERVAL_MS;
 pub(crate) use ids::{ClockReading, OwnershipClaim};
 pub use ids::{EpochId, NodeId, Position};
 pub use log::{LogLimits, RoomLimits, RoomLimitsFn};
-pub(crate) use log::{LogSnapshot, LogWrite, SnapshotCursor, SnapshotKey, StoredLog};
+pub(crate) use log::{LogSnapshot, LogWrite, SnapshotCursor, SnapshotItemKey, StoredLog};
 pub(crate) use message::{
-    EpochAssignment, QuorumBasis, SealReport, SlotMessage, SlotRequest, SlotResponse,
+    QuorumBasis, ReplicaAssignment, SealedLogReport, SlotMessage, SlotRequest, SlotResponse,
 };
-pub use recover::{Cursor, PresentedOffset};
-pub(crate) use recover::{Recovery, RecoveryStep};
+pub(crate) use recover::{ClientRecovery, RecoveryStep};
+pub use recover::{DeliveryCursor, ReconnectOffset};
 pub use roster::Membership;
-pub(crate) use roster::{AgreedRoster, ResetCause, RosterId};
-pub(crate) use rules::{Rule, Rules};
+pub(crate) use roster::{AgreedRoster, IdentityResetCause, RosterId};
+pub(crate) use rules::{EnabledRules, Rule};
 pub use status::OwnedSlotStatus;
 
-use context::{AfterWrite, Context};
-use handover::Handover;
-use replica::{Role, SlotReplica};
+use context::{NodeContext, WriteContinuation};
+use handover::SlotHandover;
+use replica::{ReplicaRole, SlotReplica};
 use requests::PendingRequest;
-use roster::{Autopilot, Proposer};
+use roster::{RosterChangePlanner, RosterProposer};
 use subscriber::FeedSubscriber;
 
 /// Settings of the core on one node.
@@ -112,13 +112,13 @@ pub(crate) struct SlotSettings {
     /// The configured size of the cluster.
     pub cluster_size: u64,
     /// Time after which a dead voter is removed even without a replacement.
-    pub remove_after_ms: u64,
+    pub remove_dead_voter_after_ms: u64,
     /// Whether emits are rejected in an epoch that is not quorum-committed.
     pub requires_quorum: bool,
     /// Time for which a disconnected client can recover.
     pub recovery_window_ms: u64,
     /// Retention limits for slot logs.
-    pub limits: LogLimits,
+    pub log_limits: LogLimits,
     /// Retention limits for each room.
     pub room_limits: RoomLimitsFn,
     /// Maximum number of entries in one message.
@@ -131,21 +131,21 @@ pub(crate) struct SlotSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredSlot {
     /// Highest epoch that this node has promised.
-    pub promise: EpochId,
+    pub promised_epoch: EpochId,
     /// Latest epoch assignment that this node has stored.
-    pub assignment: Option<EpochAssignment>,
+    pub replica_assignment: Option<ReplicaAssignment>,
     /// The slot's log.
     pub log: StoredLog,
 }
 
 /// The protocol core: the state of all slots on one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Slots {
-    context: Context,
-    ids: IdGenerator,
+pub(crate) struct SlotProtocol {
+    node_context: NodeContext,
+    id_generator: IdGenerator,
     replicas: Vec<SlotReplica>,
     /// Feed state of each slot in which this node has subscribed rooms.
-    subscribers: BTreeMap<SlotNo, FeedSubscriber>,
+    feed_subscribers: BTreeMap<SlotNo, FeedSubscriber>,
     /// This node's unanswered requests, by wire id.
     pending_requests: BTreeMap<u64, PendingRequest>,
     /// Next retry time and wire id of each pending request.
@@ -153,23 +153,23 @@ pub(crate) struct Slots {
     /// For each slot, the epoch last reported to the driver.
     announced_epochs: Vec<Option<EpochId>>,
     /// For each slot, the epoch counter at which records with rooms in it were last renewed.
-    last_renewal_epochs: Vec<Option<u64>>,
+    last_record_renewal_epochs: Vec<Option<u64>>,
     last_heartbeat_at_ms: u64,
     /// Slots that may have new entries to flush since actions were last taken.
-    dirty_slots: BTreeSet<SlotNo>,
+    slots_to_flush: BTreeSet<SlotNo>,
     /// Decides which roster change is due.
-    autopilot: Autopilot,
+    roster_change_planner: RosterChangePlanner,
     /// Runs the agreement on a roster change.
-    proposer: Proposer,
+    roster_proposer: RosterProposer,
     /// Time at which this node's roster was last sent to peers with a different one.
     roster_announced_at_ms: u64,
     /// Handover state, once this node is draining.
-    handover: Option<Handover>,
+    slot_handover: Option<SlotHandover>,
     /// Live nodes that have reported that they are draining, each with its boot.
-    draining: BTreeMap<NodeId, u64>,
+    draining_nodes: BTreeMap<NodeId, u64>,
 }
 
-impl Slots {
+impl SlotProtocol {
     /// Creates the core from stored state.
     ///
     /// `boot` is the start time in Unix milliseconds, raised if necessary to exceed all earlier
@@ -182,68 +182,78 @@ impl Slots {
         stored: Vec<StoredSlot>,
         unclean: bool,
         seed: u64,
-        rules: Rules,
+        rules: EnabledRules,
     ) -> Self {
         let slots = settings.slot_count;
-        let mut context = Context::new(id, settings, rules, seed);
+        let mut node_context = NodeContext::new(id, settings, rules, seed);
         let mut stored = stored.into_iter();
-        let unclean = unclean && rules.is_enabled(Rule::MarkSuspect);
+        let unclean = unclean && rules.is_enabled(Rule::DistrustLogsAfterPowerLoss);
         let replica = |slot: u16| {
             let stored = stored.next().unwrap_or_default();
-            let replica = SlotReplica::load(slot as SlotNo, stored, unclean, &context.settings);
-            if unclean && replica.suspect {
-                context.store(replica.slot, vec![LogWrite::Suspect(true)], None);
+            let replica =
+                SlotReplica::load(slot as SlotNo, stored, unclean, &node_context.settings);
+            if unclean && replica.may_have_lost_entries {
+                node_context.store_log_writes(
+                    replica.slot,
+                    vec![LogWrite::SetMayHaveLostEntries(true)],
+                    None,
+                );
             }
             replica
         };
         let replicas: Vec<SlotReplica> = (0..slots).map(replica).collect();
         Self {
-            context,
-            ids: IdGenerator::new(boot),
+            node_context,
+            id_generator: IdGenerator::new(boot),
             announced_epochs: vec![None; replicas.len()],
-            last_renewal_epochs: vec![None; replicas.len()],
+            last_record_renewal_epochs: vec![None; replicas.len()],
             replicas,
-            subscribers: BTreeMap::new(),
+            feed_subscribers: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
             retry_schedule: BTreeSet::new(),
             last_heartbeat_at_ms: 0,
-            dirty_slots: BTreeSet::new(),
-            autopilot: Autopilot::default(),
-            proposer: Proposer::default(),
+            slots_to_flush: BTreeSet::new(),
+            roster_change_planner: RosterChangePlanner::default(),
+            roster_proposer: RosterProposer::default(),
             roster_announced_at_ms: 0,
-            handover: None,
-            draining: BTreeMap::new(),
+            slot_handover: None,
+            draining_nodes: BTreeMap::new(),
         }
     }
 
     /// Updates the view of the live nodes from gossip.
-    pub(crate) fn update_view(&mut self, view: ClusterView, now: ClockReading) {
-        self.context.advance_clock(now);
-        self.context.set_view(view);
+    pub(crate) fn update_cluster_view(&mut self, view: ClusterView, now: ClockReading) {
+        self.node_context.advance_clock(now);
+        self.node_context.set_cluster_view(view);
         self.add_ready_to_provisional_roster();
     }
 
     /// Changes the configured cluster size.
     #[cfg(test)]
-    pub(crate) fn resize(&mut self, size: u64) {
-        self.context.settings.cluster_size = size;
-        self.context.is_idle = false;
+    pub(crate) fn set_cluster_size(&mut self, size: u64) {
+        self.node_context.settings.cluster_size = size;
+        self.node_context.is_idle = false;
     }
 
     /// Records a peer's claim on a slot, or with `None` that it no longer owns the slot.
-    pub(crate) fn on_claim(&mut self, node: NodeId, slot: SlotNo, claim: Option<OwnershipClaim>) {
+    pub(crate) fn on_ownership_claim(
+        &mut self,
+        node: NodeId,
+        slot: SlotNo,
+        claim: Option<OwnershipClaim>,
+    ) {
         let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
         };
-        self.context.is_idle = false;
+        self.node_context.is_idle = false;
         match claim {
             Some(claim) => {
-                replica.observe_epoch(claim.epoch);
-                replica.claims.insert(node, claim);
+                replica.raise_max_epoch_counter(claim.epoch);
+                replica.peer_ownership_claims.insert(node, claim);
             }
-            None => drop(replica.claims.remove(&node)),
+            None => drop(replica.peer_ownership_claims.remove(&node)),
         }
-        self.reconcile_owner(slot);
+        self.handle_owner_change(slot);
     }
 
     /// Handles a message from a peer.
@@ -258,32 +268,42 @@ impl Slots {
             message,
             SlotMessage::OwnerHeartbeat { .. } | SlotMessage::FeedHeartbeat { .. }
         );
-        let (was_idle, before) = (self.context.is_idle, self.context.actions.len());
-        self.context.advance_clock(now);
-        if !self.context.membership.forgotten.contains(&from) {
-            self.dispatch(from, slot, message);
+        let (was_idle, before) = (
+            self.node_context.is_idle,
+            self.node_context.queued_actions.len(),
+        );
+        self.node_context.advance_clock(now);
+        if !self.node_context.membership.forgotten_nodes.contains(&from) {
+            self.dispatch_message(from, slot, message);
         }
         // A heartbeat that has no effect leaves the node idle.
-        let had_effect = self.context.actions.len() > before || !self.context.loopback.is_empty();
-        self.context.is_idle = was_idle && is_heartbeat && !had_effect;
+        let had_effect = self.node_context.queued_actions.len() > before
+            || !self.node_context.loopback_messages.is_empty();
+        self.node_context.is_idle = was_idle && is_heartbeat && !had_effect;
     }
 
     /// Handles the completion of the write that `token` identifies.
-    pub(crate) fn on_persisted(&mut self, token: WriteToken, now: ClockReading) {
-        self.context.advance_clock(now);
-        match self.context.complete_write(token) {
-            Some(AfterWrite::Send(to, slot, message)) => self.context.send(to, slot, *message),
-            Some(AfterWrite::OwnerFlushed(slot, epoch, seq)) => {
-                self.dirty_slots.insert(slot);
-                self.replicas[usize::from(slot)].on_flushed(epoch, seq, &mut self.context);
+    pub(crate) fn on_write_persisted(&mut self, token: WriteToken, now: ClockReading) {
+        self.node_context.advance_clock(now);
+        match self.node_context.complete_write(token) {
+            Some(WriteContinuation::SendMessage(to, slot, message)) => {
+                self.node_context.send_message(to, slot, *message)
             }
-            Some(AfterWrite::BaseAdopted(slot, epoch)) => {
-                self.replicas[usize::from(slot)].on_base_stored(epoch, &mut self.context);
+            Some(WriteContinuation::OwnerLogFlushed(slot, epoch, seq)) => {
+                self.slots_to_flush.insert(slot);
+                self.replicas[usize::from(slot)].on_owner_log_flushed(
+                    epoch,
+                    seq,
+                    &mut self.node_context,
+                );
             }
-            Some(AfterWrite::FollowerFlushed(owner, slot, epoch, seq)) => {
-                self.on_replica_stored(owner, slot, epoch, seq)
+            Some(WriteContinuation::BaseLogStored(slot, epoch)) => {
+                self.replicas[usize::from(slot)].on_base_log_stored(epoch, &mut self.node_context);
             }
-            Some(AfterWrite::Nothing) | None => {}
+            Some(WriteContinuation::FollowerLogFlushed(owner, slot, epoch, seq)) => {
+                self.on_follower_log_flushed(owner, slot, epoch, seq)
+            }
+            Some(WriteContinuation::Nothing) | None => {}
         }
     }
 
@@ -291,48 +311,53 @@ impl Slots {
     /// while the node [is idle](Slots::is_idle).
     pub(crate) fn tick(&mut self, now: ClockReading) {
         #[cfg(test)]
-        let (was_idle, before) = (self.context.is_idle, self.context.actions.len());
-        self.context.advance_clock(now);
+        let (was_idle, before) = (
+            self.node_context.is_idle,
+            self.node_context.queued_actions.len(),
+        );
+        self.node_context.advance_clock(now);
         // Use a single pass, as the state of all slots does not stay in the CPU cache for a second
         // one.
-        let (mut memory, mut is_idle) = (0, !self.maintain_roster());
-        let is_opening = |replica: &&SlotReplica| matches!(replica.role, Role::Opening(_));
-        self.context.opening_count = self.replicas.iter().filter(is_opening).count();
+        let (mut memory, mut is_idle) = (0, !self.advance_roster_change());
+        let is_opening =
+            |replica: &&SlotReplica| matches!(replica.role, ReplicaRole::OpeningEpoch(_));
+        self.node_context.opening_slot_count = self.replicas.iter().filter(is_opening).count();
         for slot in 0..self.replicas.len() {
             let replica = &mut self.replicas[slot];
-            replica.tick(&mut self.context);
-            replica.flush_appends(&mut self.context);
+            replica.tick(&mut self.node_context);
+            replica.flush_appends(&mut self.node_context);
             memory += replica.log.memory_bytes();
-            is_idle &= !replica.request_confirmation(&mut self.context) && replica.is_idle();
-            self.reconcile_owner(slot as SlotNo);
+            is_idle &=
+                !replica.request_event_confirmation(&mut self.node_context) && replica.is_idle();
+            self.handle_owner_change(slot as SlotNo);
         }
         self.enforce_memory_limit(memory);
         self.process_local_work();
-        for (slot, subscriber) in &mut self.subscribers {
+        for (slot, subscriber) in &mut self.feed_subscribers {
             let replica = &self.replicas[usize::from(*slot)];
-            subscriber.tick(replica, &mut self.ids, &mut self.context);
+            subscriber.tick(replica, &mut self.id_generator, &mut self.node_context);
         }
         self.retry_due_requests();
         self.send_heartbeats();
         self.advance_handover();
         #[cfg(test)]
-        self.assert_idle_tick(was_idle, before);
-        self.context.is_idle = is_idle && self.has_no_pending_work();
+        self.assert_no_urgent_actions(was_idle, before);
+        self.node_context.is_idle = is_idle && self.has_no_pending_work();
     }
 
     /// Evicts the oldest entries across all slots until their total size, `memory`, is within the
     /// limit.
     fn enforce_memory_limit(&mut self, mut memory: u64) {
-        let limit = self.context.settings.limits.max_memory_bytes;
+        let limit = self.node_context.settings.log_limits.max_memory_bytes;
         while memory > limit {
             let oldest = self.replicas.iter_mut();
-            let oldest =
-                oldest.filter_map(|replica| Some((replica.oldest_evictable_at_ms()?, replica)));
+            let oldest = oldest
+                .filter_map(|replica| Some((replica.oldest_evictable_append_time_ms()?, replica)));
             let Some((_, replica)) = oldest.min_by_key(|(at_ms, _)| *at_ms) else {
                 return;
             };
             let before = replica.log.memory_bytes();
-            replica.evict_oldest(memory - limit, &mut self.context);
+            replica.evict_oldest_entries(memory - limit, &mut self.node_context);
             memory = memory - before + replica.log.memory_bytes();
         }
     }
@@ -340,7 +365,7 @@ impl Slots {
     /// Returns the actions that the driver must execute next.
     pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         self.process_local_work();
-        std::mem::take(&mut self.context.actions)
+        std::mem::take(&mut self.node_context.queued_actions)
     }
 }
 

@@ -11,13 +11,17 @@ use tidings_cluster::BoxFuture;
 /// failed call is retried until it succeeds, so every method must be idempotent.
 pub trait HistoryStore: Send + Sync + 'static {
     /// Stores rows atomically and flushes them, so that they survive a killed process.
-    fn store(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn store_rows(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Replaces the whole promise table and fsyncs it, so that it survives a power loss.
-    fn sync_promises(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn persist_epoch_promises(
+        &self,
+        table: Arc<[u8]>,
+    ) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Replaces the encoded membership and fsyncs it.
-    fn sync_membership(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>>;
+    fn persist_membership(&self, roster: Arc<[u8]>)
+    -> BoxFuture<'_, Result<(), HistoryStoreError>>;
 
     /// Stores a new id for this node, for its next start.
     fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>>;

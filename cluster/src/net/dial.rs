@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
-    Core, Link,
+    ClusterCore, Link,
     hello::{self, HelloError},
     outbound::{self, OutboundLink},
 };
@@ -13,30 +13,36 @@ use crate::identity::CLUSTER_SERVER_NAME;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Dials `address`, exchanges hellos, and runs the link until it is lost.
-pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
-    let random = super::random();
+pub(super) async fn dial_and_run_link(core: Arc<ClusterCore>, address: SocketAddr) {
+    let random = super::random_u64();
     let connected = tokio::select! {
         connected = connect(&core, address) => connected,
-        () = core.stop.cancelled() => return,
+        () = core.shutdown_token.cancelled() => return,
     };
     match connected {
         Ok((link, gossip)) => {
             // Register the link before the state machine can emit actions for it.
             core.add_link(link.id, Link::Outbound(link.clone()));
-            core.set_address(address, link.clone());
-            core.set_address(link.peer.address, link.clone());
-            core.update(|node, now| {
-                node.on_outbound_up(link.id, address, link.peer.clone(), now);
+            core.set_link_for_address(address, link.clone());
+            core.set_link_for_address(link.peer_hello.address, link.clone());
+            core.update_state_machine(|node, now| {
+                node.on_outbound_link_up(link.id, address, link.peer_hello.clone(), now);
             });
-            core.linked.notify_one();
-            outbound::run(core, link, gossip).await;
+            core.link_up_notify.notify_one();
+            outbound::run_link_writers(core, link, gossip).await;
         }
-        Err(DialError::Hello(HelloError::Refused(refused))) => {
-            core.update(|node, now| node.on_dial_rejected(address, refused, now, random));
+        Err(DialError::HelloFailed(HelloError::Rejected(refused))) => {
+            core.update_state_machine(|node, now| {
+                node.on_dial_rejected(address, refused, now, random)
+            });
         }
         Err(error) => {
-            let first = core.update(|node, now| node.on_dial_failed(address, now, random));
-            let has_departed = core.departed().recent_addresses().any(|it| it == address);
+            let first =
+                core.update_state_machine(|node, now| node.on_dial_failed(address, now, random));
+            let has_departed = core
+                .departed_nodes()
+                .recently_departed_addresses()
+                .any(|it| it == address);
             if first && !has_departed {
                 tracing::info!(%address, %error, "cannot reach a node; retrying");
             }
@@ -47,25 +53,25 @@ pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
 #[derive(Debug, thiserror::Error)]
 enum DialError {
     #[error(transparent)]
-    Connect(#[from] quinn::ConnectError),
+    ConnectNotStarted(#[from] quinn::ConnectError),
     #[error(transparent)]
-    Connection(#[from] quinn::ConnectionError),
+    ConnectionFailed(#[from] quinn::ConnectionError),
     #[error("no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
-    Hello(#[from] HelloError),
+    HelloFailed(#[from] HelloError),
 }
 
 async fn connect(
-    core: &Core,
+    core: &ClusterCore,
     address: SocketAddr,
 ) -> Result<(Arc<OutboundLink>, tokio::sync::mpsc::Receiver<bytes::Bytes>), DialError> {
-    let connecting = core.endpoint.connect(address, CLUSTER_SERVER_NAME)?;
+    let connecting = core.quic_endpoint.connect(address, CLUSTER_SERVER_NAME)?;
     let connection = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .map_err(|_| DialError::Timeout)??;
-    let theirs = hello::initiate(&connection, &core.hello()).await?;
-    let limit = core.config.queue_bytes;
+    let theirs = hello::exchange_hellos(&connection, &core.local_hello_message()).await?;
+    let limit = core.config.max_peer_queue_bytes;
     Ok(OutboundLink::new(
         core.next_link_id(),
         theirs,

@@ -4,60 +4,61 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::{Core, Link, dial};
+use super::{ClusterCore, Link, dial};
 use crate::{ClusterEvent, Peer, aligned_timer, proto::Action};
 
 /// Maximum delay of the next tick after an event, or while the state machine has time-dependent
 /// work. When it is idle, the next aligned tick is soon enough.
-const ACTIVE_TICK_MS: u64 = 100;
+const ACTIVE_TICK_INTERVAL_MS: u64 = 100;
 
-/// Runs until the cluster stops.
-pub(crate) async fn run(core: Arc<Core>) {
+/// Ticks the state machine and executes its actions until the cluster stops.
+pub(crate) async fn run(core: Arc<ClusterCore>) {
     let mut due = Instant::now();
     loop {
         if Instant::now() >= due {
-            let (now, random) = (core.now_ms(), super::random());
-            let next = core.update(|node, now| node.tick(now, random));
-            due = match next >= now + ACTIVE_TICK_MS && core.node().is_idle() {
+            let (now, random) = (core.uptime_ms(), super::random_u64());
+            let next = core.update_state_machine(|node, now| node.tick(now, random));
+            due = match next >= now + ACTIVE_TICK_INTERVAL_MS && core.state_machine().is_idle() {
                 true => aligned_timer::next_tick_after(Instant::now()),
-                false => core.instant_at(next),
+                false => core.instant_from_uptime_ms(next),
             };
         }
-        let actions = core.node().actions();
+        let actions = core.state_machine().take_actions();
         for action in actions {
-            execute(&core, action);
+            execute_action(&core, action);
         }
         // All branches are cancel-safe: missed actions are picked up in the next iteration.
         tokio::select! {
-            () = core.actions_ready.notified() => due = due.min(core.instant_at(core.now_ms() + ACTIVE_TICK_MS)),
+            () = core.actions_ready_notify.notified() => due = due.min(core.instant_from_uptime_ms(core.uptime_ms() + ACTIVE_TICK_INTERVAL_MS)),
             () = sleep_until(due) => {}
-            () = core.stop.cancelled() => return,
+            () = core.shutdown_token.cancelled() => return,
         }
     }
 }
 
-fn execute(core: &Arc<Core>, action: Action) {
-    let application = &core.application;
+fn execute_action(core: &Arc<ClusterCore>, action: Action) {
+    let application = &core.app_callbacks;
     match action {
         Action::Dial { address } => {
-            core.tasks.spawn(dial::run(core.clone(), address));
+            core.tasks
+                .spawn(dial::dial_and_run_link(core.clone(), address));
         }
-        Action::CloseLink(id) => match core.link(id) {
+        Action::CloseLink(id) => match core.link_by_id(id) {
             Some(Link::Outbound(link)) => link.connection.close(0_u32.into(), b"hangup"),
             Some(Link::Inbound(connection)) => connection.close(0_u32.into(), b"hangup"),
             None => {}
         },
-        Action::WakeWriter(id) => {
-            if let Some(Link::Outbound(link)) = core.link(id) {
-                link.wake.notify_one();
+        Action::WakeLinkWriter(id) => {
+            if let Some(Link::Outbound(link)) = core.link_by_id(id) {
+                link.control_frame_notify.notify_one();
             }
         }
-        Action::Linked { slot, link } => {
-            if let Some(Link::Outbound(link)) = core.link(link) {
-                core.set_slot(slot, Some(link));
+        Action::PeerLinked { peer_slot, link } => {
+            if let Some(Link::Outbound(link)) = core.link_by_id(link) {
+                core.set_link_for_peer_slot(peer_slot, Some(link));
             }
         }
-        Action::Unlinked { slot } => core.set_slot(slot, None),
+        Action::PeerUnlinked { peer_slot } => core.set_link_for_peer_slot(peer_slot, None),
         Action::PeerUp {
             name,
             generation,
@@ -67,41 +68,48 @@ fn execute(core: &Arc<Core>, action: Action) {
             tracing::info!(peer = %name, %address, generation, "a peer is up");
             application.on_event(ClusterEvent::PeerUp(Peer { name, generation }));
         }
-        Action::PeerDown { name, slot } => {
-            let has_left = core.departed().has_left(&name);
+        Action::PeerDown { name, peer_slot } => {
+            let has_left = core.departed_nodes().has_announced_shutdown(&name);
             match has_left {
                 true => tracing::info!(peer = %name, "a peer has left"),
                 false => tracing::info!(peer = %name, "a peer is down"),
             }
-            core.peer_lost.notify_one();
-            core.set_slot(slot, None);
-            core.reset_received(&name);
+            core.peer_lost_notify.notify_one();
+            core.set_link_for_peer_slot(peer_slot, None);
+            core.reset_received_stats(&name);
             application.on_event(ClusterEvent::PeerDown(name));
         }
-        Action::PeerState { slot, lifecycle } => {
-            let names = core.peer_names(1 << slot);
+        Action::PeerLifecycleChanged {
+            peer_slot,
+            lifecycle,
+        } => {
+            let names = core.peer_names_in_mask(1 << peer_slot);
             let peer = names.first().map(|name| &**name);
             tracing::debug!(peer, state = lifecycle.name(), "peer state changed");
         }
-        Action::Lifecycle(lifecycle) => {
+        Action::PublishLifecycle(lifecycle) => {
             tracing::info!(
                 state = lifecycle.name(),
                 "this node's cluster state changed"
             );
-            core.local_state
+            core.local_gossip_state
                 .send_modify(|own| own.lifecycle = lifecycle);
         }
-        Action::InterestChanged(mark) => core
-            .local_state
-            .send_modify(|own| own.interest = Some(mark)),
-        Action::AckWatermark(watermark) => {
-            application.on_event(ClusterEvent::AckWatermark(watermark))
+        Action::PublishRoomInterest(mark) => core
+            .local_gossip_state
+            .send_modify(|own| own.room_interest_summary = Some(mark)),
+        Action::AckedJoinSeqChanged(watermark) => {
+            application.on_event(ClusterEvent::AckedJoinSeqChanged(watermark))
         }
-        Action::RemoteCounts { key, parts } => {
-            application.on_event(ClusterEvent::RemoteCounts { key, parts })
-        }
-        Action::Conflict { address, refused } => {
-            tracing::error!(node = %core.config.node, by = %address, why = %refused,
+        Action::RemoteCountsChanged {
+            counter_key,
+            amounts_with_ttl,
+        } => application.on_event(ClusterEvent::RemoteCountsChanged {
+            counter_key,
+            amounts_with_ttl,
+        }),
+        Action::ReportConfigConflict { address, rejection } => {
+            tracing::error!(node = %core.config.node_name, by = %address, why = %rejection,
                 "another node rejected this one; if this persists, check cluster.name, node.name \
                  and the nodes' versions");
         }

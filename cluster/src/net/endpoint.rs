@@ -17,7 +17,7 @@ use quinn::{
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{quic_timer::TimerFdRuntime, udp_socket::QuicSocket};
-use crate::{StartError, identity::Identity, key::KeyError};
+use crate::{StartError, identity::TlsIdentity, key::KeyError};
 
 /// Time without traffic after which a link is closed. Gossip detects a dead peer sooner.
 const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
@@ -30,25 +30,25 @@ const MAX_UNI_STREAMS: VarInt = VarInt::from_u32(256);
 pub(super) const INITIAL_BI_STREAMS: u32 = 1024;
 pub(super) const MAX_BI_STREAMS: u32 = 64 << 10;
 /// Maximum bytes in flight on one stream.
-const STREAM_WINDOW: VarInt = VarInt::from_u32(4 << 20);
+const STREAM_WINDOW_BYTES: VarInt = VarInt::from_u32(4 << 20);
 /// Maximum bytes in flight on one link.
-const LINK_WINDOW: VarInt = VarInt::from_u32(16 << 20);
+const CONNECTION_WINDOW_BYTES: VarInt = VarInt::from_u32(16 << 20);
 /// Socket buffer size requested from the kernel, which may grant less.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Opens the endpoint at `address`. Returns it with its socket.
-pub(crate) fn open(
+pub(crate) fn open_quic_endpoint(
     address: SocketAddr,
-    identity: &Arc<Identity>,
+    identity: &Arc<TlsIdentity>,
 ) -> Result<(Endpoint, Arc<QuicSocket>), StartError> {
-    let socket = bind(address).map_err(|source| StartError::Bind { address, source })?;
+    let socket = bind_udp_socket(address).map_err(|source| StartError::Bind { address, source })?;
     let transport = Arc::new(transport_config());
     let server = QuicServerConfig::try_from(identity.server_config()?);
-    let server = Arc::new(server.map_err(KeyError::certificate)?);
+    let server = Arc::new(server.map_err(KeyError::from_certificate_error)?);
     let mut server = ServerConfig::with_crypto(server);
     server.transport_config(transport.clone());
     let client = QuicClientConfig::try_from(identity.client_config()?);
-    let client = Arc::new(client.map_err(KeyError::certificate)?);
+    let client = Arc::new(client.map_err(KeyError::from_certificate_error)?);
     let mut client = ClientConfig::new(client);
     client.transport_config(transport);
     let runtime = Arc::new(TimerFdRuntime::new());
@@ -71,11 +71,13 @@ fn ack_frequency_config() -> AckFrequencyConfig {
 }
 
 /// Binds the socket. `[::]` serves both families, or IPv4 alone where the kernel has no IPv6.
-fn bind(address: SocketAddr) -> io::Result<Socket> {
+fn bind_udp_socket(address: SocketAddr) -> io::Result<Socket> {
     let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
     let domain = Domain::for_address(address);
     let socket = match Socket::new(domain, Type::DGRAM, Some(Protocol::UDP)) {
-        Err(_) if is_dual_stack => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        Err(_) if is_dual_stack => {
+            return bind_udp_socket((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
         socket => socket?,
     };
     if is_dual_stack {
@@ -96,9 +98,9 @@ fn transport_config() -> TransportConfig {
         .keep_alive_interval(Some(KEEP_ALIVE_INTERVAL))
         .max_concurrent_uni_streams(MAX_UNI_STREAMS)
         .max_concurrent_bidi_streams(VarInt::from_u32(INITIAL_BI_STREAMS))
-        .stream_receive_window(STREAM_WINDOW)
-        .receive_window(LINK_WINDOW)
-        .send_window(u64::from(LINK_WINDOW))
+        .stream_receive_window(STREAM_WINDOW_BYTES)
+        .receive_window(CONNECTION_WINDOW_BYTES)
+        .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .datagram_receive_buffer_size(None)
         .ack_frequency_config(Some(ack_frequency_config()));
     transport

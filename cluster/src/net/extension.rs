@@ -8,87 +8,99 @@ use quinn::RecvStream;
 use tokio::sync::Semaphore;
 
 use super::{
-    Core,
+    ClusterCore,
     outbound::OutboundLink,
-    stream::{EXTENSION_STREAM, FrameDecoder},
+    stream::{EXTENSION_STREAM_KIND, FrameDecoder},
 };
-use crate::extension::Extension;
+use crate::extension::ProtocolExtension;
 
 /// Maximum bytes queued for one peer. Beyond it the oldest frames are dropped.
-pub(super) const SEND_QUEUE_BYTES: usize = 32 << 20;
+pub(super) const MAX_SEND_QUEUE_BYTES: usize = 32 << 20;
 /// Maximum bytes of received frames awaiting processing. Beyond it the streams are not read
 /// (backpressure).
-const RECV_BUDGET_BYTES: usize = 32 << 20;
+const MAX_UNPROCESSED_RECV_BYTES: usize = 32 << 20;
 /// Bytes charged per frame in addition to its length.
 const FRAME_OVERHEAD_BYTES: usize = 256;
 /// Maximum bytes read from a stream at once.
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
-/// An extension with its receive budget.
+/// A protocol extension attached to the links, with the semaphore that bounds its received but
+/// unprocessed bytes.
 pub(crate) struct AttachedExtension {
-    extension: Arc<dyn Extension>,
-    recv_budget: Arc<Semaphore>,
+    extension: Arc<dyn ProtocolExtension>,
+    recv_byte_permits: Arc<Semaphore>,
 }
 
-impl Core {
+impl ClusterCore {
     /// Attaches or detaches the extension.
-    pub(crate) fn set_extension(&self, extension: Option<Arc<dyn Extension>>) {
+    pub(crate) fn set_extension(&self, extension: Option<Arc<dyn ProtocolExtension>>) {
         let attached = extension.map(|extension| {
-            let recv_budget = Arc::new(Semaphore::new(RECV_BUDGET_BYTES));
+            let recv_byte_permits = Arc::new(Semaphore::new(MAX_UNPROCESSED_RECV_BYTES));
             Arc::new(AttachedExtension {
                 extension,
-                recv_budget,
+                recv_byte_permits,
             })
         });
-        self.extension.send_replace(attached);
+        self.protocol_extension.send_replace(attached);
     }
 
     /// Waits until an extension is attached, and returns it.
     async fn wait_for_extension(&self) -> Option<Arc<AttachedExtension>> {
-        let mut attached_extension = self.extension.subscribe();
+        let mut attached_extension = self.protocol_extension.subscribe();
         let attached_extension = attached_extension.wait_for(Option::is_some).await.ok()?;
         attached_extension.clone()
     }
 }
 
 /// Writes the extension stream. Never returns before the link closes.
-pub(super) async fn write(core: Arc<Core>, link: Arc<OutboundLink>) -> io::Result<()> {
+pub(super) async fn write_extension_stream(
+    core: Arc<ClusterCore>,
+    link: Arc<OutboundLink>,
+) -> io::Result<()> {
     let _ = write_frames(&core, &link).await;
     // A peer that does not read this stream stays a peer; frames queued for it are dropped.
     std::future::pending().await
 }
 
-async fn write_frames(core: &Core, link: &OutboundLink) -> io::Result<()> {
+async fn write_frames(core: &ClusterCore, link: &OutboundLink) -> io::Result<()> {
     let Some(attached) = core.wait_for_extension().await else {
         return Ok(());
     };
     let mut stream = link.connection.open_uni().await?;
-    stream.write_all(&[EXTENSION_STREAM]).await?;
+    stream.write_all(&[EXTENSION_STREAM_KIND]).await?;
     for frame in attached.extension.initial_frames() {
         stream.write_chunk(frame).await?;
     }
-    while let Some(chunk) = link.extension_queue.next().await {
+    while let Some(chunk) = link.extension_frame_queue.wait_for_chunk().await {
         stream.write_chunk(chunk).await?;
     }
     Ok(())
 }
 
 /// Reads a peer's extension stream, no faster than the extension processes the frames.
-pub(super) async fn read(core: &Core, name: &str, mut stream: RecvStream) -> io::Result<()> {
+pub(super) async fn read_extension_stream(
+    core: &ClusterCore,
+    name: &str,
+    mut stream: RecvStream,
+) -> io::Result<()> {
     let Some(attached) = core.wait_for_extension().await else {
         return Ok(());
     };
-    let mut listener = attached.extension.listener(name);
+    let mut listener = attached.extension.create_frame_listener(name);
     let mut frames = FrameDecoder::default();
     while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         frames.push(&chunk.bytes);
-        while let Some(frame) = frames.next().map_err(super::inbound::invalid_data)? {
+        while let Some(frame) = frames
+            .next_frame()
+            .map_err(super::inbound::invalid_data_error)?
+        {
             // Copy the frame: the extension may hold it for long, and a slice would pin the whole
             // read buffer.
             let frame = Bytes::copy_from_slice(&frame);
-            let weight = (FRAME_OVERHEAD_BYTES + frame.len()).min(RECV_BUDGET_BYTES) as u32;
+            let weight =
+                (FRAME_OVERHEAD_BYTES + frame.len()).min(MAX_UNPROCESSED_RECV_BYTES) as u32;
             let permit = attached
-                .recv_budget
+                .recv_byte_permits
                 .clone()
                 .acquire_many_owned(weight)
                 .await;

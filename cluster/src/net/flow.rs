@@ -15,20 +15,20 @@ use bytes::{Buf, BytesMut};
 const WINDOW_BYTES: usize = 64 << 10;
 
 /// Minimum credit per grant, to avoid a frame for every few bytes.
-const MIN_GRANT_BYTES: usize = WINDOW_BYTES / 4;
+const MIN_CREDIT_GRANT_BYTES: usize = WINDOW_BYTES / 4;
 
 /// Maximum payload of one frame.
 pub(super) const MAX_CHUNK_BYTES: usize = 16 << 10;
 
 /// Header bit that marks a credit grant.
-const GRANT_FLAG: u32 = 1 << 31;
+const CREDIT_GRANT_FLAG: u32 = 1 << 31;
 
 const HEADER_LEN: usize = size_of::<u32>();
 
 /// The other end violated the tunnel protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the peer violated the client tunnel protocol")]
-pub(super) struct FlowError;
+pub(super) struct FlowControlViolation;
 
 /// Flow-control state of one end of a tunnel.
 #[derive(Debug, Default)]
@@ -37,22 +37,22 @@ pub(super) struct FlowControl {
     send_credit: usize,
     /// Bytes that the other end may still send.
     recv_credit: usize,
-    /// Bytes that the client consumed and that have not been granted back yet.
-    consumed: usize,
+    /// Bytes written to the client that have not yet been returned to the other end as send credit.
+    credit_to_return: usize,
     /// Encoded frames for the other end.
-    link_output: BytesMut,
+    bytes_for_peer: BytesMut,
     /// Bytes for the client; at most `WINDOW_BYTES`.
-    client_output: BytesMut,
+    bytes_for_client: BytesMut,
     /// A partially received header.
-    header: [u8; HEADER_LEN],
+    partial_header: [u8; HEADER_LEN],
     /// Number of header bytes received so far.
-    header_len: usize,
+    partial_header_len: usize,
     /// Payload bytes still expected for the current frame.
     payload_remaining: usize,
     /// Whether the local client has closed its side.
-    local_eof: bool,
+    has_local_eof: bool,
     /// Whether the other end has closed its side.
-    remote_eof: bool,
+    has_remote_eof: bool,
 }
 
 impl FlowControl {
@@ -66,117 +66,123 @@ impl FlowControl {
     }
 
     /// Returns how many bytes may be read from the client now.
-    pub(super) fn read_capacity(&self) -> usize {
-        if self.local_eof || !self.link_output.is_empty() {
+    pub(super) fn client_read_capacity(&self) -> usize {
+        if self.has_local_eof || !self.bytes_for_peer.is_empty() {
             return 0;
         }
         self.send_credit.min(MAX_CHUNK_BYTES)
     }
 
-    /// Frames bytes read from the client, at most `read_capacity`. An empty slice means end of
-    /// stream.
+    /// Encodes bytes read from the client, at most `read_capacity`, as a frame for the other end.
+    /// An empty slice means end of stream.
     pub(super) fn on_client_data(&mut self, bytes: &[u8]) {
-        self.put_header(bytes.len() as u32);
-        self.link_output.extend_from_slice(bytes);
+        self.write_frame_header(bytes.len() as u32);
+        self.bytes_for_peer.extend_from_slice(bytes);
         self.send_credit -= bytes.len();
-        self.local_eof = bytes.is_empty();
+        self.has_local_eof = bytes.is_empty();
     }
 
     /// Decodes bytes received from the other end.
-    pub(super) fn on_link_data(&mut self, mut bytes: &[u8]) -> Result<(), FlowError> {
+    pub(super) fn on_peer_data(&mut self, mut bytes: &[u8]) -> Result<(), FlowControlViolation> {
         while !bytes.is_empty() {
             if self.payload_remaining > 0 {
                 let (payload, rest) = bytes.split_at(self.payload_remaining.min(bytes.len()));
-                self.client_output.extend_from_slice(payload);
+                self.bytes_for_client.extend_from_slice(payload);
                 self.payload_remaining -= payload.len();
                 bytes = rest;
                 continue;
             }
-            self.header[self.header_len] = bytes[0];
-            self.header_len += 1;
+            self.partial_header[self.partial_header_len] = bytes[0];
+            self.partial_header_len += 1;
             bytes = &bytes[1..];
-            if self.header_len == HEADER_LEN {
-                self.header_len = 0;
-                self.on_header(u32::from_be_bytes(self.header))?;
+            if self.partial_header_len == HEADER_LEN {
+                self.partial_header_len = 0;
+                self.on_header(u32::from_be_bytes(self.partial_header))?;
             }
         }
         Ok(())
     }
 
     /// Returns the bytes to send to the other end, adding a credit grant if one is due.
-    pub(super) fn link_output(&mut self) -> &[u8] {
+    pub(super) fn bytes_for_peer(&mut self) -> &[u8] {
         // An end that has closed needs no more credit.
-        if self.link_output.is_empty() && self.consumed >= MIN_GRANT_BYTES && !self.remote_eof {
-            self.put_header(GRANT_FLAG | self.consumed as u32);
-            self.recv_credit += self.consumed;
-            self.consumed = 0;
+        if self.bytes_for_peer.is_empty()
+            && self.credit_to_return >= MIN_CREDIT_GRANT_BYTES
+            && !self.has_remote_eof
+        {
+            self.write_frame_header(CREDIT_GRANT_FLAG | self.credit_to_return as u32);
+            self.recv_credit += self.credit_to_return;
+            self.credit_to_return = 0;
         }
-        &self.link_output
+        &self.bytes_for_peer
     }
 
     /// Marks `count` bytes of the link output as sent.
-    pub(super) fn advance_link_output(&mut self, count: usize) {
-        advance(&mut self.link_output, count);
+    pub(super) fn mark_sent_to_peer(&mut self, count: usize) {
+        consume_bytes(&mut self.bytes_for_peer, count);
     }
 
     /// Returns the bytes to write to the client.
-    pub(super) fn client_output(&self) -> &[u8] {
-        &self.client_output
+    pub(super) fn bytes_for_client(&self) -> &[u8] {
+        &self.bytes_for_client
     }
 
     /// Marks `count` bytes of the client output as written.
-    pub(super) fn advance_client_output(&mut self, count: usize) {
-        advance(&mut self.client_output, count);
-        self.consumed += count;
+    pub(super) fn mark_written_to_client(&mut self, count: usize) {
+        consume_bytes(&mut self.bytes_for_client, count);
+        self.credit_to_return += count;
     }
 
     /// Returns whether the other end has closed and all its data was written to the client.
     pub(super) fn is_client_output_done(&self) -> bool {
-        self.remote_eof && self.client_output.is_empty()
+        self.has_remote_eof && self.bytes_for_client.is_empty()
     }
 
     /// Returns whether at least one direction has closed.
     pub(super) fn is_half_closed(&self) -> bool {
-        self.local_eof || self.remote_eof
+        self.has_local_eof || self.has_remote_eof
     }
 
     /// Returns whether both directions have closed. Data may still be buffered.
     pub(super) fn is_closed(&self) -> bool {
-        self.local_eof && self.remote_eof
+        self.has_local_eof && self.has_remote_eof
     }
 
     /// Returns whether both directions have closed and all buffers are empty.
-    pub(super) fn is_finished(&self) -> bool {
-        self.is_closed() && self.link_output.is_empty() && self.client_output.is_empty()
+    pub(super) fn is_closed_and_drained(&self) -> bool {
+        self.is_closed() && self.bytes_for_peer.is_empty() && self.bytes_for_client.is_empty()
     }
 
-    fn put_header(&mut self, header: u32) {
-        self.link_output.extend_from_slice(&header.to_be_bytes());
+    fn write_frame_header(&mut self, header: u32) {
+        self.bytes_for_peer.extend_from_slice(&header.to_be_bytes());
     }
 
-    fn on_header(&mut self, header: u32) -> Result<(), FlowError> {
-        let count = (header & !GRANT_FLAG) as usize;
-        if header & GRANT_FLAG != 0 {
+    fn on_header(&mut self, header: u32) -> Result<(), FlowControlViolation> {
+        let count = (header & !CREDIT_GRANT_FLAG) as usize;
+        if header & CREDIT_GRANT_FLAG != 0 {
             self.send_credit += count;
             return if self.send_credit <= WINDOW_BYTES {
                 Ok(())
             } else {
-                Err(FlowError)
+                Err(FlowControlViolation)
             };
         }
-        if self.remote_eof {
-            return Err(FlowError);
+        if self.has_remote_eof {
+            return Err(FlowControlViolation);
         }
-        self.recv_credit = self.recv_credit.checked_sub(count).ok_or(FlowError)?;
+        self.recv_credit = self
+            .recv_credit
+            .checked_sub(count)
+            .ok_or(FlowControlViolation)?;
         self.payload_remaining = count;
-        self.remote_eof = count == 0;
+        self.has_remote_eof = count == 0;
         Ok(())
     }
 }
 
 /// Consumes `count` bytes, and frees the buffer once it is empty: most clients are idle most of the
 /// time.
-fn advance(bytes: &mut BytesMut, count: usize) {
+fn consume_bytes(bytes: &mut BytesMut, count: usize) {
     bytes.advance(count);
     if bytes.is_empty() {
         *bytes = BytesMut::new();
@@ -190,11 +196,11 @@ mod tests {
     use super::*;
 
     /// Moves up to `count` bytes over the link; returns how many.
-    fn transfer(from: &mut FlowControl, to: &mut FlowControl, count: usize) -> usize {
-        let bytes = from.link_output().to_vec();
+    fn transfer_link_bytes(from: &mut FlowControl, to: &mut FlowControl, count: usize) -> usize {
+        let bytes = from.bytes_for_peer().to_vec();
         let moved = bytes.len().min(count);
-        from.advance_link_output(moved);
-        to.on_link_data(&bytes[..moved]).unwrap();
+        from.mark_sent_to_peer(moved);
+        to.on_peer_data(&bytes[..moved]).unwrap();
         moved
     }
 
@@ -202,49 +208,61 @@ mod tests {
     fn slow_client_applies_backpressure() {
         let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
         let mut sent = 0;
-        while local.read_capacity() > 0 {
-            sent += local.read_capacity();
-            local.on_client_data(&vec![1; local.read_capacity()]);
-            while transfer(&mut local, &mut remote, usize::MAX) > 0 {}
+        while local.client_read_capacity() > 0 {
+            sent += local.client_read_capacity();
+            local.on_client_data(&vec![1; local.client_read_capacity()]);
+            while transfer_link_bytes(&mut local, &mut remote, usize::MAX) > 0 {}
         }
         assert_eq!(
-            (sent, remote.client_output().len()),
+            (sent, remote.bytes_for_client().len()),
             (WINDOW_BYTES, WINDOW_BYTES)
         );
-        remote.advance_client_output(MIN_GRANT_BYTES - 1);
+        remote.mark_written_to_client(MIN_CREDIT_GRANT_BYTES - 1);
         assert!(
-            remote.link_output().is_empty(),
+            remote.bytes_for_peer().is_empty(),
             "grant is below the minimum"
         );
-        remote.advance_client_output(1);
-        transfer(&mut remote, &mut local, usize::MAX);
-        assert_eq!(local.read_capacity(), MIN_GRANT_BYTES.min(MAX_CHUNK_BYTES));
+        remote.mark_written_to_client(1);
+        transfer_link_bytes(&mut remote, &mut local, usize::MAX);
+        assert_eq!(
+            local.client_read_capacity(),
+            MIN_CREDIT_GRANT_BYTES.min(MAX_CHUNK_BYTES)
+        );
     }
 
     #[test]
     fn eof_follows_buffered_data() {
         let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
         local.on_client_data(b"last words");
-        transfer(&mut local, &mut remote, usize::MAX);
+        transfer_link_bytes(&mut local, &mut remote, usize::MAX);
         local.on_client_data(b"");
-        assert_eq!(local.read_capacity(), 0, "nothing is read after EOF");
-        transfer(&mut local, &mut remote, usize::MAX);
+        assert_eq!(local.client_read_capacity(), 0, "nothing is read after EOF");
+        transfer_link_bytes(&mut local, &mut remote, usize::MAX);
         assert!(remote.is_half_closed() && !remote.is_client_output_done());
-        remote.advance_client_output(10);
-        assert!(remote.is_client_output_done() && !remote.is_finished());
+        remote.mark_written_to_client(10);
+        assert!(remote.is_client_output_done() && !remote.is_closed_and_drained());
         remote.on_client_data(b"");
-        transfer(&mut remote, &mut local, usize::MAX);
-        assert!(remote.is_finished() && local.is_finished());
+        transfer_link_bytes(&mut remote, &mut local, usize::MAX);
+        assert!(remote.is_closed_and_drained() && local.is_closed_and_drained());
     }
 
     #[test]
     fn window_violations_are_rejected() {
         let beyond = (WINDOW_BYTES as u32 + 1).to_be_bytes();
-        assert_eq!(FlowControl::new().on_link_data(&beyond), Err(FlowError));
-        let grant = (GRANT_FLAG | 1).to_be_bytes();
-        assert_eq!(FlowControl::new().on_link_data(&grant), Err(FlowError));
+        assert_eq!(
+            FlowControl::new().on_peer_data(&beyond),
+            Err(FlowControlViolation)
+        );
+        let grant = (CREDIT_GRANT_FLAG | 1).to_be_bytes();
+        assert_eq!(
+            FlowControl::new().on_peer_data(&grant),
+            Err(FlowControlViolation)
+        );
         let after_end = [0_u32.to_be_bytes(), 1_u32.to_be_bytes()].concat();
-        assert_eq!(FlowControl::new().on_link_data(&after_end), Err(FlowError));
+        assert_eq!(
+            FlowControl::new().on_peer_data(&after_end),
+            Err(FlowControlViolation)
+        );
     }
 
     proptest! {
@@ -256,24 +274,24 @@ mod tests {
             let (mut local, mut remote) = (FlowControl::new(), FlowControl::new());
             let (mut rest, mut arrived) = (&bytes[..], Vec::new());
             while !remote.is_client_output_done() {
-                let read_capacity = local.read_capacity().min(rest.len());
-                if local.read_capacity() > 0 {
+                let read_capacity = local.client_read_capacity().min(rest.len());
+                if local.client_read_capacity() > 0 {
                     local.on_client_data(&rest[..read_capacity]);
                     rest = &rest[read_capacity..];
                 }
-                transfer(&mut local, &mut remote, step);
-                prop_assert!(remote.client_output().len() <= WINDOW_BYTES);
-                let consumed = remote.client_output().len().min(read_size);
-                arrived.extend_from_slice(&remote.client_output()[..consumed]);
-                remote.advance_client_output(consumed);
-                transfer(&mut remote, &mut local, step);
+                transfer_link_bytes(&mut local, &mut remote, step);
+                prop_assert!(remote.bytes_for_client().len() <= WINDOW_BYTES);
+                let consumed = remote.bytes_for_client().len().min(read_size);
+                arrived.extend_from_slice(&remote.bytes_for_client()[..consumed]);
+                remote.mark_written_to_client(consumed);
+                transfer_link_bytes(&mut remote, &mut local, step);
             }
             prop_assert_eq!(arrived, bytes);
         }
 
         #[test]
         fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = FlowControl::new().on_link_data(&bytes);
+            let _ = FlowControl::new().on_peer_data(&bytes);
         }
     }
 }

@@ -8,68 +8,75 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tidings_codec::{Decode, Encode};
 
-use crate::proto::{Hello, Rejection};
+use crate::proto::{Hello, LinkRejection};
 
 /// Maximum size of an encoded hello.
 const MAX_HELLO_BYTES: usize = 4096;
 
-/// Timeout of the exchange.
+/// Timeout of the hello exchange that opens a link.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error during the hello exchange.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HelloError {
     #[error(transparent)]
-    Connection(#[from] quinn::ConnectionError),
+    ConnectionFailed(#[from] quinn::ConnectionError),
     #[error("no answer within {} s", HELLO_TIMEOUT.as_secs())]
     Timeout,
     #[error("the peer's hello is malformed")]
     Malformed,
     #[error("the peer's certificate does not match its node name {0:?}")]
-    NameMismatch(Arc<str>),
+    CertificateNameMismatch(Arc<str>),
     #[error("{0}")]
-    Refused(Rejection),
+    Rejected(LinkRejection),
 }
 
 /// Sends this node's hello to the dialed node, and returns that node's hello.
-pub(super) async fn initiate(connection: &Connection, own: &Hello) -> Result<Hello, HelloError> {
+pub(super) async fn exchange_hellos(
+    connection: &Connection,
+    own: &Hello,
+) -> Result<Hello, HelloError> {
     let exchange = async {
         let (mut send, receive) = connection.open_bi().await?;
         let malformed = |_| HelloError::Malformed;
-        send.write_all(&encode(own)).await.map_err(malformed)?;
+        send.write_all(&encode_hello(own))
+            .await
+            .map_err(malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
-        let mut response = read(receive).await?;
+        let mut response = read_hello_bytes(receive).await?;
         match response.try_get_u8().map_err(|_| HelloError::Malformed)? {
-            0 => decode(&mut response).ok_or(HelloError::Malformed),
-            code => Err(HelloError::Refused(
+            0 => decode_hello(&mut response).ok_or(HelloError::Malformed),
+            code => Err(HelloError::Rejected(
                 decode_rejection(code, &mut response).ok_or(HelloError::Malformed)?,
             )),
         }
     };
     let theirs = with_timeout(exchange).await?;
-    check_name(connection, &theirs)?;
+    check_certificate_name(connection, &theirs)?;
     Ok(theirs)
 }
 
 /// Reads the dialer's hello. Returns it with the stream for the reply.
-pub(super) async fn accept(connection: &Connection) -> Result<(Hello, SendStream), HelloError> {
+pub(super) async fn receive_hello(
+    connection: &Connection,
+) -> Result<(Hello, SendStream), HelloError> {
     let exchange = async {
         let (send, receive) = connection.accept_bi().await?;
-        let mut buf = read(receive).await?;
-        Ok((decode(&mut buf).ok_or(HelloError::Malformed)?, send))
+        let mut buf = read_hello_bytes(receive).await?;
+        Ok((decode_hello(&mut buf).ok_or(HelloError::Malformed)?, send))
     };
     let (theirs, send) = with_timeout(exchange).await?;
-    check_name(connection, &theirs)?;
+    check_certificate_name(connection, &theirs)?;
     Ok((theirs, send))
 }
 
 /// Sends the dialer this node's hello or a rejection.
-pub(super) async fn respond(
+pub(super) async fn respond_to_hello(
     mut send: SendStream,
-    reply: Result<&Hello, &Rejection>,
+    reply: Result<&Hello, &LinkRejection>,
 ) -> Result<(), HelloError> {
     let buf = match reply {
-        Ok(own) => [&[0], &encode(own)[..]].concat(),
+        Ok(own) => [&[0], &encode_hello(own)[..]].concat(),
         Err(refused) => encode_rejection(refused),
     };
     let written = async {
@@ -92,81 +99,86 @@ async fn with_timeout<T>(
         .unwrap_or(Err(HelloError::Timeout))
 }
 
-async fn read(mut receive: RecvStream) -> Result<Bytes, HelloError> {
+async fn read_hello_bytes(mut receive: RecvStream) -> Result<Bytes, HelloError> {
     let buf = receive.read_to_end(MAX_HELLO_BYTES).await;
     buf.map(Bytes::from).map_err(|_| HelloError::Malformed)
 }
 
 /// Checks that the peer's certificate was issued for the name in its hello.
-fn check_name(connection: &Connection, theirs: &Hello) -> Result<(), HelloError> {
+fn check_certificate_name(connection: &Connection, theirs: &Hello) -> Result<(), HelloError> {
     let certificates = connection.peer_identity().and_then(|identity| {
         identity
             .downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>()
             .ok()
     });
-    let is_valid =
-        certificates.is_some_and(|chain| crate::identity::is_valid_for_node(&chain, &theirs.name));
+    let is_valid = certificates
+        .is_some_and(|chain| crate::identity::is_certificate_for_node(&chain, &theirs.node_name));
     is_valid
         .then_some(())
-        .ok_or_else(|| HelloError::NameMismatch(theirs.name.clone()))
+        .ok_or_else(|| HelloError::CertificateNameMismatch(theirs.node_name.clone()))
 }
 
-fn encode(hello: &Hello) -> Bytes {
+fn encode_hello(hello: &Hello) -> Bytes {
     let mut bytes = BytesMut::new();
-    bytes.put_prefixed::<u16>(&hello.cluster);
-    bytes.put_u32(hello.protocol);
-    bytes.put_prefixed::<u16>(hello.name.as_bytes());
+    bytes.put_length_prefixed::<u16>(&hello.cluster_name);
+    bytes.put_u32(hello.protocol_version);
+    bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
-    bytes.put_prefixed::<u16>(hello.address.to_string());
+    bytes.put_length_prefixed::<u16>(hello.address.to_string());
     bytes.freeze()
 }
 
 /// Decodes a hello. Trailing bytes belong to a later version and are ignored.
-fn decode(buf: &mut Bytes) -> Option<Hello> {
+fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
     Some(Hello {
-        cluster: buf.take_string::<u16>()?,
-        protocol: buf.try_get_u32().ok()?,
-        name: buf.take_string::<u16>()?.into(),
+        cluster_name: buf.take_string::<u16>()?,
+        protocol_version: buf.try_get_u32().ok()?,
+        node_name: buf.take_string::<u16>()?.into(),
         generation: buf.try_get_u64().ok()?,
         address: buf.take_string::<u16>()?.parse().ok()?,
     })
 }
 
-fn encode_rejection(refused: &Rejection) -> Vec<u8> {
+fn encode_rejection(refused: &LinkRejection) -> Vec<u8> {
     let mut bytes = Vec::new();
     match refused {
-        Rejection::WrongCluster => bytes.push(1),
-        Rejection::VersionMismatch { ours, theirs } => {
+        LinkRejection::WrongCluster => bytes.push(1),
+        LinkRejection::VersionMismatch {
+            rejecting_node_version,
+            rejected_node_version,
+        } => {
             bytes.push(2);
-            bytes.put_u32(*ours);
-            bytes.put_u32(*theirs);
+            bytes.put_u32(*rejecting_node_version);
+            bytes.put_u32(*rejected_node_version);
         }
-        Rejection::SelfDial => bytes.push(3),
-        Rejection::StaleGeneration { known } => {
+        LinkRejection::SelfDial => bytes.push(3),
+        LinkRejection::StaleGeneration {
+            latest_known_generation,
+        } => {
             bytes.push(4);
-            bytes.put_u64(*known);
+            bytes.put_u64(*latest_known_generation);
         }
-        Rejection::NameTaken { address } => {
+        LinkRejection::NameTaken { holder_address } => {
             bytes.push(5);
-            bytes.extend(address.to_string().as_bytes());
+            bytes.extend(holder_address.to_string().as_bytes());
         }
     }
     bytes
 }
 
-fn decode_rejection(code: u8, rest: &mut Bytes) -> Option<Rejection> {
+fn decode_rejection(code: u8, rest: &mut Bytes) -> Option<LinkRejection> {
     Some(match code {
-        1 => Rejection::WrongCluster,
-        2 => Rejection::VersionMismatch {
-            ours: rest.try_get_u32().ok()?,
-            theirs: rest.try_get_u32().ok()?,
+        1 => LinkRejection::WrongCluster,
+        2 => LinkRejection::VersionMismatch {
+            rejecting_node_version: rest.try_get_u32().ok()?,
+            rejected_node_version: rest.try_get_u32().ok()?,
         },
-        3 => Rejection::SelfDial,
-        4 => Rejection::StaleGeneration {
-            known: rest.try_get_u64().ok()?,
+        3 => LinkRejection::SelfDial,
+        4 => LinkRejection::StaleGeneration {
+            latest_known_generation: rest.try_get_u64().ok()?,
         },
-        5 => Rejection::NameTaken {
-            address: std::str::from_utf8(rest).ok()?.parse::<SocketAddr>().ok()?,
+        5 => LinkRejection::NameTaken {
+            holder_address: std::str::from_utf8(rest).ok()?.parse::<SocketAddr>().ok()?,
         },
         _ => return None,
     })
@@ -175,24 +187,24 @@ fn decode_rejection(code: u8, rest: &mut Bytes) -> Option<Rejection> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
     proptest! {
         #[test]
         fn decoding_uses_bounded_memory(
-            bytes in mutated(("[a-z]{0,20}", "[a-z]{0,20}").prop_map(|(cluster, name)| encode(&Hello {
-                cluster,
-                protocol: 1,
-                name: name.into(),
+            bytes in with_random_mutations(("[a-z]{0,20}", "[a-z]{0,20}").prop_map(|(cluster_name, name)| encode_hello(&Hello {
+                cluster_name,
+                protocol_version: 1,
+                node_name: name.into(),
                 generation: 1,
                 address: "10.0.0.1:7946".parse().unwrap(),
             }).into())),
             code in any::<u8>(),
         ) {
             assert_memory_bound(4, &bytes, || {
-                decode(&mut Bytes::copy_from_slice(&bytes));
+                decode_hello(&mut Bytes::copy_from_slice(&bytes));
                 decode_rejection(code % 7, &mut Bytes::copy_from_slice(&bytes));
             });
         }
@@ -201,30 +213,35 @@ mod tests {
     #[test]
     fn hello_round_trips() {
         let hello = Hello {
-            cluster: "tidings".into(),
-            protocol: 1,
-            name: "gw-1".into(),
+            cluster_name: "tidings".into(),
+            protocol_version: 1,
+            node_name: "gw-1".into(),
             generation: 1_800_000_000_000,
             address: "10.0.0.1:7946".parse().unwrap(),
         };
-        let mut buf = encode(&hello);
-        assert_eq!(decode(&mut buf.clone()).unwrap(), hello);
+        let mut buf = encode_hello(&hello);
+        assert_eq!(decode_hello(&mut buf.clone()).unwrap(), hello);
         for len in 0..buf.len() {
-            assert_eq!(decode(&mut buf.slice(..len)), None);
+            assert_eq!(decode_hello(&mut buf.slice(..len)), None);
         }
         buf = [&buf[..], b"later"].concat().into();
-        assert_eq!(decode(&mut buf).unwrap(), hello);
+        assert_eq!(decode_hello(&mut buf).unwrap(), hello);
     }
 
     #[test]
     fn rejections_round_trip() {
-        let address = "[::1]:7946".parse().unwrap();
+        let holder_address = "[::1]:7946".parse().unwrap();
         for refused in [
-            Rejection::WrongCluster,
-            Rejection::VersionMismatch { ours: 1, theirs: 2 },
-            Rejection::SelfDial,
-            Rejection::StaleGeneration { known: 7 },
-            Rejection::NameTaken { address },
+            LinkRejection::WrongCluster,
+            LinkRejection::VersionMismatch {
+                rejecting_node_version: 1,
+                rejected_node_version: 2,
+            },
+            LinkRejection::SelfDial,
+            LinkRejection::StaleGeneration {
+                latest_known_generation: 7,
+            },
+            LinkRejection::NameTaken { holder_address },
         ] {
             let buf = encode_rejection(&refused);
             let mut rest = Bytes::from(buf[1..].to_vec());
@@ -234,23 +251,28 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let address = "10.0.0.1:7".parse().unwrap();
+        let holder_address = "10.0.0.1:7".parse().unwrap();
         let hello = Hello {
-            cluster: "c".into(),
-            protocol: 3,
-            name: "gw".into(),
+            cluster_name: "c".into(),
+            protocol_version: 3,
+            node_name: "gw".into(),
             generation: 258,
-            address,
+            address: holder_address,
         };
         let expected = b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7";
-        assert_eq!(&encode(&hello)[..], expected);
+        assert_eq!(&encode_hello(&hello)[..], expected);
 
-        let mismatch = Rejection::VersionMismatch { ours: 1, theirs: 2 };
-        let stale = Rejection::StaleGeneration { known: 7 };
-        let taken = Rejection::NameTaken { address };
-        assert_eq!(encode_rejection(&Rejection::WrongCluster), b"\x01");
+        let mismatch = LinkRejection::VersionMismatch {
+            rejecting_node_version: 1,
+            rejected_node_version: 2,
+        };
+        let stale = LinkRejection::StaleGeneration {
+            latest_known_generation: 7,
+        };
+        let taken = LinkRejection::NameTaken { holder_address };
+        assert_eq!(encode_rejection(&LinkRejection::WrongCluster), b"\x01");
         assert_eq!(encode_rejection(&mismatch), b"\x02\0\0\0\x01\0\0\0\x02");
-        assert_eq!(encode_rejection(&Rejection::SelfDial), b"\x03");
+        assert_eq!(encode_rejection(&LinkRejection::SelfDial), b"\x03");
         assert_eq!(encode_rejection(&stale), b"\x04\0\0\0\0\0\0\0\x07");
         assert_eq!(encode_rejection(&taken), b"\x0510.0.0.1:7");
     }

@@ -12,17 +12,18 @@ use chitchat::{ChitchatMessage, Deserializable};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 
 use super::{
-    ClientTunnel, Core, Link,
+    ClientTunnel, ClusterCore, Link,
     endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
     extension, hello, relay,
     stream::{
-        CONTROL_STREAM, EXTENSION_STREAM, FORWARD_STREAM, FrameDecoder, GOSSIP_STREAM,
-        MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM, REQUEST_STREAM, TUNNEL_STREAM,
+        CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
+        GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM_KIND,
+        REQUEST_STREAM_KIND, TUNNEL_STREAM_KIND,
     },
 };
 use crate::{
     Peer,
-    proto::{ControlFrame, Hello, LinkId, PROBE_VERSION},
+    proto::{ControlFrame, Hello, LinkId, PROBE_PROTOCOL_VERSION},
 };
 
 /// Timeout of the QUIC handshake.
@@ -35,22 +36,22 @@ const READ_CHUNK_BYTES: usize = 256 << 10;
 const PROTOCOL_ERROR_CODE: u32 = 1;
 
 /// Accepts inbound connections until the cluster stops.
-pub(crate) async fn serve(core: Arc<Core>) {
+pub(crate) async fn accept_connections(core: Arc<ClusterCore>) {
     loop {
         // Both are cancel-safe.
         let incoming = tokio::select! {
-            incoming = core.endpoint.accept() => incoming,
-            () = core.stop.cancelled() => None,
+            incoming = core.quic_endpoint.accept() => incoming,
+            () = core.shutdown_token.cancelled() => None,
         };
         let Some(incoming) = incoming else { return };
         core.tasks.spawn(handle_connection(core.clone(), incoming));
     }
 }
 
-async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
-    let from = crate::address::canonical(incoming.remote_address());
+async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
+    let from = crate::address::unmap_ipv4_address(incoming.remote_address());
     let reject = |why: &str| {
-        core.metrics.refused.fetch_add(1, Relaxed);
+        core.metrics.rejected_connections.fetch_add(1, Relaxed);
         tracing::warn!(%from, why, "a node was refused");
     };
     let connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming).await {
@@ -59,47 +60,49 @@ async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
         Ok(Err(error)) => return reject(&error.to_string()),
         Err(_) => return reject("the handshake timed out"),
     };
-    let (theirs, send) = match hello::accept(&connection).await {
+    let (theirs, send) = match hello::receive_hello(&connection).await {
         Ok(hello) => hello,
         Err(error) => return reject(&error.to_string()),
     };
     let id = core.next_link_id();
-    if let Err(refused) = core.update(|node, now| node.on_inbound_hello(id, theirs.clone(), now)) {
+    if let Err(refused) =
+        core.update_state_machine(|node, now| node.on_inbound_hello(id, theirs.clone(), now))
+    {
         // A probe expects to be rejected.
-        let is_unexpected =
-            refused != crate::proto::Rejection::SelfDial && theirs.protocol != PROBE_VERSION;
+        let is_unexpected = refused != crate::proto::LinkRejection::SelfDial
+            && theirs.protocol_version != PROBE_PROTOCOL_VERSION;
         if is_unexpected {
-            let (name, address) = (&theirs.name, theirs.address);
+            let (name, address) = (&theirs.node_name, theirs.address);
             tracing::warn!(%name, %address, why = %refused, "a node was refused");
-            core.metrics.refused.fetch_add(1, Relaxed);
+            core.metrics.rejected_connections.fetch_add(1, Relaxed);
         }
-        let _ = hello::respond(send, Err(&refused)).await;
+        let _ = hello::respond_to_hello(send, Err(&refused)).await;
         return;
     }
     core.add_link(id, Link::Inbound(connection.clone()));
-    let own = core.hello();
+    let own = core.local_hello_message();
     let why = tokio::select! {
-        result = hello::respond(send, Ok(&own)) => match result {
-            Ok(()) => read_link(&core, id, &theirs, &connection).await.to_string(),
+        result = hello::respond_to_hello(send, Ok(&own)) => match result {
+            Ok(()) => read_link_until_lost(&core, id, &theirs, &connection).await.to_string(),
             Err(error) => error.to_string(),
         },
-        () = core.stop.cancelled() => "this node is shutting down".to_owned(),
+        () = core.shutdown_token.cancelled() => "this node is shutting down".to_owned(),
     };
-    tracing::debug!(peer = %theirs.name, why, "inbound link closed");
+    tracing::debug!(peer = %theirs.node_name, why, "inbound link closed");
     core.remove_link(id);
-    core.update(|node, now| node.on_inbound_down(id, now));
+    core.update_state_machine(|node, now| node.on_inbound_link_down(id, now));
     connection.close(0_u32.into(), b"");
 }
 
 /// Reads a link until it is lost.
-async fn read_link(
-    core: &Arc<Core>,
+async fn read_link_until_lost(
+    core: &Arc<ClusterCore>,
     id: LinkId,
     theirs: &Hello,
     connection: &Connection,
 ) -> quinn::ConnectionError {
     let peer = Peer {
-        name: theirs.name.clone(),
+        name: theirs.node_name.clone(),
         generation: theirs.generation,
     };
     let tasks = tokio_util::task::TaskTracker::new();
@@ -112,10 +115,10 @@ async fn read_link(
                     let (core, theirs, peer) = (core.clone(), theirs.clone(), peer.clone());
                     let connection = connection.clone();
                     tasks.spawn(async move {
-                        if let Err(error) = read_uni(&core, id, &theirs, peer, stream).await
+                        if let Err(error) = read_uni_stream(&core, id, &theirs, peer, stream).await
                             && error.kind() == io::ErrorKind::InvalidData
                         {
-                            tracing::warn!(peer = %theirs.name, %error, "a peer violated the link protocol; closing its link");
+                            tracing::warn!(peer = %theirs.node_name, %error, "a peer violated the link protocol; closing its link");
                             connection.close(PROTOCOL_ERROR_CODE.into(), b"broken");
                         }
                     });
@@ -140,38 +143,42 @@ async fn read_link(
     error
 }
 
-async fn read_uni(
-    core: &Core,
+async fn read_uni_stream(
+    core: &ClusterCore,
     id: LinkId,
     theirs: &Hello,
     peer: Peer,
     mut stream: RecvStream,
 ) -> io::Result<()> {
     match read_stream_kind(&mut stream).await? {
-        CONTROL_STREAM => read_control(core, id, stream).await,
-        FORWARD_STREAM => read_forwards(core, &peer, stream).await,
-        GOSSIP_STREAM => read_gossip(core, theirs, stream).await,
-        EXTENSION_STREAM => extension::read(core, &peer.name, stream).await,
-        RELAY_STREAM => relay::read(core, id, &peer.name, stream).await,
+        CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
+        FORWARDED_FRAMES_STREAM_KIND => read_forwarded_frames(core, &peer, stream).await,
+        GOSSIP_STREAM_KIND => read_gossip_message(core, theirs, stream).await,
+        EXTENSION_STREAM_KIND => extension::read_extension_stream(core, &peer.name, stream).await,
+        RELAY_STREAM_KIND => relay::read_relay_stream(core, id, &peer.name, stream).await,
         // A stream kind of a later version.
         _ => Ok(()),
     }
 }
 
-async fn read_control(core: &Core, id: LinkId, mut stream: RecvStream) -> io::Result<()> {
+async fn read_control_stream(
+    core: &ClusterCore,
+    id: LinkId,
+    mut stream: RecvStream,
+) -> io::Result<()> {
     let mut frames = FrameDecoder::default();
     while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         frames.push(&chunk.bytes);
-        while let Some(frame) = frames.next().map_err(invalid_data)? {
-            let Some(frame) = ControlFrame::decode(frame).map_err(invalid_data)? else {
+        while let Some(frame) = frames.next_frame().map_err(invalid_data_error)? {
+            let Some(frame) = ControlFrame::decode(frame).map_err(invalid_data_error)? else {
                 continue;
             };
             let is_counter_frame = matches!(
                 frame,
-                ControlFrame::CounterReport { .. } | ControlFrame::CounterAnswer { .. }
+                ControlFrame::CounterReport { .. } | ControlFrame::RemoteCounts { .. }
             );
-            core.update(|node, now| node.on_frame(id, frame, now))
-                .map_err(invalid_data)?;
+            core.update_state_machine(|node, now| node.on_control_frame(id, frame, now))
+                .map_err(invalid_data_error)?;
             if is_counter_frame {
                 core.request_tick();
             }
@@ -180,66 +187,82 @@ async fn read_control(core: &Core, id: LinkId, mut stream: RecvStream) -> io::Re
     Ok(())
 }
 
-async fn read_forwards(core: &Core, peer: &Peer, mut stream: RecvStream) -> io::Result<()> {
+async fn read_forwarded_frames(
+    core: &ClusterCore,
+    peer: &Peer,
+    mut stream: RecvStream,
+) -> io::Result<()> {
     let mut decoder = FrameDecoder::default();
     while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         decoder.push(&chunk.bytes);
         let mut frames = Vec::new();
-        while let Some(frame) = decoder.next().map_err(invalid_data)? {
+        while let Some(frame) = decoder.next_frame().map_err(invalid_data_error)? {
             frames.push(frame);
         }
         if frames.is_empty() {
             continue;
         }
-        core.record_received(&peer.name, &frames);
+        core.record_received_frames(&peer.name, &frames);
         // Backpressure: reading pauses until the shards have taken these frames, so the excess
         // queues up at the peer.
-        core.application.deliver(peer, frames).await;
+        core.app_callbacks.deliver_frames(peer, frames).await;
     }
     Ok(())
 }
 
-async fn read_gossip(core: &Core, theirs: &Hello, mut stream: RecvStream) -> io::Result<()> {
+async fn read_gossip_message(
+    core: &ClusterCore,
+    theirs: &Hello,
+    mut stream: RecvStream,
+) -> io::Result<()> {
     let message = stream
         .read_to_end(MAX_GOSSIP_BYTES)
         .await
-        .map_err(invalid_data)?;
-    let message = core.departed().edit_incoming(theirs.address, message);
-    let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid_data)?;
-    if core.gossip_in.try_send((theirs.address, message)).is_err() {
-        core.metrics.gossip_dropped.fetch_add(1, Relaxed);
+        .map_err(invalid_data_error)?;
+    let message = core
+        .departed_nodes()
+        .add_departed_to_incoming_digest(theirs.address, message);
+    let message = ChitchatMessage::deserialize(&mut &message[..]).map_err(invalid_data_error)?;
+    if core
+        .incoming_gossip_tx
+        .try_send((theirs.address, message))
+        .is_err()
+    {
+        core.metrics.dropped_gossip_messages.fetch_add(1, Relaxed);
     }
     Ok(())
 }
 
 async fn handle_bi_stream(
-    core: Arc<Core>,
+    core: Arc<ClusterCore>,
     peer: Peer,
-    mut send: SendStream,
-    mut receive: RecvStream,
+    mut send_stream: SendStream,
+    mut recv_stream: RecvStream,
 ) {
-    match read_stream_kind(&mut receive).await {
-        Ok(REQUEST_STREAM) => {
-            let Ok(request) = receive.read_to_end(MAX_REQUEST_BYTES).await else {
+    match read_stream_kind(&mut recv_stream).await {
+        Ok(REQUEST_STREAM_KIND) => {
+            let Ok(request) = recv_stream.read_to_end(MAX_REQUEST_BYTES).await else {
                 return;
             };
             // Cancelled when the requester stops waiting.
             let reply = tokio::select! {
-                reply = core.application.handle_request(&peer, Bytes::from(request)) => reply,
-                _ = send.stopped() => return,
+                reply = core.app_callbacks.handle_request(&peer, Bytes::from(request)) => reply,
+                _ = send_stream.stopped() => return,
             };
-            if send.write_chunk(reply).await.is_ok() {
-                let _ = send.finish();
+            if send_stream.write_chunk(reply).await.is_ok() {
+                let _ = send_stream.finish();
             }
         }
-        Ok(TUNNEL_STREAM) => {
+        Ok(TUNNEL_STREAM_KIND) => {
             let mut tunnel = ClientTunnel {
-                send,
-                receive,
-                permit: None,
+                send_stream,
+                recv_stream,
+                proxied_client_permit: None,
             };
-            if let Ok(head) = tunnel.recv_head().await {
-                core.application.handle_tunnel(&peer, head, tunnel).await;
+            if let Ok(head) = tunnel.recv_header().await {
+                core.app_callbacks
+                    .serve_tunneled_client(&peer, head, tunnel)
+                    .await;
             }
         }
         _ => {}
@@ -253,6 +276,6 @@ async fn read_stream_kind(stream: &mut RecvStream) -> io::Result<u8> {
     Ok(stream_kind[0])
 }
 
-pub(super) fn invalid_data(error: impl ToString) -> io::Error {
+pub(super) fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

@@ -19,13 +19,13 @@ use tokio::{
 };
 
 use super::{
-    ClientTunnel, Core,
+    ClientTunnel, ClusterCore,
     endpoint::MAX_BI_STREAMS,
     extension, relay,
     send_queue::SendQueue,
     stream::{
-        CONTROL_STREAM, FORWARD_STREAM, GOSSIP_STREAM, MAX_RESPONSE_BYTES, REQUEST_STREAM,
-        length_prefixed,
+        CONTROL_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, GOSSIP_STREAM_KIND, MAX_RESPONSE_BYTES,
+        REQUEST_STREAM_KIND, encode_length_prefixed,
     },
 };
 use crate::proto::{Hello, LinkId};
@@ -37,30 +37,30 @@ const GOSSIP_QUEUE_CAPACITY: usize = 16;
 /// for requests between nodes.
 const MAX_PROXIED_CLIENTS: usize = MAX_BI_STREAMS as usize - 1024;
 
-/// Priority of the control stream, which is sent ahead of forwards.
-const CONTROL_PRIORITY: i32 = 1;
+/// QUIC priority of the control stream, which is sent ahead of forwarded frames.
+const CONTROL_STREAM_PRIORITY: i32 = 1;
 
 /// A link that this node dialed and sends on.
 #[derive(Debug)]
 pub(crate) struct OutboundLink {
     pub(crate) id: LinkId,
     /// The peer's hello.
-    pub(crate) peer: Hello,
+    pub(crate) peer_hello: Hello,
     pub(crate) connection: Connection,
-    pub(crate) forward_queue: SendQueue,
-    pub(crate) extension_queue: SendQueue,
-    pub(crate) relay_queue: Arc<SendQueue>,
+    pub(crate) forwarded_frame_queue: SendQueue,
+    pub(crate) extension_frame_queue: SendQueue,
+    pub(crate) relay_frame_queue: Arc<SendQueue>,
     /// Queue of gossip messages.
-    pub(crate) gossip: mpsc::Sender<Bytes>,
+    pub(crate) gossip_tx: mpsc::Sender<Bytes>,
     /// Limits concurrent tunnels and proxied requests.
-    proxy_permits: Arc<Semaphore>,
+    proxied_client_permits: Arc<Semaphore>,
     /// Notified when the state machine has a control frame for the peer.
-    pub(crate) wake: Notify,
-    /// Number of forwards queued on this link.
-    pub(crate) forwarded_frames: AtomicU64,
-    /// Number of chunks of forwards written.
-    pub(crate) forwarded_chunks: AtomicU64,
-    /// Bytes of forwards written.
+    pub(crate) control_frame_notify: Notify,
+    /// Number of frames queued for forwarding on this link.
+    pub(crate) forwarded_frame_count: AtomicU64,
+    /// Number of writes of forwarded frames. One write may carry several frames.
+    pub(crate) forwarded_write_count: AtomicU64,
+    /// Bytes of forwarded frames written.
     pub(crate) forwarded_bytes: AtomicU64,
 }
 
@@ -75,7 +75,7 @@ pub enum RequestError {
     Timeout,
     /// The link has reached its limit of proxied clients.
     #[error("too many clients are proxied to the peer")]
-    TooManyClients,
+    TooManyProxiedClients,
 }
 
 impl OutboundLink {
@@ -83,23 +83,23 @@ impl OutboundLink {
     /// queue.
     pub(super) fn new(
         id: LinkId,
-        peer: Hello,
+        peer_hello: Hello,
         connection: Connection,
         limit: usize,
     ) -> (Arc<Self>, mpsc::Receiver<Bytes>) {
-        let (gossip, gossip_rx) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
+        let (gossip_tx, gossip_rx) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let link = Self {
             id,
-            peer,
+            peer_hello,
             connection,
-            forward_queue: SendQueue::new(limit),
-            extension_queue: SendQueue::new(extension::SEND_QUEUE_BYTES),
-            relay_queue: Arc::new(SendQueue::new(relay::QUEUE_CAPACITY)),
-            gossip,
-            proxy_permits: Arc::new(Semaphore::new(MAX_PROXIED_CLIENTS)),
-            wake: Notify::new(),
-            forwarded_frames: AtomicU64::new(0),
-            forwarded_chunks: AtomicU64::new(0),
+            forwarded_frame_queue: SendQueue::new(limit),
+            extension_frame_queue: SendQueue::new(extension::MAX_SEND_QUEUE_BYTES),
+            relay_frame_queue: Arc::new(SendQueue::new(relay::RELAY_QUEUE_BYTES)),
+            gossip_tx,
+            proxied_client_permits: Arc::new(Semaphore::new(MAX_PROXIED_CLIENTS)),
+            control_frame_notify: Notify::new(),
+            forwarded_frame_count: AtomicU64::new(0),
+            forwarded_write_count: AtomicU64::new(0),
             forwarded_bytes: AtomicU64::new(0),
         };
         (Arc::new(link), gossip_rx)
@@ -110,7 +110,7 @@ impl OutboundLink {
         let unreachable = |_| RequestError::Unreachable;
         let (mut send, mut receive) = self.connection.open_bi().await.map_err(unreachable)?;
         let sending = async {
-            send.write_all(&[REQUEST_STREAM]).await?;
+            send.write_all(&[REQUEST_STREAM_KIND]).await?;
             send.write_chunk(request).await
         };
         sending.await.map_err(|_| RequestError::Unreachable)?;
@@ -123,76 +123,87 @@ impl OutboundLink {
 
     /// Sends a client's request like [`OutboundLink::request`], counted against the limit of
     /// proxied clients.
-    pub(crate) async fn proxy_request(&self, request: Bytes) -> Result<Bytes, RequestError> {
-        let _permit = self.permit()?;
+    pub(crate) async fn proxy_client_request(&self, request: Bytes) -> Result<Bytes, RequestError> {
+        let _permit = self.acquire_proxy_permit()?;
         self.request(request).await
     }
 
     /// Opens a client tunnel to the peer.
     pub(crate) async fn open_tunnel(&self, head: &[u8]) -> Result<ClientTunnel, RequestError> {
-        let permit = Some(self.permit()?);
+        let proxied_client_permit = Some(self.acquire_proxy_permit()?);
         let unreachable = |_| RequestError::Unreachable;
-        let (send, receive) = self.connection.open_bi().await.map_err(unreachable)?;
+        let (send_stream, recv_stream) = self.connection.open_bi().await.map_err(unreachable)?;
         let mut tunnel = ClientTunnel {
-            send,
-            receive,
-            permit,
+            send_stream,
+            recv_stream,
+            proxied_client_permit,
         };
-        let put = tunnel.send_head(head).await;
+        let put = tunnel.send_header(head).await;
         put.map_err(|_| RequestError::Unreachable)?;
         Ok(tunnel)
     }
 
-    fn permit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
-        let permit = self.proxy_permits.clone().try_acquire_owned();
-        permit.map_err(|_| RequestError::TooManyClients)
+    fn acquire_proxy_permit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
+        let permit = self.proxied_client_permits.clone().try_acquire_owned();
+        permit.map_err(|_| RequestError::TooManyProxiedClients)
     }
 }
 
 /// Runs the writers of a link until it is lost.
-pub(super) async fn run(core: Arc<Core>, link: Arc<OutboundLink>, gossip: mpsc::Receiver<Bytes>) {
+pub(super) async fn run_link_writers(
+    core: Arc<ClusterCore>,
+    link: Arc<OutboundLink>,
+    gossip: mpsc::Receiver<Bytes>,
+) {
     // One task per stream, so that waking one does not poll the others.
     let mut writers = JoinSet::new();
-    writers.spawn(write_control(core.clone(), link.clone()));
-    writers.spawn(write_forwards(link.clone()));
-    writers.spawn(write_gossip(link.clone(), gossip));
-    writers.spawn(extension::write(core.clone(), link.clone()));
-    writers.spawn(relay::write(link.clone()));
+    writers.spawn(write_control_stream(core.clone(), link.clone()));
+    writers.spawn(write_forwarded_frames(link.clone()));
+    writers.spawn(write_gossip_messages(link.clone(), gossip));
+    writers.spawn(extension::write_extension_stream(
+        core.clone(),
+        link.clone(),
+    ));
+    writers.spawn(relay::write_relay_stream(link.clone()));
     let ended = tokio::select! {
         error = link.connection.closed() => Some(error.to_string()),
         Some(ended) = writers.join_next() => match ended {
             Ok(written) => written.err().map(|error| error.to_string()),
             Err(panic) => Some(panic.to_string()),
         },
-        () = core.stop.cancelled() => None,
+        () = core.shutdown_token.cancelled() => None,
     };
     writers.shutdown().await;
     core.remove_link(link.id);
-    let random = super::random();
-    core.update(|node, now| node.on_outbound_down(link.id, now, random));
+    let random = super::random_u64();
+    core.update_state_machine(|node, now| node.on_outbound_link_down(link.id, now, random));
     if let Some(why) = ended {
-        tracing::info!(peer = %link.peer.name, address = %link.peer.address, why, "link lost");
+        tracing::info!(peer = %link.peer_hello.node_name, address = %link.peer_hello.address, why, "link lost");
     }
     link.connection.close(0_u32.into(), b"");
 }
 
-async fn write_control(core: Arc<Core>, link: Arc<OutboundLink>) -> io::Result<()> {
-    let mut stream = open_stream(&link, CONTROL_STREAM).await?;
-    let _ = stream.set_priority(CONTROL_PRIORITY);
+async fn write_control_stream(core: Arc<ClusterCore>, link: Arc<OutboundLink>) -> io::Result<()> {
+    let mut stream = open_stream(&link, CONTROL_STREAM_KIND).await?;
+    let _ = stream.set_priority(CONTROL_STREAM_PRIORITY);
     loop {
-        while let Some(frame) = core.update(|node, now| node.next_frame(link.id, now)) {
-            stream.write_chunk(length_prefixed(&frame.encode())).await?;
+        while let Some(frame) =
+            core.update_state_machine(|node, now| node.next_control_frame(link.id, now))
+        {
+            stream
+                .write_chunk(encode_length_prefixed(&frame.encode()))
+                .await?;
         }
         // Cancel-safe: an unconsumed notification is retained.
-        link.wake.notified().await;
+        link.control_frame_notify.notified().await;
     }
 }
 
-async fn write_forwards(link: Arc<OutboundLink>) -> io::Result<()> {
-    let mut stream = open_stream(&link, FORWARD_STREAM).await?;
-    while let Some(chunk) = link.forward_queue.next().await {
+async fn write_forwarded_frames(link: Arc<OutboundLink>) -> io::Result<()> {
+    let mut stream = open_stream(&link, FORWARDED_FRAMES_STREAM_KIND).await?;
+    while let Some(chunk) = link.forwarded_frame_queue.wait_for_chunk().await {
         link.forwarded_bytes.fetch_add(chunk.len() as u64, Relaxed);
-        link.forwarded_chunks.fetch_add(1, Relaxed);
+        link.forwarded_write_count.fetch_add(1, Relaxed);
         stream.write_chunk(chunk).await?;
     }
     stream.finish()?;
@@ -201,12 +212,12 @@ async fn write_forwards(link: Arc<OutboundLink>) -> io::Result<()> {
     Ok(())
 }
 
-async fn write_gossip(
+async fn write_gossip_messages(
     link: Arc<OutboundLink>,
     mut gossip: mpsc::Receiver<Bytes>,
 ) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
-        let mut stream = open_stream(&link, GOSSIP_STREAM).await?;
+        let mut stream = open_stream(&link, GOSSIP_STREAM_KIND).await?;
         stream.write_chunk(message).await?;
         let _ = stream.finish();
     }

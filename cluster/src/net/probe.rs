@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     ClusterKey, StartError,
-    address::{route_to, wildcard_for},
-    identity::{CLUSTER_SERVER_NAME, Identity},
-    proto::{Hello, PROBE_VERSION, Rejection},
+    address::{connect_udp_socket, wildcard_address_for},
+    identity::{CLUSTER_SERVER_NAME, TlsIdentity},
+    proto::{Hello, LinkRejection, PROBE_PROTOCOL_VERSION},
 };
 
 /// Timeout of the QUIC handshake. A running node responds within milliseconds.
@@ -30,7 +30,7 @@ const PROBE_NODE_NAME: &str = "doctor";
 #[derive(Clone, Debug)]
 pub struct ProbeResponse {
     /// The node's protocol version; see [`crate::proto::PROTOCOL_VERSION`].
-    pub protocol: u32,
+    pub protocol_version: u32,
     /// The node's certificate in DER. Its validity starts one hour before its issue time, by the
     /// node's clock.
     pub certificate: Option<Vec<u8>>,
@@ -41,108 +41,114 @@ pub struct ProbeResponse {
 pub enum ProbeError {
     /// The local endpoint could not be opened.
     #[error(transparent)]
-    Start(#[from] StartError),
-    /// The address is invalid.
+    EndpointStartFailed(#[from] StartError),
+    /// The probed address cannot be dialed.
     #[error("cannot dial the address: {0}")]
-    Address(String),
-    /// The node's socket cannot send to an address of that family.
+    InvalidAddress(String),
+    /// This node's socket cannot send to the target's address family (IPv4 or IPv6).
     #[error("its address family (IPv4 or IPv6) is not that of cluster.listen")]
-    AddressFamily,
+    WrongAddressFamily,
     /// There is no route to the address.
     #[error("no route: {0}")]
     NoRoute(io::Error),
     /// The path cannot carry the packets of a handshake.
-    #[error("the MTU of the path is {mtu} bytes, and QUIC needs {needed}")]
-    Mtu {
+    #[error("the MTU of the path is {path_mtu} bytes, and QUIC needs {required_mtu}")]
+    MtuTooSmall {
         /// The path's MTU, as far as the kernel knows it.
-        mtu: u32,
-        /// The minimum, with IP and UDP headers.
-        needed: u32,
+        path_mtu: u32,
+        /// The smallest MTU that QUIC needs, including IP and UDP headers.
+        required_mtu: u32,
     },
     /// The node did not respond in time.
     #[error("no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Timeout,
     /// The handshake was interrupted, or the cluster keys differ.
     #[error("the handshake failed: {0}")]
-    Handshake(String),
+    HandshakeFailed(String),
     /// The node belongs to another cluster.
     #[error("it belongs to another cluster")]
-    OtherCluster,
+    WrongCluster,
 }
 
 impl ProbeError {
     /// Returns what an operator should check.
-    pub fn advice(&self) -> &'static str {
+    pub fn troubleshooting_hint(&self) -> &'static str {
         match self {
-            Self::Start(_) | Self::Address(_) => "see cluster.seeds",
-            Self::AddressFamily => "leave cluster.listen at its default, which serves both",
+            Self::EndpointStartFailed(_) | Self::InvalidAddress(_) => "see cluster.seeds",
+            Self::WrongAddressFamily => "leave cluster.listen at its default, which serves both",
             Self::NoRoute(_) => {
                 "see ip route, and whether this host has an address of that family (IPv4 or IPv6)"
             }
-            Self::Mtu { .. } => "raise the MTU of the interface or tunnel to 1280 or more",
+            Self::MtuTooSmall { .. } => "raise the MTU of the interface or tunnel to 1280 or more",
             Self::Timeout => {
                 "is a node running there? UDP must pass both ways, with an MTU of 1280 or more: \
                  see firewalls, cluster.listen there"
             }
-            Self::Handshake(_) => {
+            Self::HandshakeFailed(_) => {
                 "all nodes need the same cluster.key, and clocks that differ by less than an hour"
             }
-            Self::OtherCluster => "cluster.name must be the same on all nodes",
+            Self::WrongCluster => "cluster.name must be the same on all nodes",
         }
     }
 }
 
 /// Checks that the kernel has a route to `target` whose MTU is large enough.
 fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
-    let socket = route_to(target).map_err(ProbeError::NoRoute)?;
+    let socket = connect_udp_socket(target).map_err(ProbeError::NoRoute)?;
     let (mtu, headers) = match target {
         SocketAddr::V4(_) => (rustix::net::sockopt::ip_mtu(&socket), 28),
         SocketAddr::V6(_) => (rustix::net::sockopt::ipv6_mtu(&socket), 48),
     };
-    let needed = MIN_UDP_PAYLOAD + headers;
+    let required_mtu = MIN_UDP_PAYLOAD + headers;
     match mtu {
-        Ok(mtu) if mtu < needed => Err(ProbeError::Mtu { mtu, needed }),
+        Ok(path_mtu) if path_mtu < required_mtu => Err(ProbeError::MtuTooSmall {
+            path_mtu,
+            required_mtu,
+        }),
         _ => Ok(()),
     }
 }
 
 /// Checks whether a node of `cluster` is reachable at `target`.
-pub async fn probe(
+pub async fn probe_cluster_node(
     key: &ClusterKey,
     cluster: &str,
     target: SocketAddr,
 ) -> Result<ProbeResponse, ProbeError> {
-    let identity = Identity::new(key.clone(), PROBE_NODE_NAME).map_err(StartError::from)?;
+    let identity = TlsIdentity::new(key.clone(), PROBE_NODE_NAME).map_err(StartError::from)?;
     check_route(target)?;
-    let any = wildcard_for(target);
-    let (endpoint, _) = endpoint::open(any, &identity)?;
+    let any = wildcard_address_for(target);
+    let (endpoint, _) = endpoint::open_quic_endpoint(any, &identity)?;
     let connecting = endpoint
         .connect(target, CLUSTER_SERVER_NAME)
-        .map_err(|error| ProbeError::Address(error.to_string()))?;
+        .map_err(|error| ProbeError::InvalidAddress(error.to_string()))?;
     let connection = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         // A router may have reported a smaller MTU meanwhile.
         .map_err(|_| check_route(target).err().unwrap_or(ProbeError::Timeout))?
-        .map_err(|error| ProbeError::Handshake(error.to_string()))?;
+        .map_err(|error| ProbeError::HandshakeFailed(error.to_string()))?;
     let own = Hello {
-        cluster: cluster.to_owned(),
-        protocol: PROBE_VERSION,
-        name: Arc::from(PROBE_NODE_NAME),
+        cluster_name: cluster.to_owned(),
+        protocol_version: PROBE_PROTOCOL_VERSION,
+        node_name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
     };
-    let response = hello::initiate(&connection, &own).await;
+    let response = hello::exchange_hellos(&connection, &own).await;
     let chain = connection.peer_identity();
     let chain = chain.and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
     connection.close(0_u32.into(), b"");
     match response {
-        Err(HelloError::Refused(Rejection::VersionMismatch { ours, .. })) => Ok(ProbeResponse {
-            protocol: ours,
+        Err(HelloError::Rejected(LinkRejection::VersionMismatch {
+            rejecting_node_version,
+            ..
+        })) => Ok(ProbeResponse {
+            protocol_version: rejecting_node_version,
             certificate: chain.and_then(|chain| chain.first().map(|it| it.to_vec())),
         }),
-        Err(HelloError::Refused(Rejection::WrongCluster)) => Err(ProbeError::OtherCluster),
-        Err(error) => Err(ProbeError::Handshake(error.to_string())),
-        Ok(_) => Err(ProbeError::Handshake(
+        Err(HelloError::Rejected(LinkRejection::WrongCluster)) => Err(ProbeError::WrongCluster),
+        Err(error) => Err(ProbeError::HandshakeFailed(error.to_string())),
+        Ok(_) => Err(ProbeError::HandshakeFailed(
             "the node unexpectedly accepted the probe's protocol version".to_owned(),
         )),
     }

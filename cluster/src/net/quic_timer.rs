@@ -42,22 +42,22 @@ const MAX_TIMERFDS: usize = 256;
 /// quinn runtime that uses tokio for tasks and `timerfd`s for timers.
 #[derive(Debug)]
 pub(super) struct TimerFdRuntime {
-    permits: Arc<Semaphore>,
+    timerfd_permits: Arc<Semaphore>,
 }
 
 impl TimerFdRuntime {
     pub(super) fn new() -> Self {
-        let permits = Arc::new(Semaphore::new(MAX_TIMERFDS));
-        Self { permits }
+        let timerfd_permits = Arc::new(Semaphore::new(MAX_TIMERFDS));
+        Self { timerfd_permits }
     }
 
-    fn new_timerfd(&self, deadline: Instant) -> Option<TimerFd> {
-        let permit = self.permits.clone().try_acquire_owned().ok()?;
+    fn try_create_timerfd(&self, deadline: Instant) -> Option<TimerFd> {
+        let permit = self.timerfd_permits.clone().try_acquire_owned().ok()?;
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags).ok()?;
         Some(TimerFd {
             timer: register_fd(timer, Interest::READABLE).ok()?,
-            schedule: Schedule::new(deadline),
+            schedule: TimerSchedule::new(deadline),
             _permit: permit,
         })
     }
@@ -65,7 +65,7 @@ impl TimerFdRuntime {
 
 impl Runtime for TimerFdRuntime {
     fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        match self.new_timerfd(deadline) {
+        match self.try_create_timerfd(deadline) {
             Some(timer) => Box::pin(timer),
             None => TokioRuntime.new_timer(deadline),
         }
@@ -83,9 +83,10 @@ impl Runtime for TimerFdRuntime {
 /// The timer of one connection.
 #[derive(Debug)]
 struct TimerFd {
-    /// Never read: every expiry is an edge-triggered event (`timerfd_create(2)`, `epoll(7)`).
+    /// The kernel timer. It is never read: every expiry is an edge-triggered event
+    /// (`timerfd_create(2)`, `epoll(7)`).
     timer: AsyncFd<OwnedFd>,
-    schedule: Schedule,
+    schedule: TimerSchedule,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -111,7 +112,7 @@ impl AsyncTimer for TimerFd {
             if now >= self.schedule.deadline {
                 return Poll::Ready(());
             }
-            if let Some(at) = self.schedule.rearm_at(now)
+            if let Some(at) = self.schedule.plan_rearm_time(now)
                 && self.arm(at - now).is_err()
             {
                 // The kernel rejects only invalid times. Firing early is harmless: quinn polls
@@ -129,50 +130,50 @@ impl AsyncTimer for TimerFd {
 
 /// PURE: decides when the kernel timer must be re-armed.
 #[derive(Debug)]
-struct Schedule {
+struct TimerSchedule {
     /// The deadline that quinn requested.
     deadline: Instant,
     /// Deadline plus slack, once computed.
-    fire_by: Option<Instant>,
+    latest_fire_time: Option<Instant>,
     /// Time for which the kernel timer is armed.
-    armed_at: Option<Instant>,
+    armed_fire_time: Option<Instant>,
     /// Time of quinn's last poll. quinn polls on every packet.
-    polled_at: Option<Instant>,
+    last_polled_at: Option<Instant>,
 }
 
-impl Schedule {
+impl TimerSchedule {
     fn new(deadline: Instant) -> Self {
         Self {
             deadline,
-            fire_by: None,
-            armed_at: None,
-            polled_at: None,
+            latest_fire_time: None,
+            armed_fire_time: None,
+            last_polled_at: None,
         }
     }
 
     fn set_deadline(&mut self, deadline: Instant) {
-        (self.deadline, self.fire_by) = (deadline, None);
+        (self.deadline, self.latest_fire_time) = (deadline, None);
     }
 
     /// Returns the time to re-arm the kernel timer for, or `None` if it can stay as it is.
     ///
     /// Re-arming costs a system call, so a timer that would fire early is left armed while it
     /// covers more than half of the remaining time.
-    fn rearm_at(&mut self, now: Instant) -> Option<Instant> {
+    fn plan_rearm_time(&mut self, now: Instant) -> Option<Instant> {
         let left = self.deadline.saturating_duration_since(now);
-        let slack = match self.polled_at.replace(now) {
+        let slack = match self.last_polled_at.replace(now) {
             Some(polled_at) if now < polled_at + MAX_TIMER_SLACK => {
                 (left / 4).clamp(MIN_TIMER_SLACK, MAX_TIMER_SLACK)
             }
             _ => MIN_TIMER_SLACK,
         };
-        let fire_by = *self.fire_by.get_or_insert(self.deadline + slack);
+        let fire_by = *self.latest_fire_time.get_or_insert(self.deadline + slack);
         let can_stay_armed = |armed_at: Instant| now + left / 2 < armed_at && armed_at <= fire_by;
-        if self.armed_at.is_some_and(can_stay_armed) {
+        if self.armed_fire_time.is_some_and(can_stay_armed) {
             return None;
         }
-        self.armed_at = Some(fire_by);
-        self.armed_at
+        self.armed_fire_time = Some(fire_by);
+        self.armed_fire_time
     }
 }
 
@@ -192,27 +193,32 @@ mod tests {
     #[test]
     fn sliding_deadline_is_rarely_rearmed_and_never_fires() {
         let start = Instant::now();
-        let mut schedule = Schedule::new(start);
+        let mut schedule = TimerSchedule::new(start);
         let mut set = 0;
         for now in (0..1000).map(|packet| start + ms(packet)) {
-            assert!(schedule.armed_at.is_none_or(|armed_at| armed_at > now));
+            assert!(
+                schedule
+                    .armed_fire_time
+                    .is_none_or(|armed_at| armed_at > now)
+            );
             schedule.set_deadline(now + ms(26));
-            set += usize::from(schedule.rearm_at(now).is_some());
+            set += usize::from(schedule.plan_rearm_time(now).is_some());
         }
         assert_eq!(set, 51);
     }
 
-    /// Beyond 25 ms, a peer counts the acknowledgement delay as round-trip time (RFC 9002, 5.3).
+    /// Checks that an idle link's timer gets only the minimum slack. Beyond 25 ms, a peer counts
+    /// the acknowledgement delay as round-trip time (RFC 9002, 5.3).
     #[test]
-    fn only_busy_link_gets_extra_slack() {
+    fn only_busy_link_gets_extra_timer_slack() {
         let start = Instant::now();
         for (pause, expected) in [(400, ms(25)), (8, ms(25)), (5, ms(30))] {
-            let mut schedule = Schedule::new(start + ms(3000));
-            schedule.rearm_at(start);
+            let mut schedule = TimerSchedule::new(start + ms(3000));
+            schedule.plan_rearm_time(start);
             let packet = start + ms(pause);
             schedule.set_deadline(packet + ms(24));
             assert_eq!(
-                schedule.rearm_at(packet),
+                schedule.plan_rearm_time(packet),
                 Some(packet + expected),
                 "{pause}"
             );
@@ -225,16 +231,16 @@ mod tests {
             steps in vec((0..40_u64, option::of(1..4000_u64)), 1..60),
         ) {
             let mut now = Instant::now();
-            let mut schedule = Schedule::new(now);
+            let mut schedule = TimerSchedule::new(now);
             for (passed, moved) in steps {
                 now += ms(passed);
                 if let Some(time) = moved {
                     schedule.set_deadline(now + ms(time));
                 }
                 if now < schedule.deadline {
-                    schedule.rearm_at(now);
+                    schedule.plan_rearm_time(now);
                     let slack = moved.map_or(ms(8), |time| (ms(time) / 4).clamp(ms(1), ms(8)));
-                    let armed_at = schedule.armed_at.unwrap();
+                    let armed_at = schedule.armed_fire_time.unwrap();
                     prop_assert!(now < armed_at && armed_at <= schedule.deadline + slack);
                 }
             }
@@ -269,10 +275,10 @@ mod tests {
     #[tokio::test]
     async fn falls_back_to_tokio_timers_at_timerfd_limit() {
         let (runtime, now) = (TimerFdRuntime::new(), Instant::now());
-        let mut timers: Vec<_> = std::iter::from_fn(|| runtime.new_timerfd(now)).collect();
+        let mut timers: Vec<_> = std::iter::from_fn(|| runtime.try_create_timerfd(now)).collect();
         assert_eq!(timers.len(), MAX_TIMERFDS);
         wait_for_timer(runtime.new_timer(now + ms(5))).await;
         timers.pop();
-        assert!(runtime.new_timerfd(now).is_some());
+        assert!(runtime.try_create_timerfd(now).is_some());
     }
 }

@@ -1,8 +1,9 @@
 //! Relaying: packets between two nodes that cannot reach each other go through a third.
 //!
-//! [`Paths`] decides, [`super::tunnel`] diverts and injects packets, and this module connects them
-//! to the links. Each link has a relay stream, opened at its first frame. A relay names the origin
-//! of a frame by the authenticated link that it came on, and cannot read the packets in it.
+//! [`PeerPaths`] chooses the relay, [`super::tunnel`] diverts and injects packets, and this module
+//! connects them to the links. Each link has a relay stream, opened at its first frame. A relay
+//! names the origin of a frame by the authenticated link that it came on, and cannot read the
+//! packets in it.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -18,47 +19,47 @@ use bytes::Bytes;
 use quinn::RecvStream;
 
 use super::{
-    Core, Link, OutboundLink,
-    inbound::invalid_data,
-    stream::{FrameDecoder, RELAY_STREAM},
-    tunnel::{Packet, Route},
+    ClusterCore, Link, OutboundLink,
+    inbound::invalid_data_error,
+    stream::{FrameDecoder, RELAY_STREAM_KIND},
+    tunnel::{RelayRoute, RelayedPacket},
     udp_socket::QuicSocket,
 };
 use crate::{
     aligned_timer,
     proto::{
-        Hop, Lifecycle, LinkId, LinkSample, PathAction, Paths, PeerSample, RelayBody, RelayFrame,
-        path_probe,
+        LinkCounters, LinkId, NodeLifecycle, PathAction, PeerLinkSnapshot, PeerPaths, RelayBody,
+        RelayFrame, RelayHop, path_probe,
     },
 };
 
 /// Maximum bytes of frames queued for one link. The oldest are dropped, and QUIC retransmits them.
-pub(super) const QUEUE_CAPACITY: usize = 2 << 20;
+pub(super) const RELAY_QUEUE_BYTES: usize = 2 << 20;
 /// Maximum bytes read from a stream at once.
-const READ_SIZE: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// Relaying state of this node.
-pub(crate) struct Relay {
+pub(crate) struct PacketRelay {
     socket: Arc<QuicSocket>,
-    paths: Mutex<Paths>,
-    /// Derives an unguessable token for each peer's direct probes.
-    tokens: RandomState,
+    peer_paths: Mutex<PeerPaths>,
+    /// Hasher that derives an unguessable token for the direct probes of each peer.
+    probe_token_hasher: RandomState,
     forwarded_bytes: AtomicU64,
 }
 
-impl Relay {
+impl PacketRelay {
     pub(super) fn new(socket: Arc<QuicSocket>) -> Self {
         Self {
             socket,
-            paths: Mutex::default(),
-            tokens: RandomState::new(),
+            peer_paths: Mutex::default(),
+            probe_token_hasher: RandomState::new(),
             forwarded_bytes: AtomicU64::new(0),
         }
     }
 
     /// Returns the node through which packets for `peer` go, if any.
-    pub(crate) fn via(&self, peer: &str) -> Option<Arc<str>> {
-        self.paths().via(peer).cloned()
+    pub(crate) fn relay_node_for(&self, peer: &str) -> Option<Arc<str>> {
+        self.peer_paths().relay_node_for(peer).cloned()
     }
 
     /// Returns the bytes of packets that this node has passed on between others.
@@ -66,83 +67,95 @@ impl Relay {
         self.forwarded_bytes.load(Relaxed)
     }
 
-    fn paths(&self) -> MutexGuard<'_, Paths> {
-        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
+    fn peer_paths(&self) -> MutexGuard<'_, PeerPaths> {
+        self.peer_paths
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn token(&self, peer: &str) -> u64 {
-        self.tokens.hash_one(peer)
+    fn probe_token(&self, peer: &str) -> u64 {
+        self.probe_token_hasher.hash_one(peer)
     }
 }
 
 /// Runs a round of path selection on each aligned tick, until the cluster stops.
-pub(crate) async fn select_paths(core: Arc<Core>) {
-    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK);
+pub(crate) async fn run_path_selection_loop(core: Arc<ClusterCore>) {
+    let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK_INTERVAL);
     let mut probed = Vec::new();
-    while core.stop.run_until_cancelled(ticks.tick()).await.is_some() {
-        run_round(&core, &mut probed);
+    while core
+        .shutdown_token
+        .run_until_cancelled(ticks.tick())
+        .await
+        .is_some()
+    {
+        run_path_selection_round(&core, &mut probed);
     }
 }
 
-/// Runs one round. `probed` holds the peers with a direct probe in flight.
-fn run_round(core: &Core, probed: &mut Vec<Arc<str>>) {
-    let (relay, peers) = (&core.relay, sample_peers(core));
-    let tunnel = &relay.socket.tunnel;
-    let mut paths = relay.paths();
+/// Runs one round of path selection: evaluates the probe replies, updates the routes, and sends new
+/// probes. `probed` holds the peers with a direct probe in flight.
+fn run_path_selection_round(core: &ClusterCore, probed: &mut Vec<Arc<str>>) {
+    let (relay, peers) = (&core.packet_relay, collect_peer_link_states(core));
+    let tunnel = &relay.socket.relay_tunnel;
+    let mut paths = relay.peer_paths();
     for peer in probed.drain(..) {
-        if tunnel.has_reply(relay.token(&peer)) {
+        if tunnel.has_probe_reply(relay.probe_token(&peer)) {
             paths.on_direct_reply(&peer);
         }
     }
     let actions = paths.tick(&peers);
-    let routes = paths.impaired().map(|(peer, address)| {
-        let link = paths.via(peer).and_then(|via| core.link_to_peer(via));
-        let queue = link.map(|link| link.relay_queue.clone());
-        Route::new(peer.clone(), address, direct_mtu(core, address), queue)
+    let routes = paths.relayed_or_suspected_peers().map(|(peer, address)| {
+        let link = paths
+            .relay_node_for(peer)
+            .and_then(|via| core.link_to_peer(via));
+        let queue = link.map(|link| link.relay_frame_queue.clone());
+        RelayRoute::new(peer.clone(), address, direct_path_mtu(core, address), queue)
     });
     tunnel.set_routes(routes.collect());
     drop(paths);
     let direct = actions.iter();
     let direct = direct.filter(|(_, action)| matches!(action, PathAction::ProbeDirect(_)));
     probed.extend(direct.map(|(peer, _)| peer.clone()));
-    tunnel.expect_replies(probed.iter().map(|peer| relay.token(peer)));
+    tunnel.expect_probe_replies(probed.iter().map(|peer| relay.probe_token(peer)));
     for (peer, action) in actions {
-        execute(core, &peer, action);
+        execute_path_action(core, &peer, action);
     }
 }
 
-/// Returns the live peers whose address family the socket has.
-fn sample_peers(core: &Core) -> Vec<PeerSample> {
-    let peers = core.node().peers();
+/// Returns the link state of each live peer that this node's socket can address (IPv4 or IPv6).
+fn collect_peer_link_states(core: &ClusterCore) -> Vec<PeerLinkSnapshot> {
+    let peers = core.state_machine().peer_snapshots();
     let samples = peers.into_iter().filter_map(|peer| {
-        let link = core.link_to_slot(peer.slot?);
+        let link = core.link_to_peer_slot(peer.peer_mask_bit_index?);
         // A link that was dialed by a seed's address accepts packets only from there.
         let dialed = link.as_ref().map(|link| link.connection.remote_address());
-        Some(PeerSample {
+        Some(PeerLinkSnapshot {
             address: core
-                .relay
+                .packet_relay
                 .socket
-                .to_socket_family(dialed.unwrap_or(peer.address))?,
+                .map_to_own_address_family(dialed.unwrap_or(peer.address))?,
             name: peer.name,
-            is_draining: peer.lifecycle == Lifecycle::Draining,
-            link: link.as_deref().map(sample_link),
+            is_draining: peer.lifecycle == NodeLifecycle::Draining,
+            link: link.as_deref().map(read_link_counters),
         })
     });
     samples.collect()
 }
 
-fn sample_link(link: &OutboundLink) -> LinkSample {
+fn read_link_counters(link: &OutboundLink) -> LinkCounters {
     let stats = link.connection.stats();
-    LinkSample {
+    LinkCounters {
         id: link.id,
-        sent: stats.frame_tx.stream + stats.frame_tx.ping + stats.frame_tx.immediate_ack,
-        acks: stats.frame_rx.acks,
+        sent_frame_count: stats.frame_tx.stream
+            + stats.frame_tx.ping
+            + stats.frame_tx.immediate_ack,
+        received_ack_count: stats.frame_rx.acks,
     }
 }
 
 /// Returns the largest UDP payload that the direct path to `address` is known to carry.
-fn direct_mtu(core: &Core, address: SocketAddr) -> usize {
-    let links = core.read_links();
+fn direct_path_mtu(core: &ClusterCore, address: SocketAddr) -> usize {
+    let links = core.read_lock_links();
     let connections = links.by_id.values().map(|link| match link {
         Link::Outbound(link) => &link.connection,
         Link::Inbound(connection) => connection,
@@ -152,74 +165,88 @@ fn direct_mtu(core: &Core, address: SocketAddr) -> usize {
     mtus.fold(path_probe::PROBE_LEN, usize::max)
 }
 
-fn execute(core: &Core, peer: &str, action: PathAction) {
-    let node = &*core.config.node;
+fn execute_path_action(core: &ClusterCore, peer: &str, action: PathAction) {
+    let node = &*core.config.node_name;
     match action {
         PathAction::ProbeDirect(address) => {
-            let probe = path_probe::encode(core.relay.token(peer));
-            core.relay.socket.send_direct(address, &probe);
+            let probe = path_probe::encode_probe(core.packet_relay.probe_token(peer));
+            core.packet_relay.socket.send_direct(address, &probe);
         }
-        PathAction::ProbeVia(via) => send(core, &via, Hop::ToRelay, peer, RelayBody::Probe),
-        PathAction::Relayed(via) => tracing::warn!(%node, %peer, %via,
+        PathAction::ProbeViaRelay(via) => {
+            send_relay_frame(core, &via, RelayHop::ToRelay, peer, RelayBody::Probe)
+        }
+        PathAction::RelayingStarted(via) => tracing::warn!(%node, %peer, %via,
             "relaying started: UDP does not pass both ways between this node and the peer; \
              check firewalls and network policies"),
-        PathAction::Switched(via) => tracing::info!(%node, %peer, %via, "relay replaced"),
-        PathAction::Healed => {
+        PathAction::RelaySwitched(via) => tracing::info!(%node, %peer, %via, "relay replaced"),
+        PathAction::DirectPathRestored => {
             tracing::info!(%node, %peer, "relaying stopped: the direct path works again");
         }
-        PathAction::Unreachable => {
+        PathAction::PeerUnreachable => {
             tracing::info!(%node, %peer, "relaying stopped: no other node reaches the peer");
         }
     }
 }
 
 /// Queues a frame on the link to `to`, if there is one.
-fn send(core: &Core, to: &str, hop: Hop, peer: &str, body: RelayBody<'_>) {
+fn send_relay_frame(
+    core: &ClusterCore,
+    to: &str,
+    hop: RelayHop,
+    origin_or_destination: &str,
+    body: RelayBody<'_>,
+) {
     if let Some(link) = core.link_to_peer(to) {
-        let frame = RelayFrame { hop, peer, body };
-        link.relay_queue.push(frame.encode().into());
+        let frame = RelayFrame {
+            hop,
+            origin_or_destination,
+            body,
+        };
+        link.relay_frame_queue.push(frame.encode().into());
     }
 }
 
 /// Writes a link's relay stream. Never returns before the link closes.
-pub(super) async fn write(link: Arc<OutboundLink>) -> io::Result<()> {
+pub(super) async fn write_relay_stream(link: Arc<OutboundLink>) -> io::Result<()> {
     // A peer of an earlier version stops the stream, and is still a peer.
-    let _ = write_queue(&link).await;
-    link.relay_queue.close();
+    let _ = write_queued_frames(&link).await;
+    link.relay_frame_queue.close();
     std::future::pending().await
 }
 
-async fn write_queue(link: &OutboundLink) -> io::Result<()> {
-    let Some(first) = link.relay_queue.next().await else {
+async fn write_queued_frames(link: &OutboundLink) -> io::Result<()> {
+    let Some(first) = link.relay_frame_queue.wait_for_chunk().await else {
         return Ok(());
     };
     let mut stream = link.connection.open_uni().await?;
-    stream.write_all(&[RELAY_STREAM]).await?;
+    stream.write_all(&[RELAY_STREAM_KIND]).await?;
     stream.write_chunk(first).await?;
-    while let Some(frames) = link.relay_queue.next().await {
+    while let Some(frames) = link.relay_frame_queue.wait_for_chunk().await {
         stream.write_chunk(frames).await?;
     }
     Ok(())
 }
 
 /// Reads the relay stream of the link `id` from the peer `sender`.
-pub(super) async fn read(
-    core: &Core,
+pub(super) async fn read_relay_stream(
+    core: &ClusterCore,
     id: LinkId,
     sender: &Arc<str>,
     mut stream: RecvStream,
 ) -> io::Result<()> {
-    let local_ip = match core.link(id) {
+    let local_ip = match core.link_by_id(id) {
         Some(Link::Inbound(connection)) => connection.local_ip(),
         _ => None,
     };
     let mut frames = FrameDecoder::default();
-    while let Some(chunk) = stream.read_chunk(READ_SIZE, true).await? {
+    while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         frames.push(&chunk.bytes);
-        while let Some(bytes) = frames.next().map_err(invalid_data)? {
+        while let Some(bytes) = frames.next_frame().map_err(invalid_data_error)? {
             match RelayFrame::decode(&bytes) {
-                Some(frame) if frame.hop == Hop::ToRelay => forward(core, sender, frame),
-                Some(frame) => accept(core, sender, frame, &bytes, local_ip),
+                Some(frame) if frame.hop == RelayHop::ToRelay => {
+                    forward_relay_frame(core, sender, frame)
+                }
+                Some(frame) => handle_relayed_frame(core, sender, frame, &bytes, local_ip),
                 None => {}
             }
         }
@@ -227,49 +254,60 @@ pub(super) async fn read(
     Ok(())
 }
 
-/// Passes a frame on to its destination, if both of its ends are reached directly.
-fn forward(core: &Core, origin: &str, frame: RelayFrame<'_>) {
-    let relay = &core.relay;
-    let paths = relay.paths();
-    if paths.is_relayed(origin) || paths.is_relayed(frame.peer) {
+/// Passes a relay frame on to its destination, if this node reaches both its origin and its
+/// destination directly.
+fn forward_relay_frame(core: &ClusterCore, origin: &str, frame: RelayFrame<'_>) {
+    let relay = &core.packet_relay;
+    let paths = relay.peer_paths();
+    if paths.is_relayed(origin) || paths.is_relayed(frame.origin_or_destination) {
         return;
     }
     drop(paths);
     if let RelayBody::Packets { bytes, .. } = frame.body {
         relay.forwarded_bytes.fetch_add(bytes.len() as u64, Relaxed);
     }
-    send(core, frame.peer, Hop::FromRelay, origin, frame.body);
+    send_relay_frame(
+        core,
+        frame.origin_or_destination,
+        RelayHop::FromRelay,
+        origin,
+        frame.body,
+    );
 }
 
-/// Handles a frame for this node. `encoded` holds the bytes that it borrows.
-fn accept(
-    core: &Core,
+/// Handles a frame that a relay passed on to this node. `encoded` is the buffer that `frame`
+/// borrows from.
+fn handle_relayed_frame(
+    core: &ClusterCore,
     via: &Arc<str>,
     frame: RelayFrame<'_>,
     encoded: &Bytes,
     local_ip: Option<IpAddr>,
 ) {
-    let (relay, origin) = (&core.relay, frame.peer);
+    let (relay, origin) = (&core.packet_relay, frame.origin_or_destination);
     match frame.body {
         RelayBody::Probe => {
-            if relay.paths().contains(origin) {
-                send(core, via, Hop::ToRelay, origin, RelayBody::Reply);
+            if relay.peer_paths().contains_peer(origin) {
+                send_relay_frame(core, via, RelayHop::ToRelay, origin, RelayBody::ProbeReply);
             }
         }
-        RelayBody::Reply => relay.paths().on_relayed_reply(origin, via),
+        RelayBody::ProbeReply => relay.peer_paths().on_relayed_reply(origin, via),
         RelayBody::Packets {
             segment_size,
             bytes,
         } => {
-            let Some(source) = relay.paths().on_relayed_packets(origin) else {
+            let Some(source) = relay.peer_paths().on_relayed_packets(origin) else {
                 return;
             };
             let payloads = bytes.chunks(segment_size.get().into());
-            relay.socket.tunnel.inject(payloads.map(|payload| Packet {
-                source,
-                local_ip,
-                payload: encoded.slice_ref(payload),
-            }));
+            relay
+                .socket
+                .relay_tunnel
+                .queue_incoming_packets(payloads.map(|payload| RelayedPacket {
+                    source,
+                    local_ip,
+                    payload: encoded.slice_ref(payload),
+                }));
         }
     }
 }

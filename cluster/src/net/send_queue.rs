@@ -19,15 +19,15 @@ const MAX_CHUNK_BYTES: usize = 64 << 10;
 pub(crate) struct SendQueue {
     max_bytes: usize,
     state: Mutex<QueueState>,
-    pushed: Notify,
+    push_notify: Notify,
 }
 
 #[derive(Debug, Default)]
 struct QueueState {
     frames: VecDeque<Bytes>,
-    bytes: usize,
+    queued_bytes: usize,
     /// Whether new frames are rejected.
-    closed: bool,
+    is_closed: bool,
 }
 
 impl SendQueue {
@@ -36,65 +36,66 @@ impl SendQueue {
         Self {
             max_bytes,
             state: Mutex::default(),
-            pushed: Notify::new(),
+            push_notify: Notify::new(),
         }
     }
 
     /// Queues a frame. Returns the number of frames dropped.
     pub(crate) fn push(&self, frame: Bytes) -> u64 {
         let mut state = self.lock();
-        if state.closed {
+        if state.is_closed {
             return 1;
         }
         let first = state.frames.is_empty();
-        state.bytes += frame.len();
+        state.queued_bytes += frame.len();
         state.frames.push_back(frame);
         let mut dropped = 0;
-        while state.bytes > self.max_bytes && state.frames.len() > 1 {
+        while state.queued_bytes > self.max_bytes && state.frames.len() > 1 {
             if let Some(oldest) = state.frames.pop_front() {
-                state.bytes -= oldest.len();
+                state.queued_bytes -= oldest.len();
                 dropped += 1;
             }
         }
         drop(state);
         if first {
-            self.pushed.notify_one();
+            self.push_notify.notify_one();
         }
         dropped
     }
 
     /// Rejects further frames. Queued frames are still sent.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
-        self.pushed.notify_one();
+        self.lock().is_closed = true;
+        self.push_notify.notify_one();
     }
 
     /// Waits for queued frames and returns them as one chunk of up to `MAX_CHUNK_BYTES`. Returns
     /// `None` once the queue is closed and empty. Cancel-safe.
-    pub(crate) async fn next(&self) -> Option<Bytes> {
+    pub(crate) async fn wait_for_chunk(&self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.take_chunk() {
                 return Some(chunk);
             }
-            if self.lock().closed {
+            if self.lock().is_closed {
                 return None;
             }
-            self.pushed.notified().await;
+            self.push_notify.notified().await;
         }
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.lock().bytes
+        self.lock().queued_bytes
     }
 
     fn take_chunk(&self) -> Option<Bytes> {
         let mut state = self.lock();
         let first = state.frames.pop_front()?;
-        state.bytes -= first.len();
+        state.queued_bytes -= first.len();
         if first.len() >= MAX_CHUNK_BYTES || state.frames.is_empty() {
             return Some(first);
         }
-        let mut chunk = BytesMut::with_capacity(MAX_CHUNK_BYTES.min(first.len() + state.bytes));
+        let mut chunk =
+            BytesMut::with_capacity(MAX_CHUNK_BYTES.min(first.len() + state.queued_bytes));
         chunk.extend_from_slice(&first);
         while let Some(next) = state.frames.front() {
             if chunk.len() + next.len() > MAX_CHUNK_BYTES {
@@ -102,7 +103,7 @@ impl SendQueue {
             }
             chunk.extend_from_slice(next);
             let len = next.len();
-            state.bytes -= len;
+            state.queued_bytes -= len;
             state.frames.pop_front();
         }
         Some(chunk.freeze())
@@ -123,7 +124,7 @@ mod tests {
         for frame in ["a", "b", "c"] {
             assert_eq!(queue.push(Bytes::from(frame)), 0);
         }
-        assert_eq!(queue.next().await.unwrap(), "abc");
+        assert_eq!(queue.wait_for_chunk().await.unwrap(), "abc");
         assert_eq!(queue.queued_bytes(), 0);
     }
 
@@ -136,7 +137,7 @@ mod tests {
         assert_eq!(queue.push(Bytes::from("cccc")), 1);
         // A frame larger than the limit is still sent, alone.
         assert_eq!(queue.push(Bytes::from("dddddddddddddddd")), 2);
-        assert_eq!(queue.next().await.unwrap(), "dddddddddddddddd");
+        assert_eq!(queue.wait_for_chunk().await.unwrap(), "dddddddddddddddd");
     }
 
     #[tokio::test]
@@ -145,8 +146,8 @@ mod tests {
         queue.push(Bytes::from("a"));
         queue.close();
         assert_eq!(queue.push(Bytes::from("b")), 1);
-        assert_eq!(queue.next().await.unwrap(), "a");
-        assert_eq!(queue.next().await, None);
+        assert_eq!(queue.wait_for_chunk().await.unwrap(), "a");
+        assert_eq!(queue.wait_for_chunk().await, None);
     }
 
     #[tokio::test]
@@ -154,7 +155,7 @@ mod tests {
         let queue = std::sync::Arc::new(SendQueue::new(10));
         let writer = tokio::spawn({
             let queue = queue.clone();
-            async move { queue.next().await }
+            async move { queue.wait_for_chunk().await }
         });
         tokio::task::yield_now().await;
         queue.push(Bytes::from("a"));

@@ -4,20 +4,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use tidings_codec::Encode;
 
 /// First byte of a unidirectional stream of control frames.
-pub(super) const CONTROL_STREAM: u8 = 1;
-/// First byte of a unidirectional stream of forwards.
-pub(super) const FORWARD_STREAM: u8 = 2;
+pub(super) const CONTROL_STREAM_KIND: u8 = 1;
+/// First byte of a unidirectional stream of forwarded application frames.
+pub(super) const FORWARDED_FRAMES_STREAM_KIND: u8 = 2;
 /// First byte of a unidirectional stream with one gossip message.
-pub(super) const GOSSIP_STREAM: u8 = 3;
+pub(super) const GOSSIP_STREAM_KIND: u8 = 3;
 /// First byte of a unidirectional stream of extension frames.
-pub(super) const EXTENSION_STREAM: u8 = 4;
+pub(super) const EXTENSION_STREAM_KIND: u8 = 4;
 /// First byte of a unidirectional stream of relayed frames.
-pub(super) const RELAY_STREAM: u8 = 5;
+pub(super) const RELAY_STREAM_KIND: u8 = 5;
 /// First byte of a bidirectional stream with one request and its response.
-pub(super) const REQUEST_STREAM: u8 = 1;
+pub(super) const REQUEST_STREAM_KIND: u8 = 1;
 /// First byte of a client tunnel: a length-prefixed head and its reply, then client data in both
 /// directions.
-pub(super) const TUNNEL_STREAM: u8 = 2;
+pub(super) const TUNNEL_STREAM_KIND: u8 = 2;
 
 /// Maximum frame size. Payloads of the daemon's API are far smaller.
 pub(super) const MAX_FRAME_BYTES: usize = 32 << 20;
@@ -44,7 +44,7 @@ impl FrameDecoder {
     }
 
     /// Returns the next complete frame, if any.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, FrameTooLong> {
+    pub(super) fn next_frame(&mut self) -> Result<Option<Bytes>, FrameTooLong> {
         let Some(head) = self.0.first_chunk::<4>() else {
             return Ok(None);
         };
@@ -61,16 +61,16 @@ impl FrameDecoder {
 }
 
 /// Returns `frame` prefixed with its length.
-pub fn length_prefixed(frame: &[u8]) -> Bytes {
+pub fn encode_length_prefixed(frame: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(4 + frame.len());
-    bytes.put_prefixed::<u32>(frame);
+    bytes.put_length_prefixed::<u32>(frame);
     bytes.freeze()
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
@@ -80,11 +80,11 @@ mod tests {
             frames in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..50), 0..8),
             step in 1..40_usize,
         ) {
-            let encoded: Vec<u8> = frames.iter().flat_map(|frame| length_prefixed(frame)).collect();
+            let encoded: Vec<u8> = frames.iter().flat_map(|frame| encode_length_prefixed(frame)).collect();
             let (mut decoder, mut found) = (FrameDecoder::default(), Vec::new());
             for chunk in encoded.chunks(step) {
                 decoder.push(chunk);
-                while let Some(frame) = decoder.next().unwrap() {
+                while let Some(frame) = decoder.next_frame().unwrap() {
                     found.push(frame.to_vec());
                 }
             }
@@ -93,13 +93,13 @@ mod tests {
 
         #[test]
         fn decoding_uses_bounded_memory(
-            bytes in mutated(proptest::collection::vec(any::<u8>(), 0..50)
-                .prop_map(|frame| length_prefixed(&frame).into())),
+            bytes in with_random_mutations(proptest::collection::vec(any::<u8>(), 0..50)
+                .prop_map(|frame| encode_length_prefixed(&frame).into())),
         ) {
             assert_memory_bound(40, &bytes, || {
                 let mut decoder = FrameDecoder::default();
                 decoder.push(&bytes);
-                std::iter::from_fn(|| decoder.next().ok()?).collect::<Vec<_>>()
+                std::iter::from_fn(|| decoder.next_frame().ok()?).collect::<Vec<_>>()
             });
         }
     }
@@ -108,11 +108,11 @@ mod tests {
     fn oversized_frame_is_rejected() {
         let mut decoder = FrameDecoder::default();
         decoder.push(&[0xff; 8]);
-        assert!(decoder.next().is_err());
+        assert!(decoder.next_frame().is_err());
     }
 
     #[test]
     fn encoding_is_stable() {
-        assert_eq!(&length_prefixed(b"ab")[..], b"\0\0\0\x02ab");
+        assert_eq!(&encode_length_prefixed(b"ab")[..], b"\0\0\0\x02ab");
     }
 }

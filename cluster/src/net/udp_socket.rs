@@ -31,10 +31,10 @@ pub(crate) struct QuicSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// Whether a send has failed because the kernel's buffer is full.
-    is_full: AtomicBool,
+    is_send_buffer_full: AtomicBool,
     is_ipv6: bool,
-    /// Packets that go through a relay instead.
-    pub(super) tunnel: RelayTunnel,
+    /// Diverts outgoing packets to relays, and holds the packets that arrived through them.
+    pub(super) relay_tunnel: RelayTunnel,
 }
 
 impl QuicSocket {
@@ -45,14 +45,14 @@ impl QuicSocket {
             is_ipv6: socket.local_addr()?.is_ipv6(),
             socket: register_fd(socket, Interest::READABLE)?,
             state,
-            is_full: AtomicBool::new(false),
-            tunnel: RelayTunnel::default(),
+            is_send_buffer_full: AtomicBool::new(false),
+            relay_tunnel: RelayTunnel::default(),
         }))
     }
 
     /// Converts an address to this socket's family, or returns `None` if the socket cannot reach
     /// it.
-    pub(super) fn to_socket_family(&self, address: SocketAddr) -> Option<SocketAddr> {
+    pub(super) fn map_to_own_address_family(&self, address: SocketAddr) -> Option<SocketAddr> {
         match (address, self.is_ipv6) {
             (SocketAddr::V4(v4), true) => Some((v4.ip().to_ipv6_mapped(), v4.port()).into()),
             (SocketAddr::V6(_), false) => None,
@@ -95,14 +95,14 @@ impl AsyncUdpSocket for QuicSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.tunnel.divert(transmit) {
+        if self.relay_tunnel.divert_to_relay(transmit) {
             return Ok(());
         }
         let sent = self.state.send(self.socket.get_ref().into(), transmit);
         if let Err(error) = &sent
             && error.kind() == io::ErrorKind::WouldBlock
         {
-            self.is_full.store(true, Relaxed);
+            self.is_send_buffer_full.store(true, Relaxed);
         }
         sent
     }
@@ -113,12 +113,12 @@ impl AsyncUdpSocket for QuicSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        if let Some(count) = self.tunnel.receive(buffers, meta) {
+        if let Some(count) = self.relay_tunnel.try_receive_packets(buffers, meta) {
             return Poll::Ready(Ok(count));
         }
         loop {
             let Poll::Ready(ready) = self.socket.poll_read_ready(cx) else {
-                return self.tunnel.poll_receive(cx, buffers, meta).map(Ok);
+                return self.relay_tunnel.poll_receive(cx, buffers, meta).map(Ok);
             };
             let mut ready = ready?;
             let socket = self.socket.get_ref().into();
@@ -129,7 +129,8 @@ impl AsyncUdpSocket for QuicSocket {
                     if cfg!(target_os = "linux") && count < buffers.len() {
                         ready.clear_ready();
                     }
-                    self.tunnel.inspect(buffers, &meta[..count]);
+                    self.relay_tunnel
+                        .record_probe_replies(buffers, &meta[..count]);
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) => {
@@ -171,7 +172,7 @@ struct WritablePoller {
 
 impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.socket.is_full.load(Relaxed) {
+        if self.socket.is_send_buffer_full.load(Relaxed) {
             if self.writable_fd.is_none() {
                 let socket = self.socket.socket.get_ref().try_clone();
                 self.writable_fd = socket
@@ -187,7 +188,7 @@ impl UdpPoller for WritablePoller {
                     return Poll::Pending;
                 }
             }
-            self.socket.is_full.store(false, Relaxed);
+            self.socket.is_send_buffer_full.store(false, Relaxed);
         }
         self.writable_fd = None;
         Poll::Ready(Ok(()))
@@ -202,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    fn socket() -> UdpSocket {
+    fn bind_test_socket() -> UdpSocket {
         UdpSocket::bind("127.0.0.1:0").expect("a loopback port is free")
     }
 
@@ -233,8 +234,8 @@ mod tests {
     #[tokio::test]
     async fn every_datagram_wakes_reader() {
         let (ours, peer) = (
-            QuicSocket::new(socket()).expect("the socket can be wrapped"),
-            socket(),
+            QuicSocket::new(bind_test_socket()).expect("the socket can be wrapped"),
+            bind_test_socket(),
         );
         let address = ours.local_addr().expect("the socket is bound");
         for round in [1_usize, 3, 1] {
@@ -261,13 +262,14 @@ mod tests {
         }
     }
 
-    /// Loopback never fills the send buffer, so the test only sets the flag.
+    /// Checks the socket's epoll registration. Loopback never fills the send buffer, so the test
+    /// sets `is_send_buffer_full` itself.
     #[tokio::test]
     async fn registers_for_writable_only_while_buffer_is_full() {
-        let ours = QuicSocket::new(socket()).expect("the socket can be wrapped");
+        let ours = QuicSocket::new(bind_test_socket()).expect("the socket can be wrapped");
         let mut poller = ours.clone().create_io_poller();
         assert!(!is_registered_for_writable(ours.socket.get_ref()));
-        ours.is_full.store(true, Relaxed);
+        ours.is_send_buffer_full.store(true, Relaxed);
         let first = poll_fn(|cx| Poll::Ready(poller.as_mut().poll_writable(cx)));
         assert!(first.await.is_pending());
         assert!(is_registered_for_writable(ours.socket.get_ref()));
@@ -277,6 +279,6 @@ mod tests {
             .expect("the poller is woken")
             .expect("polling succeeds");
         assert!(!is_registered_for_writable(ours.socket.get_ref()));
-        assert!(!ours.is_full.load(Relaxed));
+        assert!(!ours.is_send_buffer_full.load(Relaxed));
     }
 }

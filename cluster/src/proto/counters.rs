@@ -17,258 +17,289 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::rules::{Rule, Rules};
-use super::wire::{ControlFrame, MAX_ENTRIES_PER_FRAME, ReportEntry};
-use crate::hash::{mix64, stable_hash};
+use super::rules::{EnabledRules, Rule};
+use super::wire::{ControlFrame, CounterReportEntry, MAX_COUNTERS_PER_FRAME};
+use crate::hash::{splitmix64_finalize, stable_hash};
 use owned::OwnedCounters;
+pub(crate) use parts::AmountWithTtl;
 use parts::ExpiringAmount;
-pub(crate) use parts::MAX_PARTS;
-pub(crate) use parts::TtlAmount;
+pub(crate) use parts::MAX_AMOUNTS_PER_COUNTER;
 use table::ExpiringMap;
 
-/// Maximum key length. Longer keys are not exchanged.
+/// Maximum length of a counter key. Counters with longer keys are not shared with other nodes.
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
 /// Maximum number of keys that a node counts, and of keys that it owns. The earliest to expire are
 /// evicted first.
-const MAX_KEYS: usize = 1 << 18;
-const EXCHANGE_INTERVAL_MS: u64 = 100;
-/// Time after a change of owners during which no answers are sent. All nodes must first learn of
-/// the change and report to the new owners, or the sums would briefly be too low.
+const MAX_COUNTER_KEYS: usize = 1 << 18;
+const COUNT_EXCHANGE_INTERVAL_MS: u64 = 100;
+/// Time after a change of the counters' owner nodes during which owners send no sums. All nodes
+/// must first learn of the change and report to the new owners, or the sums would briefly be too
+/// low.
 const REBALANCE_GRACE_MS: u64 = 1000;
-/// Time for which a withdrawn count is remembered if its original expiry is unknown.
-const WITHDRAWN_TTL_MS: u64 = 600_000;
+/// Time for which a count that was reset to zero is remembered, if its original expiry is unknown.
+const WITHDRAWN_COUNT_TTL_MS: u64 = 600_000;
 
-/// This node's counts, the keys that it owns, and the pending reports and answers.
+/// One node's part of the cluster-wide counters: its own counts, the counters for which it adds up
+/// all nodes' counts as their owner, and the frames waiting to be sent.
 #[derive(Debug)]
-pub(crate) struct Counters {
-    name: Arc<str>,
-    /// Nodes that own keys, with the hashes of their names.
-    owners: Vec<(u64, Arc<str>)>,
-    local: ExpiringMap<LocalCount>,
-    /// Keys of `local` to report at the next exchange.
-    changed: VecDeque<Bytes>,
-    owned: OwnedCounters,
+pub(crate) struct ClusterCounters {
+    node_name: Arc<str>,
+    /// Nodes among which the counter keys are distributed, each with the hash of its name.
+    owner_nodes: Vec<(u64, Arc<str>)>,
+    local_counts: ExpiringMap<LocalCount>,
+    /// Keys of `local_counts` to report to their owners at the next exchange.
+    changed_keys: VecDeque<Bytes>,
+    owned_counters: OwnedCounters,
     /// Pending reports and answers for each linked node.
-    outboxes: BTreeMap<Arc<str>, Outbox>,
-    exchanged_at_ms: u64,
-    /// No answers are sent before this time.
-    grace_until_ms: u64,
-    rules: Rules,
+    outboxes_by_peer: BTreeMap<Arc<str>, PeerCounterOutbox>,
+    last_exchange_at_ms: u64,
+    /// End of the grace period after a change of owners, during which no sums are sent.
+    rebalance_grace_until_ms: u64,
+    enabled_rules: EnabledRules,
 }
 
 /// This node's count for one key.
 #[derive(Debug, Default)]
 struct LocalCount {
-    hash: u64,
-    parts: Vec<ExpiringAmount>,
+    key_hash: u64,
+    expiring_amounts: Vec<ExpiringAmount>,
     /// Name hash of the owner that the count was last reported to.
-    reported_to: Option<u64>,
+    last_reported_owner_hash: Option<u64>,
     /// Whether the next report must request the other nodes' counts.
-    needs_answer: bool,
-    is_queued: bool,
-    /// Name hash of the node whose outbox holds this key. The value is read when the frame is
-    /// built.
-    queued_for: Option<u64>,
+    needs_remote_counts: bool,
+    is_queued_for_report: bool,
+    /// Name hash of the owner whose outbox holds this key. The count itself is read when the frame
+    /// is built.
+    pending_report_owner_hash: Option<u64>,
 }
 
-/// Keys with a pending report or answer on one link.
+/// Counter keys waiting to be sent to one peer: as reports of this node's count, or as answers with
+/// the other nodes' counts.
 #[derive(Debug, Default)]
-struct Outbox {
-    reports: VecDeque<Bytes>,
-    answers: VecDeque<Bytes>,
+struct PeerCounterOutbox {
+    keys_to_report: VecDeque<Bytes>,
+    keys_needing_remote_counts: VecDeque<Bytes>,
 }
 
-impl Counters {
-    pub(crate) fn new(name: Arc<str>, rules: Rules) -> Self {
+impl ClusterCounters {
+    pub(crate) fn new(node_name: Arc<str>, enabled_rules: EnabledRules) -> Self {
         Self {
-            owners: vec![(stable_hash(name.as_bytes()), name.clone())],
-            local: ExpiringMap::new(MAX_KEYS),
-            changed: VecDeque::new(),
-            owned: OwnedCounters::new(MAX_KEYS),
-            outboxes: BTreeMap::new(),
-            exchanged_at_ms: 0,
-            grace_until_ms: 0,
-            name,
-            rules,
+            owner_nodes: vec![(stable_hash(node_name.as_bytes()), node_name.clone())],
+            local_counts: ExpiringMap::new(MAX_COUNTER_KEYS),
+            changed_keys: VecDeque::new(),
+            owned_counters: OwnedCounters::new(MAX_COUNTER_KEYS),
+            outboxes_by_peer: BTreeMap::new(),
+            last_exchange_at_ms: 0,
+            rebalance_grace_until_ms: 0,
+            node_name,
+            enabled_rules,
         }
     }
 
-    /// Returns whether this node neither counts nor owns any key.
+    /// Returns whether this node has no count of its own and owns no counter.
     pub(crate) fn is_empty(&self) -> bool {
-        self.local.is_empty() && self.owned.is_empty()
+        self.local_counts.is_empty() && self.owned_counters.is_empty()
     }
 
     /// Sets this node's count for a key. Empty `parts` withdraw the count; the withdrawal is
     /// remembered for as long as another node may hold an earlier report.
-    pub(crate) fn set_count(&mut self, key: Bytes, parts: &[TtlAmount], now_ms: u64) {
+    pub(crate) fn set_local_count(&mut self, key: Bytes, parts: &[AmountWithTtl], now_ms: u64) {
         if key.len() > MAX_KEY_BYTES {
             return;
         }
-        let parts = parts::to_absolute(parts, now_ms);
-        let previous_expiry_ms = match self.local.expires_at_ms(&key) {
-            Some(expires_at_ms) if self.rules.is_enabled(Rule::RememberWithdrawn) => expires_at_ms,
-            Some(_) => now_ms + 2 * EXCHANGE_INTERVAL_MS,
-            None if parts.is_empty() => now_ms + WITHDRAWN_TTL_MS,
+        let parts = parts::ttls_to_expiry_times(parts, now_ms);
+        let previous_expiry_ms = match self.local_counts.expires_at_ms(&key) {
+            Some(expires_at_ms) if self.enabled_rules.is_enabled(Rule::RememberZeroedCounts) => {
+                expires_at_ms
+            }
+            Some(_) => now_ms + 2 * COUNT_EXCHANGE_INTERVAL_MS,
+            None if parts.is_empty() => now_ms + WITHDRAWN_COUNT_TTL_MS,
             None => 0,
         };
-        let expires_at_ms = parts::last_expiry_ms(&parts)
+        let expires_at_ms = parts::latest_expiry_time_ms(&parts)
             .unwrap_or_default()
             .max(previous_expiry_ms);
-        let hash = stable_hash(&key);
-        let local = self.local.entry(key.clone(), expires_at_ms, || LocalCount {
-            hash,
-            needs_answer: true,
-            ..LocalCount::default()
-        });
-        local.parts = parts;
-        if !local.is_queued {
-            local.is_queued = true;
-            self.changed.push_back(key);
+        let key_hash = stable_hash(&key);
+        let local = self
+            .local_counts
+            .upsert_with_expiry(key.clone(), expires_at_ms, || LocalCount {
+                key_hash,
+                needs_remote_counts: true,
+                ..LocalCount::default()
+            });
+        local.expiring_amounts = parts;
+        if !local.is_queued_for_report {
+            local.is_queued_for_report = true;
+            self.changed_keys.push_back(key);
         }
     }
 
     /// Sets the nodes that own keys, which must not be empty. Keys whose owner changed are reported
     /// to the new owner.
     pub(crate) fn set_owners(&mut self, owners: BTreeSet<Arc<str>>, now_ms: u64) {
-        if self.owners.iter().map(|it| &it.1).eq(owners.iter()) {
+        if self.owner_nodes.iter().map(|it| &it.1).eq(owners.iter()) {
             return;
         }
-        self.owners = owners
+        self.owner_nodes = owners
             .into_iter()
             .map(|name| (stable_hash(name.as_bytes()), name))
             .collect();
-        if self.rules.is_enabled(Rule::ReportToNewOwner) {
-            let owners = &self.owners;
-            let moved = |local: &LocalCount| local.reported_to != Some(owner(owners, local.hash).0);
-            queue_reports(&mut self.local, &mut self.changed, moved);
+        if self.enabled_rules.is_enabled(Rule::ReportCountToNewOwner) {
+            let owners = &self.owner_nodes;
+            let moved = |local: &LocalCount| {
+                local.last_reported_owner_hash != Some(owner_of_key(owners, local.key_hash).0)
+            };
+            queue_count_reports(&mut self.local_counts, &mut self.changed_keys, moved);
         }
-        self.owned.mark_all_for_answer(None);
-        self.grace_until_ms = now_ms + REBALANCE_GRACE_MS;
+        self.owned_counters.schedule_resending_all_counts(None);
+        self.rebalance_grace_until_ms = now_ms + REBALANCE_GRACE_MS;
     }
 
-    /// Handles a new link to a node by resending everything, as frames on an earlier link may have
-    /// been lost.
-    pub(crate) fn link_up(&mut self, name: &Arc<str>) {
-        self.outboxes.insert(name.clone(), Outbox::default());
+    /// Handles a new link to a node by resending all counter reports and answers for it, as frames
+    /// on an earlier link may have been lost.
+    pub(crate) fn on_link_up(&mut self, name: &Arc<str>) {
+        self.outboxes_by_peer
+            .insert(name.clone(), PeerCounterOutbox::default());
         let name_hash = stable_hash(name.as_bytes());
-        for (_, local) in self.local.iter_mut() {
-            local.queued_for = local
-                .queued_for
+        for (_, local) in self.local_counts.iter_mut() {
+            local.pending_report_owner_hash = local
+                .pending_report_owner_hash
                 .filter(|queued_for| *queued_for != name_hash);
         }
-        if self.rules.is_enabled(Rule::ReportOnLink) {
-            let owners = &self.owners;
-            let is_owned_by_peer = |local: &LocalCount| owner(owners, local.hash).0 == name_hash;
-            queue_reports(&mut self.local, &mut self.changed, is_owned_by_peer);
-            self.owned.mark_all_for_answer(Some(name));
+        if self.enabled_rules.is_enabled(Rule::ResendCountsOnNewLink) {
+            let owners = &self.owner_nodes;
+            let is_owned_by_peer =
+                |local: &LocalCount| owner_of_key(owners, local.key_hash).0 == name_hash;
+            queue_count_reports(
+                &mut self.local_counts,
+                &mut self.changed_keys,
+                is_owned_by_peer,
+            );
+            self.owned_counters
+                .schedule_resending_all_counts(Some(name));
         }
     }
 
     /// Discards the outbox of a node whose link is gone.
-    pub(crate) fn link_down(&mut self, name: &str) {
-        self.outboxes.remove(name);
+    pub(crate) fn on_link_down(&mut self, name: &str) {
+        self.outboxes_by_peer.remove(name);
     }
 
     /// Applies a node's report of its counts.
-    pub(crate) fn on_report(&mut self, from: &Arc<str>, entries: Vec<ReportEntry>, now_ms: u64) {
-        for ReportEntry {
+    pub(crate) fn on_count_report(
+        &mut self,
+        from: &Arc<str>,
+        entries: Vec<CounterReportEntry>,
+        now_ms: u64,
+    ) {
+        for CounterReportEntry {
             key,
-            needs_answer,
-            parts,
+            needs_remote_counts,
+            expiring_amounts,
         } in entries
         {
-            let parts = parts::to_absolute(&parts, now_ms);
-            self.owned
-                .report(from, detach_key(key), parts, needs_answer);
+            let parts = parts::ttls_to_expiry_times(&expiring_amounts, now_ms);
+            self.owned_counters
+                .record_node_count(from, copy_key(key), parts, needs_remote_counts);
         }
     }
 
-    /// Returns whether an answer for `key` is valid: `from` owns the key, and this node counts it.
-    pub(crate) fn accepts_answer_from(&self, from: &str, key: &Bytes) -> bool {
-        let local = self.local.get(key);
-        local.is_some_and(|local| *owner(&self.owners, local.hash).1 == *from)
+    /// Returns whether to accept the other nodes' counts for `key` from the node `from`: it must
+    /// own the key, and this node must have a count for it.
+    pub(crate) fn accepts_remote_counts_from(&self, from: &str, key: &Bytes) -> bool {
+        let local = self.local_counts.get(key);
+        local.is_some_and(|local| *owner_of_key(&self.owner_nodes, local.key_hash).1 == *from)
     }
 
-    /// Queues the changed keys for the nodes that need them, at most once every 100 ms. Returns the
-    /// answers for this node itself, for keys that it owns.
-    pub(crate) fn exchange(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<TtlAmount>)> {
-        if now_ms < self.exchanged_at_ms + EXCHANGE_INTERVAL_MS {
+    /// Queues the changed counters for the nodes that need them, at most once every 100 ms. Returns
+    /// the other nodes' counts for the changed keys that this node both owns and counts.
+    pub(crate) fn exchange_counts(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<AmountWithTtl>)> {
+        if now_ms < self.last_exchange_at_ms + COUNT_EXCHANGE_INTERVAL_MS {
             return Vec::new();
         }
-        self.exchanged_at_ms = now_ms;
-        for key in std::mem::take(&mut self.changed) {
-            let Some(local) = self.local.get_mut(&key) else {
+        self.last_exchange_at_ms = now_ms;
+        for key in std::mem::take(&mut self.changed_keys) {
+            let Some(local) = self.local_counts.get_mut(&key) else {
                 continue;
             };
-            local.is_queued = false;
-            let (owner, owner_name) = owner(&self.owners, local.hash);
-            if local.reported_to != Some(*owner) {
-                local.reported_to = Some(*owner);
-                local.needs_answer = true;
+            local.is_queued_for_report = false;
+            let (owner, owner_name) = owner_of_key(&self.owner_nodes, local.key_hash);
+            if local.last_reported_owner_hash != Some(*owner) {
+                local.last_reported_owner_hash = Some(*owner);
+                local.needs_remote_counts = true;
             }
-            if *owner_name == self.name {
-                let needs_answer = std::mem::take(&mut local.needs_answer);
-                self.owned
-                    .report(&self.name, key, local.parts.clone(), needs_answer);
-            } else if local.queued_for != Some(*owner)
-                && let Some(outbox) = self.outboxes.get_mut(owner_name)
+            if *owner_name == self.node_name {
+                let needs_answer = std::mem::take(&mut local.needs_remote_counts);
+                self.owned_counters.record_node_count(
+                    &self.node_name,
+                    key,
+                    local.expiring_amounts.clone(),
+                    needs_answer,
+                );
+            } else if local.pending_report_owner_hash != Some(*owner)
+                && let Some(outbox) = self.outboxes_by_peer.get_mut(owner_name)
             {
-                local.queued_for = Some(*owner);
-                outbox.reports.push_back(key);
+                local.pending_report_owner_hash = Some(*owner);
+                outbox.keys_to_report.push_back(key);
             }
         }
-        self.local.expire(now_ms);
-        self.owned.expire(now_ms);
-        if now_ms < self.grace_until_ms {
+        self.local_counts.remove_expired(now_ms);
+        self.owned_counters.remove_expired(now_ms);
+        if now_ms < self.rebalance_grace_until_ms {
             return Vec::new();
         }
-        self.queue_answers(now_ms)
+        self.queue_remote_count_replies(now_ms)
     }
 
-    fn queue_answers(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<TtlAmount>)> {
-        let (owners, own_name) = (&self.owners, &self.name);
-        let is_own = |hash| owner(owners, hash).1 == *own_name;
-        let outboxes = &self.outboxes;
+    fn queue_remote_count_replies(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<AmountWithTtl>)> {
+        let (owners, own_name) = (&self.owner_nodes, &self.node_name);
+        let is_own = |hash| owner_of_key(owners, hash).1 == *own_name;
+        let outboxes = &self.outboxes_by_peer;
         let is_reachable = |name: &str| *name == **own_name || outboxes.contains_key(name);
         let mut own = Vec::new();
-        for (name, key) in self.owned.take_pending_answers(is_own, is_reachable) {
-            if name == self.name {
-                let parts = self.owned.build_answer(&key, &name, now_ms);
+        for (name, key) in self
+            .owned_counters
+            .take_pending_count_replies(is_own, is_reachable)
+        {
+            if name == self.node_name {
+                let parts = self
+                    .owned_counters
+                    .counts_excluding_node(&key, &name, now_ms);
                 own.extend(parts.map(|parts| (key, parts)));
-            } else if let Some(outbox) = self.outboxes.get_mut(&name) {
-                outbox.answers.push_back(key);
+            } else if let Some(outbox) = self.outboxes_by_peer.get_mut(&name) {
+                outbox.keys_needing_remote_counts.push_back(key);
             }
         }
         own
     }
 
-    /// Returns whether a report or answer is queued for a node.
-    pub(crate) fn has_pending(&self, name: &str) -> bool {
-        self.outboxes
-            .get(name)
-            .is_some_and(|outbox| !outbox.reports.is_empty() || !outbox.answers.is_empty())
+    /// Returns whether a counter report or answer is queued for a node.
+    pub(crate) fn has_pending_frame(&self, name: &str) -> bool {
+        self.outboxes_by_peer.get(name).is_some_and(|outbox| {
+            !outbox.keys_to_report.is_empty() || !outbox.keys_needing_remote_counts.is_empty()
+        })
     }
 
-    /// Builds the next frame for the link to a node.
+    /// Builds the next counter report or answer for the link to a node.
     pub(crate) fn next_frame(&mut self, name: &str, now_ms: u64) -> Option<ControlFrame> {
-        let outbox = self.outboxes.get_mut(name)?;
+        let outbox = self.outboxes_by_peer.get_mut(name)?;
         let name_hash = stable_hash(name.as_bytes());
         let mut entries = Vec::new();
-        while entries.len() < MAX_ENTRIES_PER_FRAME
-            && let Some(key) = outbox.reports.pop_front()
+        while entries.len() < MAX_COUNTERS_PER_FRAME
+            && let Some(key) = outbox.keys_to_report.pop_front()
         {
-            let Some(local) = self.local.get_mut(&key) else {
+            let Some(local) = self.local_counts.get_mut(&key) else {
                 continue;
             };
-            local.queued_for = local
-                .queued_for
+            local.pending_report_owner_hash = local
+                .pending_report_owner_hash
                 .filter(|queued_for| *queued_for != name_hash);
-            if local.reported_to != Some(name_hash) {
+            if local.last_reported_owner_hash != Some(name_hash) {
                 continue;
             }
-            entries.push(ReportEntry {
-                needs_answer: std::mem::take(&mut local.needs_answer),
-                parts: parts::to_relative(&local.parts, now_ms),
+            entries.push(CounterReportEntry {
+                needs_remote_counts: std::mem::take(&mut local.needs_remote_counts),
+                expiring_amounts: parts::expiry_times_to_ttls(&local.expiring_amounts, now_ms),
                 key,
             });
         }
@@ -276,42 +307,44 @@ impl Counters {
             return Some(ControlFrame::CounterReport { entries });
         }
         let mut entries = Vec::new();
-        while entries.len() < MAX_ENTRIES_PER_FRAME
-            && let Some(key) = outbox.answers.pop_front()
+        while entries.len() < MAX_COUNTERS_PER_FRAME
+            && let Some(key) = outbox.keys_needing_remote_counts.pop_front()
         {
-            let parts = self.owned.build_answer(&key, name, now_ms);
+            let parts = self
+                .owned_counters
+                .counts_excluding_node(&key, name, now_ms);
             entries.extend(parts.map(|parts| (key, parts)));
         }
-        (!entries.is_empty()).then_some(ControlFrame::CounterAnswer { entries })
+        (!entries.is_empty()).then_some(ControlFrame::RemoteCounts { entries })
     }
 }
 
 /// Returns the owner of a key, by rendezvous hashing (Thaler, Ravishankar 1996), so that few keys
 /// move when a node joins or leaves. `owners` is never empty.
-fn owner(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
+fn owner_of_key(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
     owners
         .iter()
-        .max_by_key(|(name, _)| mix64(name ^ key))
+        .max_by_key(|(name, _)| splitmix64_finalize(name ^ key))
         .expect("this node owns keys when no other does")
 }
 
 /// Queues the matching keys for the next exchange, each with a request for the other nodes' counts.
-fn queue_reports(
+fn queue_count_reports(
     local: &mut ExpiringMap<LocalCount>,
     changed: &mut VecDeque<Bytes>,
     filter: impl Fn(&LocalCount) -> bool,
 ) {
     for (key, local) in local.iter_mut().filter(|(_, local)| filter(local)) {
-        local.needs_answer = true;
-        if !local.is_queued {
-            local.is_queued = true;
+        local.needs_remote_counts = true;
+        if !local.is_queued_for_report {
+            local.is_queued_for_report = true;
             changed.push_back(key.clone());
         }
     }
 }
 
 /// Copies a key, so that it does not pin the frame that it arrived in.
-fn detach_key(key: Bytes) -> Bytes {
+fn copy_key(key: Bytes) -> Bytes {
     Bytes::copy_from_slice(&key)
 }
 

@@ -9,14 +9,14 @@ const MIN_BACKOFF_MS: u64 = 100;
 /// Upper bound of the backoff.
 const MAX_BACKOFF_MS: u64 = 2000;
 /// Time after gossip's last request at which an address is forgotten, unless it belongs to a peer.
-const TARGET_TTL_MS: u64 = 60_000;
+const DIAL_TARGET_TTL_MS: u64 = 60_000;
 /// Minimum lifetime of a link for its loss to reset the backoff.
-const STABLE_LINK_MS: u64 = 2000;
+const MIN_STABLE_LINK_AGE_MS: u64 = 2000;
 /// Time after which a dial without a result is retried. The I/O layer should always report one
 /// sooner.
 const DIAL_TIMEOUT_MS: u64 = 10_000;
 /// Maximum number of addresses that gossip may request. Further ones are not dialed.
-const MAX_TARGETS: usize = 1024;
+const MAX_DIAL_TARGETS: usize = 1024;
 
 /// Dial state of all addresses that are, or may have to be, dialed.
 #[derive(Debug, Default)]
@@ -28,13 +28,13 @@ pub(crate) struct Dialer {
 #[derive(Debug, Default)]
 pub(crate) struct DialTarget {
     /// Name of the node expected at the address.
-    name: Option<Arc<str>>,
+    expected_node_name: Option<Arc<str>>,
     /// Time at which gossip last requested the address.
-    requested_at_ms: Option<u64>,
+    dial_requested_at_ms: Option<u64>,
     /// Start of the current series of unsuccessful attempts.
     failing_since_ms: Option<u64>,
     /// Number of consecutive failures.
-    failures: u32,
+    consecutive_failures: u32,
     state: DialState,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct DialTarget {
 enum DialState {
     /// To be dialed immediately.
     #[default]
-    Due,
+    ReadyToDial,
     /// A dial has been in flight since this time.
     Dialing(u64),
     /// To be dialed again at this time.
@@ -56,16 +56,16 @@ enum DialState {
 impl Dialer {
     /// Records that gossip needs a link to `address`.
     pub(crate) fn request_dial(&mut self, address: SocketAddr, now_ms: u64) {
-        if self.targets.len() < MAX_TARGETS || self.targets.contains_key(&address) {
-            self.target(address).requested_at_ms = Some(now_ms);
+        if self.targets.len() < MAX_DIAL_TARGETS || self.targets.contains_key(&address) {
+            self.get_or_insert_target(address).dial_requested_at_ms = Some(now_ms);
         }
     }
 
     /// Records that the peer `name` is reachable at `address`.
     pub(crate) fn set_peer_address(&mut self, address: SocketAddr, name: &Arc<str>) {
-        let target = self.target(address);
-        if target.name.as_ref() != Some(name) {
-            target.name = Some(name.clone());
+        let target = self.get_or_insert_target(address);
+        if target.expected_node_name.as_ref() != Some(name) {
+            target.expected_node_name = Some(name.clone());
         }
     }
 
@@ -74,20 +74,20 @@ impl Dialer {
         let Some(target) = self.targets.get_mut(&address) else {
             return false;
         };
-        let is_first = target.failures == 0;
-        target.back_off(now_ms, random);
+        let is_first = target.consecutive_failures == 0;
+        target.schedule_retry_with_backoff(now_ms, random);
         is_first
     }
 
     /// Marks an address as this node's own, so that it is not dialed again.
     pub(crate) fn mark_own_address(&mut self, address: SocketAddr) {
-        self.target(address).state = DialState::OwnAddress;
+        self.get_or_insert_target(address).state = DialState::OwnAddress;
     }
 
     /// Records that a dial reached the node `name`.
     pub(crate) fn on_link_up(&mut self, address: SocketAddr, name: &Arc<str>, now_ms: u64) {
-        let target = self.target(address);
-        target.name = Some(name.clone());
+        let target = self.get_or_insert_target(address);
+        target.expected_node_name = Some(name.clone());
         target.state = DialState::Linked(now_ms);
         target.failing_since_ms = None;
     }
@@ -97,24 +97,26 @@ impl Dialer {
         if let Some(target) = self.targets.get_mut(&address)
             && let DialState::Linked(since_ms) = target.state
         {
-            if now_ms >= since_ms + STABLE_LINK_MS {
-                target.failures = 0;
+            if now_ms >= since_ms + MIN_STABLE_LINK_AGE_MS {
+                target.consecutive_failures = 0;
             }
-            target.back_off(now_ms, random);
+            target.schedule_retry_with_backoff(now_ms, random);
         }
     }
 
     /// Returns whether gossip has requested `address` recently.
-    pub(crate) fn is_requested(&self, address: SocketAddr, now_ms: u64) -> bool {
+    pub(crate) fn is_recently_requested(&self, address: SocketAddr, now_ms: u64) -> bool {
         let target = self.targets.get(&address);
-        target.is_some_and(|target| target.is_requested(now_ms))
+        target.is_some_and(|target| target.is_recently_requested(now_ms))
     }
 
     /// Removes addresses that are no longer needed. `is_peer` tests whether an address belongs to a
     /// peer.
-    pub(crate) fn prune(&mut self, now_ms: u64, is_peer: impl Fn(SocketAddr) -> bool) {
+    pub(crate) fn prune_targets(&mut self, now_ms: u64, is_peer: impl Fn(SocketAddr) -> bool) {
         self.targets.retain(|address, target| {
-            target.is_requested(now_ms) || is_peer(*address) || target.is_busy()
+            target.is_recently_requested(now_ms)
+                || is_peer(*address)
+                || target.is_dialing_or_linked()
         });
     }
 
@@ -131,13 +133,13 @@ impl Dialer {
         let mut due_addresses = Vec::new();
         for (address, target) in &mut self.targets {
             let is_due = match target.state {
-                DialState::Due => true,
+                DialState::ReadyToDial => true,
                 DialState::Backoff(until_ms) => until_ms <= now_ms,
                 DialState::Dialing(since_ms) => now_ms >= since_ms + DIAL_TIMEOUT_MS,
                 DialState::Linked(_) | DialState::OwnAddress => false,
             };
-            let is_needed = target.is_requested(now_ms) || is_peer(*address);
-            let is_reached = target.name.as_deref().is_some_and(&is_linked);
+            let is_needed = target.is_recently_requested(now_ms) || is_peer(*address);
+            let is_reached = target.expected_node_name.as_deref().is_some_and(&is_linked);
             if is_due && is_needed && !is_reached {
                 target.state = DialState::Dialing(now_ms);
                 target.failing_since_ms.get_or_insert(now_ms);
@@ -148,7 +150,7 @@ impl Dialer {
     }
 
     /// Returns the time at which the earliest backoff ends.
-    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+    pub(crate) fn next_retry_at_ms(&self) -> Option<u64> {
         let due = self
             .targets
             .values()
@@ -160,42 +162,50 @@ impl Dialer {
     }
 
     /// Returns whether every requested address has been failing for at least `for_ms`.
-    pub(crate) fn all_failing_for(&self, now_ms: u64, for_ms: u64) -> bool {
-        let mut requested = self.targets.values().filter(|it| it.is_requested(now_ms));
+    pub(crate) fn are_all_targets_failing(&self, now_ms: u64, for_ms: u64) -> bool {
+        let mut requested = self
+            .targets
+            .values()
+            .filter(|it| it.is_recently_requested(now_ms));
         requested.all(|target| {
             let is_long = |since_ms| now_ms >= since_ms + for_ms;
-            let is_failing = target.failures > 0 && target.failing_since_ms.is_some_and(is_long);
+            let is_failing =
+                target.consecutive_failures > 0 && target.failing_since_ms.is_some_and(is_long);
             is_failing || target.state == DialState::OwnAddress
         })
     }
 
     /// Returns whether every requested address has a link or is this node's own.
-    pub(crate) fn all_linked(&self, now_ms: u64) -> bool {
-        let mut requested = self.targets.values().filter(|it| it.is_requested(now_ms));
+    pub(crate) fn are_all_targets_linked(&self, now_ms: u64) -> bool {
+        let mut requested = self
+            .targets
+            .values()
+            .filter(|it| it.is_recently_requested(now_ms));
         requested.all(|target| matches!(target.state, DialState::Linked(_) | DialState::OwnAddress))
     }
 
-    fn target(&mut self, address: SocketAddr) -> &mut DialTarget {
+    fn get_or_insert_target(&mut self, address: SocketAddr) -> &mut DialTarget {
         self.targets.entry(address).or_default()
     }
 }
 
 impl DialTarget {
-    fn is_requested(&self, now_ms: u64) -> bool {
-        self.requested_at_ms
-            .is_some_and(|requested_at_ms| now_ms < requested_at_ms + TARGET_TTL_MS)
+    fn is_recently_requested(&self, now_ms: u64) -> bool {
+        self.dial_requested_at_ms
+            .is_some_and(|requested_at_ms| now_ms < requested_at_ms + DIAL_TARGET_TTL_MS)
     }
 
-    fn is_busy(&self) -> bool {
+    fn is_dialing_or_linked(&self) -> bool {
         matches!(self.state, DialState::Dialing(_) | DialState::Linked(_))
     }
 
     /// Schedules the next attempt. The backoff is jittered between 50% and 100%, so that nodes do
     /// not dial in lockstep.
-    fn back_off(&mut self, now_ms: u64, random: u64) {
-        let max_delay_ms = (MIN_BACKOFF_MS << self.failures.min(10)).min(MAX_BACKOFF_MS);
+    fn schedule_retry_with_backoff(&mut self, now_ms: u64, random: u64) {
+        let max_delay_ms =
+            (MIN_BACKOFF_MS << self.consecutive_failures.min(10)).min(MAX_BACKOFF_MS);
         let delay_ms = max_delay_ms / 2 + random % (max_delay_ms / 2 + 1);
-        self.failures += 1;
+        self.consecutive_failures += 1;
         self.failing_since_ms.get_or_insert(now_ms);
         self.state = DialState::Backoff(now_ms + delay_ms);
     }

@@ -2,29 +2,29 @@
 
 use std::net::SocketAddr;
 
-use super::{GossipMember, Hello, Lifecycle, NodeSettings, PROTOCOL_VERSION};
+use super::{GossipMember, Hello, NodeLifecycle, NodeSettings, PROTOCOL_VERSION};
 
 pub(crate) fn test_address(port: u16) -> SocketAddr {
     ([10, 0, 0, 1], port).into()
 }
 
-pub(crate) fn settings(name: &str, port: u16, has_seeds: bool) -> NodeSettings {
+pub(crate) fn test_settings(name: &str, port: u16, has_seeds: bool) -> NodeSettings {
     NodeSettings {
         name: name.into(),
-        cluster: "test".into(),
+        cluster_name: "test".into(),
         generation: 10,
         address: test_address(port),
-        linger_ms: 100,
+        empty_room_retention_ms: 100,
         has_seeds,
-        may_be_alone: true,
+        may_start_alone: true,
     }
 }
 
-pub(crate) fn hello(name: &str, generation: u64, port: u16) -> Hello {
+pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
     Hello {
-        cluster: "test".into(),
-        protocol: PROTOCOL_VERSION,
-        name: name.into(),
+        cluster_name: "test".into(),
+        protocol_version: PROTOCOL_VERSION,
+        node_name: name.into(),
         generation,
         address: test_address(port),
     }
@@ -35,14 +35,14 @@ pub(crate) fn live_member(
     name: &str,
     generation: u64,
     port: u16,
-    lifecycle: Lifecycle,
+    lifecycle: NodeLifecycle,
 ) -> GossipMember {
     GossipMember {
         name: name.into(),
         generation,
         address: test_address(port),
         lifecycle,
-        alive: true,
-        interest: None,
+        is_alive: true,
+        room_interest_summary: None,
     }
 }

@@ -8,18 +8,18 @@ pub const PROTOCOL_VERSION: u32 = 1;
 
 /// Protocol version sent by probes. It is always rejected, and the rejection proves that a node was
 /// reached.
-pub(crate) const PROBE_VERSION: u32 = 0;
+pub(crate) const PROBE_PROTOCOL_VERSION: u32 = 0;
 
-/// Identity of one end of a link, sent before anything else.
+/// The first message on a link, in which each end identifies itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
     /// The cluster's name. Nodes of other clusters are rejected.
-    pub cluster: String,
+    pub cluster_name: String,
     /// The sender's [`PROTOCOL_VERSION`].
-    pub protocol: u32,
+    pub protocol_version: u32,
     /// The node's name, stable across restarts.
-    pub name: Arc<str>,
-    /// Number of this run of the node; increases with each restart.
+    pub node_name: Arc<str>,
+    /// Generation of the node, which increases with each restart.
     pub generation: u64,
     /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
@@ -27,32 +27,35 @@ pub(crate) struct Hello {
 
 /// Reason why a node rejects a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Rejection {
+pub(crate) enum LinkRejection {
     /// The dialer belongs to another cluster.
     #[error("the dialing node belongs to another cluster")]
     WrongCluster,
     /// The dialer uses another protocol version.
-    #[error("the dialing node uses cluster protocol version {theirs}, not {ours}")]
+    #[error(
+        "the dialing node uses cluster protocol version {rejected_node_version}, not {rejecting_node_version}"
+    )]
     VersionMismatch {
         /// Version of the rejecting node.
-        ours: u32,
+        rejecting_node_version: u32,
         /// Version of the rejected node.
-        theirs: u32,
+        rejected_node_version: u32,
     },
     /// The node dialed itself, as happens when its own address is among the seeds.
     #[error("the node dialed itself")]
     SelfDial,
     /// Another node already uses the name.
-    #[error("the node name is already used by the node at {address}")]
-    NameTaken { address: SocketAddr },
+    #[error("the node name is already used by the node at {holder_address}")]
+    NameTaken { holder_address: SocketAddr },
     /// A later generation of the same node is known at the same address.
-    #[error("a later generation ({known}) of the dialing node is known")]
-    StaleGeneration { known: u64 },
+    #[error("a later generation ({latest_known_generation}) of the dialing node is known")]
+    StaleGeneration { latest_known_generation: u64 },
 }
 
-impl Rejection {
-    /// Returns whether the rejection persists until a configuration is changed.
-    pub(crate) fn is_conflict(self) -> bool {
+impl LinkRejection {
+    /// Returns whether the rejection is caused by conflicting configuration, so that retrying does
+    /// not help.
+    pub(crate) fn is_config_conflict(self) -> bool {
         !matches!(self, Self::SelfDial | Self::StaleGeneration { .. })
     }
 }

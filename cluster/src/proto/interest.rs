@@ -8,7 +8,7 @@ use super::RoomKey;
 
 /// One change to a node's set of rooms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InterestChange {
+pub(crate) enum RoomInterestChange {
     /// The room was added.
     Join(RoomKey),
     /// The room was removed.
@@ -18,14 +18,14 @@ pub(crate) enum InterestChange {
 /// Sequence number and digest of a node's set of rooms. It is gossiped as a consistency check that
 /// is independent of the stream of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct InterestSummary {
+pub(crate) struct RoomInterestSummary {
     /// Sequence number of the last change.
-    pub seq: u64,
-    /// Order-independent checksum of the rooms after that change.
-    pub digest: u64,
+    pub last_change_seq: u64,
+    /// Order-independent checksum of the set of rooms as of `seq`.
+    pub room_set_digest: u64,
 }
 
-impl InterestChange {
+impl RoomInterestChange {
     pub(crate) fn room(self) -> RoomKey {
         match self {
             Self::Join(room) | Self::Leave(room) => room,
@@ -37,15 +37,15 @@ impl InterestChange {
     }
 }
 
-impl InterestSummary {
+impl RoomInterestSummary {
     /// Returns the summary after one more change.
-    pub(crate) fn applying(self, change: InterestChange) -> Self {
-        let mix = change.room().digest_term();
+    pub(crate) fn with_change(self, change: RoomInterestChange) -> Self {
+        let mix = change.room().set_digest_contribution();
         Self {
-            seq: self.seq + 1,
-            digest: match change {
-                InterestChange::Join(_) => self.digest.wrapping_add(mix),
-                InterestChange::Leave(_) => self.digest.wrapping_sub(mix),
+            last_change_seq: self.last_change_seq + 1,
+            room_set_digest: match change {
+                RoomInterestChange::Join(_) => self.room_set_digest.wrapping_add(mix),
+                RoomInterestChange::Leave(_) => self.room_set_digest.wrapping_sub(mix),
             },
         }
     }

@@ -10,20 +10,22 @@ use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 
-use super::counters::Counters;
+use super::counters::ClusterCounters;
 use super::dial::Dialer;
-use super::interest::local::{InterestLimits, LocalInterest};
+use super::interest::local::{LocalRoomInterest, RoomAnnouncementLimits};
 use super::members::{Members, Peer};
-use super::rules::Rules;
-use super::{Action, Hello, InterestSummary, Lifecycle, PROTOCOL_VERSION, RoomKey, TtlAmount};
-use links::{Conflict, InboundState, OutboundState};
+use super::rules::EnabledRules;
+use super::{
+    Action, AmountWithTtl, Hello, NodeLifecycle, PROTOCOL_VERSION, RoomInterestSummary, RoomKey,
+};
+use links::{ConfigConflict, InboundLinkState, OutboundLinkState};
 
 /// Maximum interval at which the I/O layer calls [`Node::tick`].
 const MAX_TICK_INTERVAL_MS: u64 = 100;
 /// Gap between two ticks that indicates that the process was suspended.
 const PROCESS_PAUSE_THRESHOLD_MS: u64 = 1000;
 /// Time without a new peer or link that a joining node waits before it becomes ready.
-const JOIN_QUIET_PERIOD_MS: u64 = 500;
+const CLUSTER_JOIN_SETTLE_TIME_MS: u64 = 500;
 /// Time that a joining node waits for a seed before it continues alone, if allowed to.
 const SEED_TIMEOUT_MS: u64 = 3000;
 /// Time that a joining node waits for an interest exchange with another joining node.
@@ -34,65 +36,66 @@ const JOINING_PEER_TIMEOUT_MS: u64 = 5000;
 pub(crate) struct NodeSettings {
     /// The node's name, stable across restarts.
     pub name: Arc<str>,
-    pub cluster: String,
-    /// Number of this run of the node; must be higher than that of every earlier run.
+    pub cluster_name: String,
+    /// Generation of this node, which must increase with every restart.
     pub generation: u64,
     /// The node's advertised address.
     pub address: SocketAddr,
     /// Time for which a room stays announced after its last member left.
-    pub linger_ms: u64,
+    pub empty_room_retention_ms: u64,
     /// Whether seeds are configured. Without any, the node need not wait for peers.
     pub has_seeds: bool,
     /// Whether the node may become ready when no seed responds.
-    pub may_be_alone: bool,
+    pub may_start_alone: bool,
 }
 
 /// An error on an inbound link. The I/O layer must close the link and call
-/// [`Node::on_inbound_down`].
+/// [`Node::on_inbound_link_down`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
     /// The link was never accepted by [`Node::on_inbound_hello`], or has been replaced.
     #[error("the link is unknown or has been replaced")]
     UnknownLink,
     /// The peer acknowledged a sequence number that this node has not reached.
-    #[error("the peer acknowledged change {seq}, but the latest is {last}")]
-    InvalidAck { seq: u64, last: u64 },
+    #[error("the peer acknowledged change {acked_seq}, but the latest is {last_local_seq}")]
+    InvalidAck { acked_seq: u64, last_local_seq: u64 },
 }
 
 /// State machine of one cluster node.
 #[derive(Debug)]
 pub(crate) struct Node {
     settings: NodeSettings,
-    lifecycle: Lifecycle,
+    lifecycle: NodeLifecycle,
     /// Time since which the process has run without being suspended.
-    running_since_ms: u64,
+    unpaused_since_ms: u64,
     /// This node's rooms.
-    interest: LocalInterest,
-    /// Highest join that was reported as acknowledged by every peer.
-    acked_seq: u64,
+    room_interest: LocalRoomInterest,
+    /// Sequence number of the latest room join that was reported as acknowledged by every peer.
+    reported_acked_join_seq: u64,
     /// Whether there is any peer whose acknowledgement a join must wait for.
-    needs_acks: bool,
+    needs_peer_acks: bool,
     members: Members,
-    outbound: Vec<OutboundState>,
-    inbound: Vec<InboundState>,
+    outbound_links: Vec<OutboundLinkState>,
+    inbound_links: Vec<InboundLinkState>,
     dialer: Dialer,
-    counters: Counters,
+    counters: ClusterCounters,
     /// Bit mask of all peer slots.
     peer_mask: u64,
-    /// Bit mask of the peers whose interest is not known exactly. They are sent everything.
-    unsynced_mask: u64,
+    /// Bit mask of the peers whose rooms are not known exactly. The events of all rooms are
+    /// forwarded to them.
+    unsynced_peer_mask: u64,
     /// Time at which the latest peer or link appeared.
-    peer_appeared_at_ms: u64,
-    /// The interest summary last published through gossip.
-    published_summary: Option<InterestSummary>,
-    published_at_ms: u64,
+    last_peer_appeared_at_ms: u64,
+    /// The sequence number and digest of this node's rooms that were last published through gossip.
+    published_room_summary: Option<RoomInterestSummary>,
+    room_summary_published_at_ms: u64,
     /// Time of the last tick.
-    ticked_at_ms: Option<u64>,
-    /// Recent rejections of this node by others.
-    conflicts: Vec<Conflict>,
-    /// The last random number passed in, remixed on each use.
-    random: u64,
-    rules: Rules,
+    last_tick_at_ms: Option<u64>,
+    /// Recent rejections of this node by other nodes because of conflicting configuration.
+    config_conflicts: Vec<ConfigConflict>,
+    /// The last random number passed in, remixed each time that jitter is drawn from it.
+    rng_state: u64,
+    enabled_rules: EnabledRules,
     actions: Vec<Action>,
 }
 
@@ -100,29 +103,29 @@ impl Node {
     /// Creates a joining node without peers.
     pub(crate) fn new(settings: NodeSettings, now_ms: u64) -> Self {
         Self {
-            lifecycle: Lifecycle::Joining,
-            running_since_ms: now_ms,
-            interest: LocalInterest::new(
-                settings.linger_ms,
-                InterestLimits::DEFAULT,
-                Rules::default(),
+            lifecycle: NodeLifecycle::Joining,
+            unpaused_since_ms: now_ms,
+            room_interest: LocalRoomInterest::new(
+                settings.empty_room_retention_ms,
+                RoomAnnouncementLimits::DEFAULT,
+                EnabledRules::default(),
             ),
-            acked_seq: 0,
-            needs_acks: false,
+            reported_acked_join_seq: 0,
+            needs_peer_acks: false,
             members: Members::default(),
-            outbound: Vec::new(),
-            inbound: Vec::new(),
+            outbound_links: Vec::new(),
+            inbound_links: Vec::new(),
             dialer: Dialer::default(),
-            counters: Counters::new(settings.name.clone(), Rules::default()),
+            counters: ClusterCounters::new(settings.name.clone(), EnabledRules::default()),
             peer_mask: 0,
-            unsynced_mask: 0,
-            peer_appeared_at_ms: now_ms,
-            published_summary: None,
-            published_at_ms: 0,
-            ticked_at_ms: None,
-            conflicts: Vec::new(),
-            random: 0,
-            rules: Rules::default(),
+            unsynced_peer_mask: 0,
+            last_peer_appeared_at_ms: now_ms,
+            published_room_summary: None,
+            room_summary_published_at_ms: 0,
+            last_tick_at_ms: None,
+            config_conflicts: Vec::new(),
+            rng_state: 0,
+            enabled_rules: EnabledRules::default(),
             actions: Vec::new(),
             settings,
         }
@@ -130,20 +133,28 @@ impl Node {
 
     /// Creates a node with tiny limits, and possibly a disabled rule, for tests.
     #[cfg(test)]
-    pub(crate) fn with_rules(settings: NodeSettings, now_ms: u64, rules: Rules) -> Self {
+    pub(crate) fn for_test_with_rules(
+        settings: NodeSettings,
+        now_ms: u64,
+        rules: EnabledRules,
+    ) -> Self {
         let mut node = Self::new(settings, now_ms);
-        node.rules = rules;
-        node.interest = LocalInterest::new(node.settings.linger_ms, InterestLimits::SMALL, rules);
-        node.counters = Counters::new(node.settings.name.clone(), rules);
+        node.enabled_rules = rules;
+        node.room_interest = LocalRoomInterest::new(
+            node.settings.empty_room_retention_ms,
+            RoomAnnouncementLimits::SMALL_FOR_TESTS,
+            rules,
+        );
+        node.counters = ClusterCounters::new(node.settings.name.clone(), rules);
         node
     }
 
     /// Returns the hello that this node sends first on each link.
-    pub(crate) fn hello(&self) -> Hello {
+    pub(crate) fn local_hello_message(&self) -> Hello {
         Hello {
-            cluster: self.settings.cluster.clone(),
-            protocol: PROTOCOL_VERSION,
-            name: self.settings.name.clone(),
+            cluster_name: self.settings.cluster_name.clone(),
+            protocol_version: PROTOCOL_VERSION,
+            node_name: self.settings.name.clone(),
             generation: self.settings.generation,
             address: self.settings.address,
         }
@@ -151,7 +162,7 @@ impl Node {
 
     /// Takes the pending actions. Must be called after every call that can change the state.
     #[must_use]
-    pub(crate) fn actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
@@ -161,60 +172,66 @@ impl Node {
 
     /// Announces a room that got its first local member.
     ///
-    /// Returns the sequence number of the announcement. Once [`Node::ack_watermark`] reaches it,
+    /// Returns the sequence number of the announcement. Once [`Node::acked_join_seq`] reaches it,
     /// every peer forwards the room's events.
-    pub(crate) fn join(&mut self, room: RoomKey, _now_ms: u64) -> u64 {
-        let before = self.interest.summary().seq;
-        let seq = self.interest.join(room);
-        if self.interest.summary().seq != before {
-            self.wake_for_interest();
+    pub(crate) fn join_room(&mut self, room: RoomKey, _now_ms: u64) -> u64 {
+        let before = self.room_interest.summary().last_change_seq;
+        let seq = self.room_interest.join_room(room);
+        if self.room_interest.summary().last_change_seq != before {
+            self.wake_writers_after_room_change();
         }
         seq
     }
 
-    /// Records that a room lost its last local member. It stays announced for the linger time.
-    pub(crate) fn leave(&mut self, room: RoomKey, now_ms: u64) {
-        self.interest.leave(room, now_ms);
+    /// Records that a room lost its last local member. It stays announced to peers for
+    /// `empty_room_retention_ms`.
+    pub(crate) fn leave_room(&mut self, room: RoomKey, now_ms: u64) {
+        self.room_interest.leave_room(room, now_ms);
     }
 
-    /// Sets this node's count for a key, as pairs of lifetime in milliseconds and amount. Empty
-    /// `parts` withdraw the count.
+    /// Sets this node's share of a cluster-wide counter, as pairs of lifetime in milliseconds and
+    /// amount. Empty `parts` withdraw the count.
     ///
     /// The count is sent at the next exchange, and the other nodes' counts arrive as
-    /// [`Action::RemoteCounts`]. Keys longer than 1,024 bytes are not exchanged. After a restart,
-    /// live counts must be set again; they replace the earlier ones.
-    pub(crate) fn set_count(&mut self, key: Bytes, parts: &[TtlAmount], now_ms: u64) {
-        self.counters.set_count(key, parts, now_ms);
+    /// [`Action::RemoteCountsChanged`]. Keys longer than 1,024 bytes are not exchanged. After a
+    /// restart, live counts must be set again; they replace the earlier ones.
+    pub(crate) fn set_local_counter_share(
+        &mut self,
+        key: Bytes,
+        parts: &[AmountWithTtl],
+        now_ms: u64,
+    ) {
+        self.counters.set_local_count(key, parts, now_ms);
     }
 
     /// Returns the number of announced rooms.
     pub(crate) fn room_count(&self) -> usize {
-        self.interest.len()
+        self.room_interest.len()
     }
 
     /// Returns the sequence number of the last change to this node's rooms.
-    pub(crate) fn seq(&self) -> u64 {
-        self.interest.summary().seq
+    pub(crate) fn last_room_change_seq(&self) -> u64 {
+        self.room_interest.summary().last_change_seq
     }
 
     /// Returns the sequence number up to which all relevant peers have acknowledged this node's
-    /// rooms, or `u64::MAX_HELLO_BYTES` if there are none. A join that the watermark has covered
-    /// stays covered.
-    pub(crate) fn ack_watermark(&self) -> u64 {
-        if self.needs_acks {
-            self.acked_seq
+    /// room changes, or `u64::MAX` if there are no such peers. A join that the watermark has
+    /// covered stays covered.
+    pub(crate) fn acked_join_seq(&self) -> u64 {
+        if self.needs_peer_acks {
+            self.reported_acked_join_seq
         } else {
             u64::MAX
         }
     }
 
     /// Returns a bit mask of the peers that need events emitted to any of `rooms`.
-    pub(crate) fn route(&self, rooms: &[RoomKey]) -> u64 {
-        self.inbound
+    pub(crate) fn interested_peer_mask(&self, rooms: &[RoomKey]) -> u64 {
+        self.inbound_links
             .iter()
-            .fold(self.unsynced_mask, |mask, inbound| {
-                if inbound.route_bit != 0 && inbound.view.has_any_room(rooms) {
-                    mask | inbound.route_bit
+            .fold(self.unsynced_peer_mask, |mask, inbound| {
+                if inbound.synced_peer_bit != 0 && inbound.peer_rooms.has_any_room(rooms) {
+                    mask | inbound.synced_peer_bit
                 } else {
                     mask
                 }

@@ -12,25 +12,26 @@ use std::num::NonZeroU16;
 use bytes::{Buf, BufMut};
 use tidings_codec::{Decode, Encode};
 
-const TO_RELAY: u8 = 1;
-const FROM_RELAY: u8 = 2;
+const TO_RELAY_HOP_TAG: u8 = 1;
+const FROM_RELAY_HOP_TAG: u8 = 2;
 
-const PACKETS: u8 = 1;
-const PROBE: u8 = 2;
-const REPLY: u8 = 3;
+const PACKETS_BODY_TAG: u8 = 1;
+const PROBE_BODY_TAG: u8 = 2;
+const PROBE_REPLY_BODY_TAG: u8 = 3;
 
-/// One frame, borrowed from its bytes.
+/// One frame of a link's relay stream, borrowing from its encoded bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RelayFrame<'a> {
-    pub(crate) hop: Hop,
-    /// The destination on the first hop, the origin on the second. A host name, so under 256 bytes.
-    pub(crate) peer: &'a str,
+    pub(crate) hop: RelayHop,
+    /// Name of the destination node on the first hop, and of the origin on the second. A host name,
+    /// so under 256 bytes.
+    pub(crate) origin_or_destination: &'a str,
     pub(crate) body: RelayBody<'a>,
 }
 
-/// The leg of the route that a frame is on.
+/// The leg of a relayed route that a frame is on: to the relay, or from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hop {
+pub(crate) enum RelayHop {
     ToRelay,
     FromRelay,
 }
@@ -43,28 +44,28 @@ pub(crate) enum RelayBody<'a> {
         segment_size: NonZeroU16,
         bytes: &'a [u8],
     },
-    /// A request for a `Reply` through the same relay.
+    /// A request for a `ProbeReply` through the same relay.
     Probe,
-    Reply,
+    ProbeReply,
 }
 
 impl<'a> RelayFrame<'a> {
     /// Encodes the frame with its length prefix.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (kind, body_len) = match self.body {
-            RelayBody::Packets { bytes, .. } => (PACKETS, 2 + bytes.len()),
-            RelayBody::Probe => (PROBE, 0),
-            RelayBody::Reply => (REPLY, 0),
+            RelayBody::Packets { bytes, .. } => (PACKETS_BODY_TAG, 2 + bytes.len()),
+            RelayBody::Probe => (PROBE_BODY_TAG, 0),
+            RelayBody::ProbeReply => (PROBE_REPLY_BODY_TAG, 0),
         };
         let hop = match self.hop {
-            Hop::ToRelay => TO_RELAY,
-            Hop::FromRelay => FROM_RELAY,
+            RelayHop::ToRelay => TO_RELAY_HOP_TAG,
+            RelayHop::FromRelay => FROM_RELAY_HOP_TAG,
         };
-        let len = 3 + self.peer.len() + body_len;
+        let len = 3 + self.origin_or_destination.len() + body_len;
         let mut frame = Vec::with_capacity(4 + len);
         frame.put_u32(len as u32);
         frame.put_slice(&[hop, kind]);
-        frame.put_prefixed::<u8>(self.peer);
+        frame.put_length_prefixed::<u8>(self.origin_or_destination);
         if let RelayBody::Packets {
             segment_size,
             bytes,
@@ -79,23 +80,27 @@ impl<'a> RelayFrame<'a> {
     /// Parses a frame without its length. Returns `None` if it is malformed or of a later version.
     pub(crate) fn decode(frame: &'a [u8]) -> Option<Self> {
         let (&[hop, kind], mut rest) = frame.split_first_chunk()?;
-        let peer = rest.take_prefixed::<u8>()?;
+        let peer = rest.take_length_prefixed::<u8>()?;
         let hop = match hop {
-            TO_RELAY => Hop::ToRelay,
-            FROM_RELAY => Hop::FromRelay,
+            TO_RELAY_HOP_TAG => RelayHop::ToRelay,
+            FROM_RELAY_HOP_TAG => RelayHop::FromRelay,
             _ => return None,
         };
         let body = match kind {
-            PACKETS => RelayBody::Packets {
+            PACKETS_BODY_TAG => RelayBody::Packets {
                 segment_size: NonZeroU16::new(rest.try_get_u16().ok()?)?,
                 bytes: rest,
             },
-            PROBE => RelayBody::Probe,
-            REPLY => RelayBody::Reply,
+            PROBE_BODY_TAG => RelayBody::Probe,
+            PROBE_REPLY_BODY_TAG => RelayBody::ProbeReply,
             _ => return None,
         };
-        let peer = std::str::from_utf8(peer).ok()?;
-        Some(Self { hop, peer, body })
+        let origin_or_destination = std::str::from_utf8(peer).ok()?;
+        Some(Self {
+            hop,
+            origin_or_destination,
+            body,
+        })
     }
 }
 
@@ -116,11 +121,11 @@ mod tests {
             bytes in vec(any::<u8>(), 0..50),
         ) {
             let packets = RelayBody::Packets { segment_size, bytes: &bytes };
-            for body in [packets, RelayBody::Probe, RelayBody::Reply] {
-                for hop in [Hop::ToRelay, Hop::FromRelay] {
-                    let frame = RelayFrame { hop, peer: &peer, body };
+            for body in [packets, RelayBody::Probe, RelayBody::ProbeReply] {
+                for hop in [RelayHop::ToRelay, RelayHop::FromRelay] {
+                    let frame = RelayFrame { hop, origin_or_destination: &peer, body };
                     let encoded = frame.encode();
-                    prop_assert_eq!(&encoded, &crate::length_prefixed(&encoded[4..]));
+                    prop_assert_eq!(&encoded, &crate::encode_length_prefixed(&encoded[4..]));
                     prop_assert_eq!(RelayFrame::decode(&encoded[4..]), Some(frame));
                 }
             }
@@ -136,8 +141,8 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let frame = RelayFrame {
-            hop: Hop::FromRelay,
-            peer: "gw",
+            hop: RelayHop::FromRelay,
+            origin_or_destination: "gw",
             body: RelayBody::Packets {
                 segment_size: NonZeroU16::new(258).unwrap(),
                 bytes: b"xyz",

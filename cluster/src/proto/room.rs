@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hasher};
 
-use crate::hash::{mix64, stable_hash};
+use crate::hash::{splitmix64_finalize, stable_hash};
 
 /// The stable hash of a room's name.
 ///
@@ -26,10 +26,10 @@ impl RoomKey {
         Self(stable_hash(name))
     }
 
-    /// Returns the room's contribution to an interest digest. It differs from the key, so that a
-    /// digest reveals nothing about hash table buckets.
-    pub(crate) fn digest_term(self) -> u64 {
-        mix64(self.0 ^ 0x9e37_79b9_7f4a_7c15)
+    /// Returns the value that this room adds to the digest of a set of rooms. It differs from the
+    /// key, so that a digest reveals nothing about hash table buckets.
+    pub(crate) fn set_digest_contribution(self) -> u64 {
+        splitmix64_finalize(self.0 ^ 0x9e37_79b9_7f4a_7c15)
     }
 }
 
@@ -90,7 +90,8 @@ impl Hasher for RoomHasher {
 mod tests {
     use super::*;
 
-    /// The expected values were computed independently from the definitions, in Python.
+    /// Checks room keys against values that were computed independently from the definitions, in
+    /// Python.
     #[test]
     fn room_keys_are_stable() {
         assert_eq!(RoomKey::from_name(b""), RoomKey(0xf52a_15e9_a9b5_e89b));

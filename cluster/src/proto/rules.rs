@@ -4,40 +4,43 @@
 /// A protocol rule that correctness depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// A peer whose inbound link is lost is sent everything.
-    InvalidateOnLinkLoss,
-    /// A view that missed a change becomes unsynced and requests a snapshot.
-    InvalidateOnGap,
-    /// An unsynced view sends a `Resync` request.
-    RequestResync,
-    /// The view's digest is compared with the gossiped one.
-    CompareDigest,
-    /// Rejoining a lingering room cancels its leave.
-    CancelLinger,
-    /// A change is acknowledged only after it was applied, not when gossip reports it.
-    AckAfterApply,
-    /// A snapshot takes effect atomically.
-    AtomicSnapshot,
-    /// A view belongs to one generation of a peer.
-    ViewPerGeneration,
-    /// The ack watermark waits for joining peers that have a link.
-    WaitForJoiningPeers,
-    /// A stalled stream invalidates the view.
-    DetectStall,
-    /// Counts are reported again when their owner changes.
-    ReportToNewOwner,
-    /// Counts are reported and answered again on a new link.
-    ReportOnLink,
-    /// A withdrawn count is remembered for as long as another node may hold it.
-    RememberWithdrawn,
+    /// When the inbound link from a peer is lost, the events of all rooms are forwarded to that
+    /// peer.
+    UnsyncPeerRoomsOnLinkLoss,
+    /// A view of a peer's rooms that missed a change becomes unsynced and requests a snapshot.
+    UnsyncPeerRoomsOnMissedChange,
+    /// A node whose view of a peer's rooms is unsynced sends that peer a `ResyncRequest`.
+    RequestRoomResync,
+    /// The digest of the view of a peer's rooms is compared with the digest that the peer gossips.
+    CompareRoomDigestWithGossip,
+    /// An empty room that gets a member again before its retention time is over stays announced.
+    RejoinCancelsRoomExpiry,
+    /// A peer's room change is acknowledged only after it was applied, not when gossip reports it.
+    AckRoomChangeAfterApplying,
+    /// A snapshot of a peer's rooms takes effect only once all its parts have arrived.
+    ApplyRoomSnapshotAtomically,
+    /// A view of a peer's rooms is used only for the generation of the peer that sent it.
+    ScopePeerRoomsToGeneration,
+    /// Room joins must also be acknowledged by peers that are still joining the cluster, once they
+    /// have a link.
+    AwaitAcksFromJoiningPeers,
+    /// A stalled stream of room changes invalidates the view of that peer's rooms.
+    DetectStalledRoomChanges,
+    /// A node reports its count again when the counter's owner node changes.
+    ReportCountToNewOwner,
+    /// Counter reports and answers are sent again on a new link.
+    ResendCountsOnNewLink,
+    /// A count that was reset to zero is remembered for as long as another node may hold its
+    /// earlier value.
+    RememberZeroedCounts,
 }
 
-/// The enabled rules: all of them, or all but one in a mutation test.
+/// The enabled protocol rules: all of them, or all but one in a mutation test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleSet<R>(Option<R>);
 
 /// The enabled rules of a cluster node.
-pub(crate) type Rules = RuleSet<Rule>;
+pub(crate) type EnabledRules = RuleSet<Rule>;
 
 impl<R> Default for RuleSet<R> {
     fn default() -> Self {
@@ -47,7 +50,7 @@ impl<R> Default for RuleSet<R> {
 
 impl<R: PartialEq + Copy> RuleSet<R> {
     /// Returns the set of all rules except `rule`.
-    pub fn without(rule: R) -> Self {
+    pub fn all_except(rule: R) -> Self {
         Self(Some(rule))
     }
 

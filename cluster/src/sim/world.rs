@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidings_test_support::sim::SimRng;
 
-use crate::proto::{LinkId, Rules};
+use crate::proto::{EnabledRules, LinkId};
 use host::Host;
 use link::SimLink;
 pub(super) use stats::SimStats;
@@ -24,21 +24,21 @@ const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 
 /// Frame-level faults that a world injects, which the real transport never has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FaultMode {
-    Reliable,
+pub(super) enum FrameFaultMode {
+    NoFrameFaults,
     /// Frames are lost on links that stay up.
-    Dropping,
+    DropFrames,
     /// Room keys in frames are corrupted. The invariants may break, but the cluster must converge
     /// afterwards.
-    Corrupting,
+    CorruptFrames,
 }
 
-impl FaultMode {
+impl FrameFaultMode {
     pub(super) const ALL: [Self; 4] = [
-        Self::Reliable,
-        Self::Reliable,
-        Self::Dropping,
-        Self::Corrupting,
+        Self::NoFrameFaults,
+        Self::NoFrameFaults,
+        Self::DropFrames,
+        Self::CorruptFrames,
     ];
 }
 
@@ -48,79 +48,83 @@ impl FaultMode {
 enum Event {
     Tick(usize, u64),
     /// A process runs a gossip round.
-    Gossip(usize, u64),
+    GossipRound(usize, u64),
     GossipArrived(usize, u64, gossip::GossipMessage),
-    /// A dial arrives at its target.
+    /// A connection attempt arrives at its target host.
     DialArrived(LinkId),
     /// The dialer learns the result of its dial.
     DialCompleted(LinkId, link::DialResult),
     LinkWritable(LinkId),
     FrameArrived(LinkId),
     /// Periodic check of a link's idle timeout.
-    LinkCheck(LinkId),
+    CheckLinkIdleTimeout(LinkId),
     /// One end notices that the link is lost.
-    OutboundLost(LinkId),
-    InboundLost(LinkId),
+    OutboundLinkLost(LinkId),
+    InboundLinkLost(LinkId),
     /// A cut route is restored.
-    Heal(usize, usize),
-    Resume(usize, u64),
-    Start(usize),
+    HealPartition(usize, usize),
+    ResumeProcess(usize, u64),
+    StartProcess(usize),
     /// A client operation or an injected fault.
     RandomOperation,
 }
 
-pub(super) struct World {
+pub(super) struct SimWorld {
     rng: SimRng,
-    kind: FaultMode,
-    rules: Rules,
+    frame_fault_mode: FrameFaultMode,
+    enabled_rules: EnabledRules,
     now_ms: u64,
-    events: BTreeMap<(u64, u64), Event>,
+    event_queue: BTreeMap<(u64, u64), Event>,
     hosts: Vec<Host>,
     links: BTreeMap<LinkId, SimLink>,
     /// Routes that are currently cut, as pairs of source and destination host.
-    partitions: BTreeSet<(usize, usize)>,
+    partitioned_host_pairs: BTreeSet<(usize, usize)>,
     /// Source of unique ids for events, links and boots.
     next_id: u64,
     /// Usual maximum network delay.
-    delay_ms: u64,
+    max_network_delay_ms: u64,
     /// Time without a heartbeat after which a node is considered dead.
-    failure_timeout_ms: u64,
+    failure_detection_timeout_ms: u64,
     /// Percentage of the randomly drawn faults that are injected.
-    fault_percent: u64,
-    faults_stopped: bool,
+    fault_injection_percent: u64,
+    have_faults_stopped: bool,
     pub(super) stats: SimStats,
 }
 
 type CheckResult = Result<(), String>;
 
-impl World {
-    pub(super) fn new(mut rng: SimRng, kind: FaultMode, rules: Rules) -> Self {
-        let hosts = match rng.below(50) {
+impl SimWorld {
+    pub(super) fn new(
+        mut rng: SimRng,
+        frame_fault_mode: FrameFaultMode,
+        enabled_rules: EnabledRules,
+    ) -> Self {
+        let hosts = match rng.next_below(50) {
             0 => 9,
             few => 2 + few as usize % 4,
         };
         let mut world = Self {
-            kind,
-            rules,
+            frame_fault_mode,
+            enabled_rules,
             now_ms: 1_000_000,
-            events: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             hosts: (0..hosts).map(Host::new).collect(),
             links: BTreeMap::new(),
-            partitions: BTreeSet::new(),
+            partitioned_host_pairs: BTreeSet::new(),
             next_id: 0,
-            delay_ms: *rng.pick(&[2, 20, 200]),
-            failure_timeout_ms: 1500 + rng.below(2000),
-            fault_percent: *rng.pick(&[50, 25, 10]),
-            faults_stopped: false,
+            max_network_delay_ms: *rng.pick(&[2, 20, 200]),
+            failure_detection_timeout_ms: 1500 + rng.next_below(2000),
+            fault_injection_percent: *rng.pick(&[50, 25, 10]),
+            have_faults_stopped: false,
             stats: SimStats::default(),
             rng,
         };
         for host in 0..hosts {
             // Some hosts start immediately, others later.
-            let delay_ms = world.rng.below(4) * world.rng.below(1500);
-            world.schedule(delay_ms, Event::Start(host));
+            let delay_ms = world.rng.next_below(4) * world.rng.next_below(1500);
+            world.schedule_event(delay_ms, Event::StartProcess(host));
         }
-        world.schedule(100, Event::RandomOperation);
+        world.schedule_event(100, Event::RandomOperation);
         world
     }
 
@@ -147,80 +151,84 @@ impl World {
     }
 
     fn run_until(&mut self, until_ms: u64) -> CheckResult {
-        while let Some(entry) = self.events.first_entry() {
+        while let Some(entry) = self.event_queue.first_entry() {
             if entry.key().0 > until_ms {
                 break;
             }
             let ((at_ms, _), event) = entry.remove_entry();
             self.now_ms = at_ms;
-            self.dispatch(event)?;
+            self.dispatch_event(event)?;
         }
         self.now_ms = until_ms;
         Ok(())
     }
 
-    fn schedule(&mut self, ms: u64, event: Event) {
+    fn schedule_event(&mut self, ms: u64, event: Event) {
         self.next_id += 1;
-        self.events.insert((self.now_ms + ms, self.next_id), event);
+        self.event_queue
+            .insert((self.now_ms + ms, self.next_id), event);
     }
 
-    fn dispatch(&mut self, event: Event) -> CheckResult {
-        let affected_host = self.affected_host(&event);
+    fn dispatch_event(&mut self, event: Event) -> CheckResult {
+        let affected_host = self.host_handling_event(&event);
         if let Some(host) = affected_host
-            && self.hosts[host].is_stopped
-            && !matches!(event, Event::Resume(..))
+            && self.hosts[host].is_paused
+            && !matches!(event, Event::ResumeProcess(..))
         {
-            self.hosts[host].backlog.push(event);
+            self.hosts[host].events_while_paused.push(event);
             return Ok(());
         }
         match event {
-            Event::Tick(host, boot) => self.tick(host, boot)?,
-            Event::Gossip(host, boot) => self.gossip_round(host, boot)?,
+            Event::Tick(host, boot) => self.tick_process(host, boot)?,
+            Event::GossipRound(host, boot) => self.run_gossip_round(host, boot)?,
             Event::GossipArrived(host, boot, digest) => self.on_gossip(host, boot, &digest)?,
             Event::DialArrived(link) => self.on_dial_arrived(link)?,
             Event::DialCompleted(link, answer) => self.on_dial_completed(link, answer)?,
             Event::LinkWritable(link) => self.write_frames(link)?,
             Event::FrameArrived(link) => self.deliver_frame(link)?,
-            Event::LinkCheck(link) => self.check_idle_timeout(link),
-            Event::OutboundLost(link) => self.on_outbound_lost(link)?,
-            Event::InboundLost(link) => self.on_inbound_lost(link)?,
-            Event::Heal(from, to) => {
-                self.partitions.remove(&(from, to));
+            Event::CheckLinkIdleTimeout(link) => self.check_idle_timeout(link),
+            Event::OutboundLinkLost(link) => self.on_outbound_link_lost(link)?,
+            Event::InboundLinkLost(link) => self.on_inbound_link_lost(link)?,
+            Event::HealPartition(from, to) => {
+                self.partitioned_host_pairs.remove(&(from, to));
             }
-            Event::Resume(host, boot) => self.resume(host, boot)?,
-            Event::Start(host) => self.start(host)?,
+            Event::ResumeProcess(host, boot) => self.resume_process(host, boot)?,
+            Event::StartProcess(host) => self.start_process(host)?,
             Event::RandomOperation => self.run_random_operation()?,
         }
         match affected_host {
-            Some(host) => self.check(host),
+            Some(host) => self.check_invariants(host),
             None => Ok(()),
         }
     }
 
     /// Returns the host whose process handles `event`.
-    fn affected_host(&self, event: &Event) -> Option<usize> {
+    fn host_handling_event(&self, event: &Event) -> Option<usize> {
         match event {
             Event::Tick(host, ..)
-            | Event::Gossip(host, ..)
+            | Event::GossipRound(host, ..)
             | Event::GossipArrived(host, ..)
-            | Event::Resume(host, ..) => Some(*host),
+            | Event::ResumeProcess(host, ..) => Some(*host),
             Event::DialCompleted(link, _)
             | Event::LinkWritable(link)
-            | Event::OutboundLost(link) => self.links.get(link).map(|wire| wire.from.0),
-            Event::DialArrived(link) | Event::FrameArrived(link) | Event::InboundLost(link) => {
-                self.links.get(link).map(|wire| wire.to.0)
+            | Event::OutboundLinkLost(link) => {
+                self.links.get(link).map(|wire| wire.dialer_host_and_boot.0)
             }
-            Event::LinkCheck(_) | Event::Heal(..) | Event::Start(_) | Event::RandomOperation => {
-                None
+            Event::DialArrived(link) | Event::FrameArrived(link) | Event::InboundLinkLost(link) => {
+                self.links.get(link).map(|wire| wire.target_host_and_boot.0)
             }
+            Event::CheckLinkIdleTimeout(_)
+            | Event::HealPartition(..)
+            | Event::StartProcess(_)
+            | Event::RandomOperation => None,
         }
     }
 
-    /// Draws the network delay of one message.
-    fn random_delay(&mut self) -> u64 {
-        let usual = self.rng.below(self.delay_ms + 1);
-        if self.rng.percent(2) && !self.faults_stopped {
-            usual + self.rng.below(1500)
+    /// Returns a random network delay for one message, in milliseconds.
+    fn random_network_delay_ms(&mut self) -> u64 {
+        let usual = self.rng.next_below(self.max_network_delay_ms + 1);
+        if self.rng.true_with_percent_chance(2) && !self.have_faults_stopped {
+            usual + self.rng.next_below(1500)
         } else {
             usual
         }
@@ -228,6 +236,6 @@ impl World {
 
     /// Returns whether packets currently get from one host to another.
     fn can_reach(&self, from: usize, to: usize) -> bool {
-        !self.partitions.contains(&(from, to))
+        !self.partitioned_host_pairs.contains(&(from, to))
     }
 }

@@ -10,7 +10,7 @@ use hyper::header::COOKIE;
 ///
 /// Scripts can set cookies with arbitrary bytes, so decoding is lossy: invalid UTF-8 affects only
 /// the value that contains it.
-pub fn header(headers: &HeaderMap) -> Option<String> {
+pub fn join_cookie_headers(headers: &HeaderMap) -> Option<String> {
     let lines = headers.get_all(COOKIE).iter();
     let lines: Vec<_> = lines
         .map(|line| String::from_utf8_lossy(line.as_bytes()))
@@ -20,12 +20,12 @@ pub fn header(headers: &HeaderMap) -> Option<String> {
 
 /// Returns the values of all cookies called `name` in a `Cookie` header, in order and without
 /// quotes. There can be several: a browser sends one for each matching path and domain.
-pub fn values<'a>(header: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
-    pairs(header).filter_map(move |(key, value)| (key == name).then_some(value))
+pub fn cookie_values_by_name<'a>(header: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+    parse_cookie_pairs(header).filter_map(move |(key, value)| (key == name).then_some(value))
 }
 
 /// Returns the name and value of each cookie in a `Cookie` header, skipping malformed entries.
-pub fn pairs(header: &str) -> impl Iterator<Item = (&str, &str)> {
+pub fn parse_cookie_pairs(header: &str) -> impl Iterator<Item = (&str, &str)> {
     header.split(';').filter_map(|pair| {
         let (name, value) = pair.split_once('=')?;
         Some((name.trim(), unquote(value.trim())))
@@ -58,7 +58,7 @@ pub struct SetCookie<'a> {
 
 impl<'a> SetCookie<'a> {
     /// Creates a cookie that makes the browser delete the cookie called `name`.
-    pub fn removal(name: &'a str, secure: bool) -> Self {
+    pub fn for_deletion(name: &'a str, secure: bool) -> Self {
         Self {
             name,
             value: "",
@@ -106,7 +106,10 @@ fn unquote(value: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::{SameSite, SetCookie, header, is_valid_name, pairs, values};
+    use super::{
+        SameSite, SetCookie, cookie_values_by_name, is_valid_name, join_cookie_headers,
+        parse_cookie_pairs,
+    };
     use hyper::HeaderMap;
     use hyper::header::{COOKIE, HeaderValue};
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
@@ -116,26 +119,38 @@ mod tests {
     #[test]
     fn finds_all_cookies_with_a_name() {
         let header = r#"a=1; connect.sid=s%3Ax.y ;b="q=2;c";  connect.sid = second; A=3; junk; a="#;
-        let all = |name| values(header, name).collect::<Vec<_>>();
+        let all = |name| cookie_values_by_name(header, name).collect::<Vec<_>>();
         assert_eq!(all("connect.sid"), ["s%3Ax.y", "second"]);
         assert_eq!(all("a"), ["1", ""]);
         assert_eq!(all("A"), ["3"]);
         assert_eq!(all("junk"), [""; 0]);
-        assert_eq!(values(r#"a="quoted""#, "a").next(), Some("quoted"));
-        assert_eq!(values(r#"a=""; b=""#, "b").next(), Some("\""));
-        assert_eq!(values("a=b=c", "a").next(), Some("b=c"));
+        assert_eq!(
+            cookie_values_by_name(r#"a="quoted""#, "a").next(),
+            Some("quoted")
+        );
+        assert_eq!(
+            cookie_values_by_name(r#"a=""; b=""#, "b").next(),
+            Some("\"")
+        );
+        assert_eq!(cookie_values_by_name("a=b=c", "a").next(), Some("b=c"));
     }
 
     #[test]
     fn non_ascii_value_does_not_affect_other_cookies() {
         let mut headers = HeaderMap::new();
-        assert_eq!(header(&headers), None);
+        assert_eq!(join_cookie_headers(&headers), None);
         for line in [&b"city=Z\xc3\xbcrich; sid=a"[..], b"old=Z\xfcrich; sid=b"] {
             headers.append(COOKIE, HeaderValue::from_bytes(line).unwrap());
         }
-        let header = header(&headers).unwrap();
-        assert_eq!(values(&header, "sid").collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(values(&header, "city").next(), Some("Zürich"));
+        let header = join_cookie_headers(&headers).unwrap();
+        assert_eq!(
+            cookie_values_by_name(&header, "sid").collect::<Vec<_>>(),
+            ["a", "b"]
+        );
+        assert_eq!(
+            cookie_values_by_name(&header, "city").next(),
+            Some("Zürich")
+        );
     }
 
     #[test]
@@ -151,7 +166,7 @@ mod tests {
         let text = "connect.sid=s%3Ax; Path=/; Max-Age=90; HttpOnly; SameSite=Strict; Secure";
         assert_eq!(cookie.to_string(), text);
         let text = "sid=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax";
-        assert_eq!(SetCookie::removal("sid", false).to_string(), text);
+        assert_eq!(SetCookie::for_deletion("sid", false).to_string(), text);
     }
 
     #[test]
@@ -170,13 +185,13 @@ mod tests {
         ) {
             let written: Vec<String> = cookies.iter().map(|(n, v)| format!("{n}={v}")).collect();
             let header = written.join(&format!(";{gap}"));
-            let read: Vec<_> = pairs(&header).map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
+            let read: Vec<_> = parse_cookie_pairs(&header).map(|(n, v)| (n.to_owned(), v.to_owned())).collect();
             prop_assert_eq!(read, cookies);
         }
 
         #[test]
         fn arbitrary_text_never_panics(header in any::<String>()) {
-            prop_assert!(pairs(&header).all(|(name, _)| !name.contains(';')));
+            prop_assert!(parse_cookie_pairs(&header).all(|(name, _)| !name.contains(';')));
         }
 
         #[test]
@@ -188,8 +203,8 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.append(COOKIE, HeaderValue::from_str(&line).unwrap());
             assert_memory_bound(10, line.as_bytes(), || {
-                let header = header(&headers).unwrap();
-                values(&header, "a").count() + pairs(&header).count()
+                let header = join_cookie_headers(&headers).unwrap();
+                cookie_values_by_name(&header, "a").count() + parse_cookie_pairs(&header).count()
             });
         }
     }

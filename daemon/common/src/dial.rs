@@ -22,14 +22,16 @@ use tokio::{
 use tower_service::Service;
 
 /// Delay between connection attempts (RFC 8305, section 5).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to whichever address of `host` accepts first. Only the operating system's timeouts
 /// apply.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     // URLs put IPv6 addresses in brackets.
     let host = host.trim_matches(['[', ']']);
-    let stream = connect_first(interleave_families(lookup_host((host, port)).await?)).await?;
+    let stream =
+        connect_to_first_reachable(interleave_ip_families(lookup_host((host, port)).await?))
+            .await?;
     // Callers write complete requests, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -37,19 +39,19 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 
 /// TCP connector for hyper's HTTP client. TLS is layered on top of it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Dialer {
+pub(crate) struct TcpConnector {
     /// Total time allowed for DNS resolution and all connection attempts.
     connect_timeout: Duration,
 }
 
-impl Dialer {
+impl TcpConnector {
     /// Creates a connector that gives up after `connect_timeout`.
     pub(crate) fn new(connect_timeout: Duration) -> Self {
         Self { connect_timeout }
     }
 }
 
-impl Service<Uri> for Dialer {
+impl Service<Uri> for TcpConnector {
     type Response = TokioIo<TcpStream>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
@@ -81,7 +83,7 @@ impl Service<Uri> for Dialer {
 
 /// Alternates IPv4 and IPv6 addresses, starting with the family that the resolver prefers (RFC
 /// 8305, section 4).
-fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_ip_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut addresses = addresses.peekable();
     let is_ipv6 = addresses.peek().is_some_and(SocketAddr::is_ipv6);
     let (one, other): (Vec<_>, Vec<_>) = addresses.partition(|it| it.is_ipv6() == is_ipv6);
@@ -93,8 +95,9 @@ fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<Socke
     interleaved
 }
 
-/// Returns the first connection that succeeds, or the earliest error if all attempts fail.
-async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+/// Connects to `addresses` with staggered attempts and returns the first connection that succeeds,
+/// or the earliest error if all attempts fail.
+async fn connect_to_first_reachable(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut remaining = addresses.into_iter();
     let mut attempts = JoinSet::new();
     let mut first_error = None;
@@ -112,7 +115,7 @@ async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
             // Both branches are cancel-safe.
             tokio::select! {
                 joined = attempts.join_next() => joined,
-                () = sleep(ATTEMPT_DELAY) => continue,
+                () = sleep(CONNECT_ATTEMPT_DELAY) => continue,
             }
         };
         match joined {
@@ -135,20 +138,20 @@ mod tests {
 
     use super::*;
 
-    fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
+    fn parse_addresses(texts: &[&str]) -> Vec<SocketAddr> {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
     /// Returns an address that never accepts because its backlog is full, and a guard that keeps it
     /// full.
-    async fn unresponsive_address() -> (SocketAddr, impl Sized) {
+    async fn bind_unresponsive_listener() -> (SocketAddr, impl Sized) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(0).unwrap();
         let address = listener.local_addr().unwrap();
         let mut queue = Vec::new();
         loop {
-            match timeout(ATTEMPT_DELAY, TcpStream::connect(address)).await {
+            match timeout(CONNECT_ATTEMPT_DELAY, TcpStream::connect(address)).await {
                 Ok(waiting) => queue.push(waiting.unwrap()),
                 Err(_) => return (address, (listener, queue)),
             }
@@ -159,23 +162,25 @@ mod tests {
     fn interleaves_families_starting_with_preferred() {
         let found = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"];
         let interleaved = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"];
-        let found = addresses(&found).into_iter();
-        assert_eq!(interleave_families(found), addresses(&interleaved));
-        let same = addresses(&["1.1.1.1:1", "1.1.1.2:1"]);
-        assert_eq!(interleave_families(same.clone().into_iter()), same);
-        assert!(interleave_families(Vec::new().into_iter()).is_empty());
+        let found = parse_addresses(&found).into_iter();
+        assert_eq!(interleave_ip_families(found), parse_addresses(&interleaved));
+        let same = parse_addresses(&["1.1.1.1:1", "1.1.1.2:1"]);
+        assert_eq!(interleave_ip_families(same.clone().into_iter()), same);
+        assert!(interleave_ip_families(Vec::new().into_iter()).is_empty());
     }
 
     #[tokio::test]
     async fn unresponsive_addresses_only_delay_the_connect() {
         let alive = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = alive.local_addr().unwrap();
-        let ((one, _one), (other, _other)) =
-            (unresponsive_address().await, unresponsive_address().await);
+        let ((one, _one), (other, _other)) = (
+            bind_unresponsive_listener().await,
+            bind_unresponsive_listener().await,
+        );
         let started_at = Instant::now();
-        let stream = connect_first(vec![one, other, alive]).await;
+        let stream = connect_to_first_reachable(vec![one, other, alive]).await;
         assert_eq!(stream.unwrap().peer_addr().unwrap(), alive);
-        assert!(started_at.elapsed() >= 2 * ATTEMPT_DELAY);
+        assert!(started_at.elapsed() >= 2 * CONNECT_ATTEMPT_DELAY);
     }
 
     #[tokio::test]
@@ -185,18 +190,23 @@ mod tests {
             listener.local_addr().unwrap()
         };
         let (one, other) = (refusing().await, refusing().await);
-        let error = connect_first(vec![one, other]).await.unwrap_err();
+        let error = connect_to_first_reachable(vec![one, other])
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         assert!(error.to_string().starts_with(&one.to_string()), "{error}");
-        let none = connect_first(Vec::new()).await.unwrap_err();
+        let none = connect_to_first_reachable(Vec::new()).await.unwrap_err();
         assert_eq!(none.to_string(), "the host has no addresses");
     }
 
     #[tokio::test]
     async fn dialer_respects_connect_timeout() {
-        let (address, _queue) = unresponsive_address().await;
+        let (address, _queue) = bind_unresponsive_listener().await;
         let uri = format!("http://{address}/a").parse().unwrap();
-        let error = Dialer::new(ATTEMPT_DELAY).call(uri).await.unwrap_err();
+        let error = TcpConnector::new(CONNECT_ATTEMPT_DELAY)
+            .call(uri)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

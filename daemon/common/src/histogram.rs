@@ -25,7 +25,7 @@ pub const BUCKET_BOUNDS: [Duration; 13] = [
 /// A histogram of durations. Thread-safe, and cheapest when only one thread records.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; BUCKET_BOUNDS.len() + 1],
+    bucket_counts: [AtomicU64; BUCKET_BOUNDS.len() + 1],
     sum_nanos: AtomicU64,
 }
 
@@ -33,9 +33,9 @@ pub struct Histogram {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistogramSnapshot {
     /// Upper bound of each bucket, with the number of samples at or below it.
-    pub cumulative: Vec<(Duration, u64)>,
+    pub cumulative_buckets: Vec<(Duration, u64)>,
     /// Total number of samples.
-    pub count: u64,
+    pub sample_count: u64,
     /// Sum of all samples, in seconds.
     pub sum_seconds: f64,
 }
@@ -44,7 +44,7 @@ impl Histogram {
     /// Records one sample.
     pub fn record(&self, duration: Duration) {
         let bucket = BUCKET_BOUNDS.partition_point(|bound| *bound < duration);
-        self.buckets[bucket].fetch_add(1, Relaxed);
+        self.bucket_counts[bucket].fetch_add(1, Relaxed);
         // A `u64` of nanoseconds holds centuries.
         self.sum_nanos
             .fetch_add(duration.as_nanos() as u64, Relaxed);
@@ -55,17 +55,21 @@ impl HistogramSnapshot {
     /// Returns a snapshot of the sum of several histograms.
     pub fn merge<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
         let mut all = Self {
-            cumulative: BUCKET_BOUNDS.map(|bound| (bound, 0)).into(),
+            cumulative_buckets: BUCKET_BOUNDS.map(|bound| (bound, 0)).into(),
             ..Self::default()
         };
         for histogram in histograms {
             let mut sum = 0;
-            for (bucket, (_, cumulative)) in histogram.buckets.iter().zip(&mut all.cumulative) {
+            for (bucket, (_, cumulative)) in histogram
+                .bucket_counts
+                .iter()
+                .zip(&mut all.cumulative_buckets)
+            {
                 sum += bucket.load(Relaxed);
                 *cumulative += sum;
             }
-            let overflow = histogram.buckets[BUCKET_BOUNDS.len()].load(Relaxed);
-            all.count += sum + overflow;
+            let overflow = histogram.bucket_counts[BUCKET_BOUNDS.len()].load(Relaxed);
+            all.sample_count += sum + overflow;
             all.sum_seconds += histogram.sum_nanos.load(Relaxed) as f64 / 1e9;
         }
         all
@@ -85,13 +89,13 @@ mod tests {
         other.record(Duration::from_millis(3));
         let snapshot = HistogramSnapshot::merge([&one, &other]);
         let cumulative: Vec<u64> = snapshot
-            .cumulative
+            .cumulative_buckets
             .iter()
             .map(|(_, count)| *count)
             .collect();
         assert_eq!(cumulative[..4], [2, 4, 4, 5]);
         assert_eq!(cumulative[BUCKET_BOUNDS.len() - 1], 5);
-        assert_eq!(snapshot.count, 6);
+        assert_eq!(snapshot.sample_count, 6);
         assert!((snapshot.sum_seconds - 20.005_001).abs() < 1e-9);
     }
 }

@@ -3,7 +3,7 @@
 //! | item | connections |
 //! |---|---|
 //! | [`PooledClient`] | HTTP or HTTPS, kept open and reused |
-//! | [`fetch_once`] | HTTPS, a new connection for each request |
+//! | [`fetch_on_new_connection`] | HTTPS, a new connection for each request |
 //! | [`Connection`] | one stream that the caller has opened, such as a Unix socket |
 //!
 //! `fetch` reads a whole response within a timeout and a size limit. `send` returns after the
@@ -22,8 +22,8 @@ mod pool;
 #[cfg(test)]
 mod tests;
 
-pub use connection::{Connection, fetch_once};
-pub use error::{HttpError, error_chain};
+pub use connection::{Connection, fetch_on_new_connection};
+pub use error::{HttpError, format_error_chain};
 pub use pool::{PoolConfig, PooledClient};
 
 /// Reads the body of `response`. Fails if it is larger than `max_bytes`.
@@ -33,7 +33,7 @@ pub async fn read_body(
 ) -> Result<Response<Bytes>, HttpError> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, max_bytes).collect().await;
-    let body = body.map_err(HttpError::Incomplete)?;
+    let body = body.map_err(HttpError::IncompleteResponse)?;
     Ok(Response::from_parts(head, body.to_bytes()))
 }
 

@@ -13,13 +13,13 @@ const MAX_FIELDS: usize = 1000;
 
 /// The fields of a JSON object in source order, with unparsed values. Duplicate names are rejected.
 #[derive(Debug, Default)]
-pub struct RawObject<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
+pub struct RawJsonObject<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
 
 /// A field name that borrows from the input unless it contains escapes.
 #[derive(Deserialize)]
-struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
 
-impl<'de> Deserialize<'de> for RawObject<'de> {
+impl<'de> Deserialize<'de> for RawJsonObject<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ObjectVisitor)
     }
@@ -28,15 +28,15 @@ impl<'de> Deserialize<'de> for RawObject<'de> {
 struct ObjectVisitor;
 
 impl<'de> Visitor<'de> for ObjectVisitor {
-    type Value = RawObject<'de>;
+    type Value = RawJsonObject<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawObject<'de>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawJsonObject<'de>, A::Error> {
         let mut fields: Vec<(Cow<'de, str>, &'de RawValue)> = Vec::new();
-        while let Some((Key(name), value)) = map.next_entry()? {
+        while let Some((FieldName(name), value)) = map.next_entry()? {
             if fields.iter().any(|(other, _)| *other == name) {
                 return Err(A::Error::custom(format!("has the field {name:?} twice")));
             }
@@ -47,12 +47,12 @@ impl<'de> Visitor<'de> for ObjectVisitor {
             }
             fields.push((name, value));
         }
-        Ok(RawObject(fields))
+        Ok(RawJsonObject(fields))
     }
 }
 
 /// Describes the JSON type of `value` for an error message, such as "a string".
-pub fn describe_type(value: &RawValue) -> &'static str {
+pub fn describe_json_type(value: &RawValue) -> &'static str {
     match value.get().as_bytes().first() {
         // JavaScript produces this when it truncates a string inside a surrogate pair.
         Some(b'"') if serde_json::from_str::<String>(value.get()).is_err() => {

@@ -44,7 +44,7 @@ impl<L: Default, const N: usize> Default for StripedLocks<L, N> {
 
 impl<L, const N: usize> StripedLocks<L, N> {
     /// Returns the lock that guards `key`.
-    pub fn for_key<K: Hash + ?Sized>(&self, key: &K) -> &L {
+    pub fn stripe_for_key<K: Hash + ?Sized>(&self, key: &K) -> &L {
         // Avoid the low bits and the top seven, which a `HashMap` inside the stripe uses.
         let hash = self.hasher.hash_one(key) >> 32;
         &self.stripes[hash as usize % N]

@@ -13,7 +13,7 @@ use crate::utf8::truncate_utf8;
 /// Minimum time between two log lines.
 const LOG_INTERVAL_MS: u64 = 60_000;
 
-/// Maximum length of an example.
+/// Maximum length, in bytes, of the example text in a log line.
 const MAX_EXAMPLE_BYTES: usize = 200;
 
 /// Throttles the logging of one kind of recurring event.
@@ -22,18 +22,18 @@ pub struct LogThrottle {
     /// Earliest time of the next log line, in Unix milliseconds.
     next_log_at_ms: AtomicU64,
     /// Number of occurrences since the last log line.
-    count: AtomicU64,
-    /// An example from those occurrences.
-    example: Mutex<Option<String>>,
+    occurrence_count: AtomicU64,
+    /// Description of one occurrence since the last log line, shown as an example in the next.
+    example_message: Mutex<Option<String>>,
 }
 
 /// The content of one throttled log line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LogSummary {
     /// Number of occurrences since the previous line.
-    pub count: u64,
-    /// An example from those occurrences.
-    pub example: String,
+    pub occurrence_count: u64,
+    /// Description of one of the counted occurrences, shown as an example.
+    pub example_message: String,
 }
 
 impl LogThrottle {
@@ -41,20 +41,24 @@ impl LogThrottle {
     pub const fn new() -> Self {
         Self {
             next_log_at_ms: AtomicU64::new(0),
-            count: AtomicU64::new(0),
-            example: Mutex::new(None),
+            occurrence_count: AtomicU64::new(0),
+            example_message: Mutex::new(None),
         }
     }
 
     /// Counts one occurrence. Returns a summary to log unless one was returned within the last
     /// minute.
-    pub fn record(&self, now_ms: u64, example: impl FnOnce() -> String) -> Option<LogSummary> {
-        self.count.fetch_add(1, Relaxed);
-        if self.try_claim_log_slot(now_ms) {
+    pub fn record_occurrence(
+        &self,
+        now_ms: u64,
+        example: impl FnOnce() -> String,
+    ) -> Option<LogSummary> {
+        self.occurrence_count.fetch_add(1, Relaxed);
+        if self.try_claim_next_log_line(now_ms) {
             return Some(self.take_summary(truncate_example(&example())));
         }
         // If another thread holds the lock, its example will do.
-        if let Ok(mut stored) = self.example.try_lock()
+        if let Ok(mut stored) = self.example_message.try_lock()
             && stored.is_none()
         {
             *stored = Some(truncate_example(&example()));
@@ -64,15 +68,16 @@ impl LogThrottle {
 
     /// Returns a summary of suppressed occurrences once a minute has passed since the last line.
     /// Call this every few seconds.
-    pub fn flush(&self, now_ms: u64) -> Option<LogSummary> {
-        if self.count.load(Relaxed) == 0 || !self.try_claim_log_slot(now_ms) {
+    pub fn take_due_summary(&self, now_ms: u64) -> Option<LogSummary> {
+        if self.occurrence_count.load(Relaxed) == 0 || !self.try_claim_next_log_line(now_ms) {
             return None;
         }
         Some(self.take_summary(String::new()))
     }
 
-    /// Returns whether a line is due. If so, the caller has claimed it and must log it.
-    fn try_claim_log_slot(&self, now_ms: u64) -> bool {
+    /// Returns whether a log line is due. If so, the caller has claimed the right to write it and
+    /// must do so.
+    fn try_claim_next_log_line(&self, now_ms: u64) -> bool {
         let next = self.next_log_at_ms.load(Relaxed);
         // The second condition handles a clock that jumped backwards.
         let is_due = now_ms >= next || next > now_ms + LOG_INTERVAL_MS;
@@ -85,10 +90,14 @@ impl LogThrottle {
     }
 
     fn take_summary(&self, example: String) -> LogSummary {
-        let stored = self.example.try_lock().ok().and_then(|mut it| it.take());
+        let stored = self
+            .example_message
+            .try_lock()
+            .ok()
+            .and_then(|mut it| it.take());
         LogSummary {
-            count: self.count.swap(0, Relaxed).max(1),
-            example: match example.is_empty() {
+            occurrence_count: self.occurrence_count.swap(0, Relaxed).max(1),
+            example_message: match example.is_empty() {
                 true => stored.unwrap_or_default(),
                 false => example,
             },
@@ -104,42 +113,54 @@ fn truncate_example(example: &str) -> String {
 mod tests {
     use super::*;
 
-    const NOW: u64 = 1_700_000_000_000;
+    const NOW_MS: u64 = 1_700_000_000_000;
 
-    fn summary(count: u64, example: &str) -> Option<LogSummary> {
-        let example = example.to_owned();
-        Some(LogSummary { count, example })
+    fn expected_summary(occurrence_count: u64, example: &str) -> Option<LogSummary> {
+        let example_message = example.to_owned();
+        Some(LogSummary {
+            occurrence_count,
+            example_message,
+        })
     }
 
     #[test]
     fn logs_first_occurrence_then_once_a_minute() {
         let it = LogThrottle::new();
-        assert_eq!(it.flush(NOW), None);
-        assert_eq!(it.record(NOW, || "a".into()), summary(1, "a"));
-        for n in 0..1000 {
-            assert_eq!(it.record(NOW + n, || format!("b{n}")), None);
-        }
-        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS - 1), None);
-        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS), summary(1000, "b0"));
-        assert_eq!(it.flush(NOW + 2 * LOG_INTERVAL_MS), None);
+        assert_eq!(it.take_due_summary(NOW_MS), None);
         assert_eq!(
-            it.record(NOW + 2 * LOG_INTERVAL_MS, || "c".into()),
-            summary(1, "c")
+            it.record_occurrence(NOW_MS, || "a".into()),
+            expected_summary(1, "a")
+        );
+        for n in 0..1000 {
+            assert_eq!(it.record_occurrence(NOW_MS + n, || format!("b{n}")), None);
+        }
+        assert_eq!(it.take_due_summary(NOW_MS + LOG_INTERVAL_MS - 1), None);
+        assert_eq!(
+            it.take_due_summary(NOW_MS + LOG_INTERVAL_MS),
+            expected_summary(1000, "b0")
+        );
+        assert_eq!(it.take_due_summary(NOW_MS + 2 * LOG_INTERVAL_MS), None);
+        assert_eq!(
+            it.record_occurrence(NOW_MS + 2 * LOG_INTERVAL_MS, || "c".into()),
+            expected_summary(1, "c")
         );
     }
 
     #[test]
     fn backward_clock_jump_does_not_suppress_logging() {
         let it = LogThrottle::new();
-        assert!(it.record(NOW, String::new).is_some());
-        assert!(it.record(NOW - 3_600_000, String::new).is_some());
+        assert!(it.record_occurrence(NOW_MS, String::new).is_some());
+        assert!(
+            it.record_occurrence(NOW_MS - 3_600_000, String::new)
+                .is_some()
+        );
     }
 
     #[test]
     fn example_is_truncated() {
         let logged = LogThrottle::new()
-            .record(NOW, || "ä".repeat(MAX_EXAMPLE_BYTES))
+            .record_occurrence(NOW_MS, || "ä".repeat(MAX_EXAMPLE_BYTES))
             .unwrap();
-        assert_eq!(logged.example.len(), MAX_EXAMPLE_BYTES);
+        assert_eq!(logged.example_message.len(), MAX_EXAMPLE_BYTES);
     }
 }

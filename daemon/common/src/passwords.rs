@@ -12,19 +12,19 @@ use subtle::ConstantTimeEq as _;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
 /// Maximum number of hashes computed concurrently.
-const MAX_RUNNING: usize = 2;
-/// Maximum number of hashes waiting to run. Further requests fail with `Busy`.
-const MAX_QUEUED: usize = 64;
+const MAX_RUNNING_HASHES: usize = 2;
+/// Maximum number of hashes waiting to run. Further requests fail with `HashingQueueFull`.
+const MAX_QUEUED_HASHES: usize = 64;
 /// Maximum number of waiting hashes in a dedicated pool.
-const MAX_QUEUED_DEDICATED: usize = 16;
-/// Accepted cost range of a stored hash. A lower cost is insecure; a higher one could exhaust the
-/// node.
-const MEMORY_COST_KIB: std::ops::RangeInclusive<u32> = 7 << 10..=1 << 20;
-const TIME_COST_PASSES: std::ops::RangeInclusive<u32> = 1..=16;
+const MAX_DEDICATED_POOL_QUEUE_LEN: usize = 16;
+/// Accepted range of a stored hash's Argon2 memory cost. A lower cost is insecure; a higher one
+/// could exhaust the node's memory.
+const ALLOWED_MEMORY_COST_KIB: std::ops::RangeInclusive<u32> = 7 << 10..=1 << 20;
+const ALLOWED_TIME_COST_PASSES: std::ops::RangeInclusive<u32> = 1..=16;
 /// Maximum password length. Avoids hashing megabytes of input.
 const MAX_PASSWORD_BYTES: usize = 1024;
 /// Allowed length of a password that is the only protection of a publicly reachable endpoint.
-pub const STRONG_PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 12..=MAX_PASSWORD_BYTES;
+pub const STRONG_PASSWORD_LENGTH_RANGE: std::ops::RangeInclusive<usize> = 12..=MAX_PASSWORD_BYTES;
 /// Hash that is checked when the user does not exist, so that timing does not reveal this. No
 /// password for it is known, and a match would be ignored.
 const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
@@ -35,24 +35,24 @@ const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
 pub enum PasswordError {
     /// The hashing queue is full. The caller may retry.
     #[error("too many passwords are being checked")]
-    Busy,
+    HashingQueueFull,
     /// The password is empty or too long.
     #[error("a password must have 1 to {MAX_PASSWORD_BYTES} bytes")]
     InvalidLength,
     /// The password is too short for a public endpoint, or too long.
-    #[error("this password must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_BYTES.start())]
+    #[error("this password must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_LENGTH_RANGE.start())]
     TooShort,
     /// The stored hash is malformed, or hashing failed.
     #[error("password hashing failed: {0}")]
-    Hash(HashError),
+    HashingFailed(HashError),
 }
 
 /// Runs password hashing with bounded concurrency. Clones share the same limits.
 #[derive(Clone, Debug)]
-pub struct PasswordPool {
-    running: Arc<Semaphore>,
-    queued: Arc<Semaphore>,
-    buffers: Arc<BufferPool>,
+pub struct PasswordHashingPool {
+    running_hash_permits: Arc<Semaphore>,
+    queue_permits: Arc<Semaphore>,
+    argon2_buffers: Arc<BufferPool>,
 }
 
 /// Reusable Argon2 working memory. An allocator may cache freed memory per thread, and hashes run
@@ -60,25 +60,25 @@ pub struct PasswordPool {
 #[derive(Debug, Default)]
 struct BufferPool(Mutex<Vec<Vec<Block>>>);
 
-impl Default for PasswordPool {
+impl Default for PasswordHashingPool {
     fn default() -> Self {
-        Self::new(MAX_RUNNING, MAX_QUEUED)
+        Self::new(MAX_RUNNING_HASHES, MAX_QUEUED_HASHES)
     }
 }
 
-impl PasswordPool {
+impl PasswordHashingPool {
     /// Creates a separate pool that runs one hash at a time, for checks that must not queue behind
     /// a flood of logins.
-    pub fn dedicated() -> Self {
-        Self::new(1, MAX_QUEUED_DEDICATED)
+    pub fn new_dedicated() -> Self {
+        Self::new(1, MAX_DEDICATED_POOL_QUEUE_LEN)
     }
 
     fn new(running: usize, queued: usize) -> Self {
         let permits = |count| Arc::new(Semaphore::new(count));
         Self {
-            running: permits(running),
-            queued: permits(running + queued),
-            buffers: Arc::default(),
+            running_hash_permits: permits(running),
+            queue_permits: permits(running + queued),
+            argon2_buffers: Arc::default(),
         }
     }
 
@@ -86,7 +86,8 @@ impl PasswordPool {
     pub async fn hash(&self, password: &str) -> Result<String, PasswordError> {
         check_length(password)?;
         let password = password.to_owned();
-        self.run(move || hash_blocking(&password)).await
+        self.run_on_blocking_thread(move || hash_blocking(&password))
+            .await
     }
 
     /// Returns whether `password` matches `hash`. If `hash` is `None`, returns `false` after the
@@ -97,21 +98,21 @@ impl PasswordPool {
         }
         let (password, exists) = (password.to_owned(), hash.is_some());
         let hash = hash.unwrap_or(DUMMY_HASH).to_owned();
-        let buffers = self.buffers.clone();
-        self.run(move || {
-            let is_match =
-                verify_blocking(&password, &hash, &buffers).map_err(PasswordError::Hash)?;
+        let buffers = self.argon2_buffers.clone();
+        self.run_on_blocking_thread(move || {
+            let is_match = verify_blocking(&password, &hash, &buffers)
+                .map_err(PasswordError::HashingFailed)?;
             Ok(is_match && exists)
         })
         .await
     }
 
-    async fn run<T: Send + 'static>(
+    async fn run_on_blocking_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, PasswordError> + Send + 'static,
     ) -> Result<T, PasswordError> {
         let _queue_slot = self.reserve_queue_slot()?;
-        let running = self.running.clone().acquire_owned().await;
+        let running = self.running_hash_permits.clone().acquire_owned().await;
         let permit = running.expect("the semaphore is never closed");
         let hashed = tokio::task::spawn_blocking(move || {
             // The blocking task holds the permit, because cancelling the caller does not stop the
@@ -125,9 +126,13 @@ impl PasswordPool {
     }
 
     fn reserve_queue_slot(&self) -> Result<SemaphorePermit<'_>, PasswordError> {
-        self.queued.try_acquire().map_err(|error| match error {
-            TryAcquireError::NoPermits | TryAcquireError::Closed => PasswordError::Busy,
-        })
+        self.queue_permits
+            .try_acquire()
+            .map_err(|error| match error {
+                TryAcquireError::NoPermits | TryAcquireError::Closed => {
+                    PasswordError::HashingQueueFull
+                }
+            })
     }
 }
 
@@ -136,7 +141,7 @@ pub fn hash_blocking(password: &str) -> Result<String, PasswordError> {
     check_length(password)?;
     let hash = Argon2::default().hash_password(password.as_bytes());
     hash.map(|hash| hash.to_string())
-        .map_err(PasswordError::Hash)
+        .map_err(PasswordError::HashingFailed)
 }
 
 fn verify_blocking(password: &str, hash: &str, buffers: &BufferPool) -> Result<bool, HashError> {
@@ -176,9 +181,9 @@ impl BufferPool {
     }
 }
 
-/// Like [`hash_blocking`], but requires a length within [`STRONG_PASSWORD_BYTES`].
-pub fn hash_strong(password: &str) -> Result<String, PasswordError> {
-    if STRONG_PASSWORD_BYTES.contains(&password.len()) {
+/// Like [`hash_blocking`], but requires a length within [`STRONG_PASSWORD_LENGTH_RANGE`].
+pub fn hash_strong_password(password: &str) -> Result<String, PasswordError> {
+    if STRONG_PASSWORD_LENGTH_RANGE.contains(&password.len()) {
         hash_blocking(password)
     } else {
         Err(PasswordError::TooShort)
@@ -190,8 +195,8 @@ pub fn is_valid_hash(text: &str) -> bool {
     PasswordHash::new(text).is_ok_and(|hash| {
         let is_complete = hash.salt.is_some() && hash.hash.is_some();
         let is_sane = |params: Params| {
-            MEMORY_COST_KIB.contains(&params.m_cost())
-                && TIME_COST_PASSES.contains(&params.t_cost())
+            ALLOWED_MEMORY_COST_KIB.contains(&params.m_cost())
+                && ALLOWED_TIME_COST_PASSES.contains(&params.t_cost())
         };
         is_complete && text.starts_with("$argon2id$") && Params::try_from(&hash).is_ok_and(is_sane)
     })
@@ -208,7 +213,10 @@ fn check_length(password: &str) -> Result<(), PasswordError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DUMMY_HASH, MAX_QUEUED, MAX_RUNNING, PasswordError, PasswordPool, is_valid_hash};
+    use super::{
+        DUMMY_HASH, MAX_QUEUED_HASHES, MAX_RUNNING_HASHES, PasswordError, PasswordHashingPool,
+        is_valid_hash,
+    };
     use argon2::Argon2;
     use argon2::password_hash::phc::PasswordHash;
     use std::sync::Arc;
@@ -217,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn verifies_only_the_hashed_password() {
-        let passwords = PasswordPool::default();
+        let passwords = PasswordHashingPool::default();
         let hash = passwords.hash("correct horse").await.unwrap();
         assert!(
             hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
@@ -236,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn dummy_hash_never_matches_and_costs_the_same() {
-        let passwords = PasswordPool::default();
+        let passwords = PasswordHashingPool::default();
         assert!(!passwords.verify("anything", None).await.unwrap());
         let parameters = |hash: &str| hash.split('$').take(4).collect::<Vec<_>>().join("$");
         let real = passwords.hash("x").await.unwrap();
@@ -272,7 +280,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_invalid_length_and_corrupt_hash() {
-        let passwords = PasswordPool::default();
+        let passwords = PasswordHashingPool::default();
         for password in [String::new(), "x".repeat(1025)] {
             assert!(matches!(
                 passwords.hash(&password).await,
@@ -281,50 +289,52 @@ mod tests {
         }
         let damaged = passwords.verify("x", Some("$argon2id$v=19$nonsense")).await;
         assert!(
-            matches!(damaged, Err(PasswordError::Hash(_))),
+            matches!(damaged, Err(PasswordError::HashingFailed(_))),
             "{damaged:?}"
         );
     }
 
     #[tokio::test]
     async fn hash_buffers_are_reused() {
-        let passwords = PasswordPool::default();
+        let passwords = PasswordHashingPool::default();
         let hash = passwords.hash("x").await.unwrap();
         let checks = (0..10).map(|_| passwords.verify("x", Some(&hash)));
         for is_match in futures_util::future::join_all(checks).await {
             assert!(is_match.unwrap());
         }
-        assert!((1..=MAX_RUNNING).contains(&passwords.buffers.0.lock().unwrap().len()));
+        assert!(
+            (1..=MAX_RUNNING_HASHES).contains(&passwords.argon2_buffers.0.lock().unwrap().len())
+        );
     }
 
     #[tokio::test]
     async fn limits_running_and_queued_hashes() {
-        let passwords = PasswordPool::default();
+        let passwords = PasswordHashingPool::default();
         let held = passwords
-            .running
+            .running_hash_permits
             .clone()
-            .acquire_many_owned(MAX_RUNNING as u32)
+            .acquire_many_owned(MAX_RUNNING_HASHES as u32)
             .await
             .unwrap();
         let running = Arc::new(AtomicUsize::new(0));
-        let tasks: Vec<_> = (0..MAX_RUNNING + MAX_QUEUED)
+        let tasks: Vec<_> = (0..MAX_RUNNING_HASHES + MAX_QUEUED_HASHES)
             .map(|_| {
                 let (passwords, running) = (passwords.clone(), running.clone());
                 let work = move || {
-                    assert!(running.fetch_add(1, Ordering::SeqCst) < MAX_RUNNING);
+                    assert!(running.fetch_add(1, Ordering::SeqCst) < MAX_RUNNING_HASHES);
                     std::thread::sleep(Duration::from_millis(1));
                     running.fetch_sub(1, Ordering::SeqCst);
                     Ok(())
                 };
-                tokio::spawn(async move { passwords.run(work).await })
+                tokio::spawn(async move { passwords.run_on_blocking_thread(work).await })
             })
             .collect();
-        while passwords.queued.available_permits() > 0 {
+        while passwords.queue_permits.available_permits() > 0 {
             tokio::task::yield_now().await;
         }
         assert!(matches!(
             passwords.hash("x").await,
-            Err(PasswordError::Busy)
+            Err(PasswordError::HashingQueueFull)
         ));
         drop(held);
         for task in tasks {

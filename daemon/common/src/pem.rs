@@ -15,32 +15,32 @@ use crate::text_file;
 pub enum PemError {
     /// The file cannot be read.
     #[error("cannot read the file: {0}")]
-    Read(io::Error),
+    ReadFailed(io::Error),
     /// The file has no certificate.
     #[error("no certificate found: {0}")]
     NoCertificate(&'static str),
     /// The file has no usable private key.
     #[error("no usable private key found: {0}")]
-    NoKey(&'static str),
+    NoPrivateKey(&'static str),
     /// The file is binary, for example DER or PKCS #12.
     #[error(
         "the file is not PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl \
          pkey -inform der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
     )]
-    Binary,
+    BinaryFormat,
     /// A block has no END line, or is not valid base64.
     #[error("block {0} is truncated or damaged; copy it again, including its BEGIN and END lines")]
-    Damaged(usize),
+    DamagedBlock(usize),
     /// The lenient parser accepts the file, but a strict one would not.
     #[error("save the file as UTF-8, without a byte-order mark and with its original line breaks")]
-    NonStandard,
+    NonStandardEncoding,
 }
 
 const ENCRYPTED_KEY_HINT: &str =
     "the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`";
 
-/// Hints for PEM labels that were found instead of the expected one.
-const HINTS_BY_LABEL: [(&str, &str); 7] = [
+/// Error hints, each for a PEM label that was found in a file in place of the expected label.
+const ERROR_HINTS_BY_PEM_LABEL: [(&str, &str); 7] = [
     ("ENCRYPTED PRIVATE KEY", ENCRYPTED_KEY_HINT),
     (
         "OPENSSH PRIVATE KEY",
@@ -69,11 +69,11 @@ const HINTS_BY_LABEL: [(&str, &str); 7] = [
 pub fn read(path: &Path) -> Result<String, PemError> {
     // Reading a pipe or device might never finish.
     if path.exists() && !path.is_file() {
-        return Err(PemError::Read(io::Error::other(
+        return Err(PemError::ReadFailed(io::Error::other(
             "the path is not a regular file",
         )));
     }
-    let bytes = std::fs::read(path).map_err(PemError::Read)?;
+    let bytes = std::fs::read(path).map_err(PemError::ReadFailed)?;
     // Text around the blocks may be in any encoding.
     let lossy = || {
         Some(String::from_utf8_lossy(&bytes).into_owned()).filter(|it| it.contains(BEGIN_MARKER))
@@ -81,26 +81,29 @@ pub fn read(path: &Path) -> Result<String, PemError> {
     text_file::decode(&bytes)
         .ok()
         .or_else(lossy)
-        .ok_or(PemError::Binary)
+        .ok_or(PemError::BinaryFormat)
 }
 
 /// Returns the certificates in `text`, in order. Fails if there are none.
-pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
-    let matching = blocks(text).filter(|block| block.label == "CERTIFICATE");
+pub fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let matching = parse_blocks(text).filter(|block| block.label == "CERTIFICATE");
     let found = matching.map(|block| block.decode().map(CertificateDer::from));
     let found = found.collect::<Result<Vec<_>, _>>()?;
     match found.is_empty() {
-        true => Err(PemError::NoCertificate(hint(text))),
+        true => Err(PemError::NoCertificate(wrong_content_hint(text))),
         false => Ok(found),
     }
 }
 
 /// Returns the first private key in `text`.
-pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
-    for block in blocks(text) {
+pub fn parse_private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
+    for block in parse_blocks(text) {
         return Ok(match block.label {
-            _ if block.body.is_some_and(|it| it.contains("4,ENCRYPTED")) => {
-                return Err(PemError::NoKey(ENCRYPTED_KEY_HINT));
+            _ if block
+                .base64_body
+                .is_some_and(|it| it.contains("4,ENCRYPTED")) =>
+            {
+                return Err(PemError::NoPrivateKey(ENCRYPTED_KEY_HINT));
             }
             "PRIVATE KEY" => PrivateKeyDer::Pkcs8(block.decode()?.into()),
             "RSA PRIVATE KEY" => PrivateKeyDer::Pkcs1(block.decode()?.into()),
@@ -108,27 +111,31 @@ pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
             _ => continue,
         });
     }
-    Err(PemError::NoKey(hint(text)))
+    Err(PemError::NoPrivateKey(wrong_content_hint(text)))
 }
 
 /// Checks that a library's strict parser can read the certificates in a file, and its private key
 /// if `needs_key` is set.
-pub fn check_strictly(path: &Path, needs_key: bool) -> Result<(), PemError> {
+pub fn check_strict_parser_accepts(path: &Path, needs_key: bool) -> Result<(), PemError> {
     let text = read(path)?;
-    let count = certificates(&text)?.len();
+    let count = parse_certificates(&text)?.len();
     if needs_key {
-        private_key(&text)?;
+        parse_private_key(&text)?;
     }
     let parsed_count =
         CertificateDer::pem_file_iter(path).map_or(0, |found| found.flatten().count());
     let is_standard =
         parsed_count == count && (!needs_key || PrivateKeyDer::from_pem_file(path).is_ok());
-    is_standard.then_some(()).ok_or(PemError::NonStandard)
+    is_standard
+        .then_some(())
+        .ok_or(PemError::NonStandardEncoding)
 }
 
-fn hint(text: &str) -> &'static str {
-    let has = |label: &str| blocks(text).any(|block| block.label.ends_with(label));
-    let known = HINTS_BY_LABEL.iter().find(|(label, _)| has(label));
+fn wrong_content_hint(text: &str) -> &'static str {
+    let has = |label: &str| parse_blocks(text).any(|block| block.label.ends_with(label));
+    let known = ERROR_HINTS_BY_PEM_LABEL
+        .iter()
+        .find(|(label, _)| has(label));
     known.map_or(
         "expected PEM, with lines that start with five hyphens and BEGIN",
         |(_, hint)| hint,
@@ -137,15 +144,15 @@ fn hint(text: &str) -> &'static str {
 
 const BEGIN_MARKER: &str = "-----BEGIN ";
 
-struct Block<'a> {
+struct PemBlock<'a> {
     /// Position of the block in the file, starting at 1.
-    number: usize,
+    ordinal_in_file: usize,
     label: &'a str,
     /// Base64 content, or `None` if the END line is missing.
-    body: Option<&'a str>,
+    base64_body: Option<&'a str>,
 }
 
-fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
+fn parse_blocks(text: &str) -> impl Iterator<Item = PemBlock<'_>> {
     let starts = text.match_indices(BEGIN_MARKER).map(|(at, _)| at);
     // Skip blocks that are commented out.
     let is_active = |at: &usize| {
@@ -158,18 +165,18 @@ fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
         let body = rest
             .split_once("-----")
             .filter(|(_, end)| end.starts_with("END "));
-        Block {
-            number: index + 1,
+        PemBlock {
+            ordinal_in_file: index + 1,
             label,
-            body: body.map(|(body, _)| body),
+            base64_body: body.map(|(body, _)| body),
         }
     })
 }
 
-impl Block<'_> {
+impl PemBlock<'_> {
     fn decode(&self) -> Result<Vec<u8>, PemError> {
-        let damaged = || PemError::Damaged(self.number);
-        let body = self.body.ok_or_else(damaged)?;
+        let damaged = || PemError::DamagedBlock(self.ordinal_in_file);
+        let body = self.base64_body.ok_or_else(damaged)?;
         let mut body = body.replace("\\n", "").replace("\\r", "");
         body.retain(|ch| !ch.is_whitespace());
         STANDARD.decode(body).map_err(|_| damaged())
@@ -182,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    fn lines(label: &str, der: &[u8]) -> Vec<String> {
+    fn encode_pem_lines(label: &str, der: &[u8]) -> Vec<String> {
         let body = STANDARD.encode(der).into_bytes();
         let body = body
             .chunks(64)
@@ -199,16 +206,16 @@ mod tests {
             der in prop::collection::vec(any::<u8>(), 1..200),
             line_break in prop::sample::select(&["\n", "\r\n", "\r", "\\n", "\\r\\n", " ", "", "\n  "][..]),
         ) {
-            let text = [lines("CERTIFICATE", &der), lines("PRIVATE KEY", &der)].concat().join(line_break);
-            let key = private_key(&text).unwrap();
+            let text = [encode_pem_lines("CERTIFICATE", &der), encode_pem_lines("PRIVATE KEY", &der)].concat().join(line_break);
+            let key = parse_private_key(&text).unwrap();
             prop_assert_eq!(key.secret_der(), &der);
-            prop_assert_eq!(certificates(&text).unwrap(), [CertificateDer::from(der)]);
+            prop_assert_eq!(parse_certificates(&text).unwrap(), [CertificateDer::from(der)]);
         }
 
         #[test]
         fn rejects_truncated_key(length in 0_usize..160) {
-            let text = lines("PRIVATE KEY", &[7; 100]).join("\n");
-            prop_assert!(private_key(&text[..length]).is_err());
+            let text = encode_pem_lines("PRIVATE KEY", &[7; 100]).join("\n");
+            prop_assert!(parse_private_key(&text[..length]).is_err());
         }
     }
 
@@ -220,13 +227,16 @@ mod tests {
             ("RSA PUBLIC KEY", "public key"),
             ("CERTIFICATE", "swapped"),
         ] {
-            let error = private_key(&lines(label, b"abc").join("\n")).unwrap_err();
+            let error = parse_private_key(&encode_pem_lines(label, b"abc").join("\n")).unwrap_err();
             assert!(error.to_string().contains(named), "{error}");
         }
-        let commented = lines("CERTIFICATE", b"old").join("\n# ");
-        let text = format!("# {commented}\n{}", lines("CERTIFICATE", b"new").join("\n"));
+        let commented = encode_pem_lines("CERTIFICATE", b"old").join("\n# ");
+        let text = format!(
+            "# {commented}\n{}",
+            encode_pem_lines("CERTIFICATE", b"new").join("\n")
+        );
         assert_eq!(
-            certificates(&text).unwrap(),
+            parse_certificates(&text).unwrap(),
             [CertificateDer::from(&b"new"[..])]
         );
     }

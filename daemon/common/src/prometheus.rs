@@ -17,28 +17,28 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Collects the metric families of one scrape.
 pub struct MetricsPage {
     /// Prefix of all metric names.
-    prefix: &'static str,
+    name_prefix: &'static str,
     /// Counters and gauges.
     registry: PrometheusRecorder,
     /// Families that the registry cannot render: pre-bucketed histograms, and families without
     /// samples.
-    prerendered: Vec<String>,
+    prerendered_families: Vec<String>,
 }
 
 /// Renders the metrics that `fill` adds. Runs on a blocking thread, since it takes a few
 /// milliseconds.
-pub async fn page(
-    prefix: &'static str,
+pub async fn render_page(
+    name_prefix: &'static str,
     fill: impl FnOnce(&mut MetricsPage) + Send + 'static,
 ) -> String {
     let page = tokio::task::spawn_blocking(move || {
         let mut page = MetricsPage {
-            prefix,
+            name_prefix,
             registry: PrometheusBuilder::new().build_recorder(),
-            prerendered: Vec::new(),
+            prerendered_families: Vec::new(),
         };
         fill(&mut page);
-        page.text()
+        page.render()
     });
     page.await.expect("rendering metrics does not panic")
 }
@@ -46,24 +46,25 @@ pub async fn page(
 impl MetricsPage {
     /// Adds a metric without labels. It is a counter if `name` ends in `_total`, and a gauge
     /// otherwise.
-    pub fn metric(&mut self, name: &str, help: &'static str, value: f64) {
-        self.family(name, help, [], [([""; 0], value)]);
+    pub fn add_metric(&mut self, name: &str, help: &'static str, value: f64) {
+        self.add_family(name, help, [], [([""; 0], value)]);
     }
 
     /// Adds a counter or gauge with one sample per combination of label values.
-    pub fn family<const N: usize, V: ToString>(
+    pub fn add_family<const N: usize, V: ToString>(
         &mut self,
         name: &str,
         help: &'static str,
         labels: [&'static str; N],
         samples: impl IntoIterator<Item = ([V; N], f64)>,
     ) {
-        let full = format!("{}{name}", self.prefix);
+        let full = format!("{}{name}", self.name_prefix);
         let is_counter = name.ends_with("_total");
         let mut samples = samples.into_iter().peekable();
         if samples.peek().is_none() {
             let kind = if is_counter { "counter" } else { "gauge" };
-            self.prerendered.push(family_header(&full, kind, help));
+            self.prerendered_families
+                .push(format_family_header(&full, kind, help));
         }
         with_local_recorder(&self.registry, || {
             match is_counter {
@@ -83,40 +84,40 @@ impl MetricsPage {
     }
 
     /// Adds a histogram of durations.
-    pub fn histogram(&mut self, name: &str, help: &'static str, snapshot: &HistogramSnapshot) {
-        let name = format!("{}{name}", self.prefix);
-        let mut text = family_header(&name, "histogram", help);
+    pub fn add_histogram(&mut self, name: &str, help: &'static str, snapshot: &HistogramSnapshot) {
+        let name = format!("{}{name}", self.name_prefix);
+        let mut text = format_family_header(&name, "histogram", help);
         let none = LabelSet::from_key_and_global(&"".into(), &Default::default());
         let mut line = |part, bound: Option<(_, String)>, value: String| {
             write_metric_line(&mut text, &name, Some(part), &none, bound, value, None);
         };
-        for (bound, count) in &snapshot.cumulative {
+        for (bound, count) in &snapshot.cumulative_buckets {
             let bound = bound.as_secs_f64().to_string();
             line("bucket", Some(("le", bound)), count.to_string());
         }
-        let all = snapshot.count.to_string();
+        let all = snapshot.sample_count.to_string();
         line("bucket", Some(("le", "+Inf".to_owned())), all.clone());
         line("sum", None, snapshot.sum_seconds.to_string());
         line("count", None, all);
-        self.prerendered.push(text);
+        self.prerendered_families.push(text);
     }
 
     /// Renders all families sorted by name, since the registry's order is arbitrary.
-    fn text(self) -> String {
+    fn render(self) -> String {
         let text = self.registry.handle().render();
         let sorted = text.split_terminator("\n\n").map(|family| {
             let mut lines: Vec<&str> = family.lines().collect();
             lines.sort_unstable();
             lines.join("\n") + "\n"
         });
-        let mut families: Vec<String> = sorted.chain(self.prerendered).collect();
+        let mut families: Vec<String> = sorted.chain(self.prerendered_families).collect();
         families.sort_unstable();
         families.join("\n")
     }
 }
 
-/// Returns the `HELP` and `CONTENT_TYPE` lines of a family.
-fn family_header(name: &str, kind: &str, help: &str) -> String {
+/// Returns the `# HELP` and `# TYPE` lines of a metric family.
+fn format_family_header(name: &str, kind: &str, help: &str) -> String {
     let mut text = String::new();
     write_help_line(&mut text, name, None, None, help);
     write_type_line(&mut text, name, None, None, kind);
@@ -131,24 +132,27 @@ mod tests {
 
     #[tokio::test]
     async fn renders_all_metric_types() {
-        let text = page("t_", |page| {
-            page.family(
+        let text = render_page("t_", |page| {
+            page.add_family(
                 "peers",
                 "Those \\ that\nthere are.",
                 ["peer"],
                 [([""; 1], 0.0); 0],
             );
-            page.metric("b_seconds", "How long.", 0.25);
+            page.add_metric("b_seconds", "How long.", 0.25);
             let shards = (0..3).map(|shard| ([shard], 9e15 + f64::from(shard)));
-            page.family("a_total", "How many.", ["shard"], shards);
+            page.add_family("a_total", "How many.", ["shard"], shards);
             let urls = [(["a \"b\"\\", "x"], 7.0)];
-            page.family("c", "By two.", ["url", "outcome"], urls);
+            page.add_family("c", "By two.", ["url", "outcome"], urls);
             let snapshot = HistogramSnapshot {
-                cumulative: vec![(Duration::from_micros(500), 1), (Duration::from_secs(1), 2)],
-                count: 3,
+                cumulative_buckets: vec![
+                    (Duration::from_micros(500), 1),
+                    (Duration::from_secs(1), 2),
+                ],
+                sample_count: 3,
                 sum_seconds: 2.5,
             };
-            page.histogram("d_seconds", "In buckets.", &snapshot);
+            page.add_histogram("d_seconds", "In buckets.", &snapshot);
         });
         let expected = r#"# HELP t_a_total How many.
 # TYPE t_a_total counter

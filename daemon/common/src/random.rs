@@ -5,10 +5,11 @@ use std::cell::RefCell;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const BASE62_ALPHABET: &[u8; 62] =
+    b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// Largest multiple of 62 that fits in a byte. Bytes from this value up are discarded to avoid
 /// modulo bias.
-const UNBIASED_LIMIT: u8 = 248;
+const BASE62_REJECTION_THRESHOLD: u8 = 248;
 
 /// Returns `N` random bytes.
 pub fn bytes<const N: usize>() -> [u8; N] {
@@ -23,7 +24,7 @@ pub fn fill(bytes: &mut [u8]) {
     /// Size of the pool. One system call covers the ids of about thirty clients.
     const POOL_BYTES: usize = 1024;
     thread_local! {
-        static POOL: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+        static RANDOM_BYTE_POOL: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
     // This can only fail before the kernel's entropy pool is initialized, early in boot.
     let fill_from_os =
@@ -31,7 +32,7 @@ pub fn fill(bytes: &mut [u8]) {
     if bytes.len() > POOL_BYTES {
         return fill_from_os(bytes);
     }
-    POOL.with_borrow_mut(|pool| {
+    RANDOM_BYTE_POOL.with_borrow_mut(|pool| {
         if pool.len() < bytes.len() {
             pool.resize(POOL_BYTES, 0);
             fill_from_os(pool);
@@ -50,16 +51,16 @@ pub fn session_id() -> String {
 }
 
 /// Returns `len` random letters and digits, with 5.95 bits of entropy each.
-pub fn base62(len: usize) -> String {
+pub fn base62_string(len: usize) -> String {
     let mut text = String::with_capacity(len);
     while text.len() < len {
         let unbiased = bytes::<64>()
             .into_iter()
-            .filter(|&byte| byte < UNBIASED_LIMIT);
+            .filter(|&byte| byte < BASE62_REJECTION_THRESHOLD);
         text.extend(
             unbiased
                 .take(len - text.len())
-                .map(|byte| char::from(BASE62[byte as usize % 62])),
+                .map(|byte| char::from(BASE62_ALPHABET[byte as usize % 62])),
         );
     }
     text
@@ -67,7 +68,7 @@ pub fn base62(len: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{base62, session_id};
+    use super::{base62_string, session_id};
     use std::collections::HashSet;
 
     #[test]
@@ -80,7 +81,7 @@ mod tests {
 
     #[test]
     fn base62_is_uniformly_distributed() {
-        let text = base62(62_000);
+        let text = base62_string(62_000);
         assert_eq!(text.len(), 62_000);
         let mut counts = [0_u32; 128];
         text.bytes().for_each(|byte| counts[byte as usize] += 1);

@@ -37,7 +37,7 @@ macro_rules! causes {
 }
 
 causes! {
-    /// The origin is on another host and is not in `http.origins`.
+    /// The request's origin is on another host and is not in `http.origins`.
     Origin: "rejected a cross-site request: its origin is not allowed", "http.origins";
     /// The origin differs from this host only in its scheme, typically because a proxy did not
     /// report TLS.
@@ -112,12 +112,13 @@ causes! {
 }
 
 /// One log throttle per cause.
-static THROTTLES: [LogThrottle; CAUSES.len()] = [const { LogThrottle::new() }; CAUSES.len()];
+static THROTTLES_BY_CAUSE: [LogThrottle; CAUSES.len()] =
+    [const { LogThrottle::new() }; CAUSES.len()];
 
 impl Cause {
-    fn log(self, line: &LogSummary) {
+    fn log_summary(self, line: &LogSummary) {
         let (message, setting) = self.words();
-        let (times, example) = (line.count, line.example.as_str());
+        let (times, example) = (line.occurrence_count, line.example_message.as_str());
         tracing::warn!(times, example, setting, "{message}");
     }
 }
@@ -125,8 +126,8 @@ impl Cause {
 /// Counts a rejection and logs it, subject to throttling. `example` describes the client and is
 /// called only when needed.
 pub fn log_rejection(cause: Cause, example: impl FnOnce() -> String) {
-    if let Some(line) = THROTTLES[cause as usize].record(now_ms(), example) {
-        cause.log(&line);
+    if let Some(line) = THROTTLES_BY_CAUSE[cause as usize].record_occurrence(now_ms(), example) {
+        cause.log_summary(&line);
     }
 }
 
@@ -166,11 +167,11 @@ pub fn redact_path(path: &str) -> String {
 }
 
 /// Logs the rejections that were suppressed by throttling. Call this every few seconds.
-pub fn flush() {
+pub fn log_suppressed_rejections() {
     let now_ms = now_ms();
     for cause in CAUSES {
-        if let Some(line) = THROTTLES[cause as usize].flush(now_ms) {
-            cause.log(&line);
+        if let Some(line) = THROTTLES_BY_CAUSE[cause as usize].take_due_summary(now_ms) {
+            cause.log_summary(&line);
         }
     }
 }

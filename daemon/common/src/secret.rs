@@ -39,7 +39,7 @@ impl SecretFile {
 
 /// Returns a warning if a secret looks like a copy-and-paste mistake. The secret is still used
 /// unchanged, because another program may use the same bytes.
-pub fn warning(secret: &str) -> Option<&'static str> {
+pub fn copy_paste_mistake_warning(secret: &str) -> Option<&'static str> {
     let is_quoted = |(open, close)| secret.starts_with(open) && secret.ends_with(close);
     let is_variable = |name: &str| {
         name.contains('_') && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_')
@@ -108,10 +108,13 @@ mod tests {
             ("abc\u{200b}", "invisible"),
             ("export API_KEY=abc", "NAME="),
         ] {
-            assert!(warning(secret).unwrap().contains(named), "{secret}");
+            assert!(
+                copy_paste_mistake_warning(secret).unwrap().contains(named),
+                "{secret}"
+            );
         }
         assert_eq!(
-            ["it's a phrase", "QUJDRA==", "A_B=="].map(warning),
+            ["it's a phrase", "QUJDRA==", "A_B=="].map(copy_paste_mistake_warning),
             [None; 3]
         );
     }

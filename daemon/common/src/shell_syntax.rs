@@ -4,15 +4,16 @@ use std::path::Path;
 
 /// A problem with a value that a shell would have expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    /// The literal value is never intended, and would do harm.
+pub enum UnexpandedShellSyntax {
+    /// The value must be rejected with this message: its unexpanded text is never intended, and
+    /// would do harm.
     Reject(String),
-    /// The literal value may be intended.
+    /// The value is accepted with this warning, since its unexpanded text may be intended.
     Warn(String),
 }
 
 /// Checks a secret for unexpanded variables. `advice` tells the user what to write instead.
-pub fn check_secret(text: &str, advice: &str) -> Option<Finding> {
+pub fn check_unexpanded_secret(text: &str, advice: &str) -> Option<UnexpandedShellSyntax> {
     let within = |open, close| {
         text.strip_prefix(open)
             .and_then(|it| it.strip_suffix(close))
@@ -26,30 +27,30 @@ pub fn check_secret(text: &str, advice: &str) -> Option<Finding> {
         .is_some()
         || within("$", "").or(within("%", "%")).is_some_and(is_name);
     match is_placeholder {
-        true => Some(Finding::Reject(format!(
+        true => Some(UnexpandedShellSyntax::Reject(format!(
             "variables are not expanded, and anyone could guess this placeholder; {advice}"
         ))),
-        false => check_text(text, advice),
+        false => check_unexpanded_text(text, advice),
     }
 }
 
 /// Checks a path for `~` and variables. An existing path may hold data, so it only gets a warning.
-pub fn check_path(text: &str) -> Option<Finding> {
+pub fn check_unexpanded_path(text: &str) -> Option<UnexpandedShellSyntax> {
     let is_expanded =
         text == "~" || ["~/", "$"].iter().any(|it| text.starts_with(it)) || text.contains("${");
     let message = "~ and variables are not expanded; write the absolute path".to_owned();
     is_expanded.then(|| match Path::new(text).exists() {
-        true => Finding::Warn(message),
-        false => Finding::Reject(message),
+        true => UnexpandedShellSyntax::Warn(message),
+        false => UnexpandedShellSyntax::Reject(message),
     })
 }
 
-/// Checks any other value for `${…}`.
-pub fn check_text(text: &str, advice: &str) -> Option<Finding> {
+/// Checks a setting that is neither a secret nor a path for an unexpanded `${…}`.
+pub fn check_unexpanded_text(text: &str, advice: &str) -> Option<UnexpandedShellSyntax> {
     let has_variable = text
         .split_once("${")
         .is_some_and(|(_, rest)| rest.contains('}'));
-    has_variable.then(|| Finding::Warn(format!("${{…}} is not expanded; {advice}")))
+    has_variable.then(|| UnexpandedShellSyntax::Warn(format!("${{…}} is not expanded; {advice}")))
 }
 
 #[cfg(test)]
@@ -67,16 +68,19 @@ mod tests {
             "{{ key }}",
         ] {
             assert!(
-                matches!(check_secret(text, ""), Some(Finding::Reject(_))),
+                matches!(
+                    check_unexpanded_secret(text, ""),
+                    Some(UnexpandedShellSyntax::Reject(_))
+                ),
                 "{text}"
             );
         }
         assert!(matches!(
-            check_secret("mongodb://u:${P}@db", ""),
-            Some(Finding::Warn(_))
+            check_unexpanded_secret("mongodb://u:${P}@db", ""),
+            Some(UnexpandedShellSyntax::Warn(_))
         ));
         for text in ["$argon2id$v=19$m=1", "$ECRET", "a${b"] {
-            assert_eq!(check_secret(text, ""), None, "{text}");
+            assert_eq!(check_unexpanded_secret(text, ""), None, "{text}");
         }
     }
 
@@ -84,10 +88,16 @@ mod tests {
     fn rejects_unexpanded_paths() {
         for text in ["~/tidings", "$HOME/tidings", "/srv/${NAME}"] {
             assert!(
-                matches!(check_path(text), Some(Finding::Reject(_))),
+                matches!(
+                    check_unexpanded_path(text),
+                    Some(UnexpandedShellSyntax::Reject(_))
+                ),
                 "{text}"
             );
         }
-        assert_eq!(["/srv/~a", "data~"].map(check_path), [None, None]);
+        assert_eq!(
+            ["/srv/~a", "data~"].map(check_unexpanded_path),
+            [None, None]
+        );
     }
 }

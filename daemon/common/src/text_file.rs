@@ -34,7 +34,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 /// Returns a path for a message, or `***` if it may be a secret that was given in place of its
 /// file.
 pub fn redact_path(path: &Path) -> String {
-    const EXTENSIONS: [&str; 6] = ["key", "pem", "crt", "toml", "txt", "secret"];
+    const KNOWN_FILE_EXTENSIONS: [&str; 6] = ["key", "pem", "crt", "toml", "txt", "secret"];
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._- ".contains(c);
     // Base64 can start with a slash, but is unlikely to start with the name of an existing
@@ -46,7 +46,7 @@ pub fn redact_path(path: &Path) -> String {
     let looks_like_path = top.is_some_and(Path::is_dir)
         || path
             .extension()
-            .is_some_and(|it| EXTENSIONS.iter().any(|known| it == *known));
+            .is_some_and(|it| KNOWN_FILE_EXTENSIONS.iter().any(|known| it == *known));
     match path.exists() || (looks_like_path && text.chars().all(is_plain)) {
         true => text,
         false => "***".to_owned(),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_other_encodings() {
+    fn rejects_encodings_other_than_utf8_and_utf16() {
         for file in [&b"a\0b\0"[..], b"gr\xfcn", b"\xff\xfea"] {
             assert!(decode(file).is_err(), "{file:?}");
         }

@@ -22,7 +22,7 @@ use x509_parser::{
     certificate::X509Certificate, extensions::GeneralName, public_key::PublicKey, x509::X509Version,
 };
 
-pub use certificate::Certificate;
+pub use certificate::CertificateHolder;
 
 use crate::{
     pem::{self, PemError},
@@ -42,10 +42,10 @@ pub struct TlsPaths {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file is not valid PEM, or has the wrong content.
-    #[error("{key} = {:?} cannot be used: {reason}", redact_path(path))]
-    File {
+    #[error("{setting_name} = {:?} cannot be used: {reason}", redact_path(path))]
+    UnusableFile {
         /// Name of the setting.
-        key: &'static str,
+        setting_name: &'static str,
         /// Path of the file.
         path: PathBuf,
         /// Description of the problem.
@@ -53,7 +53,7 @@ pub enum TlsError {
     },
     /// The certificate's X.509 version is not 3.
     #[error("tls.cert is an X.509 certificate of version {0}, but TLS requires version 3")]
-    Version(u32),
+    UnsupportedX509Version(u32),
     /// The key type is unsupported. Holds the size of the certificate's RSA key in bits, if it has
     /// one.
     #[error(
@@ -62,29 +62,29 @@ pub enum TlsError {
          ec_paramgen_curve:P-256` creates such a key, which needs a new certificate",
         .0.map(|bits| format!(" (the certificate is for RSA of {bits} bits)")).unwrap_or_default()
     )]
-    KeyType(Option<usize>),
+    UnsupportedKeyType(Option<usize>),
     /// The key does not match the first certificate.
     #[error(
         "tls.cert and tls.key cannot be used together: the key does not match the first \
          certificate, which must be the server's own. Compare `openssl x509 -noout -pubkey -in \
          CERT` with `openssl pkey -pubout -in KEY`"
     )]
-    Mismatch,
+    KeyMismatch,
     /// Certificate and key cannot be used for another reason.
     #[error("tls.cert and tls.key cannot be used together: {0}")]
-    InvalidPair(#[from] rustls::Error),
+    InvalidCertKeyPair(#[from] rustls::Error),
 }
 
 /// Validity period of a certificate, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Validity {
+pub struct ValidityPeriod {
     /// Start of the period, inclusive.
     pub not_before: i64,
     /// End of the period, inclusive.
     pub not_after: i64,
 }
 
-impl Validity {
+impl ValidityPeriod {
     /// Returns whether the certificate is valid at `now`.
     pub fn contains(self, now: i64) -> bool {
         (self.not_before..=self.not_after).contains(&now)
@@ -93,8 +93,8 @@ impl Validity {
     /// Returns whether less than a week remains, or less than a twelfth of the lifetime if that is
     /// shorter. By then, renewal must have been failing for a long time.
     pub fn expires_soon(self, now: i64) -> bool {
-        const WEEK: i64 = 7 * 86_400;
-        self.not_after - now < WEEK.min((self.not_after - self.not_before) / 12)
+        const SECONDS_PER_WEEK: i64 = 7 * 86_400;
+        self.not_after - now < SECONDS_PER_WEEK.min((self.not_after - self.not_before) / 12)
     }
 
     /// Returns the validity period of `certificate`.
@@ -111,13 +111,13 @@ impl Validity {
 #[derive(Clone)]
 pub struct ServerCert {
     /// TLS acceptor that presents this certificate.
-    pub acceptor: TlsAcceptor,
+    pub tls_acceptor: TlsAcceptor,
     /// Validity period. `None` if there is no certificate yet, or it could not be parsed.
-    pub validity: Option<Validity>,
+    pub validity: Option<ValidityPeriod>,
     /// A host name or IP address that the certificate covers. Only set for certificates from files.
-    pub name: Option<String>,
-    /// Stamps of the files that it was loaded from, for detecting renewals.
-    pub file_stamps: FileStamps,
+    pub subject_alt_name: Option<String>,
+    /// Fingerprints of the certificate and key files at load time, for detecting renewals.
+    pub file_fingerprints: CertFileFingerprints,
 }
 
 impl ServerCert {
@@ -126,15 +126,15 @@ impl ServerCert {
     pub fn with_resolver(
         resolver: Arc<dyn ResolvesServerCert>,
         protocol: &[u8],
-        validity: Option<Validity>,
+        validity: Option<ValidityPeriod>,
     ) -> Result<Self, rustls::Error> {
-        let mut config = builder()?.with_cert_resolver(resolver);
+        let mut config = server_config_builder()?.with_cert_resolver(resolver);
         config.alpn_protocols = vec![ALPN_HTTP1.to_vec(), protocol.to_vec()];
         Ok(Self {
-            acceptor: TlsAcceptor::from(Arc::new(config)),
+            tls_acceptor: TlsAcceptor::from(Arc::new(config)),
             validity,
-            name: None,
-            file_stamps: FileStamps::NONE,
+            subject_alt_name: None,
+            file_fingerprints: CertFileFingerprints::NONE,
         })
     }
 }
@@ -142,20 +142,20 @@ impl ServerCert {
 /// ALPN identifier of HTTP/1.1.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
+fn server_config_builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
     let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
     Ok(builder.with_no_client_auth())
 }
 
 /// Returns the public CA certificates that browsers trust.
-pub fn public_roots() -> RootCertStore {
+pub fn public_ca_roots() -> RootCertStore {
     RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned())
 }
 
 /// Returns only the CA certificates in `ca_file`, or the public ones if there is no file.
 pub fn trusted_roots(ca_file: Option<&Path>) -> Result<RootCertStore, String> {
-    ca_file.map_or_else(|| Ok(public_roots()), load_root_store)
+    ca_file.map_or_else(|| Ok(public_ca_roots()), load_root_store)
 }
 
 /// Builds a TLS client configuration that trusts the CA certificates in `roots`.
@@ -168,13 +168,13 @@ pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error
 
 /// Inode, size and modification time of the certificate and key files, for detecting changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FileStamps([Option<(u64, u64, i64, i64)>; 2]);
+pub struct CertFileFingerprints([Option<(u64, u64, i64, i64)>; 2]);
 
-impl FileStamps {
-    /// Stamps of a certificate that does not come from files.
+impl CertFileFingerprints {
+    /// Fingerprints of a certificate that does not come from files.
     const NONE: Self = Self([None; 2]);
 
-    /// Reads the current stamps of both files.
+    /// Reads the current fingerprints of the certificate and key files.
     pub fn read(tls: &TlsPaths) -> Self {
         let stamp = |path: &Path| {
             let metadata = std::fs::metadata(path).ok()?;
@@ -192,44 +192,47 @@ impl FileStamps {
 /// Counters of certificate renewals and failures.
 #[derive(Debug, Default)]
 pub struct CertificateMetrics {
-    renewals: AtomicU64,
-    failures: AtomicU64,
-    unusable: AtomicBool,
+    renewal_count: AtomicU64,
+    failure_count: AtomicU64,
+    has_unusable_cert_files: AtomicBool,
 }
 
 impl CertificateMetrics {
     /// Records that a new certificate was installed.
     pub fn record_renewal(&self) {
-        self.clear_unusable();
-        self.renewals.fetch_add(1, Relaxed);
+        self.mark_files_usable();
+        self.renewal_count.fetch_add(1, Relaxed);
     }
 
     /// Records that a new certificate was found but cannot be used.
     pub fn record_failure(&self) {
-        self.failures.fetch_add(1, Relaxed);
-        self.unusable.store(true, Relaxed);
+        self.failure_count.fetch_add(1, Relaxed);
+        self.has_unusable_cert_files.store(true, Relaxed);
     }
 
-    /// Records that the files match the installed certificate again.
-    pub fn clear_unusable(&self) {
-        self.unusable.store(false, Relaxed);
+    /// Records that the certificate and key files on disk match the installed certificate again.
+    pub fn mark_files_usable(&self) {
+        self.has_unusable_cert_files.store(false, Relaxed);
     }
 
-    /// Returns whether the files currently hold an unusable certificate or key.
-    pub fn is_unusable(&self) -> bool {
-        self.unusable.load(Relaxed)
+    /// Returns whether the configured TLS files currently hold an unusable certificate or key.
+    pub fn has_unusable_cert_files(&self) -> bool {
+        self.has_unusable_cert_files.load(Relaxed)
     }
 
     /// Returns the number of certificates installed since startup, including the first, and the
     /// number of failures.
-    pub fn counts(&self) -> (u64, u64) {
-        (self.renewals.load(Relaxed), self.failures.load(Relaxed))
+    pub fn renewal_and_failure_counts(&self) -> (u64, u64) {
+        (
+            self.renewal_count.load(Relaxed),
+            self.failure_count.load(Relaxed),
+        )
     }
 }
 
 /// Loads the CA certificates in a PEM file into a root store.
 pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
-    let found = pem::read(file).and_then(|text| pem::certificates(&text));
+    let found = pem::read(file).and_then(|text| pem::parse_certificates(&text));
     let found = found.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
     for root in found {
@@ -240,17 +243,17 @@ pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
 }
 
 /// Loads the configured certificate and key. Returns `None` if TLS is not configured.
-pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> {
+pub fn load_server_cert(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> {
     let Some(tls) = tls else { return Ok(None) };
     // Take the stamps before reading, so that a concurrent change is detected later.
-    let file_stamps = FileStamps::read(tls);
-    let file = |key, path: &Path, error: PemError| TlsError::File {
-        key,
+    let file_fingerprints = CertFileFingerprints::read(tls);
+    let file = |setting_name, path: &Path, error: PemError| TlsError::UnusableFile {
+        setting_name,
         path: path.to_owned(),
         reason: error.to_string(),
     };
     let chain = pem::read(&tls.cert)
-        .and_then(|text| pem::certificates(&text))
+        .and_then(|text| pem::parse_certificates(&text))
         .map_err(|error| file("tls.cert", &tls.cert, error))?;
     let leaf = x509_parser::parse_x509_certificate(&chain[0]);
     let rsa_bits = leaf
@@ -264,32 +267,32 @@ pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> 
     let leaf = leaf.ok().map(|(_, leaf)| {
         (
             leaf.version,
-            Validity::from_certificate(&leaf),
+            ValidityPeriod::from_certificate(&leaf),
             subject_alt_name(&leaf),
         )
     });
     if let Some((version, ..)) = &leaf
         && *version != X509Version::V3
     {
-        return Err(TlsError::Version(version.0 + 1));
+        return Err(TlsError::UnsupportedX509Version(version.0 + 1));
     }
     let (validity, name) = leaf.map(|(_, validity, name)| (validity, name)).unzip();
     let key = pem::read(&tls.key)
-        .and_then(|text| pem::private_key(&text))
+        .and_then(|text| pem::parse_private_key(&text))
         .map_err(|error| file("tls.key", &tls.key, error))?;
-    let config = builder()?.with_single_cert(chain, key);
+    let config = server_config_builder()?.with_single_cert(chain, key);
     let mut config = config.map_err(|error| match error {
-        rustls::Error::General(_) => TlsError::KeyType(rsa_bits),
-        rustls::Error::InconsistentKeys(_) => TlsError::Mismatch,
-        error => TlsError::InvalidPair(error),
+        rustls::Error::General(_) => TlsError::UnsupportedKeyType(rsa_bits),
+        rustls::Error::InconsistentKeys(_) => TlsError::KeyMismatch,
+        error => TlsError::InvalidCertKeyPair(error),
     })?;
     config.alpn_protocols = vec![ALPN_HTTP1.to_vec()];
-    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let tls_acceptor = TlsAcceptor::from(Arc::new(config));
     Ok(Some(ServerCert {
-        acceptor,
+        tls_acceptor,
         validity,
-        name: name.flatten(),
-        file_stamps,
+        subject_alt_name: name.flatten(),
+        file_fingerprints,
     }))
 }
 

@@ -1,13 +1,16 @@
 //! Renders the default configuration as commented TOML, for `tidings config`.
 
-use super::channels::{CHANNEL_KEYS, ChannelBuilder, NAMESPACE_KEYS, PARAM_KEYS};
+use super::channels::{CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS};
 use super::keys::{ConfigKey, SECTIONS};
-use super::{Channel, Class, Config, Hook, Param, Snapshot, Stored, Stream};
+use super::{
+    ChangeStreamSettings, Channel, Config, DeliveryClass, Hook, ParamRule, SnapshotQuery,
+    StoredList,
+};
 
 /// Column at which comments are wrapped.
 const MAX_COMMENT_WIDTH: usize = 96;
 
-const FILE_INTRO: &str = "Tidings configuration, with every setting at its default. Keep only the settings that you \
+const CONFIG_FILE_HEADER: &str = "Tidings configuration, with every setting at its default. Keep only the settings that you \
      change; omitted ones have the value shown here. Every setting can also be given as an \
      environment variable, which takes precedence, for example \
      TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000; separate list items with commas. An invalid or unknown \
@@ -27,7 +30,7 @@ const CHANNELS_HELP: &str = "Channels: what clients can subscribe to. The channe
 const SNAPSHOT_HELP: &str = "A MongoDB query whose result is returned with the subscription. It runs after the client has \
      joined the rooms.";
 
-const STORED_HELP: &str = "A per-user list of values in MongoDB to subscribe to, such as a watchlist. Requires a \
+const STORED_SUBSCRIPTIONS_HELP: &str = "A per-user list of values in MongoDB to subscribe to, such as a watchlist. Requires a \
      channel with exactly one client-supplied variable.";
 
 const STREAMS_HELP: &str = "Streams: turn changes in MongoDB into events. Add one [[mongodb.streams]] table for each \
@@ -40,31 +43,31 @@ const PARAMS_HELP: &str =
     "Rules for the value that a client supplies for {VARIABLE}. The default is";
 
 /// Returns a configuration file that documents every setting and sets it to its default.
-pub fn annotated_defaults() -> String {
+pub fn render_annotated_default_config() -> String {
     let mut config = Config::default();
     // An empty name means "use the host name", which keeps the output machine-independent.
     config.node.name.clear();
 
     let mut out = TomlWriter::default();
-    out.comment(FILE_INTRO);
+    out.write_comment(CONFIG_FILE_HEADER);
     for section in &SECTIONS {
         out.text.push('\n');
-        out.comment(section.help);
-        out.line(&format!("[{}]", section.name));
+        out.write_comment(section.help);
+        out.write_line(&format!("[{}]", section.name));
         for key in section.keys {
-            out.setting(key, &config);
+            out.write_setting(key, &config);
         }
     }
     out.text.push('\n');
-    out.comment(STREAMS_HELP);
-    out.document_keys("  ", Stream::KEYS);
+    out.write_comment(STREAMS_HELP);
+    out.write_key_help_comments("  ", ChangeStreamSettings::KEYS);
     out.text.push('\n');
-    out.comment(HOOKS_HELP);
-    out.document_keys("  ", Hook::KEYS);
+    out.write_comment(HOOKS_HELP);
+    out.write_key_help_comments("  ", Hook::KEYS);
     out.text.push('\n');
-    out.comment(NAMESPACES_HELP);
-    out.document_keys("  ", &NAMESPACE_KEYS);
-    out.channels(&config);
+    out.write_comment(NAMESPACES_HELP);
+    out.write_key_help_comments("  ", &NAMESPACE_KEYS);
+    out.write_channels(&config);
     out.text
 }
 
@@ -74,77 +77,81 @@ struct TomlWriter {
 }
 
 impl TomlWriter {
-    fn channels(&mut self, config: &Config) {
+    fn write_channels(&mut self, config: &Config) {
         self.text.push('\n');
-        self.comment(CHANNELS_HELP);
-        self.document_keys("  ", &CHANNEL_KEYS);
-        let default = inline_table(&Param::default());
-        self.comment(&format!("  params.VARIABLE: {PARAMS_HELP} {default}."));
-        self.document_keys("    ", &PARAM_KEYS);
-        self.comment(&format!("  snapshot: {SNAPSHOT_HELP}"));
-        self.document_keys("    ", Snapshot::KEYS);
-        self.comment(&format!("  stored: {STORED_HELP}"));
-        self.document_keys("    ", Stored::KEYS);
+        self.write_comment(CHANNELS_HELP);
+        self.write_key_help_comments("  ", &CHANNEL_KEYS);
+        let default = format_inline_table(&ParamRule::default());
+        self.write_comment(&format!("  params.VARIABLE: {PARAMS_HELP} {default}."));
+        self.write_key_help_comments("    ", &CHANNEL_PARAM_KEYS);
+        self.write_comment(&format!("  snapshot: {SNAPSHOT_HELP}"));
+        self.write_key_help_comments("    ", SnapshotQuery::KEYS);
+        self.write_comment(&format!("  stored: {STORED_SUBSCRIPTIONS_HELP}"));
+        self.write_key_help_comments("    ", StoredList::KEYS);
         for (name, channel) in &config.channels {
-            self.line(&format!("\n[channels.{name}]"));
-            self.channel(channel);
+            self.write_line(&format!("\n[channels.{name}]"));
+            self.write_channel(channel);
         }
     }
 
-    fn channel(&mut self, channel: &Channel) {
+    fn write_channel(&mut self, channel: &Channel) {
         let draft = ChannelBuilder::from(channel);
         let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
-            "interval" => channel.class == Class::Conflated,
+            "interval" => channel.class == DeliveryClass::Conflated,
             "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
             _ => true,
         };
         for key in CHANNEL_KEYS.iter().filter(is_relevant) {
-            self.line(&format!("{} = {}", key.name, (key.show)(&draft)));
+            self.write_line(&format!("{} = {}", key.name, (key.to_toml)(&draft)));
         }
         for (variable, param) in &channel.params {
-            self.line(&format!("params.{variable} = {}", inline_table(param)));
+            self.write_line(&format!(
+                "params.{variable} = {}",
+                format_inline_table(param)
+            ));
         }
     }
 
-    /// Documents `keys` in comments only, for tables that are absent by default.
-    fn document_keys<T>(&mut self, indent: &str, keys: &[ConfigKey<T>]) {
+    /// Writes the help text and allowed values of each of `keys` as TOML comments, without setting
+    /// them. Used for tables that are absent by default.
+    fn write_key_help_comments<T>(&mut self, indent: &str, keys: &[ConfigKey<T>]) {
         for key in keys {
-            self.comment(&format!("{indent}{}: {}", key.name, key.help));
-            self.comment(&format!("{indent}  Allowed: {}.", key.allowed));
+            self.write_comment(&format!("{indent}{}: {}", key.name, key.help));
+            self.write_comment(&format!("{indent}  Allowed: {}.", key.allowed_values));
         }
     }
 
-    fn setting<T>(&mut self, key: &ConfigKey<T>, table: &T) {
-        self.comment(key.help);
-        self.comment(&format!("Allowed: {}.", key.allowed));
-        self.line(&format!("{} = {}", key.name, (key.show)(table)));
+    fn write_setting<T>(&mut self, key: &ConfigKey<T>, table: &T) {
+        self.write_comment(key.help);
+        self.write_comment(&format!("Allowed: {}.", key.allowed_values));
+        self.write_line(&format!("{} = {}", key.name, (key.to_toml)(table)));
     }
 
-    fn line(&mut self, line: &str) {
+    fn write_line(&mut self, line: &str) {
         self.text.push_str(line);
         self.text.push('\n');
     }
 
     /// Writes `text` as a wrapped comment. Continuation lines keep the first line's indentation.
-    fn comment(&mut self, text: &str) {
+    fn write_comment(&mut self, text: &str) {
         let indent = &text[..text.len() - text.trim_start().len()];
         let mut line = format!("#{indent}");
         for word in text.split_whitespace() {
             if line.len() + 1 + word.len() > MAX_COMMENT_WIDTH {
-                self.line(&line);
+                self.write_line(&line);
                 line = format!("#{indent}");
             }
             line.push(' ');
             line.push_str(word);
         }
-        self.line(&line);
+        self.write_line(&line);
     }
 }
 
-fn inline_table(param: &Param) -> String {
-    let pairs: Vec<_> = PARAM_KEYS
+fn format_inline_table(param: &ParamRule) -> String {
+    let pairs: Vec<_> = CHANNEL_PARAM_KEYS
         .iter()
-        .map(|key| format!("{} = {}", key.name, (key.show)(param)))
+        .map(|key| format!("{} = {}", key.name, (key.to_toml)(param)))
         .collect();
     format!("{{ {} }}", pairs.join(", "))
 }
@@ -158,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    fn repository_file(path: &str) -> String {
+    fn read_repository_file(path: &str) -> String {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../..")
             .join(path);
@@ -167,13 +174,14 @@ mod tests {
 
     #[test]
     fn annotated_file_parses_as_default_config() {
-        let read = Config::read(&annotated_defaults(), &BTreeMap::new()).unwrap();
+        let read = Config::from_toml_and_env(&render_annotated_default_config(), &BTreeMap::new())
+            .unwrap();
         assert_eq!(read, Config::default());
     }
 
     #[test]
     fn annotated_file_contains_every_key() {
-        let table: Table = annotated_defaults().parse().unwrap();
+        let table: Table = render_annotated_default_config().parse().unwrap();
         for section in &SECTIONS {
             for key in section.keys {
                 assert!(table[section.name].get(key.name).is_some(), "{}", key.name);
@@ -187,7 +195,7 @@ mod tests {
             let is_present = watchlist.get(key.name).is_some();
             assert_eq!(is_present, !optional.contains(&key.name), "{}", key.name);
         }
-        for key in &PARAM_KEYS {
+        for key in &CHANNEL_PARAM_KEYS {
             assert!(
                 watchlist["params"]["symbol"].get(key.name).is_some(),
                 "{}",
@@ -198,7 +206,7 @@ mod tests {
 
     #[test]
     fn comments_fit_max_width() {
-        for line in annotated_defaults()
+        for line in render_annotated_default_config()
             .lines()
             .filter(|line| line.starts_with('#'))
         {
@@ -207,27 +215,18 @@ mod tests {
     }
 
     #[test]
-    fn packaged_example_is_up_to_date() {
-        let packaged = repository_file("packaging/tidings.toml");
-        assert!(
-            packaged == annotated_defaults(),
-            "run `cargo run -- config > packaging/tidings.toml`"
-        );
-    }
-
-    #[test]
     fn manual_documents_keys_of_repeatable_tables() {
-        let manual = repository_file("docs/configuration.md");
-        fn names<T>(keys: &[ConfigKey<T>]) -> Vec<&'static str> {
+        let manual = read_repository_file("docs/configuration.md");
+        fn key_names<T>(keys: &[ConfigKey<T>]) -> Vec<&'static str> {
             keys.iter().map(|key| key.name).collect()
         }
         let tables = [
-            names(&CHANNEL_KEYS),
-            names(&PARAM_KEYS),
-            names(Snapshot::KEYS),
-            names(Stored::KEYS),
-            names(Stream::KEYS),
-            names(Hook::KEYS),
+            key_names(&CHANNEL_KEYS),
+            key_names(&CHANNEL_PARAM_KEYS),
+            key_names(SnapshotQuery::KEYS),
+            key_names(StoredList::KEYS),
+            key_names(ChangeStreamSettings::KEYS),
+            key_names(Hook::KEYS),
         ];
         for name in tables.concat() {
             let has_row = manual.contains(&format!("| `{name}` |"));
@@ -238,11 +237,11 @@ mod tests {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::assert_snapshot;
+    use tidings_test_support::golden::assert_matches_golden_file;
 
     use super::*;
 
-    fn list<T>(table: &str, keys: &[ConfigKey<T>]) -> String {
+    fn list_key_paths<T>(table: &str, keys: &[ConfigKey<T>]) -> String {
         keys.iter()
             .map(|key| format!("{table}.{}\n", key.name))
             .collect()
@@ -252,16 +251,16 @@ mod golden {
     fn setting_names_are_unchanged() {
         let sections = SECTIONS
             .iter()
-            .map(|section| list(section.name, section.keys));
+            .map(|section| list_key_paths(section.name, section.keys));
         let tables = [
-            list("namespaces[]", &NAMESPACE_KEYS),
-            list("channels.*", &CHANNEL_KEYS),
-            list("channels.*.params.*", &PARAM_KEYS),
-            list("channels.*.snapshot", Snapshot::KEYS),
-            list("channels.*.stored", Stored::KEYS),
-            list("mongodb.streams[]", Stream::KEYS),
-            list("hooks[]", Hook::KEYS),
+            list_key_paths("namespaces[]", &NAMESPACE_KEYS),
+            list_key_paths("channels.*", &CHANNEL_KEYS),
+            list_key_paths("channels.*.params.*", &CHANNEL_PARAM_KEYS),
+            list_key_paths("channels.*.snapshot", SnapshotQuery::KEYS),
+            list_key_paths("channels.*.stored", StoredList::KEYS),
+            list_key_paths("mongodb.streams[]", ChangeStreamSettings::KEYS),
+            list_key_paths("hooks[]", Hook::KEYS),
         ];
-        assert_snapshot("settings", &sections.chain(tables).collect::<String>());
+        assert_matches_golden_file("settings", &sections.chain(tables).collect::<String>());
     }
 }

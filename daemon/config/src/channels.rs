@@ -5,35 +5,36 @@ use std::time::Duration;
 
 use super::defaults::{DEFAULT_CONFLATION_INTERVAL, MAIN_NAMESPACE};
 use super::keys::{ConfigKey, key};
-use super::problem::{Problem, Problems};
+use super::problem::{ProblemCollector, SettingProblem};
 use super::value_type;
 use super::{
-    Channel, Class, Namespace, Param, Retention, RoomTemplate, Snapshot, Stored, USER_VARIABLE,
+    Channel, DeliveryClass, Namespace, ParamRule, RetentionLimits, RoomTemplate, SnapshotQuery,
+    StoredList, USER_TEMPLATE_VARIABLE,
 };
 
 /// A channel's settings as written, before validation and before defaults are filled in.
 #[derive(Clone)]
 pub(super) struct ChannelBuilder {
     rooms: Vec<RoomTemplate>,
-    class: Class,
+    class: DeliveryClass,
     interval: Option<Duration>,
-    keeps: Retention,
+    retention: RetentionLimits,
     presence: bool,
     namespace: String,
-    pub(super) params: BTreeMap<String, Param>,
-    pub(super) snapshot: Option<Snapshot>,
-    pub(super) stored: Option<Stored>,
+    pub(super) params: BTreeMap<String, ParamRule>,
+    pub(super) snapshot: Option<SnapshotQuery>,
+    pub(super) stored: Option<StoredList>,
 }
 
 /// Keys of a `[[namespaces]]` entry.
 pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
     key!(
-        value_type::NAMESPACE,
+        value_type::NAMESPACE_NAME_TYPE,
         name,
         "Name of the namespace. Clients that specify none connect to \"/\"."
     ),
     key!(
-        value_type::BOOLEAN,
+        value_type::BOOLEAN_TYPE,
         linked,
         "Whether a linked Socket.IO server accepts this namespace's clients and handles their \
          events. The name of a linked namespace may contain * as a wildcard."
@@ -41,21 +42,21 @@ pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
 ];
 
 /// Builds a [`ConfigKey`] for an optional channel setting, displayed as `$default` when unset.
-macro_rules! maybe {
+macro_rules! optional_channel_key {
     (@ $name:ident) => { stringify!($name) };
     (@ $table:ident.$name:ident) => { stringify!($name) };
     ($kind:path, ($($field:tt)+), $default:expr, $why:literal) => {
         ConfigKey {
-            name: maybe!(@ $($field)+),
+            name: optional_channel_key!(@ $($field)+),
             help: $why,
             category: $kind.category,
-            allowed: $kind.allowed,
-            set: |draft: &mut ChannelBuilder, raw| {
-                draft.$($field)+ = Some(($kind.read)(raw)?);
+            allowed_values: $kind.allowed_values,
+            parse_into: |draft: &mut ChannelBuilder, raw| {
+                draft.$($field)+ = Some(($kind.parse_raw)(raw)?);
                 Ok(())
             },
-            show: |draft| ($kind.show)(&draft.$($field)+.unwrap_or($default)),
-            differs: |one, other| one.$($field)+ != other.$($field)+,
+            to_toml: |draft| ($kind.to_toml)(&draft.$($field)+.unwrap_or($default)),
+            values_differ: |one, other| one.$($field)+ != other.$($field)+,
             secret: false,
         }
     };
@@ -64,68 +65,68 @@ macro_rules! maybe {
 /// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
 pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
     key!(
-        value_type::ROOMS,
+        value_type::ROOM_TEMPLATE_LIST_TYPE,
         rooms,
         "Rooms that `subscribe:NAME` joins. {user} is the session's user. The client supplies \
          every other variable, as one value or as a list ({symbol}: `symbol` or `symbols`)."
     ),
     key!(
-        value_type::CLASS,
+        value_type::DELIVERY_CLASS_TYPE,
         class,
         "Delivery guarantee. \"live\": each event at most once. \"conflated\": only the latest \
          value, at most once per interval. \"recoverable\": each event exactly once and in order, \
          even across a reconnect."
     ),
-    maybe!(
-        value_type::DURATION,
+    optional_channel_key!(
+        value_type::POSITIVE_DURATION_TYPE,
         (interval),
         DEFAULT_CONFLATION_INTERVAL,
         "Minimum time between two values of a room. Only for class \"conflated\"."
     ),
-    maybe!(
-        value_type::DURATION,
-        (keeps.window),
+    optional_channel_key!(
+        value_type::POSITIVE_DURATION_TYPE,
+        (retention.window),
         Duration::ZERO,
         "How long events of a recoverable room are retained; defaults to recovery.window. Clients \
          cannot recover after recovery.window, whatever this is set to."
     ),
-    maybe!(
-        value_type::POSITIVE,
-        (keeps.max_entries),
+    optional_channel_key!(
+        value_type::POSITIVE_INTEGER_TYPE,
+        (retention.max_entries),
         0,
         "Maximum number of events retained per recoverable room; defaults to \
          recovery.entries_per_room."
     ),
-    maybe!(
-        value_type::SIZE,
-        (keeps.max_bytes),
+    optional_channel_key!(
+        value_type::BYTE_SIZE_TYPE,
+        (retention.max_bytes),
         0,
         "Maximum bytes retained per recoverable room; by default only recovery.memory limits them."
     ),
     key!(
-        value_type::BOOLEAN,
+        value_type::BOOLEAN_TYPE,
         presence,
         "Whether room members are notified when users join and leave. Not available for class \
          \"conflated\"."
     ),
     key!(
-        value_type::NAMESPACE,
+        value_type::NAMESPACE_NAME_TYPE,
         namespace,
         "Namespace in which the channel is available; must be one of [[namespaces]]."
     ),
 ];
 
 /// Keys of a `params.VARIABLE` table.
-pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
+pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 3] = [
     key!(
-        value_type::CHARS,
-        chars,
+        value_type::CHARACTER_SET_TYPE,
+        allowed_chars,
         "Characters allowed in the client's value."
     ),
     ConfigKey {
         name: "max",
         ..key!(
-            value_type::POSITIVE,
+            value_type::POSITIVE_INTEGER_TYPE,
             max_len,
             "Maximum length of the value, in characters."
         )
@@ -133,8 +134,8 @@ pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
     ConfigKey {
         name: "case",
         ..key!(
-            value_type::CASE,
-            upper,
+            value_type::CASE_CONVERSION_TYPE,
+            converts_to_uppercase,
             "\"upper\" converts the value to upper case first, so that a and A are the same room."
         )
     },
@@ -144,9 +145,9 @@ impl Default for ChannelBuilder {
     fn default() -> Self {
         Self {
             rooms: Vec::new(),
-            class: Class::Live,
+            class: DeliveryClass::Live,
             interval: None,
-            keeps: Retention::default(),
+            retention: RetentionLimits::default(),
             presence: false,
             namespace: MAIN_NAMESPACE.into(),
             params: BTreeMap::new(),
@@ -162,7 +163,7 @@ impl From<&Channel> for ChannelBuilder {
             rooms: channel.rooms.clone(),
             class: channel.class,
             interval: (!channel.interval.is_zero()).then_some(channel.interval),
-            keeps: channel.retention,
+            retention: channel.retention,
             presence: channel.presence,
             namespace: channel.namespace.clone(),
             params: channel.params.clone(),
@@ -173,33 +174,33 @@ impl From<&Channel> for ChannelBuilder {
 }
 
 impl ChannelBuilder {
-    /// Validates the settings of channel `name`, adding any errors to `problems`, and builds it.
-    pub(super) fn build(mut self, name: &str, problems: &mut Problems) -> Channel {
+    /// Validates and builds the channel called `name`, adding any errors to `problems`.
+    pub(super) fn build(mut self, name: &str, problems: &mut ProblemCollector) -> Channel {
         self.check_rooms(name, problems);
-        self.check_interval(name, problems);
+        self.check_conflation_interval(name, problems);
         self.check_retention(name, problems);
         self.check_presence(name, problems);
         self.check_params(name, problems);
         if let Some(snapshot) = &self.snapshot {
-            snapshot.check(name, &self, problems);
+            snapshot.validate(name, &self, problems);
         }
         if let Some(stored) = &self.stored {
-            stored.check(name, &self, problems);
+            stored.validate(name, &self, problems);
         }
         for room in &self.rooms {
-            for variable in room.client_variables() {
+            for variable in room.client_supplied_variables() {
                 self.params.entry(variable.to_owned()).or_default();
             }
         }
         let interval = match self.class {
-            Class::Conflated => self.interval.unwrap_or(DEFAULT_CONFLATION_INTERVAL),
-            Class::Live | Class::Recoverable => Duration::ZERO,
+            DeliveryClass::Conflated => self.interval.unwrap_or(DEFAULT_CONFLATION_INTERVAL),
+            DeliveryClass::Live | DeliveryClass::Recoverable => Duration::ZERO,
         };
         Channel {
             rooms: self.rooms,
             class: self.class,
             interval,
-            retention: self.keeps,
+            retention: self.retention,
             params: self.params,
             presence: self.presence,
             namespace: self.namespace,
@@ -208,20 +209,26 @@ impl ChannelBuilder {
         }
     }
 
-    /// Maps a lower-cased name from an environment variable to the room variable it refers to.
-    pub(super) fn resolve_variable_name(&self, lowered: &str) -> String {
-        let mut names = self.rooms.iter().flat_map(RoomTemplate::client_variables);
+    /// Returns the room variable whose lower-cased name is `lowered`, or `lowered` itself if there
+    /// is none. Needed because environment variable names carry no case.
+    pub(super) fn restore_variable_name_case(&self, lowered: &str) -> String {
+        let mut names = self
+            .rooms
+            .iter()
+            .flat_map(RoomTemplate::client_supplied_variables);
         let found = names.find(|name| name.to_ascii_lowercase() == lowered);
         found.unwrap_or(lowered).to_owned()
     }
 
     /// Returns the room variables that clients supply, which is all but `{user}`.
-    pub(super) fn client_variables(&self) -> BTreeSet<&str> {
+    pub(super) fn client_supplied_variables(&self) -> BTreeSet<&str> {
         let rooms = self.rooms.iter();
-        rooms.flat_map(RoomTemplate::client_variables).collect()
+        rooms
+            .flat_map(RoomTemplate::client_supplied_variables)
+            .collect()
     }
 
-    fn check_rooms(&self, name: &str, problems: &mut Problems) {
+    fn check_rooms(&self, name: &str, problems: &mut ProblemCollector) {
         let key = format!("channels.{name}.rooms");
         if self.rooms.is_empty() {
             let message = "a channel needs at least one room, such as [\"news\"]";
@@ -229,15 +236,17 @@ impl ChannelBuilder {
         }
     }
 
-    fn check_interval(&self, name: &str, problems: &mut Problems) {
-        let (Some(interval), Class::Live | Class::Recoverable) = (self.interval, self.class) else {
+    fn check_conflation_interval(&self, name: &str, problems: &mut ProblemCollector) {
+        let (Some(interval), DeliveryClass::Live | DeliveryClass::Recoverable) =
+            (self.interval, self.class)
+        else {
             return;
         };
         let message = format!(
             "only a channel of class \"conflated\" has an interval; this one is \"{}\"",
             self.class.name()
         );
-        let value = (value_type::DURATION.show)(&interval).to_string();
+        let value = (value_type::POSITIVE_DURATION_TYPE.to_toml)(&interval).to_string();
         let class = format!("channels.{name}.class");
         problems.add_conflict(
             &format!("channels.{name}.interval"),
@@ -248,8 +257,8 @@ impl ChannelBuilder {
     }
 
     /// Rejects retention settings on a channel that is not recoverable.
-    fn check_retention(&self, name: &str, problems: &mut Problems) {
-        if self.class == Class::Recoverable {
+    fn check_retention(&self, name: &str, problems: &mut ProblemCollector) {
+        if self.class == DeliveryClass::Recoverable {
             return;
         }
         let message = format!(
@@ -261,7 +270,7 @@ impl ChannelBuilder {
             .iter()
             .filter(|key| self.has_retention_setting(key.name))
         {
-            let value = (key.show)(self).to_string();
+            let value = (key.to_toml)(self).to_string();
             let key = format!("channels.{name}.{}", key.name);
             problems.add_conflict(&key, value, &[&class], message.clone());
         }
@@ -269,8 +278,8 @@ impl ChannelBuilder {
 
     /// Rejects presence on a conflated channel: conflation would drop all but the last join or
     /// leave.
-    fn check_presence(&self, name: &str, problems: &mut Problems) {
-        if self.presence && self.class == Class::Conflated {
+    fn check_presence(&self, name: &str, problems: &mut ProblemCollector) {
+        if self.presence && self.class == DeliveryClass::Conflated {
             let message = "presence is not available for class \"conflated\", which delivers only the \
                  latest event and would drop joins and leaves";
             let class = format!("channels.{name}.class");
@@ -282,19 +291,19 @@ impl ChannelBuilder {
     /// Returns whether `key` is a retention setting and was set explicitly.
     pub(super) fn has_retention_setting(&self, key: &str) -> bool {
         match key {
-            "window" => self.keeps.window.is_some(),
-            "max_entries" => self.keeps.max_entries.is_some(),
-            "max_bytes" => self.keeps.max_bytes.is_some(),
+            "window" => self.retention.window.is_some(),
+            "max_entries" => self.retention.max_entries.is_some(),
+            "max_bytes" => self.retention.max_bytes.is_some(),
             _ => false,
         }
     }
 
-    fn check_params(&self, name: &str, problems: &mut Problems) {
+    fn check_params(&self, name: &str, problems: &mut ProblemCollector) {
         let rooms = format!("channels.{name}.rooms");
         let known: Vec<_> = self
             .rooms
             .iter()
-            .flat_map(RoomTemplate::client_variables)
+            .flat_map(RoomTemplate::client_supplied_variables)
             .collect();
         for param in self
             .params
@@ -305,7 +314,7 @@ impl ChannelBuilder {
                 return;
             }
             let message = match param.as_str() {
-                USER_VARIABLE => {
+                USER_TEMPLATE_VARIABLE => {
                     "{user} is the session's user and cannot be supplied by clients".to_owned()
                 }
                 _ if known.is_empty() => "the channel's rooms have no variables".to_owned(),
@@ -315,7 +324,7 @@ impl ChannelBuilder {
                 ),
             };
             let key = format!("channels.{name}.params.{param}");
-            problems.add(Problem {
+            problems.add_error(SettingProblem {
                 key,
                 value: None,
                 source: None,
@@ -325,9 +334,9 @@ impl ChannelBuilder {
     }
 }
 
-impl Class {
+impl DeliveryClass {
     /// Configuration names of the classes, in declaration order.
-    pub(super) const NAMES: [(&str, Self); 3] = [
+    pub(super) const CONFIG_NAMES: [(&str, Self); 3] = [
         ("live", Self::Live),
         ("conflated", Self::Conflated),
         ("recoverable", Self::Recoverable),
@@ -335,12 +344,12 @@ impl Class {
 
     /// Returns the name of this class in the configuration.
     pub fn name(self) -> &'static str {
-        Self::NAMES[self as usize].0
+        Self::CONFIG_NAMES[self as usize].0
     }
 }
 
 /// Returns whether `name` is a valid channel name. It is used in event names and as a TOML key.
-pub(super) fn is_channel_name(name: &str) -> bool {
+pub(super) fn is_valid_channel_name(name: &str) -> bool {
     (1..=64).contains(&name.len())
         && name
             .bytes()

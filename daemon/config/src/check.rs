@@ -6,36 +6,36 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use tidings_common::{pem, text_file::redact_path};
-use tidings_storage::mongo::{UNAVAILABLE_REASON, parse_uri, tls_files, uri_warnings};
+use tidings_storage::mongo::{UNAVAILABLE_REASON, parse_uri, tls_file_paths, uri_warnings};
 
-use super::{Channel, Config, problem::Problems, value_type, warnings::is_loopback};
+use super::{Channel, Config, problem::ProblemCollector, value_type, warnings::is_loopback};
 use crate::tls;
 
 /// Maximum length of a Unix socket path on Linux.
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Reports every combination of settings that is unsafe or cannot work.
-pub(super) fn check_conflicts(config: &Config, problems: &mut Problems) {
+pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCollector) {
     check_data_dir(config, problems);
     check_listeners(config, problems);
-    check_redis(config, problems);
-    check_quic(config, problems);
+    check_redis_listener(config, problems);
+    check_quic_listener(config, problems);
     check_tls(config, problems);
     check_acme(config, problems);
     check_client_dir(config, problems);
     check_cluster(config, problems);
     check_mongodb(config, problems);
-    super::streams::check(config, problems);
-    super::hooks::check(config, problems);
-    check_outbox(config, problems);
+    super::streams::validate_mongodb_streams(config, problems);
+    super::hooks::check_hooks(config, problems);
+    check_outbox_size(config, problems);
     check_admin_ui(config, problems);
-    check_drain(config, problems);
+    check_drain_timing(config, problems);
     check_namespaces(config, problems);
-    channels::check(config, problems);
+    channels::check_channel_conflicts(config, problems);
 }
 
-fn check_data_dir(config: &Config, problems: &mut Problems) {
-    let socket = config.node.admin_socket();
+fn check_data_dir(config: &Config, problems: &mut ProblemCollector) {
+    let socket = config.node.admin_socket_path();
     let length = socket.as_os_str().len();
     if length > MAX_SOCKET_PATH_BYTES {
         let message = format!(
@@ -43,19 +43,25 @@ fn check_data_dir(config: &Config, problems: &mut Problems) {
              admin socket {} would have {length}",
             socket.display()
         );
-        let value = quoted(config.node.data_dir.display());
+        let value = quote_as_toml(config.node.data_dir.display());
         problems.add_conflict("node.data_dir", value, &[], message);
     }
 }
 
-fn check_listeners(config: &Config, problems: &mut Problems) {
+fn check_listeners(config: &Config, problems: &mut ProblemCollector) {
     let listen = &config.listen;
-    let value = quoted(listen.private);
+    let value = quote_as_toml(listen.private);
     if addresses_collide(listen.public, listen.private) {
-        let message = format!("conflicts with listen.public = {}", quoted(listen.public));
+        let message = format!(
+            "conflicts with listen.public = {}",
+            quote_as_toml(listen.public)
+        );
         problems.add_conflict("listen.private", value.clone(), &["listen.public"], message);
     }
-    if !is_loopback(listen.private) && !config.uses_tls() && !listen.insecure_private {
+    if !is_loopback(listen.private)
+        && !config.public_listener_uses_tls()
+        && !listen.insecure_private
+    {
         let message = "API keys would be sent unencrypted; a non-loopback address requires [tls], [acme] or \
              listen.insecure_private = true";
         let others = [
@@ -68,26 +74,34 @@ fn check_listeners(config: &Config, problems: &mut Problems) {
     }
 }
 
-fn check_quic(config: &Config, problems: &mut Problems) {
+fn check_quic_listener(config: &Config, problems: &mut ProblemCollector) {
     let Some(quic) = config.listen.quic else {
         return;
     };
     let cluster = &config.cluster;
-    if !config.uses_tls() {
+    if !config.public_listener_uses_tls() {
         let message = "WebTransport is always encrypted and requires [tls] or [acme]";
         let others = ["tls.cert", "tls.key", "acme.domains"];
-        problems.add_conflict("listen.quic", quoted(quic), &others, message);
+        problems.add_conflict("listen.quic", quote_as_toml(quic), &others, message);
     } else if !config.engine.transports.websocket {
         let message = "WebTransport requires \"websocket\" in engine.transports";
         let others = ["engine.transports"];
-        problems.add_conflict("listen.quic", quoted(quic), &others, message);
+        problems.add_conflict("listen.quic", quote_as_toml(quic), &others, message);
     } else if cluster.key.is_some() && addresses_collide(quic, cluster.listen) {
-        let message = format!("conflicts with cluster.listen = {}", quoted(cluster.listen));
-        problems.add_conflict("listen.quic", quoted(quic), &["cluster.listen"], message);
+        let message = format!(
+            "conflicts with cluster.listen = {}",
+            quote_as_toml(cluster.listen)
+        );
+        problems.add_conflict(
+            "listen.quic",
+            quote_as_toml(quic),
+            &["cluster.listen"],
+            message,
+        );
     }
 }
 
-fn check_redis(config: &Config, problems: &mut Problems) {
+fn check_redis_listener(config: &Config, problems: &mut ProblemCollector) {
     let listen = &config.listen;
     let Some(redis) = listen.redis else { return };
     let others = [
@@ -96,27 +110,27 @@ fn check_redis(config: &Config, problems: &mut Problems) {
     ];
     for (key, other) in others {
         if addresses_collide(redis, other) {
-            let message = format!("conflicts with {key} = {}", quoted(other));
-            problems.add_conflict("listen.redis", quoted(redis), &[key], message);
+            let message = format!("conflicts with {key} = {}", quote_as_toml(other));
+            problems.add_conflict("listen.redis", quote_as_toml(redis), &[key], message);
         }
     }
     if !is_loopback(redis) && !listen.insecure_private {
         let message = "API keys would be sent unencrypted, as this port does not support TLS; a \
              non-loopback address requires listen.insecure_private = true";
         let others = ["listen.insecure_private"];
-        problems.add_conflict("listen.redis", quoted(redis), &others, message);
+        problems.add_conflict("listen.redis", quote_as_toml(redis), &others, message);
     }
 }
 
-fn check_tls(config: &Config, problems: &mut Problems) {
+fn check_tls(config: &Config, problems: &mut ProblemCollector) {
     let Some(tls) = &config.tls else { return };
     for (key, path, partner) in [
         ("tls.cert", &tls.cert, "tls.key"),
         ("tls.key", &tls.key, "tls.cert"),
     ] {
-        let value = quoted(redact_path(path));
+        let value = quote_as_toml(redact_path(path));
         if path.as_os_str().is_empty() {
-            let value = quoted("");
+            let value = quote_as_toml("");
             let message = format!("must be the path of a PEM file when {partner} is set");
             problems.add_conflict(key, value, &[partner], message);
         } else if path.exists() && !path.is_file() {
@@ -127,7 +141,7 @@ fn check_tls(config: &Config, problems: &mut Problems) {
     }
 }
 
-fn check_acme(config: &Config, problems: &mut Problems) {
+fn check_acme(config: &Config, problems: &mut ProblemCollector) {
     let acme = &config.acme;
     if acme.domains.is_empty() {
         return;
@@ -145,29 +159,37 @@ fn check_acme(config: &Config, problems: &mut Problems) {
         let others = ["acme.domains", "acme.directory"];
         problems.add_conflict("acme.terms_agreed", "false".to_owned(), &others, message);
     }
-    let (has_key, is_valid_key) = (acme.eab_hmac_key.is_some(), acme.hmac_key().is_some());
+    let (has_key, is_valid_key) = (
+        acme.eab_hmac_key.is_some(),
+        acme.decode_hmac_key().is_some(),
+    );
     if acme.eab_kid.is_empty() == has_key || has_key != is_valid_key {
         let message = "eab_kid and eab_hmac_key must be set together, and the key must be base64";
-        let (value, others) = (quoted(&acme.eab_kid), ["acme.eab_hmac_key"]);
+        let (value, others) = (quote_as_toml(&acme.eab_kid), ["acme.eab_hmac_key"]);
         problems.add_conflict("acme.eab_kid", value, &others, message);
     }
     if let Some(file) = &acme.ca
         && let Err(message) = tls::load_root_store(file)
     {
-        problems.add_conflict("acme.ca", quoted(file.display()), &[], message);
+        problems.add_conflict("acme.ca", quote_as_toml(file.display()), &[], message);
     }
 }
 
-fn check_client_dir(config: &Config, problems: &mut Problems) {
+fn check_client_dir(config: &Config, problems: &mut ProblemCollector) {
     let missing = |dir: &&Path| !dir.is_dir();
     if let Some(dir) = config.listen.client_dir.as_deref().filter(missing) {
         let message =
             "no such directory; set it to the dist directory of an installed socket.io-client";
-        problems.add_conflict("listen.client_dir", quoted(dir.display()), &[], message);
+        problems.add_conflict(
+            "listen.client_dir",
+            quote_as_toml(dir.display()),
+            &[],
+            message,
+        );
     }
 }
 
-fn check_cluster(config: &Config, problems: &mut Problems) {
+fn check_cluster(config: &Config, problems: &mut ProblemCollector) {
     let cluster = &config.cluster;
     let Some(key) = &cluster.key else {
         if !cluster.seeds.is_empty() {
@@ -177,37 +199,38 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
         }
         return;
     };
-    if let Err(error) = key.read() {
-        return problems.add_conflict("cluster.key", quoted(key), &[], error);
+    if let Err(error) = key.load_key() {
+        return problems.add_conflict("cluster.key", quote_as_toml(key), &[], error);
     }
     let name = &config.node.name;
-    if !is_host_name(name) {
+    if !is_valid_host_name(name) {
         let message =
             "must be a valid host name in a cluster: at most 200 letters, digits, - and .";
-        problems.add_conflict("node.name", quoted(name), &["cluster.key"], message);
+        problems.add_conflict("node.name", quote_as_toml(name), &["cluster.key"], message);
     }
-    let (Some(address), Some(advertise)) = (cluster.address(), &cluster.advertise) else {
+    let (Some(address), Some(advertise)) = (cluster.advertised_address(), &cluster.advertise)
+    else {
         return;
     };
     let listen = cluster.listen.ip().to_canonical();
     if address.ip().is_unspecified() {
         let message = "must be an address that other nodes can reach";
-        problems.add_conflict("cluster.advertise", quoted(advertise), &[], message);
+        problems.add_conflict("cluster.advertise", quote_as_toml(advertise), &[], message);
     } else if !listen.is_unspecified() && listen.is_ipv4() != address.is_ipv4() {
         let message = format!(
             "must have the same address family (IPv4 or IPv6) as cluster.listen = {}",
-            quoted(cluster.listen)
+            quote_as_toml(cluster.listen)
         );
         problems.add_conflict(
             "cluster.advertise",
-            quoted(advertise),
+            quote_as_toml(advertise),
             &["cluster.listen"],
             message,
         );
     }
 }
 
-fn check_mongodb(config: &Config, problems: &mut Problems) {
+fn check_mongodb(config: &Config, problems: &mut ProblemCollector) {
     let mongodb = &config.mongodb;
     let Some(uri) = &mongodb.uri else {
         let mut channels = config.channels.iter();
@@ -232,27 +255,27 @@ fn check_mongodb(config: &Config, problems: &mut Problems) {
         return problems.add_conflict("mongodb.uri", "***", &[], missing.to_string());
     }
     for warning in uri_warnings(uri.expose()) {
-        problems.warn(format!("mongodb.uri: {warning}"));
+        problems.add_warning(format!("mongodb.uri: {warning}"));
     }
     let files = ["tlsCAFile", "tlsCertificateKeyFile"]
         .into_iter()
-        .zip(tls_files(uri.expose()));
+        .zip(tls_file_paths(uri.expose()));
     for (option, path) in files.filter_map(|(option, path)| Some((option, path?))) {
         // Only a warning: the driver opens these files on first use, so they may appear after
         // startup.
-        if let Err(error) = pem::check_strictly(&path, option != "tlsCAFile") {
-            problems.warn(format!("mongodb.uri: {option} cannot be used: {error}"));
+        if let Err(error) = pem::check_strict_parser_accepts(&path, option != "tlsCAFile") {
+            problems.add_warning(format!("mongodb.uri: {option} cannot be used: {error}"));
         }
     }
     let lacks_database = matches!(parse_uri(uri.expose()), Ok(None));
     if lacks_database && mongodb.database.is_empty() {
         let message = "required, because the connection string names no database (…@host/DATABASE)";
         let others = ["mongodb.uri", "mongodb.uri_file"];
-        problems.add_conflict("mongodb.database", quoted(""), &others, message);
+        problems.add_conflict("mongodb.database", quote_as_toml(""), &others, message);
     }
 }
 
-fn check_admin_ui(config: &Config, problems: &mut Problems) {
+fn check_admin_ui(config: &Config, problems: &mut ProblemCollector) {
     let admin_ui = &config.admin_ui;
     if !admin_ui.enabled {
         return;
@@ -261,19 +284,24 @@ fn check_admin_ui(config: &Config, problems: &mut Problems) {
         let message =
             "required when admin_ui.enabled is set; create one with `tidings hash-password`";
         let others = ["admin_ui.enabled", "admin_ui.password_hash_file"];
-        problems.add_conflict("admin_ui.password_hash", quoted(""), &others, message);
+        problems.add_conflict(
+            "admin_ui.password_hash",
+            quote_as_toml(""),
+            &others,
+            message,
+        );
     }
     let mut names = config.namespaces.iter();
     if names.any(|namespace| namespace.name == admin_ui.namespace) {
         let message = "must not be listed in [[namespaces]], which any client may connect to";
         let others = ["namespaces", "namespaces.name"];
-        let value = quoted(&admin_ui.namespace);
+        let value = quote_as_toml(&admin_ui.namespace);
         problems.add_conflict("admin_ui.namespace", value, &others, message);
     }
 }
 
 /// Returns whether `name` is a host name that is valid in a certificate.
-fn is_host_name(name: &str) -> bool {
+fn is_valid_host_name(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && !label.starts_with('-')
@@ -285,10 +313,10 @@ fn is_host_name(name: &str) -> bool {
     name.len() <= 200 && name.split('.').all(label)
 }
 
-fn check_outbox(config: &Config, problems: &mut Problems) {
+fn check_outbox_size(config: &Config, problems: &mut ProblemCollector) {
     let limits = &config.limits;
     if limits.outbox < limits.payload {
-        let display = |bytes: &usize| (value_type::SIZE.show)(bytes).to_string();
+        let display = |bytes: &usize| (value_type::BYTE_SIZE_TYPE.to_toml)(bytes).to_string();
         let message = format!(
             "must be at least limits.payload = {}, or a single packet could overflow it",
             display(&limits.payload)
@@ -298,10 +326,10 @@ fn check_outbox(config: &Config, problems: &mut Problems) {
     }
 }
 
-fn check_drain(config: &Config, problems: &mut Problems) {
+fn check_drain_timing(config: &Config, problems: &mut ProblemCollector) {
     let drain = &config.drain;
     if drain.spread > drain.deadline {
-        let display = |time: &_| (value_type::DURATION.show)(time).to_string();
+        let display = |time: &_| (value_type::POSITIVE_DURATION_TYPE.to_toml)(time).to_string();
         let message = format!(
             "must not exceed drain.deadline = {}, or the node would exit before all clients are \
              moved",
@@ -312,7 +340,7 @@ fn check_drain(config: &Config, problems: &mut Problems) {
     }
 }
 
-fn check_namespaces(config: &Config, problems: &mut Problems) {
+fn check_namespaces(config: &Config, problems: &mut ProblemCollector) {
     let names: Vec<_> = config
         .namespaces
         .iter()
@@ -324,10 +352,15 @@ fn check_namespaces(config: &Config, problems: &mut Problems) {
     }
     for (at, name) in names.iter().enumerate() {
         if name.is_empty() {
-            let message = format!("must be {}", value_type::NAMESPACE.allowed);
-            problems.add_conflict("namespaces.name", quoted(name), &[], message);
+            let message = format!("must be {}", value_type::NAMESPACE_NAME_TYPE.allowed_values);
+            problems.add_conflict("namespaces.name", quote_as_toml(name), &[], message);
         } else if names[..at].contains(name) {
-            problems.add_conflict("namespaces.name", quoted(name), &[], "is listed twice");
+            problems.add_conflict(
+                "namespaces.name",
+                quote_as_toml(name),
+                &[],
+                "is listed twice",
+            );
         }
     }
 }
@@ -339,7 +372,7 @@ fn addresses_collide(left: SocketAddr, right: SocketAddr) -> bool {
         && (a == b || a.is_unspecified() || b.is_unspecified())
 }
 
-fn quoted(text: impl std::fmt::Display) -> String {
+fn quote_as_toml(text: impl std::fmt::Display) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
@@ -347,7 +380,7 @@ fn quoted(text: impl std::fmt::Display) -> String {
 mod tests {
     use super::*;
 
-    fn address(text: &str) -> SocketAddr {
+    fn parse_address(text: &str) -> SocketAddr {
         text.parse().unwrap()
     }
 
@@ -363,12 +396,12 @@ mod tests {
             ("127.0.0.1:0", "127.0.0.1:0", false),
         ] {
             assert_eq!(
-                addresses_collide(address(left), address(right)),
+                addresses_collide(parse_address(left), parse_address(right)),
                 expected,
                 "{left} {right}"
             );
             assert_eq!(
-                addresses_collide(address(right), address(left)),
+                addresses_collide(parse_address(right), parse_address(left)),
                 expected,
                 "{right} {left}"
             );

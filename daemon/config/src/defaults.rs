@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    Acme, AdminUi, Auth, Channel, CharSet, Class, Cluster, Config, Drain, Engine, Http, Limits,
-    Link, Listen, Log, MongoDb, Namespace, Node, Param, Recovery, Retention, RoomTemplate,
-    SharedSession, Snapshot, SortField, Stored,
+    AcmeSettings, AdminUiSettings, AuthSettings, Channel, CharSet, ClusterSettings, Config,
+    DeliveryClass, DrainSettings, EngineIoSettings, HttpSettings, LimitSettings,
+    LinkedServerSettings, ListenSettings, LogSettings, MongoDbSettings, Namespace, NodeSettings,
+    ParamRule, RecoverySettings, RetentionLimits, RoomTemplate, SharedSessionSettings,
+    SnapshotQuery, SortField, StoredList,
 };
 
 /// Minimum time between two values of a conflated room whose channel sets no `interval`, including
@@ -19,31 +21,31 @@ pub(super) const MAIN_NAMESPACE: &str = "/";
 impl Default for Config {
     fn default() -> Self {
         Self {
-            node: Node::default(),
-            listen: Listen::default(),
+            node: NodeSettings::default(),
+            listen: ListenSettings::default(),
             tls: None,
-            acme: Acme::default(),
-            http: Http::default(),
-            auth: Auth::default(),
-            limits: Limits::default(),
-            engine: Engine::default(),
-            recovery: Recovery::default(),
-            link: Link::default(),
-            cluster: Cluster::default(),
-            mongodb: MongoDb::default(),
-            session: SharedSession::default(),
-            admin_ui: AdminUi::default(),
-            drain: Drain::default(),
-            log: Log::default(),
+            acme: AcmeSettings::default(),
+            http: HttpSettings::default(),
+            auth: AuthSettings::default(),
+            limits: LimitSettings::default(),
+            engine: EngineIoSettings::default(),
+            recovery: RecoverySettings::default(),
+            link: LinkedServerSettings::default(),
+            cluster: ClusterSettings::default(),
+            mongodb: MongoDbSettings::default(),
+            session: SharedSessionSettings::default(),
+            admin_ui: AdminUiSettings::default(),
+            drain: DrainSettings::default(),
+            log: LogSettings::default(),
             namespaces: vec![Namespace {
                 name: MAIN_NAMESPACE.into(),
                 linked: false,
             }],
-            names_namespaces: false,
+            has_explicit_namespaces: false,
             hooks: Vec::new(),
-            channels: trading_profile(),
-            has_profile: true,
-            remarks: Vec::new(),
+            channels: built_in_channels(),
+            has_built_in_channels: true,
+            load_warnings: Vec::new(),
         }
     }
 }
@@ -62,17 +64,17 @@ pub(super) fn host_name() -> String {
 }
 
 /// Returns the built-in trading dashboard channels, used when no channels are configured.
-pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
-    let recoverable = |room| channel(room, Class::Recoverable);
-    let symbol = Param {
-        chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
+pub(super) fn built_in_channels() -> BTreeMap<String, Channel> {
+    let recoverable = |room| single_room_channel(room, DeliveryClass::Recoverable);
+    let symbol = ParamRule {
+        allowed_chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
         max_len: 32,
-        upper: true,
+        converts_to_uppercase: true,
     };
     let watchlist = Channel {
         interval: DEFAULT_CONFLATION_INTERVAL,
         params: BTreeMap::from([("symbol".to_owned(), symbol)]),
-        ..channel("quote:{symbol}", Class::Conflated)
+        ..single_room_channel("quote:{symbol}", DeliveryClass::Conflated)
     };
     BTreeMap::from([
         ("portfolio".to_owned(), recoverable("portfolio:{user}")),
@@ -81,12 +83,12 @@ pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
     ])
 }
 
-fn channel(room: &str, class: Class) -> Channel {
+fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
     Channel {
         rooms: vec![RoomTemplate::parse(room).expect("the built-in room templates are valid")],
         class,
         interval: Duration::ZERO,
-        retention: Retention::default(),
+        retention: RetentionLimits::default(),
         params: BTreeMap::new(),
         presence: false,
         namespace: MAIN_NAMESPACE.into(),
@@ -96,43 +98,47 @@ fn channel(room: &str, class: Class) -> Channel {
 }
 
 /// Adds the default MongoDB snapshots and stored lists to the built-in channels that have none.
-pub(super) fn add_profile_mongodb_defaults(
+pub(super) fn add_built_in_mongodb_defaults(
     channels: &mut BTreeMap<String, Channel>,
     join_watchlists: bool,
 ) {
     for (name, channel) in channels {
-        channel.snapshot = channel.snapshot.take().or_else(|| profile_snapshot(name));
-        let stored = || profile_stored(name, join_watchlists);
+        channel.snapshot = channel
+            .snapshot
+            .take()
+            .or_else(|| built_in_snapshot_query(name));
+        let stored = || built_in_subscription_list(name, join_watchlists);
         channel.stored = channel.stored.take().or_else(stored);
     }
 }
 
 /// Returns the default snapshot query of a built-in channel.
-pub(super) fn profile_snapshot(channel: &str) -> Option<Snapshot> {
+pub(super) fn built_in_snapshot_query(channel: &str) -> Option<SnapshotQuery> {
     let newest_first = SortField {
         field: "_id".into(),
-        descending: true,
+        is_descending: true,
     };
     match channel {
-        "portfolio" => Some(Snapshot {
+        "portfolio" => Some(SnapshotQuery {
             single: true,
-            ..Snapshot::for_user("portfolios")
+            ..SnapshotQuery::for_user("portfolios")
         }),
-        "trades" => Some(Snapshot {
+        "trades" => Some(SnapshotQuery {
             sort: vec![newest_first],
             limit: 50,
-            ..Snapshot::for_user("trades")
+            ..SnapshotQuery::for_user("trades")
         }),
         _ => None,
     }
 }
 
-/// Returns the default stored subscription list of a built-in channel.
-pub(super) fn profile_stored(channel: &str, at_connect: bool) -> Option<Stored> {
-    (channel == "watchlist").then(|| Stored {
+/// Returns the default per-user subscription list in MongoDB of a built-in channel. Only
+/// `watchlist` has one.
+pub(super) fn built_in_subscription_list(channel: &str, at_connect: bool) -> Option<StoredList> {
+    (channel == "watchlist").then(|| StoredList {
         collection: "watchlists".into(),
         field: "symbols".into(),
         at_connect,
-        ..Stored::default()
+        ..StoredList::default()
     })
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
-use super::problem::Problems;
+use super::problem::ProblemCollector;
 use super::value_type;
-use super::{Config, Secret, Url};
+use super::{Config, RedactedUrl, Secret};
 use crate::tls;
 
 /// Prefix of the event that asks a hook to authorize a subscription.
-const SUBSCRIBE_PREFIX: &str = "subscribe:";
+const SUBSCRIBE_EVENT_PREFIX: &str = "subscribe:";
 
 /// Events that the node generates itself rather than receives from a client.
 const LIFECYCLE_EVENTS: [&str; 2] = ["connect", "disconnect"];
@@ -21,27 +21,27 @@ settings! {
     Hook {
         // Marked secret because a rejected URL may contain a password.
         /// URL to which events are sent as POST requests.
-        url: Url = Url::default(), URL, secret;
+        url: RedactedUrl = RedactedUrl::default(), HTTP_OR_HTTPS_URL_TYPE, secret;
         /// Events to send: "connect", "disconnect", "subscribe:NAME" (authorizes a subscription),
         /// "snapshot:NAME" (provides its initial data) and any event that clients emit. A
         /// trailing * is a wildcard. It never matches "connect" or "disconnect", and matches
         /// subscriptions and snapshots only after their full prefix, as in "subscribe:*".
-        events: Vec<String> = Vec::new(), EVENTS;
+        events: Vec<String> = Vec::new(), EVENT_PATTERN_LIST_TYPE;
         /// Namespace whose events are sent.
-        namespace: String = MAIN_NAMESPACE.into(), NAMESPACE;
+        namespace: String = MAIN_NAMESPACE.into(), NAMESPACE_NAME_TYPE;
         /// Secret used to sign requests, so that the application can verify their origin. Either
         /// this or secret_file is required.
-        secret: Option<Secret> = None, OPTIONAL_SECRET, secret;
+        secret: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
         /// File that contains the signing secret.
-        secret_file: Option<PathBuf> = None, OPTIONAL_FILE;
+        secret_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// Whether a client's events are sent one at a time, each after the response to the
         /// previous one.
-        ordered: bool = true, BOOLEAN;
+        ordered: bool = true, BOOLEAN_TYPE;
         /// Time limit for delivering one event, including retries.
-        timeout: Duration = Duration::from_secs(3), DURATION;
+        timeout: Duration = Duration::from_secs(3), POSITIVE_DURATION_TYPE;
         /// PEM file with the CA certificates used to verify the application's server. Defaults to
         /// the public root certificates.
-        ca: Option<PathBuf> = None, OPTIONAL_FILE;
+        ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
     }
 }
 
@@ -51,7 +51,7 @@ impl Hook {
     /// Lifecycle, subscription and snapshot events must be listed explicitly: a hook for all client
     /// events (`*`) should not be asked to authorize subscriptions.
     pub fn matches_event(&self, event: &str) -> bool {
-        let kind = [SUBSCRIBE_PREFIX, "snapshot:"];
+        let kind = [SUBSCRIBE_EVENT_PREFIX, "snapshot:"];
         let kind = kind.into_iter().find(|kind| event.starts_with(kind));
         let is_lifecycle_event = LIFECYCLE_EVENTS.contains(&event);
         self.events
@@ -67,7 +67,7 @@ impl Hook {
 }
 
 /// Returns a warning for each configured hook event that can never fire.
-pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
+pub(super) fn unreachable_event_warnings(config: &Config) -> impl Iterator<Item = String> {
     let is_channel = |namespace: &str, name: &str| {
         let channel = config.channels.get(name);
         channel.is_some_and(|channel| channel.namespace == namespace)
@@ -75,7 +75,7 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     config.hooks.iter().flat_map(move |hook| {
         hook.events.iter().filter_map(move |event| {
             let named = event.split_once(':').filter(|(kind, _)| {
-                let kinds = [SUBSCRIBE_PREFIX, "snapshot:"];
+                let kinds = [SUBSCRIBE_EVENT_PREFIX, "snapshot:"];
                 kinds.contains(&&*format!("{kind}:"))
             });
             let message = match (named, event.as_str()) {
@@ -94,11 +94,14 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
 }
 
 /// Validates the `[[hooks]]` entries.
-pub(super) fn check(config: &Config, problems: &mut Problems) {
+pub(super) fn check_hooks(config: &Config, problems: &mut ProblemCollector) {
     for (at, hook) in config.hooks.iter().enumerate() {
         let quoted = |text: &str| format!("{text:?}");
         if hook.url.expose().is_empty() {
-            let message = format!("must be {}", value_type::URL.allowed);
+            let message = format!(
+                "must be {}",
+                value_type::HTTP_OR_HTTPS_URL_TYPE.allowed_values
+            );
             problems.add_conflict("hooks.url", quoted(""), &[], message);
         }
         let others = &config.hooks[..at];
@@ -107,7 +110,10 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             problems.add_conflict("hooks.url", format!("{:?}", hook.url), &[], message);
         }
         if hook.events.is_empty() {
-            let message = format!("must be {}", value_type::EVENTS.allowed);
+            let message = format!(
+                "must be {}",
+                value_type::EVENT_PATTERN_LIST_TYPE.allowed_values
+            );
             problems.add_conflict("hooks.events", "[]", &[], message);
         }
         if hook.secret.is_none() {
@@ -175,8 +181,8 @@ mod tests {
     fn warns_about_events_that_never_fire() {
         let text = "[[hooks]]\nurl = 'https://a/'\nsecret = '0123456789abcdef'
                     events = ['subscribe:trades', 'subscribe:trade', 'snapshot:*', 'connection']";
-        let config = Config::read(text, &BTreeMap::new()).unwrap();
-        let warnings: Vec<_> = warnings(&config).collect();
+        let config = Config::from_toml_and_env(text, &BTreeMap::new()).unwrap();
+        let warnings: Vec<_> = unreachable_event_warnings(&config).collect();
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("no channel \"trade\""), "{warnings:?}");
     }
@@ -187,7 +193,7 @@ mod tests {
                     secret = '0123456789abcdef'\n";
         let read = |text: &str| {
             let text = format!("[[namespaces]]\nname = '/'\n{text}");
-            Config::read(&text, &BTreeMap::new())
+            Config::from_toml_and_env(&text, &BTreeMap::new())
         };
         let config = read(&format!("[[hooks]]\n{good}")).unwrap();
         assert_eq!(config.hooks[0].timeout, Duration::from_secs(3));

@@ -10,14 +10,14 @@ use super::Secret;
 
 /// Source of the cluster key. `Display` and `Debug` redact anything that may be a key.
 #[derive(Clone, PartialEq, Eq)]
-pub enum KeySource {
+pub enum ClusterKeySource {
     /// Path of a key file.
     File(PathBuf),
     /// Key given directly in the setting.
     Inline(Secret),
 }
 
-impl KeySource {
+impl ClusterKeySource {
     /// Decides whether `text` is a key or a path.
     ///
     /// A mistyped path must never become a guessable key, so a secret that contains a slash counts
@@ -34,7 +34,7 @@ impl KeySource {
     }
 
     /// Loads and parses the key. The error is a message for the operator.
-    pub fn read(&self) -> Result<ClusterKey, String> {
+    pub fn load_key(&self) -> Result<ClusterKey, String> {
         let key = match self {
             Self::Inline(text) => ClusterKey::parse(text.expose()),
             Self::File(path) => ClusterKey::parse(&text_file::read(path).map_err(|error| {
@@ -48,7 +48,7 @@ impl KeySource {
     }
 }
 
-impl fmt::Display for KeySource {
+impl fmt::Display for ClusterKeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => f.write_str(&redact_path(path)),
@@ -57,7 +57,7 @@ impl fmt::Display for KeySource {
     }
 }
 
-impl fmt::Debug for KeySource {
+impl fmt::Debug for ClusterKeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

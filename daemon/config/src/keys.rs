@@ -14,10 +14,10 @@ use toml::Value;
 
 use super::defaults::host_name;
 use super::source::RawSetting;
-use super::value_type::{self, Category, InvalidValue};
+use super::value_type::{self, InvalidValue, ValueCategory};
 use super::{
-    AdminUiMode, AuthMode, ClientIpHeader, Config, KeySource, LogFormat, Origin, Secret, Stream,
-    Transports, Url,
+    AdminUiMode, AllowedOrigin, AuthMode, ChangeStreamSettings, ClientIpHeader, ClusterKeySource,
+    Config, EnabledTransports, LogFormat, RedactedUrl, Secret,
 };
 
 const KIB: usize = 1024;
@@ -29,19 +29,20 @@ pub(super) struct ConfigKey<T: 'static> {
     /// Help text, printed by `tidings config`.
     pub(super) help: &'static str,
     /// Category of the value type.
-    pub(super) category: Category,
+    pub(super) category: ValueCategory,
     /// Description of the valid values, worded to follow "must be".
-    pub(super) allowed: &'static str,
-    pub(super) set: fn(&mut T, RawSetting<'_>) -> Result<(), InvalidValue>,
-    pub(super) show: fn(&T) -> Value,
-    /// Compares the actual values, which may differ even when both are displayed redacted.
-    pub(super) differs: fn(&T, &T) -> bool,
+    pub(super) allowed_values: &'static str,
+    pub(super) parse_into: fn(&mut T, RawSetting<'_>) -> Result<(), InvalidValue>,
+    pub(super) to_toml: fn(&T) -> Value,
+    /// Returns whether this setting's value differs between two `T`s. Compares the actual values,
+    /// which may differ even when both are displayed redacted.
+    pub(super) values_differ: fn(&T, &T) -> bool,
     /// Whether the value must be redacted in errors.
     pub(super) secret: bool,
 }
 
 /// A top-level TOML table of plain settings.
-pub(super) struct Section {
+pub(super) struct ConfigSection {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     pub(super) keys: &'static [ConfigKey<Config>],
@@ -63,7 +64,7 @@ pub(super) struct Section {
 /// ```
 ///
 /// With `section:`, the struct is a field of [`Config`] and gets a `SECTION` constant. Without it,
-/// the struct is an entry of a repeatable table and gets a `COUNTER_KEYS` constant.
+/// the struct is an entry of a repeatable table and gets a `KEYS` constant.
 macro_rules! settings {
     ($(
         $(#[doc = $why:tt])+
@@ -72,7 +73,7 @@ macro_rules! settings {
         $crate::keys::table! { $(#[doc = $why])+ $table { $($settings)* } { $($($others)*)? } }
 
         impl $table {
-            const SECTION: Section = Section {
+            const SECTION: ConfigSection = ConfigSection {
                 name: stringify!($section),
                 help: concat!($($why),+).trim_ascii_start(),
                 keys: $crate::keys::keys!(($section.) $($settings)*),
@@ -142,13 +143,13 @@ macro_rules! key {
             name: stringify!($name),
             help: $why,
             category: $kind.category,
-            allowed: $kind.allowed,
-            set: |target, raw| {
-                target.$($at)*$name = ($kind.read)(raw)?;
+            allowed_values: $kind.allowed_values,
+            parse_into: |target, raw| {
+                target.$($at)*$name = ($kind.parse_raw)(raw)?;
                 Ok(())
             },
-            show: |target| ($kind.show)(&target.$($at)*$name),
-            differs: |one, other| one.$($at)*$name != other.$($at)*$name,
+            to_toml: |target| ($kind.to_toml)(&target.$($at)*$name),
+            values_differ: |one, other| one.$($at)*$name != other.$($at)*$name,
             secret: $crate::keys::key!(@ $($secret)?),
         }
     };
@@ -164,14 +165,19 @@ macro_rules! tls_key {
         ConfigKey {
             name: stringify!($name),
             help: $why,
-            category: value_type::FILE.category,
-            allowed: value_type::FILE.allowed,
-            set: |config, raw| {
-                config.tls.get_or_insert_default().$name = (value_type::FILE.read)(raw)?;
+            category: value_type::PEM_FILE_PATH_TYPE.category,
+            allowed_values: value_type::PEM_FILE_PATH_TYPE.allowed_values,
+            parse_into: |config, raw| {
+                config.tls.get_or_insert_default().$name =
+                    (value_type::PEM_FILE_PATH_TYPE.parse_raw)(raw)?;
                 Ok(())
             },
-            show: |config| (value_type::FILE.show)(&config.tls.clone().unwrap_or_default().$name),
-            differs: |one, other| {
+            to_toml: |config| {
+                (value_type::PEM_FILE_PATH_TYPE.to_toml)(
+                    &config.tls.clone().unwrap_or_default().$name,
+                )
+            },
+            values_differ: |one, other| {
                 one.tls.as_ref().map(|tls| &tls.$name) != other.tls.as_ref().map(|tls| &tls.$name)
             },
             secret: false,
@@ -179,7 +185,7 @@ macro_rules! tls_key {
     };
 }
 
-const TLS_SECTION: Section = Section {
+const TLS_SECTION: ConfigSection = ConfigSection {
     name: "tls",
     help: "TLS certificate for listen.public, and for listen.private unless that is on loopback. \
          Without one, both serve plain HTTP.",
@@ -193,325 +199,325 @@ const TLS_SECTION: Section = Section {
 };
 
 /// All sections except the repeatable tables, in the order in which `tidings config` prints them.
-pub(super) const SECTIONS: [Section; 16] = [
-    Node::SECTION,
-    Listen::SECTION,
+pub(super) const SECTIONS: [ConfigSection; 16] = [
+    NodeSettings::SECTION,
+    ListenSettings::SECTION,
     TLS_SECTION,
-    Acme::SECTION,
-    Http::SECTION,
-    Auth::SECTION,
-    Limits::SECTION,
-    Engine::SECTION,
-    Recovery::SECTION,
-    Drain::SECTION,
-    Link::SECTION,
-    Cluster::SECTION,
-    MongoDb::SECTION,
-    SharedSession::SECTION,
-    AdminUi::SECTION,
-    Log::SECTION,
+    AcmeSettings::SECTION,
+    HttpSettings::SECTION,
+    AuthSettings::SECTION,
+    LimitSettings::SECTION,
+    EngineIoSettings::SECTION,
+    RecoverySettings::SECTION,
+    DrainSettings::SECTION,
+    LinkedServerSettings::SECTION,
+    ClusterSettings::SECTION,
+    MongoDbSettings::SECTION,
+    SharedSessionSettings::SECTION,
+    AdminUiSettings::SECTION,
+    LogSettings::SECTION,
 ];
 
 settings! {
     /// Identity, storage and threads of this node.
-    node: Node {
+    node: NodeSettings {
         /// Name of this node in logs and metrics. In a cluster it must be a valid host name and
         /// unique among the running nodes.
-        name: String = host_name(), HOST_NAME;
+        name: String = host_name(), HOST_NAME_TYPE;
         /// Directory for the store (sessions, users, event history) and for the admin socket that
         /// commands such as `tidings user` connect to. If the default directory does not exist,
         /// non-root users get ~/.local/share/tidings instead.
-        data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR;
+        data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR_PATH_TYPE;
         /// Number of threads that serve client connections, at most 64. 0 means one per CPU core.
-        shards: usize = 0, COUNT;
+        shards: usize = 0, NON_NEGATIVE_INTEGER_TYPE;
     }
 
     /// Network listeners.
-    listen: Listen {
+    listen: ListenSettings {
         /// Address for clients: Socket.IO, login and health checks. The environment variable PORT
         /// overrides only the port.
-        public: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 8080)), ADDRESS;
+        public: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 8080)), SOCKET_ADDRESS_TYPE;
         /// Address for backends and operators: HTTP API and metrics. A non-loopback address
         /// requires [tls], [acme] or insecure_private.
-        private: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081)), ADDRESS;
+        private: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081)), SOCKET_ADDRESS_TYPE;
         /// Address of the Redis-compatible port for existing Socket.IO Redis emitters. Point their
         /// REDIS_URL at it, with an API key as the password.
-        redis: Option<SocketAddr> = None, OPTIONAL_ADDRESS;
+        redis: Option<SocketAddr> = None, OPTIONAL_SOCKET_ADDRESS_TYPE;
         /// UDP address for WebTransport, which suits browsers on mobile networks. Browsers expect
         /// it on the same port number at which they reach the public listener. Requires [tls] or
         /// [acme].
-        quic: Option<SocketAddr> = None, OPTIONAL_ADDRESS;
+        quic: Option<SocketAddr> = None, OPTIONAL_SOCKET_ADDRESS_TYPE;
         /// URL path of Socket.IO on the public listener. The default matches that of the client
         /// libraries.
-        path: String = "/socket.io/".into(), URL_PATH;
+        path: String = "/socket.io/".into(), URL_PATH_TYPE;
         /// The dist directory of an installed socket.io-client package. Its files are served as
         /// /socket.io/socket.io.js and so on.
-        client_dir: Option<PathBuf> = None, OPTIONAL_DIR;
+        client_dir: Option<PathBuf> = None, OPTIONAL_DIR_PATH_TYPE;
         /// Allow API keys to be sent unencrypted over the network: permits a non-loopback
         /// listen.private without TLS, and a non-loopback listen.redis.
-        insecure_private: bool = false, BOOLEAN;
+        insecure_private: bool = false, BOOLEAN_TYPE;
     }
 
     /// Automatic certificates from an ACME certificate authority (CA) such as Let's Encrypt,
     /// including renewal. An alternative to [tls] for a node that its domain points to directly.
-    acme: Acme {
+    acme: AcmeSettings {
         /// Domain names to obtain a certificate for. The CA must be able to reach this node on port
         /// 443 of each. An empty list disables ACME.
-        domains: Vec<String> = Vec::new(), DOMAINS;
+        domains: Vec<String> = Vec::new(), DOMAIN_LIST_TYPE;
         /// Email addresses at which the CA may contact you about the account.
-        contact: Vec<String> = Vec::new(), CONTACT;
+        contact: Vec<String> = Vec::new(), EMAIL_LIST_TYPE;
         /// URL of the CA's ACME directory; the default is Let's Encrypt. For testing, use its
         /// staging directory, which has much higher rate limits.
-        directory: Url = Url::new("https://acme-v02.api.letsencrypt.org/directory"), HTTPS_URL;
+        directory: RedactedUrl = RedactedUrl::new("https://acme-v02.api.letsencrypt.org/directory"), HTTPS_URL_TYPE;
         /// Confirms that you have read and accept the CA's terms of service. Required if domains is
         /// set.
-        terms_agreed: bool = false, BOOLEAN;
+        terms_agreed: bool = false, BOOLEAN_TYPE;
         /// PEM file with the CA certificates used to verify the ACME server, for a private CA.
         /// Defaults to the public root certificates.
-        ca: Option<PathBuf> = None, OPTIONAL_FILE;
+        ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// Key identifier for external account binding (EAB), which some CAs issue to their
         /// customers.
-        eab_kid: String = String::new(), OPTIONAL_NAME;
+        eab_kid: String = String::new(), OPTIONAL_ASCII_NAME_TYPE;
         /// HMAC key for external account binding, in base64 as provided by the CA.
-        eab_hmac_key: Option<Secret> = None, OPTIONAL_SECRET, secret;
+        eab_hmac_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
     }
 
     /// Allowed origins and trusted proxies.
-    http: Http {
+    http: HttpSettings {
         /// Origins of web pages that may connect cross-origin. Pages from the same host and clients
         /// that send no Origin header are always allowed. "null" and "file://" match pages loaded
         /// from disk; "null" also matches sandboxed frames. "*" lets any web page connect with its
         /// visitor's cookie.
-        origins: Vec<Origin> = Vec::new(), ORIGINS;
+        origins: Vec<AllowedOrigin> = Vec::new(), ORIGIN_LIST_TYPE;
         /// Proxies that are trusted to report the client's address in X-Forwarded-For, Forwarded or
         /// X-Real-IP. These headers are ignored on connections from other addresses.
-        trusted_proxies: Vec<IpNet> = Vec::new(), NETWORKS;
+        trusted_proxies: Vec<IpNet> = Vec::new(), IP_NETWORK_LIST_TYPE;
         /// Header in which trusted proxies report the client's address. "auto" uses whichever is
         /// present, and trusts none of them if they disagree.
-        client_ip_header: ClientIpHeader = ClientIpHeader::Auto, CLIENT_IP_HEADER;
+        client_ip_header: ClientIpHeader = ClientIpHeader::Auto, CLIENT_IP_HEADER_TYPE;
         /// Whether trusted proxies forward raw TCP and report the client's address with the PROXY
         /// protocol (version 1 or 2). If enabled, every connection from a trusted proxy must start
         /// with that header.
-        proxy_protocol: bool = false, BOOLEAN;
+        proxy_protocol: bool = false, BOOLEAN_TYPE;
     }
 
     /// Client authentication.
-    auth: Auth {
+    auth: AuthSettings {
         /// How clients are authenticated. "session": every client needs a valid session. "backend":
         /// the linked Socket.IO server authenticates clients of linked namespaces, and other
         /// namespaces need a session. "auto": "backend" if no [[namespaces]] are configured,
         /// otherwise "session". "none": no authentication, so any client can claim to be any user.
-        mode: AuthMode = AuthMode::Auto, AUTH_MODE;
+        mode: AuthMode = AuthMode::Auto, AUTH_MODE_TYPE;
         /// Name of the cookie that holds the signed session id. The default matches
         /// express-session.
-        cookie: String = "connect.sid".into(), COOKIE;
+        cookie: String = "connect.sid".into(), COOKIE_NAME_TYPE;
         /// Secrets for signing session cookies. The first one signs and all of them verify, so to
         /// rotate, put the new secret first. The environment variable SESSION_SECRET appends one.
         /// If the list is empty, the node generates a secret and stores it.
-        secrets: Vec<Secret> = Vec::new(), SECRETS, secret;
+        secrets: Vec<Secret> = Vec::new(), SECRET_LIST_TYPE, secret;
         /// Time a new connection has to join a namespace before it is closed.
-        connect_timeout: Duration = Duration::from_secs(10), DURATION;
+        connect_timeout: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Lifetime of a session, unless a different one is given when it is created.
-        session_ttl: Duration = Duration::from_secs(24 * 60 * 60), DURATION;
+        session_ttl: Duration = Duration::from_secs(24 * 60 * 60), POSITIVE_DURATION_TYPE;
         /// An API key with all scopes, in addition to those created with `tidings key`. Prefer the
         /// environment variable TIDINGS_API_KEY to writing it in this file.
-        api_key: Option<Secret> = None, OPTIONAL_SECRET, secret;
+        api_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
     }
 
     /// Rate and size limits.
-    limits: Limits {
+    limits: LimitSettings {
         /// Maximum events per minute from all of a user's sockets, counted in a sliding window.
-        events_per_minute_per_user: u32 = 100, LIMIT;
+        events_per_minute_per_user: u32 = 100, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum events per second that a socket sends to its linked server, not counting events
         /// that a channel handles. A faster client is throttled by backpressure; no event is
         /// dropped.
-        events_per_second_per_socket: u32 = 0, LIMIT;
+        events_per_second_per_socket: u32 = 0, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum new connections per minute from one IP address (for IPv6, one /64 network).
         /// Clients that recover a session are not counted. "auto" means 10, or no limit if
         /// Socket.IO servers are linked, because many clients may share an address.
-        connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO;
+        connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO_TYPE;
         /// Maximum number of distinct rooms that a user can be subscribed to.
-        subscriptions_per_user: u32 = 50, LIMIT;
+        subscriptions_per_user: u32 = 50, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum number of connections to this node. The open file limit may impose a lower one.
-        connections: usize = 100_000, CONNECTIONS;
+        connections: usize = 100_000, CONNECTION_LIMIT_TYPE;
         /// Maximum size of a packet from a client and of a polling request body. Advertised to
         /// clients in the handshake.
-        payload: usize = 1_000_000, SIZE;
+        payload: usize = 1_000_000, BYTE_SIZE_TYPE;
         /// Size of each client's send buffer; at least `payload`. It may be exceeded briefly while
         /// the client keeps reading; otherwise the client is disconnected.
-        outbox: usize = MIB, SIZE;
+        outbox: usize = MIB, BYTE_SIZE_TYPE;
         /// Maximum size of an HTTP request's headers, including the request line.
-        header: usize = 16 * KIB, HEADER_SIZE;
+        header: usize = 16 * KIB, HEADER_SIZE_LIMIT_TYPE;
         /// Maximum size of an API request body, or of one line of an NDJSON stream.
-        api_body: usize = 10_000_000, SIZE;
+        api_body: usize = 10_000_000, BYTE_SIZE_TYPE;
         /// Maximum login attempts per minute from one IP address.
-        logins_per_minute_per_ip: u32 = 10, LIMIT;
+        logins_per_minute_per_ip: u32 = 10, LIMIT_OR_UNLIMITED_TYPE;
         /// Maximum login attempts per minute for one user name.
-        logins_per_minute_per_user: u32 = 5, LIMIT;
+        logins_per_minute_per_user: u32 = 5, LIMIT_OR_UNLIMITED_TYPE;
         /// Threshold for disconnecting abusive clients: a socket is disconnected once its user has
         /// had abuse_windows times events_per_minute_per_user events rejected within a minute.
-        abuse_windows: u32 = 3, LIMIT;
+        abuse_windows: u32 = 3, LIMIT_OR_UNLIMITED_TYPE;
     }
 
     /// Engine.IO heartbeats and transports.
-    engine: Engine {
+    engine: EngineIoSettings {
         /// Interval between pings to a client. A shorter one detects dead clients sooner, but costs
         /// traffic and battery life.
-        ping_interval: Duration = Duration::from_secs(25), DURATION;
+        ping_interval: Duration = Duration::from_secs(25), POSITIVE_DURATION_TYPE;
         /// Time a client has to reply to a ping before it is disconnected.
-        ping_timeout: Duration = Duration::from_secs(20), DURATION;
+        ping_timeout: Duration = Duration::from_secs(20), POSITIVE_DURATION_TYPE;
         /// Time a client has to complete the upgrade from polling to WebSocket.
-        upgrade_timeout: Duration = Duration::from_secs(10), DURATION;
+        upgrade_timeout: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Transports that clients may use. Without "polling", clients behind a proxy that blocks
         /// WebSocket cannot connect.
-        transports: Transports = Transports { polling: true, websocket: true }, TRANSPORTS;
+        transports: EnabledTransports = EnabledTransports { polling: true, websocket: true }, TRANSPORT_LIST_TYPE;
     }
 
     /// Event history of recoverable rooms, replayed to clients that reconnect.
-    recovery: Recovery {
+    recovery: RecoverySettings {
         /// A client that reconnects within this time receives all the events it missed. "0s"
         /// disables recovery.
-        window: Duration = Duration::from_secs(120), DURATION_OR_OFF;
+        window: Duration = Duration::from_secs(120), DURATION_OR_OFF_TYPE;
         /// Maximum number of events retained per room. A client that missed more is notified that
         /// it was not recovered.
-        entries_per_room: usize = 1_000, POSITIVE;
+        entries_per_room: usize = 1_000, POSITIVE_INTEGER_TYPE;
         /// Memory limit for the history of all rooms. The oldest events are evicted first.
-        memory: usize = 64 * MIB, SIZE;
+        memory: usize = 64 * MIB, BYTE_SIZE_TYPE;
     }
 
     /// Graceful shutdown on SIGTERM.
-    drain: Drain {
+    drain: DrainSettings {
         /// Maximum time from the signal until exit. Keep it below the supervisor's grace period (30
         /// s in Kubernetes).
-        deadline: Duration = Duration::from_secs(25), DURATION;
+        deadline: Duration = Duration::from_secs(25), POSITIVE_DURATION_TYPE;
         /// Period over which clients are disconnected, at random times, so that they do not all
         /// reconnect at once. Must not exceed the deadline.
-        spread: Duration = Duration::from_secs(5), DURATION_OR_OFF;
+        spread: Duration = Duration::from_secs(5), DURATION_OR_OFF_TYPE;
     }
 
     /// Socket.IO servers linked to this node; see also [[namespaces]].
-    link: Link {
+    link: LinkedServerSettings {
         /// How long clients wait for a linked server when none is available or theirs has
         /// disconnected.
-        patience: Duration = Duration::from_secs(10), DURATION;
+        patience: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Memory limit for client events queued for one linked server; a single client may use an
         /// eighth of it. At the limit, the node stops reading from the client until there is space
         /// (backpressure).
-        queue: usize = 64 * MIB, SIZE;
+        queue: usize = 64 * MIB, BYTE_SIZE_TYPE;
     }
 
     /// Clustering: several nodes that act as one. All nodes need the same key. Adding or removing a
     /// node requires no changes on the others.
-    cluster: Cluster {
+    cluster: ClusterSettings {
         /// Key shared by all nodes: the path of a file created by `tidings cluster key`, the
         /// contents of that file, or a random secret. Without a key, the node runs standalone.
-        key: Option<KeySource> = None, CLUSTER_KEY, secret;
+        key: Option<ClusterKeySource> = None, CLUSTER_KEY_TYPE, secret;
         /// Name of the cluster. Nodes with a different cluster name are rejected.
-        name: String = "tidings".into(), NAME;
+        name: String = "tidings".into(), ASCII_NAME_TYPE;
         /// UDP address on which other nodes connect to this one. The default accepts IPv4 and IPv6.
-        listen: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT)), ADDRESS;
+        listen: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT)), SOCKET_ADDRESS_TYPE;
         /// Address at which other nodes reach this one. Defaults to the address of cluster.listen,
         /// or else the local address that routes to the seeds, or else that of a network interface.
-        advertise: Option<String> = None, OPTIONAL_HOST;
+        advertise: Option<String> = None, OPTIONAL_HOST_TYPE;
         /// Nodes to contact at startup; the others are discovered through them. A host name may
         /// resolve to several nodes, and the list may include this node. A new node is not ready
         /// until it has contacted another one.
-        seeds: Vec<String> = Vec::new(), SEEDS;
+        seeds: Vec<String> = Vec::new(), SEED_HOST_LIST_TYPE;
         /// Intended number of nodes. A recoverable event counts as committed once a majority of the
         /// nodes, counting unreachable ones, knows which nodes store it. Additional nodes may join
         /// and leave at any time.
-        size: usize = 1, POSITIVE;
+        size: usize = 1, POSITIVE_INTEGER_TYPE;
         /// How long a dead node still counts towards the quorum if it has no replacement or may
         /// hold the only copy of some events. A node is never removed if fewer than cluster.size
         /// would remain.
-        remove_after: Duration = Duration::from_secs(5 * 60), DURATION;
+        remove_after: Duration = Duration::from_secs(5 * 60), POSITIVE_DURATION_TYPE;
         /// Whether emits to recoverable rooms fail with 503 when there is no quorum, instead of
         /// succeeding with `kept: false`.
-        require_quorum: bool = false, BOOLEAN;
+        require_quorum: bool = false, BOOLEAN_TYPE;
         /// Size of the send queue to each other node. If a node cannot keep up, the oldest events
         /// queued for it are dropped and counted.
-        queue: usize = 16 * MIB, SIZE;
+        queue: usize = 16 * MIB, BYTE_SIZE_TYPE;
     }
 
     /// The application's MongoDB, from which sessions and data are read. Disabled unless a
     /// connection string is set. MongoDB does not have to be reachable when the node starts.
-    mongodb: MongoDb {
+    mongodb: MongoDbSettings {
         /// Connection string with hosts, credentials, TLS and any other driver options. Prefer the
         /// environment variable DATABASE_URL or uri_file to writing it in this file.
-        uri: Option<Secret> = None, OPTIONAL_URI, secret;
+        uri: Option<Secret> = None, OPTIONAL_MONGODB_URI_TYPE, secret;
         /// File that contains the connection string, such as a mounted secret.
-        uri_file: Option<PathBuf> = None, OPTIONAL_FILE;
+        uri_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// Database name. Defaults to the one in the connection string.
-        database: String = String::new(), DATABASE;
+        database: String = String::new(), DATABASE_NAME_TYPE;
         /// Collection in which connect-mongo stores sessions; the default matches connect-mongo's.
         /// "" disables shared sessions.
-        sessions: String = "sessions".into(), COLLECTION;
+        sessions: String = "sessions".into(), OPTIONAL_COLLECTION_NAME_TYPE;
         /// Whether the built-in channels use MongoDB: subscribers receive their documents (by
         /// `userId`) from the portfolios and trades collections, and their symbols are read from
         /// watchlists.
-        snapshots: bool = true, BOOLEAN;
+        snapshots: bool = true, BOOLEAN_TYPE;
         /// Whether clients are subscribed to their stored watchlist symbols when they connect.
         /// Otherwise that happens when they subscribe to the watchlist without specifying symbols.
-        join_watchlists: bool = false, BOOLEAN;
+        join_watchlists: bool = false, BOOLEAN_TYPE;
         /// Timeout for each MongoDB operation.
-        timeout: Duration = Duration::from_secs(2), DURATION;
+        timeout: Duration = Duration::from_secs(2), POSITIVE_DURATION_TYPE;
     } and {
         /// Change streams that are turned into events.
-        streams: Vec<Stream> = Vec::new();
+        streams: Vec<ChangeStreamSettings> = Vec::new();
     }
 
     /// Format and caching of the application's sessions in MongoDB.
-    session: SharedSession {
+    session: SharedSessionSettings {
         /// Path of the user id within a session, with dots between field names: userId,
         /// passport.user.
-        user_field: FieldPath = FieldPath::parse("userId").expect("the default field path is valid"), FIELD_PATH;
+        user_field: FieldPath = FieldPath::parse("userId").expect("the default field path is valid"), FIELD_PATH_TYPE;
         /// Template for the _id of a session document, matching connect-mongo's transformId. {sid}
         /// is the session id and {sha256} its SHA-256 in hexadecimal.
-        document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("the default template is valid"), DOCUMENT_ID;
+        document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("the default template is valid"), DOCUMENT_ID_TEMPLATE_TYPE;
         /// Secret with which the application encrypts sessions, if it does: connect-mongo's
         /// crypto.secret, or the secret of its Web Crypto adapter. Prefer the environment or
         /// secret_file to writing it in this file.
-        secret: Option<Secret> = None, OPTIONAL_PASSPHRASE, secret;
+        secret: Option<Secret> = None, OPTIONAL_PASSPHRASE_TYPE, secret;
         /// File that contains the session encryption secret.
-        secret_file: Option<PathBuf> = None, OPTIONAL_FILE;
+        secret_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// How long a session is cached while a MongoDB change stream is available to invalidate
         /// it.
-        cache: Duration = Duration::from_secs(60), DURATION;
+        cache: Duration = Duration::from_secs(60), POSITIVE_DURATION_TYPE;
         /// Interval for polling the sessions of connected clients when no change stream is
         /// available.
-        recheck: Duration = Duration::from_secs(1), DURATION;
+        recheck: Duration = Duration::from_secs(1), POSITIVE_DURATION_TYPE;
     }
 
     /// Support for the Socket.IO Admin UI, a separately hosted page that connects to this
     /// namespace, logs in and monitors all nodes. Use the same settings on every node.
-    admin_ui: AdminUi {
+    admin_ui: AdminUiSettings {
         /// Whether the Admin UI namespace is enabled. The page's origin must be listed in
         /// http.origins.
-        enabled: bool = false, BOOLEAN;
+        enabled: bool = false, BOOLEAN_TYPE;
         /// Namespace of the Admin UI; the default matches the page's. It must not be listed in
         /// [[namespaces]].
-        namespace: String = "/admin".into(), NAMESPACE;
+        namespace: String = "/admin".into(), NAMESPACE_NAME_TYPE;
         /// User name for logging in.
-        username: String = "admin".into(), NAME;
+        username: String = "admin".into(), ASCII_NAME_TYPE;
         /// Password hash, as printed by `tidings hash-password`. Either this or password_hash_file
         /// is required if the Admin UI is enabled.
-        password_hash: Option<Secret> = None, OPTIONAL_PASSWORD_HASH, secret;
+        password_hash: Option<Secret> = None, OPTIONAL_PASSWORD_HASH_TYPE, secret;
         /// File that contains the password hash, such as a mounted secret.
-        password_hash_file: Option<PathBuf> = None, OPTIONAL_FILE;
+        password_hash_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// "production" shows only statistics. "development" also shows clients, rooms and events
         /// with their payloads, and retains the handshake headers of every connection.
-        mode: AdminUiMode = AdminUiMode::Production, ADMIN_UI_MODE;
+        mode: AdminUiMode = AdminUiMode::Production, ADMIN_UI_MODE_TYPE;
         /// Whether the Admin UI is read-only. Otherwise it can emit events, move sockets between
         /// rooms and disconnect them.
-        read_only: bool = false, BOOLEAN;
+        read_only: bool = false, BOOLEAN_TYPE;
     }
 
     /// Logging to standard error. Tokens, cookies and payloads are never logged.
-    log: Log {
+    log: LogSettings {
         /// Log level, optionally per module: "info,tidings::shard=debug". Can also be set with the
         /// environment variable TIDINGS_LOG.
-        level: String = "info".into(), LOG_LEVEL;
+        level: String = "info".into(), LOG_LEVEL_TYPE;
         /// Log format: human-readable "text", or "json" with one object per line.
-        format: LogFormat = LogFormat::Text, LOG_FORMAT;
+        format: LogFormat = LogFormat::Text, LOG_FORMAT_TYPE;
     }
 }

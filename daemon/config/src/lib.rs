@@ -58,27 +58,28 @@ mod url;
 mod value_type;
 mod warnings;
 
-pub use annotate::annotated_defaults;
+pub use annotate::render_annotated_default_config;
 pub use client_ip::ClientIpHeader;
 pub use hooks::Hook;
-pub use key_source::KeySource;
+pub use key_source::ClusterKeySource;
 pub use keys::{
-    Acme, AdminUi, Auth, Cluster, Drain, Engine, Http, Limits, Link, Listen, Log, MongoDb, Node,
-    Recovery, SharedSession,
+    AcmeSettings, AdminUiSettings, AuthSettings, ClusterSettings, DrainSettings, EngineIoSettings,
+    HttpSettings, LimitSettings, LinkedServerSettings, ListenSettings, LogSettings,
+    MongoDbSettings, NodeSettings, RecoverySettings, SharedSessionSettings,
 };
-pub use load::{CONFIG_FILE_VAR, data_dir, environment};
-pub use origin::Origin;
-pub use param::{CharSet, CharSetError, Param};
-pub use problem::{ConfigError, Problem};
+pub use load::{CONFIG_FILE_VAR, find_data_dir, process_env_vars};
+pub use origin::AllowedOrigin;
+pub use param::{CharSet, CharSetError, ParamRule};
+pub use problem::{ConfigError, SettingProblem};
 pub use reload::ReloadPlan;
-pub use room::{RoomTemplate, RoomTemplateError, USER_VARIABLE};
+pub use room::{RoomTemplate, RoomTemplateError, USER_TEMPLATE_VARIABLE};
 pub use secret::Secret;
-pub use snapshot::{Condition, FilterValue, Snapshot, SortField};
-pub use source::Source;
-pub use stored::Stored;
-pub use streams::Stream;
-pub use summary::describe;
-pub use url::Url;
+pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
+pub use source::SettingSource;
+pub use stored::StoredList;
+pub use streams::ChangeStreamSettings;
+pub use summary::summarize_config;
+pub use url::RedactedUrl;
 
 pub use tidings_common::tls::TlsPaths;
 use tidings_common::{passwords, tls};
@@ -88,54 +89,54 @@ use tidings_protocol as protocol;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// Node name, data directory and thread count.
-    pub node: Node,
+    pub node: NodeSettings,
     /// Listener addresses.
-    pub listen: Listen,
+    pub listen: ListenSettings,
     /// TLS certificate files. Without these or `acme`, the listeners serve plain HTTP.
     pub tls: Option<TlsPaths>,
     /// Automatic certificates via ACME.
-    pub acme: Acme,
+    pub acme: AcmeSettings,
     /// Allowed origins and trusted proxies.
-    pub http: Http,
+    pub http: HttpSettings,
     /// Authentication of clients and backends.
-    pub auth: Auth,
+    pub auth: AuthSettings,
     /// Rate and size limits.
-    pub limits: Limits,
+    pub limits: LimitSettings,
     /// Engine.IO heartbeats and transports.
-    pub engine: Engine,
+    pub engine: EngineIoSettings,
     /// Event history for reconnecting clients.
-    pub recovery: Recovery,
+    pub recovery: RecoverySettings,
     /// Settings for linked Socket.IO servers.
-    pub link: Link,
+    pub link: LinkedServerSettings,
     /// Cluster membership.
-    pub cluster: Cluster,
+    pub cluster: ClusterSettings,
     /// Connection to the application's MongoDB.
-    pub mongodb: MongoDb,
+    pub mongodb: MongoDbSettings,
     /// Format and caching of the application's sessions in MongoDB.
-    pub session: SharedSession,
+    pub session: SharedSessionSettings,
     /// Socket.IO Admin UI namespace.
-    pub admin_ui: AdminUi,
+    pub admin_ui: AdminUiSettings,
     /// Graceful shutdown.
-    pub drain: Drain,
+    pub drain: DrainSettings,
     /// Log level and format.
-    pub log: Log,
+    pub log: LogSettings,
     /// Webhooks that receive client events.
     pub hooks: Vec<Hook>,
     /// Configured namespaces, or just `/` if none are configured.
     pub namespaces: Vec<Namespace>,
     /// Whether `namespaces` was configured explicitly.
-    pub names_namespaces: bool,
+    pub has_explicit_namespaces: bool,
     /// Channels that clients may subscribe to, by name.
     pub channels: BTreeMap<String, Channel>,
     /// Whether `channels` are the unmodified built-in ones.
-    pub has_profile: bool,
+    pub has_built_in_channels: bool,
     /// Warnings collected during loading about values that may be mistakes.
-    pub remarks: Vec<String>,
+    pub load_warnings: Vec<String>,
 }
 
-impl Acme {
+impl AcmeSettings {
     /// Returns the decoded `eab_hmac_key`, or `None` if it is unset or not base64.
-    pub fn hmac_key(&self) -> Option<Vec<u8>> {
+    pub fn decode_hmac_key(&self) -> Option<Vec<u8>> {
         let key = self.eab_hmac_key.as_ref()?;
         // CAs use either base64 alphabet, with or without padding.
         let chars = key.expose().chars().filter(|it| !it.is_whitespace());
@@ -146,13 +147,13 @@ impl Acme {
                 letter => letter,
             })
             .collect();
-        let key = LENIENT_BASE64.decode(key).ok();
+        let key = LENIENT_BASE64_DECODER.decode(key).ok();
         key.filter(|key| !key.is_empty())
     }
 }
 
 /// Base64 decoder as lenient as other ACME clients: padding is optional, trailing bits are ignored.
-const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64_DECODER: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -172,9 +173,9 @@ pub enum AuthMode {
     Backend,
 }
 
-impl Limits {
+impl LimitSettings {
     /// Returns the limit on Engine.IO handshakes per minute and IP address, with `auto` resolved.
-    pub fn connections_per_ip(&self) -> u32 {
+    pub fn effective_connections_per_ip(&self) -> u32 {
         /// Enough for a household, including a few page reloads.
         const DEFAULT_CONNECTIONS_PER_IP: u32 = 10;
         self.connections_per_minute_per_ip
@@ -184,23 +185,24 @@ impl Limits {
 
 /// Enabled Engine.IO transports. At least one is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transports {
+pub struct EnabledTransports {
     /// HTTP long polling.
     pub polling: bool,
     /// WebSocket, opened directly or by upgrade.
     pub websocket: bool,
 }
 
-impl Cluster {
-    /// Parses `advertise`. An IPv6 address without brackets may end in the port of `listen`.
-    pub fn advertised(&self) -> Option<HostPort> {
+impl ClusterSettings {
+    /// Returns the host and optional port in `cluster.advertise`, if that is set. An IPv6 address
+    /// without brackets may end in the port of `cluster.listen`.
+    pub fn advertised_host(&self) -> Option<HostPort> {
         HostPort::parse(self.advertise.as_ref()?, |port| port == self.listen.port())
     }
 
     /// Returns the address at which other nodes reach this one, or `None` if it is only determined
     /// at startup.
-    pub fn address(&self) -> Option<SocketAddr> {
-        match self.advertised() {
+    pub fn advertised_address(&self) -> Option<SocketAddr> {
+        match self.advertised_host() {
             Some(it) => Some((it.ip()?, it.port.unwrap_or(self.listen.port())).into()),
             None => Some(self.listen).filter(|listen| !listen.ip().is_unspecified()),
         }
@@ -270,26 +272,27 @@ pub struct Channel {
     /// The rooms that a subscription joins.
     pub rooms: Vec<RoomTemplate>,
     /// Delivery guarantee of the rooms.
-    pub class: Class,
+    pub class: DeliveryClass,
     /// Minimum time between two values of a conflated room; zero for the other classes.
     pub interval: Duration,
     /// Per-channel overrides of the history limits for recoverable rooms.
-    pub retention: Retention,
-    /// Validation rule for every variable that the client supplies.
-    pub params: BTreeMap<String, Param>,
+    pub retention: RetentionLimits,
+    /// Validation rule for each room template variable that the client supplies, by variable name.
+    pub params: BTreeMap<String, ParamRule>,
     /// Whether room members are notified when users join and leave.
     pub presence: bool,
     /// The namespace in which the channel is offered.
     pub namespace: String,
     /// MongoDB query whose result is returned with the subscription.
-    pub snapshot: Option<Snapshot>,
-    /// Per-user list in MongoDB of values to subscribe to.
-    pub stored: Option<Stored>,
+    pub snapshot: Option<SnapshotQuery>,
+    /// Location in MongoDB of a per-user list of values to subscribe to, such as a watchlist.
+    pub stored: Option<StoredList>,
 }
 
-/// History limits of a channel's recoverable rooms. Unset fields fall back to [`Recovery`].
+/// History limits of a channel's recoverable rooms. Unset fields fall back to the `[recovery]`
+/// settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Retention {
+pub struct RetentionLimits {
     /// Maximum age of a retained event.
     pub window: Option<Duration>,
     /// Maximum number of events per room.
@@ -300,7 +303,7 @@ pub struct Retention {
 
 /// Delivery guarantee of a room.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
+pub enum DeliveryClass {
     /// Each event is delivered at most once.
     Live,
     /// Only the latest value is delivered, at most once per interval.
@@ -312,10 +315,10 @@ pub enum Class {
 
 impl Config {
     /// Returns whether clients of linked namespaces are authenticated by the linked server alone.
-    pub fn linked_server_authenticates(&self) -> bool {
+    pub fn is_auth_left_to_linked_server(&self) -> bool {
         match self.auth.mode {
             AuthMode::Backend => true,
-            AuthMode::Auto => !self.names_namespaces,
+            AuthMode::Auto => !self.has_explicit_namespaces,
             AuthMode::Session | AuthMode::None => false,
         }
     }
@@ -324,20 +327,20 @@ impl Config {
     ///
     /// This is the case when nothing in the configuration uses that namespace: no namespaces, hooks
     /// or streams are configured, and the channels are the built-in ones.
-    pub fn yields_to_linked_server(&self) -> bool {
+    pub fn linked_server_can_take_over(&self) -> bool {
         let is_used = !self.hooks.is_empty() || !self.mongodb.streams.is_empty();
-        !self.names_namespaces && !is_used && self.has_profile
+        !self.has_explicit_namespaces && !is_used && self.has_built_in_channels
     }
 }
 
-impl Node {
+impl NodeSettings {
     /// Returns the store's subdirectory of the data directory.
     pub fn store_dir(&self) -> PathBuf {
         self.data_dir.join("store")
     }
 
     /// Returns the path of the admin socket that commands such as `tidings user` connect to.
-    pub fn admin_socket(&self) -> PathBuf {
+    pub fn admin_socket_path(&self) -> PathBuf {
         self.data_dir.join("tidings.sock")
     }
 }

@@ -7,10 +7,10 @@ use tidings_common::text_file;
 
 use super::channels::ChannelBuilder;
 use super::keys::ConfigKey;
-use super::problem::{ConfigError, Problem, Problems, unknown_key_message};
-use super::source::{RawSetting, Source};
-use super::value_type::Category;
-use super::{Config, Url, check, defaults};
+use super::problem::{ConfigError, ProblemCollector, SettingProblem, unknown_key_message};
+use super::source::{RawSetting, SettingSource};
+use super::value_type::ValueCategory;
+use super::{Config, RedactedUrl, check, defaults};
 
 mod credentials;
 mod env;
@@ -37,21 +37,26 @@ impl Config {
         let text = match file.map(Path::to_owned).or(named.map(PathBuf::from)) {
             Some(path) => {
                 let text = text_file::read(&path);
-                text.map_err(|error| ConfigError::Read { path, error })?
+                text.map_err(|error| ConfigError::UnreadableFile { path, error })?
             }
             None => String::new(),
         };
-        Self::read(&text, &env)
+        Self::from_toml_and_env(&text, &env)
     }
 
     /// Parses `text` as TOML, then applies systemd credentials and finally the environment.
-    pub(super) fn read(text: &str, env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        let table = text.parse().map_err(|error| syntax_error(text, &error))?;
-        let mut loader = Loader::new();
+    pub(super) fn from_toml_and_env(
+        text: &str,
+        env: &BTreeMap<String, String>,
+    ) -> Result<Self, ConfigError> {
+        let table = text
+            .parse()
+            .map_err(|error| toml_error_to_config_error(text, &error))?;
+        let mut loader = ConfigLoader::new();
         loader.config.node.data_dir = default_data_dir(env);
         loader.apply_file(&table);
         if let Some(dir) = env.get(credentials::CREDENTIALS_DIR_VAR) {
-            loader.apply_credentials(Path::new(dir));
+            loader.apply_systemd_credentials(Path::new(dir));
         }
         // Channel variables go last because channel defaults depend on other settings.
         let is_channel_variable = |name: &str| name.starts_with(env::CHANNELS_ENV_PREFIX);
@@ -68,11 +73,11 @@ impl Config {
 ///
 /// Returns `None` if the file that may set it is unreadable: the default directory could belong to
 /// another node.
-pub fn data_dir(
+pub fn find_data_dir(
     file: Option<&Path>,
     env: impl IntoIterator<Item = (String, String)>,
 ) -> Option<PathBuf> {
-    const KEY: &str = "data_dir";
+    const DATA_DIR_KEY: &str = "data_dir";
     let env: BTreeMap<String, String> = env.into_iter().collect();
     let named = |name: &str| {
         let text = env.get(name).filter(|text| !text.is_empty());
@@ -84,13 +89,19 @@ pub fn data_dir(
         return Some(dir.unwrap_or_else(|| default_data_dir(&env)));
     };
     let text = text_file::read(&file).ok()?;
-    let mentions_key = |line: &&str| line.contains(KEY) && !line.trim_start().starts_with('#');
+    let mentions_key =
+        |line: &&str| line.contains(DATA_DIR_KEY) && !line.trim_start().starts_with('#');
     let dir = match (text.parse::<toml::Table>(), text.lines().find(mentions_key)) {
-        (Ok(table), _) => table.get("node").and_then(|node| node.get(KEY)).cloned(),
+        (Ok(table), _) => table
+            .get("node")
+            .and_then(|node| node.get(DATA_DIR_KEY))
+            .cloned(),
         // The file is not valid TOML, but this one line may still parse.
         (Err(_), Some(line)) => {
             let table: toml::Table = line.parse().ok()?;
-            let dir = table.get(KEY).or_else(|| table.get("node")?.get(KEY));
+            let dir = table
+                .get(DATA_DIR_KEY)
+                .or_else(|| table.get("node")?.get(DATA_DIR_KEY));
             Some(dir?.clone())
         }
         (Err(_), None) => None,
@@ -104,11 +115,14 @@ pub fn data_dir(
 fn default_data_dir(env: &BTreeMap<String, String>) -> PathBuf {
     let service = Config::default().node.data_dir;
     let own = user_data_dir(env).filter(|_| !rustix::process::geteuid().is_root());
-    own.map_or(service.clone(), |own| choose_data_dir(own, service))
+    own.map_or(service.clone(), |own| {
+        choose_user_or_system_data_dir(own, service)
+    })
 }
 
-/// Returns the user's directory if it already exists or the service's does not, else the service's.
-fn choose_data_dir(own: PathBuf, service: PathBuf) -> PathBuf {
+/// Chooses the default data directory: the per-user one (`own`) if it already exists or the system
+/// service's does not, otherwise the service's.
+fn choose_user_or_system_data_dir(own: PathBuf, service: PathBuf) -> PathBuf {
     match own.exists() || !service.exists() {
         true => own,
         false => service,
@@ -128,12 +142,12 @@ fn user_data_dir(env: &BTreeMap<String, String>) -> Option<PathBuf> {
 }
 
 /// Returns the process environment, converting invalid Unicode lossily.
-pub fn environment() -> impl Iterator<Item = (String, String)> {
+pub fn process_env_vars() -> impl Iterator<Item = (String, String)> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(move |(name, value)| (lossy(name), lossy(value)))
 }
 
-fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
+fn toml_error_to_config_error(text: &str, error: &toml::de::Error) -> ConfigError {
     let start = error.span().map_or(0, |span| span.start);
     let line = 1 + text
         .bytes()
@@ -154,15 +168,15 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
 }
 
 /// Builder that starts from the default configuration and applies one setting at a time.
-struct Loader {
+struct ConfigLoader {
     config: Config,
     channels: BTreeMap<String, ChannelBuilder>,
     /// Whether `channels` still holds the built-in channels.
     uses_default_channels: bool,
-    problems: Problems,
+    problems: ProblemCollector,
 }
 
-impl Loader {
+impl ConfigLoader {
     fn new() -> Self {
         let config = Config::default();
         let channels = config
@@ -173,7 +187,7 @@ impl Loader {
             channels: channels.collect(),
             config,
             uses_default_channels: true,
-            problems: Problems::default(),
+            problems: ProblemCollector::default(),
         }
     }
 
@@ -185,7 +199,7 @@ impl Loader {
             (name, channel)
         });
         self.config.channels = channels.collect();
-        self.config.has_profile = self.config.channels == defaults::trading_profile();
+        self.config.has_built_in_channels = self.config.channels == defaults::built_in_channels();
         let mut linked = self.config.namespaces.iter().filter(|it| it.linked);
         if self.uses_default_channels && linked.any(|it| it.matches(defaults::MAIN_NAMESPACE)) {
             // The linked server handles all events, as it did before it was linked.
@@ -197,39 +211,40 @@ impl Loader {
             && self.config.mongodb.snapshots
         {
             let join_watchlists = self.config.mongodb.join_watchlists;
-            defaults::add_profile_mongodb_defaults(&mut self.config.channels, join_watchlists);
+            defaults::add_built_in_mongodb_defaults(&mut self.config.channels, join_watchlists);
         }
         self.config
             .tls
             .take_if(|tls| *tls == super::TlsPaths::default());
-        check::check_conflicts(&self.config, &mut self.problems);
-        self.config.remarks = self.problems.take_warnings();
+        check::check_setting_conflicts(&self.config, &mut self.problems);
+        self.config.load_warnings = self.problems.take_warnings();
         self.problems.into_result()?;
         Ok(self.config)
     }
 }
 
 /// Path and source of a setting, for error messages.
-struct Location<'a> {
+struct SettingLocation<'a> {
     /// Dotted path of the enclosing table; empty at the top level.
-    table: &'a str,
+    table_path: &'a str,
     name: &'a str,
-    source: Source,
-    /// Other keys that are valid in this table but parsed elsewhere.
+    source: SettingSource,
+    /// Other keys that are valid in the enclosing table but parsed elsewhere. Listed in the error
+    /// for an unknown key.
     sibling_keys: &'static [&'static str],
 }
 
-impl Location<'_> {
-    fn key(&self) -> String {
-        match self.table {
+impl SettingLocation<'_> {
+    fn dotted_key(&self) -> String {
+        match self.table_path {
             "" => self.name.to_owned(),
             table => format!("{table}.{}", self.name),
         }
     }
 
-    fn problem(self, value: Option<String>, message: String) -> Problem {
-        Problem {
-            key: self.key(),
+    fn into_problem(self, value: Option<String>, message: String) -> SettingProblem {
+        SettingProblem {
+            key: self.dotted_key(),
             value,
             source: Some(self.source),
             message,
@@ -238,12 +253,12 @@ impl Location<'_> {
 }
 
 /// Parses `raw` into the matching key of `target`. Reports an unknown key or an invalid value.
-fn assign<T>(
+fn parse_and_assign_setting<T>(
     target: &mut T,
     keys: &[ConfigKey<T>],
-    location: Location<'_>,
+    location: SettingLocation<'_>,
     raw: RawSetting<'_>,
-    problems: &mut Problems,
+    problems: &mut ProblemCollector,
 ) {
     let Some(key) = keys.iter().find(|key| key.name == location.name) else {
         let known = keys.iter().map(|key| key.name);
@@ -251,30 +266,32 @@ fn assign<T>(
             location.name,
             known.chain(location.sibling_keys.iter().copied()),
         );
-        return problems.add(location.problem(None, message));
+        return problems.add_error(location.into_problem(None, message));
     };
-    if let Some(message) = suspicious::check(key, &location, raw, problems) {
-        return problems.add(location.problem(None, message));
+    if let Some(message) = suspicious::check_suspicious_value(key, &location, raw, problems) {
+        return problems.add_error(location.into_problem(None, message));
     }
-    let Err(invalid) = (key.set)(target, raw) else {
-        let months = raw.text().filter(|_| key.category == Category::Duration);
+    let Err(invalid) = (key.parse_into)(target, raw) else {
+        let months = raw
+            .as_text()
+            .filter(|_| key.category == ValueCategory::Duration);
         if let Some(text) = months.filter(|text| text.contains('M')) {
             let message = "`M` means months; use `m` for minutes";
-            problems.warn(format!(
+            problems.add_warning(format!(
                 "{}.{} = {text:?}: {message}",
-                location.table, location.name
+                location.table_path, location.name
             ));
         }
         return;
     };
-    let value = match raw.text() {
+    let value = match raw.as_text() {
         _ if key.secret || raw.to_string().contains("PRIVATE KEY") => "***".to_owned(),
-        Some(text) if text.contains("://") => format!("{:?}", Url::new(text)),
+        Some(text) if text.contains("://") => format!("{:?}", RedactedUrl::new(text)),
         _ => raw.to_string(),
     };
     let message = match invalid.0.filter(|detail| !detail.contains("PRIVATE KEY")) {
-        Some(detail) => format!("must be {} ({detail})", key.allowed),
-        None => format!("must be {}", key.allowed),
+        Some(detail) => format!("must be {} ({detail})", key.allowed_values),
+        None => format!("must be {}", key.allowed_values),
     };
-    problems.add(location.problem(Some(value), message));
+    problems.add_error(location.into_problem(Some(value), message));
 }

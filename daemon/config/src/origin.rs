@@ -4,32 +4,32 @@ use std::fmt;
 
 /// An entry of `http.origins`: scheme, host and non-default port, as browsers send them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum AllowedOrigin {
     /// `*`, which allows every origin.
     Any,
     /// One normalized origin (lower-case, no default port), or `null` or `file://`.
     Exact(String),
 }
 
-impl Origin {
+impl AllowedOrigin {
     /// Parses `*`, `null`, `file://`, or `scheme://host[:port]` without a path.
     pub fn parse(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::Any);
         }
-        normalize(text).map(Self::Exact)
+        normalize_origin(text).map(Self::Exact)
     }
 
-    /// Returns whether the value of an `Origin` header matches this entry.
+    /// Returns whether the value of an `AllowedOrigin` header matches this entry.
     pub fn matches(&self, header: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Exact(origin) => normalize(header).as_deref() == Some(origin),
+            Self::Exact(origin) => normalize_origin(header).as_deref() == Some(origin),
         }
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for AllowedOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Any => f.write_str("*"),
@@ -42,7 +42,7 @@ impl fmt::Display for Origin {
 /// sandboxed frames.
 const LOCAL_FILE_ORIGINS: [&str; 2] = ["null", "file://"];
 
-fn normalize(text: &str) -> Option<String> {
+fn normalize_origin(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     if LOCAL_FILE_ORIGINS.contains(&&*text) {
         return Some(text);
@@ -88,7 +88,7 @@ mod tests {
             ("null", "null"),
             ("file://", "file://"),
         ] {
-            assert_eq!(Origin::parse(text).unwrap().to_string(), form);
+            assert_eq!(AllowedOrigin::parse(text).unwrap().to_string(), form);
         }
     }
 
@@ -106,13 +106,13 @@ mod tests {
             "://app.example",
             "file:///page",
         ] {
-            assert_eq!(Origin::parse(text), None, "{text}");
+            assert_eq!(AllowedOrigin::parse(text), None, "{text}");
         }
     }
 
     #[test]
     fn matches_only_its_own_origin() {
-        let origin = Origin::parse("https://app.example").unwrap();
+        let origin = AllowedOrigin::parse("https://app.example").unwrap();
         assert!(origin.matches("https://APP.example:443"));
         for other in [
             "http://app.example",
@@ -122,6 +122,6 @@ mod tests {
         ] {
             assert!(!origin.matches(other), "{other}");
         }
-        assert!(Origin::Any.matches("null"));
+        assert!(AllowedOrigin::Any.matches("null"));
     }
 }

@@ -3,46 +3,47 @@
 use std::fmt;
 
 /// Default maximum length of a parameter, in characters.
-const DEFAULT_MAX_LEN: usize = 64;
+const DEFAULT_MAX_PARAM_CHARS: usize = 64;
 
 /// Characters that a parameter may contain by default.
-const DEFAULT_CHARS: &str = "A-Za-z0-9_.@:=^/-";
+const DEFAULT_CHAR_SET_SPEC: &str = "A-Za-z0-9_.@:=^/-";
 
 /// Validation rule for one variable of a room template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Param {
+pub struct ParamRule {
     /// Allowed characters.
-    pub chars: CharSet,
+    pub allowed_chars: CharSet,
     /// Maximum length in characters.
     pub max_len: usize,
     /// Whether the value is upper-cased before validation.
-    pub upper: bool,
+    pub converts_to_uppercase: bool,
 }
 
-impl Param {
+impl ParamRule {
     /// Returns the normalized form of a client's value, or `None` if the rule rejects it.
-    pub fn accept(&self, raw: &str) -> Option<String> {
+    pub fn normalize_if_valid(&self, raw: &str) -> Option<String> {
         if raw.is_empty() || raw.chars().nth(self.max_len).is_some() {
             return None;
         }
-        let value = match self.upper {
+        let value = match self.converts_to_uppercase {
             false => raw.to_owned(),
-            true if self.chars.is_ascii() => raw.to_ascii_uppercase(),
+            true if self.allowed_chars.is_ascii() => raw.to_ascii_uppercase(),
             true => raw.to_uppercase(),
         };
         value
             .chars()
-            .all(|c| self.chars.contains(c))
+            .all(|c| self.allowed_chars.contains(c))
             .then_some(value)
     }
 }
 
-impl Default for Param {
+impl Default for ParamRule {
     fn default() -> Self {
         Self {
-            chars: CharSet::parse(DEFAULT_CHARS).expect("the default character set is valid"),
-            max_len: DEFAULT_MAX_LEN,
-            upper: false,
+            allowed_chars: CharSet::parse(DEFAULT_CHAR_SET_SPEC)
+                .expect("the default character set is valid"),
+            max_len: DEFAULT_MAX_PARAM_CHARS,
+            converts_to_uppercase: false,
         }
     }
 }
@@ -72,9 +73,9 @@ pub enum CharSetError {
 
 impl CharSet {
     /// Specification that allows every non-control character.
-    pub const ANY: &str = "any text";
+    pub const ANY_TEXT_SPEC: &str = "any text";
 
-    /// Parses a specification such as `A-Z0-9.^=/:-`, or [`CharSet::ANY`].
+    /// Parses a specification such as `A-Z0-9.^=/:-`, or [`CharSet::ANY_TEXT_SPEC`].
     pub fn parse(spec: &str) -> Result<Self, CharSetError> {
         if spec.is_empty() {
             return Err(CharSetError::Empty);
@@ -83,7 +84,7 @@ impl CharSet {
             return Err(CharSetError::ControlChar(c));
         }
         let chars: Vec<char> = match spec {
-            Self::ANY => vec![' ', '-', char::MAX],
+            Self::ANY_TEXT_SPEC => vec![' ', '-', char::MAX],
             _ => spec.chars().collect(),
         };
         let mut ranges = Vec::new();
@@ -132,7 +133,7 @@ impl fmt::Debug for CharSet {
 mod tests {
     use super::*;
 
-    fn members(spec: &str) -> String {
+    fn ascii_chars_in_set(spec: &str) -> String {
         let set = CharSet::parse(spec).unwrap();
         (0..=127)
             .map(char::from)
@@ -141,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn reads_ranges_and_single_characters() {
-        assert_eq!(members("a-e"), "abcde");
-        assert_eq!(members("x1-3-"), "-123x");
-        assert_eq!(members("-az"), "-az");
-        assert_eq!(members("0-9.^=/:-"), "-./0123456789:=^");
-        assert_eq!(members("---"), "-");
+    fn char_set_parses_ranges_and_single_characters() {
+        assert_eq!(ascii_chars_in_set("a-e"), "abcde");
+        assert_eq!(ascii_chars_in_set("x1-3-"), "-123x");
+        assert_eq!(ascii_chars_in_set("-az"), "-az");
+        assert_eq!(ascii_chars_in_set("0-9.^=/:-"), "-./0123456789:=^");
+        assert_eq!(ascii_chars_in_set("---"), "-");
     }
 
     #[test]
@@ -160,45 +161,48 @@ mod tests {
     }
 
     #[test]
-    fn accepts_by_length_and_characters() {
-        let symbol = Param {
-            chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
+    fn param_rule_enforces_length_and_allowed_characters() {
+        let symbol = ParamRule {
+            allowed_chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
             max_len: 5,
-            upper: true,
+            converts_to_uppercase: true,
         };
-        assert_eq!(symbol.accept("aapl").as_deref(), Some("AAPL"));
-        assert_eq!(symbol.accept("BRK.B").as_deref(), Some("BRK.B"));
+        assert_eq!(symbol.normalize_if_valid("aapl").as_deref(), Some("AAPL"));
+        assert_eq!(symbol.normalize_if_valid("BRK.B").as_deref(), Some("BRK.B"));
         for refused in ["", "GOOGLE", "A B", "A_B", "ÄPL", "a\u{131}"] {
-            assert_eq!(symbol.accept(refused), None, "{refused}");
+            assert_eq!(symbol.normalize_if_valid(refused), None, "{refused}");
         }
-        let exact = Param {
-            upper: false,
+        let exact = ParamRule {
+            converts_to_uppercase: false,
             ..symbol
         };
-        assert_eq!(exact.accept("aapl"), None);
+        assert_eq!(exact.normalize_if_valid("aapl"), None);
     }
 
     #[test]
     fn any_text_accepts_unicode_but_not_control_characters() {
         let names = ["my room", "général", "日本語", "🎲", "a:b/c"];
-        for chars in [CharSet::ANY, " -\u{10ffff}"] {
-            let chars = CharSet::parse(chars).unwrap();
-            let param = Param {
-                chars,
+        for chars in [CharSet::ANY_TEXT_SPEC, " -\u{10ffff}"] {
+            let allowed_chars = CharSet::parse(chars).unwrap();
+            let param = ParamRule {
+                allowed_chars,
                 max_len: 7,
-                upper: false,
+                converts_to_uppercase: false,
             };
             for name in names {
-                assert_eq!(param.accept(name).as_deref(), Some(name));
+                assert_eq!(param.normalize_if_valid(name).as_deref(), Some(name));
             }
             for refused in ["", "général!", "a\nb", "\u{7f}", "\u{85}"] {
-                assert_eq!(param.accept(refused), None, "{refused:?}");
+                assert_eq!(param.normalize_if_valid(refused), None, "{refused:?}");
             }
-            let upper = Param {
-                upper: true,
+            let upper = ParamRule {
+                converts_to_uppercase: true,
                 ..param
             };
-            assert_eq!(upper.accept("général").as_deref(), Some("GÉNÉRAL"));
+            assert_eq!(
+                upper.normalize_if_valid("général").as_deref(),
+                Some("GÉNÉRAL")
+            );
         }
     }
 }

@@ -6,14 +6,17 @@ use std::path::{Path, PathBuf};
 
 use tidings_common::text_file::redact_path;
 
-use super::source::Source;
+use super::source::SettingSource;
 
 /// Error from loading a [`Config`](super::Config).
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration file {}: {error}", display_path(path))]
-    Read {
+    #[error(
+        "cannot read the configuration file {}: {error}",
+        format_path_or_redact(path)
+    )]
+    UnreadableFile {
         /// Path of the file.
         path: PathBuf,
         /// The underlying I/O error.
@@ -29,11 +32,11 @@ pub enum ConfigError {
     },
     /// One or more settings are invalid. Lists every problem that was found.
     #[error("{}", format_problems(.0))]
-    Problems(Vec<Problem>),
+    InvalidSettings(Vec<SettingProblem>),
 }
 
 /// Formats a path, redacting it if it looks like file contents, which may include secrets.
-fn display_path(path: &Path) -> String {
+fn format_path_or_redact(path: &Path) -> String {
     let text = path.display().to_string();
     match text.contains(['=', '\n']) {
         true => redact_path(path),
@@ -41,7 +44,7 @@ fn display_path(path: &Path) -> String {
     }
 }
 
-fn format_problems(problems: &[Problem]) -> String {
+fn format_problems(problems: &[SettingProblem]) -> String {
     let lines: Vec<_> = problems
         .iter()
         .map(|problem| format!("  {problem}"))
@@ -60,27 +63,29 @@ fn format_problems(problems: &[Problem]) -> String {
 
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct SettingProblem {
     /// Name of the setting, as `section.key`.
     pub key: String,
     /// The value as TOML, with secrets redacted. `None` for an unknown key.
     pub value: Option<String>,
     /// Origin of the value. `None` if it is unset or the problem is a conflict between settings.
-    pub source: Option<Source>,
+    pub source: Option<SettingSource>,
     /// Description of the problem and of the valid values.
     pub message: String,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for SettingProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.key)?;
         if let Some(value) = &self.value {
             write!(f, " = {value}")?;
         }
         match &self.source {
-            Some(Source::Env(name)) => write!(f, " (from {name})")?,
-            Some(Source::Credential(name)) => write!(f, " (from the credential {name})")?,
-            Some(Source::File) | None => {}
+            Some(SettingSource::Env(name)) => write!(f, " (from {name})")?,
+            Some(SettingSource::SystemdCredential(name)) => {
+                write!(f, " (from the credential {name})")?
+            }
+            Some(SettingSource::File) | None => {}
         }
         write!(f, ": {}", self.message)
     }
@@ -88,18 +93,18 @@ impl fmt::Display for Problem {
 
 /// Collector for the errors and warnings found during loading.
 #[derive(Default)]
-pub(super) struct Problems {
-    errors: Vec<Problem>,
+pub(super) struct ProblemCollector {
+    errors: Vec<SettingProblem>,
     warnings: Vec<String>,
 }
 
-impl Problems {
-    pub(super) fn add(&mut self, problem: Problem) {
+impl ProblemCollector {
+    pub(super) fn add_error(&mut self, problem: SettingProblem) {
         self.errors.push(problem);
     }
 
     /// Adds a warning about a value that is valid but may be a mistake.
-    pub(super) fn warn(&mut self, text: String) {
+    pub(super) fn add_warning(&mut self, text: String) {
         self.warnings.push(text);
     }
 
@@ -108,10 +113,10 @@ impl Problems {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Reports a conflict between `key` and `others`.
+    /// Reports a conflict between the setting `key` and the settings in `others`.
     ///
-    /// Does nothing if one of them already has a problem: its default is in use then, and the
-    /// conflict would be misleading.
+    /// Does nothing if one of these settings already has a problem: its default is in use then, and
+    /// the conflict would be misleading.
     pub(super) fn add_conflict(
         &mut self,
         key: &str,
@@ -122,7 +127,7 @@ impl Problems {
         if self.has_problem_for(key) || others.iter().any(|other| self.has_problem_for(other)) {
             return;
         }
-        self.add(Problem {
+        self.add_error(SettingProblem {
             key: key.to_owned(),
             value: Some(value.into()),
             source: None,
@@ -139,7 +144,7 @@ impl Problems {
         if self.errors.is_empty() {
             Ok(())
         } else {
-            Err(ConfigError::Problems(self.errors))
+            Err(ConfigError::InvalidSettings(self.errors))
         }
     }
 }
@@ -150,7 +155,7 @@ pub(super) fn unknown_key_message<'a>(
     known: impl IntoIterator<Item = &'a str>,
 ) -> String {
     let known: Vec<_> = known.into_iter().collect();
-    let hint = match closest_match(name, known.iter().copied()) {
+    let hint = match closest_known_name(name, known.iter().copied()) {
         Some(other) => format!("; did you mean {other}?"),
         None => ";".to_owned(),
     };
@@ -158,7 +163,7 @@ pub(super) fn unknown_key_message<'a>(
 }
 
 /// Returns the known name closest to `name`, if it is close enough to be a typo.
-pub(super) fn closest_match<'a>(
+pub(super) fn closest_known_name<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {

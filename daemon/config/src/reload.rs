@@ -5,8 +5,8 @@
 //! and open change streams depend on the connection.
 
 use super::keys::SECTIONS;
-use super::problem::Problems;
-use super::{Channel, Class, Config, ConfigError, Limits, check};
+use super::problem::ProblemCollector;
+use super::{Channel, Config, ConfigError, DeliveryClass, LimitSettings, check};
 
 /// Result of comparing a running configuration with a newly loaded one.
 #[derive(Debug)]
@@ -14,9 +14,9 @@ pub struct ReloadPlan {
     /// The validated configuration to use after the reload.
     pub config: Config,
     /// Changed settings that take effect, as `section.key` or `channels.NAME`.
-    pub applied: Vec<String>,
+    pub applied_settings: Vec<String>,
     /// Changed settings that keep their old value until a restart.
-    pub needs_restart: Vec<String>,
+    pub settings_needing_restart: Vec<String>,
 }
 
 impl ReloadPlan {
@@ -28,7 +28,7 @@ impl ReloadPlan {
         config.http = requested.http.clone();
         config.auth.secrets.clone_from(&requested.auth.secrets);
         config.auth.api_key.clone_from(&requested.auth.api_key);
-        config.limits = Limits {
+        config.limits = LimitSettings {
             events_per_second_per_socket: running.limits.events_per_second_per_socket,
             payload: running.limits.payload,
             outbox: running.limits.outbox,
@@ -42,7 +42,7 @@ impl ReloadPlan {
         }
         for name in changed_channels(running, requested) {
             let (old, new) = (running.channels.get(&name), requested.channels.get(&name));
-            if preserves_room_guarantees(old, new) {
+            if is_channel_change_reloadable(old, new) {
                 match new {
                     Some(new) => {
                         let mut new = new.clone();
@@ -57,20 +57,22 @@ impl ReloadPlan {
                 };
             }
         }
-        let mut problems = Problems::default();
-        check::check_conflicts(&config, &mut problems);
+        let mut problems = ProblemCollector::default();
+        check::check_setting_conflicts(&config, &mut problems);
         problems.into_result()?;
         Ok(Self {
-            applied: changed_settings(running, &config),
-            needs_restart: changed_settings(&config, requested),
+            applied_settings: changed_settings(running, &config),
+            settings_needing_restart: changed_settings(&config, requested),
             config,
         })
     }
 
-    /// Returns the added channels whose rooms differ from the default (live, without presence).
+    /// Returns the channels that this reload adds and that are conflated, recoverable or have
+    /// presence.
     ///
-    /// The reload must be rejected if any such room already has members.
-    pub fn new_channels_requiring_empty_rooms<'a>(
+    /// The reload must be rejected if a room of such a channel already has members, because the
+    /// room's guarantees would change.
+    pub fn added_stateful_channels<'a>(
         &'a self,
         running: &Config,
     ) -> impl Iterator<Item = (&'a str, &'a Channel)> {
@@ -80,7 +82,7 @@ impl ReloadPlan {
             .channels
             .iter()
             .filter(|(name, channel)| {
-                is_new(name) && (channel.class != Class::Live || channel.presence)
+                is_new(name) && (channel.class != DeliveryClass::Live || channel.presence)
             })
             .map(|(name, channel)| (name.as_str(), channel))
             .collect();
@@ -89,7 +91,7 @@ impl ReloadPlan {
 }
 
 /// Returns whether existing rooms keep their guarantees when a channel changes from `old` to `new`.
-fn preserves_room_guarantees(old: Option<&Channel>, new: Option<&Channel>) -> bool {
+fn is_channel_change_reloadable(old: Option<&Channel>, new: Option<&Channel>) -> bool {
     match (old, new) {
         (Some(old), Some(new)) => {
             old.class == new.class
@@ -98,7 +100,7 @@ fn preserves_room_guarantees(old: Option<&Channel>, new: Option<&Channel>) -> bo
                 && old.presence == new.presence
         }
         // Rooms without a channel are live and have no presence.
-        (Some(old), None) => old.class == Class::Live && !old.presence,
+        (Some(old), None) => old.class == DeliveryClass::Live && !old.presence,
         (None, _) => true,
     }
 }
@@ -119,7 +121,7 @@ fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     let mut names = Vec::new();
     for section in &SECTIONS {
         for key in section.keys {
-            if (key.differs)(one, other) {
+            if (key.values_differ)(one, other) {
                 names.push(format!("{}.{}", section.name, key.name));
             }
         }
@@ -130,7 +132,11 @@ fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     if one.hooks != other.hooks {
         names.push("hooks".to_owned());
     }
-    let named = |config: &Config| config.names_namespaces.then(|| config.namespaces.clone());
+    let named = |config: &Config| {
+        config
+            .has_explicit_namespaces
+            .then(|| config.namespaces.clone())
+    };
     if named(one) != named(other) {
         names.push("namespaces".to_owned());
     }
@@ -173,17 +179,17 @@ mod tests {
         ),
     ];
 
-    fn config(text: &str) -> Config {
-        Config::read(text, &BTreeMap::new()).unwrap()
+    fn parse_config(text: &str) -> Config {
+        Config::from_toml_and_env(text, &BTreeMap::new()).unwrap()
     }
 
-    fn change(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
-        let change = ReloadPlan::between(&config(old), &config(new)).unwrap();
-        (change.applied, change.needs_restart)
+    fn plan_reload(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
+        let change = ReloadPlan::between(&parse_config(old), &parse_config(new)).unwrap();
+        (change.applied_settings, change.settings_needing_restart)
     }
 
     #[test]
-    fn applies_reloadable_settings_and_lists_the_rest() {
+    fn reload_applies_reloadable_settings_and_lists_those_needing_restart() {
         let requested = "
             [node]\nname = 'other'
             [http]\norigins = ['https://a.example']\ntrusted_proxies = ['10.0.0.1']
@@ -195,7 +201,7 @@ proxy_protocol = true
             logins_per_minute_per_user = 1\nabuse_windows = 1\npayload = 1000
             [log]\nlevel = 'debug'
             [[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'";
-        let (applied, restart) = change("[node]\nname = 'one'", requested);
+        let (applied, restart) = plan_reload("[node]\nname = 'one'", requested);
         let reloadable = RELOADABLE_SETTINGS
             .iter()
             .filter(|(section, _)| *section != "tls");
@@ -222,17 +228,23 @@ proxy_protocol = true
         let (one, other) = (of("Cargo.toml"), of("src/lib.rs"));
         let none = "[node]\nname = 'n'";
         let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
-        assert_eq!(change(&one, &other), (keys(&["tls.cert"]), vec![]));
-        assert_eq!(change(none, &one), (vec![], keys(&["tls.cert", "tls.key"])));
-        assert_eq!(change(&one, none), (vec![], keys(&["tls.cert", "tls.key"])));
+        assert_eq!(plan_reload(&one, &other), (keys(&["tls.cert"]), vec![]));
+        assert_eq!(
+            plan_reload(none, &one),
+            (vec![], keys(&["tls.cert", "tls.key"]))
+        );
+        assert_eq!(
+            plan_reload(&one, none),
+            (vec![], keys(&["tls.cert", "tls.key"]))
+        );
     }
 
     #[test]
-    fn changing_room_guarantees_needs_restart() {
+    fn changing_channel_class_or_rooms_needs_restart() {
         let old = "[channels.a]\nrooms = ['a:{user}']\nclass = 'recoverable'
                    [channels.b]\nrooms = ['b']\nclass = 'live'
                    [node]\nname = 'n'";
-        let applied = |new: &str| change(old, &format!("{new}\n[node]\nname = 'n'"));
+        let applied = |new: &str| plan_reload(old, &format!("{new}\n[node]\nname = 'n'"));
         let names = |names: &[&str]| {
             names
                 .iter()
@@ -261,7 +273,7 @@ proxy_protocol = true
     #[test]
     fn changed_secret_is_detected_despite_redaction() {
         let text = |key| format!("[acme]\neab_hmac_key = '{key}'");
-        let change = change(&text("0123456789abcdef"), &text("fedcba9876543210"));
+        let change = plan_reload(&text("0123456789abcdef"), &text("fedcba9876543210"));
         assert_eq!(change, (vec![], vec!["acme.eab_hmac_key".to_owned()]));
     }
 
@@ -283,7 +295,7 @@ proxy_protocol = true
             "session.cache",
             "mongodb.streams",
         ];
-        assert_eq!(change(&one, &other), (vec![], names(&all)));
+        assert_eq!(plan_reload(&one, &other), (vec![], names(&all)));
 
         let news = |limit: u32| {
             format!(
@@ -292,7 +304,10 @@ proxy_protocol = true
             )
         };
         let (few, many) = (one.clone() + &news(1), one.clone() + &news(9));
-        assert_eq!(change(&few, &many), (names(&["channels.news"]), vec![]));
+        assert_eq!(
+            plan_reload(&few, &many),
+            (names(&["channels.news"]), vec![])
+        );
         // Adding MongoDB also gives the built-in channels their snapshots.
         let first = [
             "mongodb.uri",
@@ -300,7 +315,7 @@ proxy_protocol = true
             "channels.trades",
             "channels.watchlist",
         ];
-        assert_eq!(change(node, &one), (vec![], names(&first)));
+        assert_eq!(plan_reload(node, &one), (vec![], names(&first)));
     }
 
     #[test]
@@ -308,13 +323,13 @@ proxy_protocol = true
         let old = "[node]\nname = 'n'";
         let new = "[node]\nname = 'n'\n[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/b'
                    [channels.b]\nrooms = ['b']\nclass = 'live'\nnamespace = '/b'";
-        let refused = ReloadPlan::between(&config(old), &config(new)).unwrap_err();
+        let refused = ReloadPlan::between(&parse_config(old), &parse_config(new)).unwrap_err();
         let message = refused.to_string();
         assert!(message.contains("channels.b.namespace"), "{message}");
     }
 
     #[test]
-    fn manual_lists_reloadable_settings() {
+    fn documentation_lists_reloadable_settings() {
         let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
         let manual = std::fs::read_to_string(manual).unwrap();
         let chapter = manual

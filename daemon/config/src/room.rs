@@ -4,17 +4,17 @@ use std::collections::HashSet;
 use std::fmt;
 
 /// Template variable for the session's user. All other variables are supplied by the client.
-pub const USER_VARIABLE: &str = "user";
+pub const USER_TEMPLATE_VARIABLE: &str = "user";
 
 /// A room name with variables. A variable matches any non-empty string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RoomTemplate {
-    source: String,
-    segments: Vec<Segment>,
+    source_text: String,
+    segments: Vec<TemplateSegment>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Segment {
+enum TemplateSegment {
     Text(String),
     Variable(String),
 }
@@ -30,7 +30,7 @@ pub enum RoomTemplateError {
     UnmatchedBrace,
     /// A variable's name is not an identifier.
     #[error("variable {0:?} must be a letter followed by letters, digits or `_`")]
-    InvalidName(String),
+    InvalidVariableName(String),
     /// A variable occurs more than once.
     #[error("uses variable {0:?} twice")]
     DuplicateVariable(String),
@@ -42,25 +42,30 @@ pub enum RoomTemplateError {
 impl RoomTemplate {
     /// Parses a template.
     pub fn parse(source: &str) -> Result<Self, RoomTemplateError> {
-        Self::parse_with(source, is_identifier)
+        Self::parse_with_variable_validator(source, is_identifier)
     }
 
     /// Parses a template whose variables may be field paths, as in `trades:{owner.id}`.
-    pub(super) fn parse_paths(source: &str) -> Result<Self, RoomTemplateError> {
-        Self::parse_with(source, super::snapshot::is_field_path)
+    pub(super) fn parse_with_field_paths(source: &str) -> Result<Self, RoomTemplateError> {
+        Self::parse_with_variable_validator(source, super::snapshot::is_field_path)
     }
 
-    fn parse_with(source: &str, is_name: fn(&str) -> bool) -> Result<Self, RoomTemplateError> {
+    fn parse_with_variable_validator(
+        source: &str,
+        is_name: fn(&str) -> bool,
+    ) -> Result<Self, RoomTemplateError> {
         let mut segments = Vec::new();
         let mut rest = source;
         while !rest.is_empty() {
             let (segment, tail) = match rest.strip_prefix('{') {
                 Some(inner) => parse_variable(inner, is_name)?,
-                None => text(rest)?,
+                None => parse_literal_text(rest)?,
             };
-            if let Segment::Variable(name) = &segment {
+            if let TemplateSegment::Variable(name) = &segment {
                 match segments.last() {
-                    Some(Segment::Variable(_)) => return Err(RoomTemplateError::AdjacentVariables),
+                    Some(TemplateSegment::Variable(_)) => {
+                        return Err(RoomTemplateError::AdjacentVariables);
+                    }
                     _ if segments.contains(&segment) => {
                         return Err(RoomTemplateError::DuplicateVariable(name.clone()));
                     }
@@ -74,18 +79,18 @@ impl RoomTemplate {
             return Err(RoomTemplateError::Empty);
         }
         Ok(Self {
-            source: source.to_owned(),
+            source_text: source.to_owned(),
             segments,
         })
     }
 
     /// Returns the room name with each variable replaced by the result of `value`.
     pub fn expand<V: AsRef<str>>(&self, mut value: impl FnMut(&str) -> V) -> String {
-        let mut room = String::with_capacity(self.source.len() + 16);
+        let mut room = String::with_capacity(self.source_text.len() + 16);
         for segment in &self.segments {
             match segment {
-                Segment::Text(text) => room.push_str(text),
-                Segment::Variable(name) => room.push_str(value(name).as_ref()),
+                TemplateSegment::Text(text) => room.push_str(text),
+                TemplateSegment::Variable(name) => room.push_str(value(name).as_ref()),
             }
         }
         room
@@ -93,38 +98,41 @@ impl RoomTemplate {
 
     /// Returns whether `room` is a possible expansion of this template.
     pub fn matches(&self, room: &str) -> bool {
-        match_from(&self.segments, room)
+        segments_match_room_name(&self.segments, room)
     }
 
     /// Returns the variable names in order.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         self.segments.iter().filter_map(|segment| match segment {
-            Segment::Variable(name) => Some(name.as_str()),
-            Segment::Text(_) => None,
+            TemplateSegment::Variable(name) => Some(name.as_str()),
+            TemplateSegment::Text(_) => None,
         })
     }
 
     /// Returns the variables that clients supply, which is all but `{user}`.
-    pub fn client_variables(&self) -> impl Iterator<Item = &str> {
-        self.variables().filter(|name| *name != USER_VARIABLE)
+    pub fn client_supplied_variables(&self) -> impl Iterator<Item = &str> {
+        self.variables()
+            .filter(|name| *name != USER_TEMPLATE_VARIABLE)
     }
 
     /// Returns whether the template contains `{user}`.
     pub fn is_per_user(&self) -> bool {
-        self.variables().any(|name| name == USER_VARIABLE)
+        self.variables().any(|name| name == USER_TEMPLATE_VARIABLE)
     }
 
     /// Returns whether any room name matches both templates.
     pub fn overlaps(&self, other: &Self) -> bool {
-        patterns_overlap(&self.symbols(), &other.symbols())
+        patterns_overlap(&self.to_glob_tokens(), &other.to_glob_tokens())
     }
 
-    fn symbols(&self) -> Vec<Symbol> {
+    fn to_glob_tokens(&self) -> Vec<GlobToken> {
         let mut symbols = Vec::new();
         for segment in &self.segments {
             match segment {
-                Segment::Text(text) => symbols.extend(text.chars().map(Symbol::Char)),
-                Segment::Variable(_) => symbols.extend([Symbol::AnyChar, Symbol::AnyString]),
+                TemplateSegment::Text(text) => symbols.extend(text.chars().map(GlobToken::Char)),
+                TemplateSegment::Variable(_) => {
+                    symbols.extend([GlobToken::AnyChar, GlobToken::AnyString])
+                }
             }
         }
         symbols
@@ -133,13 +141,13 @@ impl RoomTemplate {
 
 impl fmt::Display for RoomTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.source)
+        f.write_str(&self.source_text)
     }
 }
 
 impl fmt::Debug for RoomTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RoomTemplate({})", self.source)
+        write!(f, "RoomTemplate({})", self.source_text)
     }
 }
 
@@ -151,43 +159,43 @@ fn is_identifier(name: &str) -> bool {
 fn parse_variable(
     inner: &str,
     is_name: fn(&str) -> bool,
-) -> Result<(Segment, &str), RoomTemplateError> {
+) -> Result<(TemplateSegment, &str), RoomTemplateError> {
     let (name, tail) = inner
         .split_once('}')
         .ok_or(RoomTemplateError::UnmatchedBrace)?;
     if !is_name(name) {
-        return Err(RoomTemplateError::InvalidName(name.to_owned()));
+        return Err(RoomTemplateError::InvalidVariableName(name.to_owned()));
     }
-    Ok((Segment::Variable(name.to_owned()), tail))
+    Ok((TemplateSegment::Variable(name.to_owned()), tail))
 }
 
-fn text(rest: &str) -> Result<(Segment, &str), RoomTemplateError> {
+fn parse_literal_text(rest: &str) -> Result<(TemplateSegment, &str), RoomTemplateError> {
     let (text, tail) = rest.split_at(rest.find('{').unwrap_or(rest.len()));
     if text.contains('}') {
         return Err(RoomTemplateError::UnmatchedBrace);
     }
-    Ok((Segment::Text(text.to_owned()), tail))
+    Ok((TemplateSegment::Text(text.to_owned()), tail))
 }
 
-fn match_from(segments: &[Segment], room: &str) -> bool {
+fn segments_match_room_name(segments: &[TemplateSegment], room: &str) -> bool {
     match segments {
         [] => room.is_empty(),
-        [Segment::Text(text), rest @ ..] => room
+        [TemplateSegment::Text(text), rest @ ..] => room
             .strip_prefix(text.as_str())
-            .is_some_and(|room| match_from(rest, room)),
-        [Segment::Variable(_)] => !room.is_empty(),
+            .is_some_and(|room| segments_match_room_name(rest, room)),
+        [TemplateSegment::Variable(_)] => !room.is_empty(),
         // The variable consumes at least one character; try every possible end.
-        [Segment::Variable(_), rest @ ..] => room
+        [TemplateSegment::Variable(_), rest @ ..] => room
             .char_indices()
             .skip(1)
-            .any(|(at, _)| match_from(rest, &room[at..])),
+            .any(|(at, _)| segments_match_room_name(rest, &room[at..])),
     }
 }
 
 /// One step of a template viewed as a glob pattern. A variable is `AnyChar` followed by
 /// `AnyString`.
 #[derive(Clone, Copy, PartialEq)]
-enum Symbol {
+enum GlobToken {
     /// A literal character.
     Char(char),
     /// Exactly one arbitrary character.
@@ -196,9 +204,9 @@ enum Symbol {
     AnyString,
 }
 
-/// Searches the product automaton of two patterns. They overlap if both ends are reachable
-/// together.
-fn patterns_overlap(left: &[Symbol], right: &[Symbol]) -> bool {
+/// Returns whether any string matches both glob patterns, by searching their product automaton for
+/// a path that reaches both ends together.
+fn patterns_overlap(left: &[GlobToken], right: &[GlobToken]) -> bool {
     let mut visited = HashSet::new();
     let mut stack = vec![(0, 0)];
     while let Some((l, r)) = stack.pop() {
@@ -207,11 +215,11 @@ fn patterns_overlap(left: &[Symbol], right: &[Symbol]) -> bool {
         }
         match (left.get(l), right.get(r)) {
             (None, None) => return true,
-            (Some(Symbol::AnyString), Some(_)) => stack.extend([(l + 1, r), (l, r + 1)]),
-            (Some(_), Some(Symbol::AnyString)) => stack.extend([(l, r + 1), (l + 1, r)]),
-            (Some(Symbol::AnyString), None) => stack.push((l + 1, r)),
-            (None, Some(Symbol::AnyString)) => stack.push((l, r + 1)),
-            (Some(Symbol::Char(a)), Some(Symbol::Char(b))) if a != b => {}
+            (Some(GlobToken::AnyString), Some(_)) => stack.extend([(l + 1, r), (l, r + 1)]),
+            (Some(_), Some(GlobToken::AnyString)) => stack.extend([(l, r + 1), (l + 1, r)]),
+            (Some(GlobToken::AnyString), None) => stack.push((l + 1, r)),
+            (None, Some(GlobToken::AnyString)) => stack.push((l, r + 1)),
+            (Some(GlobToken::Char(a)), Some(GlobToken::Char(b))) if a != b => {}
             (Some(_), Some(_)) => stack.push((l + 1, r + 1)),
             (None, Some(_)) | (Some(_), None) => {}
         }
@@ -225,21 +233,24 @@ mod tests {
 
     use super::*;
 
-    fn template(source: &str) -> RoomTemplate {
+    fn parse_template(source: &str) -> RoomTemplate {
         RoomTemplate::parse(source).unwrap()
     }
 
     #[test]
     fn expands_its_variables() {
-        let room = template("desk:{user}:{symbol}!");
+        let room = parse_template("desk:{user}:{symbol}!");
         assert_eq!(room.variables().collect::<Vec<_>>(), ["user", "symbol"]);
-        assert_eq!(room.client_variables().collect::<Vec<_>>(), ["symbol"]);
+        assert_eq!(
+            room.client_supplied_variables().collect::<Vec<_>>(),
+            ["symbol"]
+        );
         assert!(room.is_per_user());
         assert_eq!(room.expand(|name| name.to_uppercase()), "desk:USER:SYMBOL!");
     }
 
     #[test]
-    fn matches_any_text_for_a_variable() {
+    fn template_variable_matches_any_text() {
         for (source, room, expected) in [
             ("quote:{symbol}", "quote:AAPL", true),
             ("quote:{symbol}", "quote:a:b c", true),
@@ -253,22 +264,26 @@ mod tests {
             ("news", "news", true),
             ("news", "news2", false),
         ] {
-            assert_eq!(template(source).matches(room), expected, "{source} {room}");
+            assert_eq!(
+                parse_template(source).matches(room),
+                expected,
+                "{source} {room}"
+            );
         }
     }
 
     #[test]
     fn rejects_invalid_templates() {
         use RoomTemplateError::{
-            AdjacentVariables, DuplicateVariable, Empty, InvalidName, UnmatchedBrace,
+            AdjacentVariables, DuplicateVariable, Empty, InvalidVariableName, UnmatchedBrace,
         };
         for (source, error) in [
             ("", Empty),
             ("a{b", UnmatchedBrace),
             ("a}b", UnmatchedBrace),
-            ("a{}", InvalidName("".into())),
-            ("a{1b}", InvalidName("1b".into())),
-            ("a{b c}", InvalidName("b c".into())),
+            ("a{}", InvalidVariableName("".into())),
+            ("a{1b}", InvalidVariableName("1b".into())),
+            ("a{b c}", InvalidVariableName("b c".into())),
             ("{a}{b}", AdjacentVariables),
             ("{a}:{a}", DuplicateVariable("a".into())),
         ] {
@@ -289,7 +304,7 @@ mod tests {
             ("a{x}b", "ab", false),
             ("a{x}b", "abb", true),
         ] {
-            let (left, right) = (template(left), template(right));
+            let (left, right) = (parse_template(left), parse_template(right));
             assert_eq!(left.overlaps(&right), expected, "{left} {right}");
             assert_eq!(right.overlaps(&left), expected, "{right} {left}");
         }

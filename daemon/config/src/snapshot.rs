@@ -7,48 +7,48 @@ use tidings_storage::mongo::FieldValue;
 
 use super::channels::ChannelBuilder;
 use super::keys::settings;
-use super::problem::{Problem, Problems};
+use super::problem::{ProblemCollector, SettingProblem};
 use super::value_type;
-use super::{RoomTemplate, USER_VARIABLE};
+use super::{RoomTemplate, USER_TEMPLATE_VARIABLE};
 
 /// Default maximum number of documents in a snapshot.
-const DEFAULT_LIMIT: usize = 100;
+const DEFAULT_DOCUMENT_LIMIT: usize = 100;
 
 settings! {
     /// MongoDB query whose result is returned with a subscription.
-    Snapshot {
+    SnapshotQuery {
         /// Collection to query.
-        collection: String = String::new(), REQUIRED_COLLECTION;
+        collection: String = String::new(), COLLECTION_NAME_TYPE;
         /// Conditions that documents must meet. {user} and the channel's other variables are
         /// substituted as values, never as operators. A value matches a string, or the ObjectId or
         /// integer with the same spelling.
-        filter: Vec<Condition> = Vec::new(), CONDITIONS;
+        filter: Vec<FilterCondition> = Vec::new(), FILTER_CONDITION_LIST_TYPE;
         /// Fields sent to clients. If empty, all fields are sent, including _id.
-        fields: Vec<String> = Vec::new(), FIELDS;
+        fields: Vec<String> = Vec::new(), DOCUMENT_FIELD_LIST_TYPE;
         /// Sort order, applied before the limit.
-        sort: Vec<SortField> = Vec::new(), SORT;
+        sort: Vec<SortField> = Vec::new(), SORT_FIELD_LIST_TYPE;
         /// Maximum number of documents.
-        limit: usize = DEFAULT_LIMIT, POSITIVE;
+        limit: usize = DEFAULT_DOCUMENT_LIMIT, POSITIVE_INTEGER_TYPE;
         /// Whether the snapshot is a single document (the first match, or null) instead of a list.
-        single: bool = false, BOOLEAN;
+        single: bool = false, BOOLEAN_TYPE;
     }
 }
 
 /// An equality condition on a field: `userId={user}`, `open:bool=true`.
 #[derive(Clone, PartialEq)]
-pub struct Condition {
-    source: String,
+pub struct FilterCondition {
+    source_text: String,
     /// Dotted path of the field.
     pub field: String,
     /// Value that the field must have.
     pub value: FilterValue,
 }
 
-/// The value of a [`Condition`].
+/// The value of a [`FilterCondition`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum FilterValue {
     /// A template that matches a string, or the ObjectId or integer with the same spelling.
-    Untyped(RoomTemplate),
+    StringObjectIdOrInt(RoomTemplate),
     /// A template that matches only strings.
     Text(RoomTemplate),
     /// A template that expands to the hex digits of an ObjectId.
@@ -65,13 +65,13 @@ pub struct SortField {
     /// Dotted path of the field.
     pub field: String,
     /// Whether larger values come first.
-    pub descending: bool,
+    pub is_descending: bool,
 }
 
-impl Snapshot {
+impl SnapshotQuery {
     /// Returns a query for the documents in `collection` whose `userId` is the subscriber.
     pub(super) fn for_user(collection: &str) -> Self {
-        let filter = Condition::parse("userId={user}").expect("the built-in filter is valid");
+        let filter = FilterCondition::parse("userId={user}").expect("the built-in filter is valid");
         Self {
             collection: collection.into(),
             filter: vec![filter],
@@ -80,21 +80,29 @@ impl Snapshot {
     }
 
     /// Validates the query against the variables of its channel's rooms.
-    pub(super) fn check(&self, name: &str, draft: &ChannelBuilder, problems: &mut Problems) {
+    pub(super) fn validate(
+        &self,
+        name: &str,
+        draft: &ChannelBuilder,
+        problems: &mut ProblemCollector,
+    ) {
         let table = format!("channels.{name}.snapshot");
         if self.collection.is_empty() {
-            let message = format!("must be {}", value_type::REQUIRED_COLLECTION.allowed);
+            let message = format!(
+                "must be {}",
+                value_type::COLLECTION_NAME_TYPE.allowed_values
+            );
             problems.add_conflict(&format!("{table}.collection"), "\"\"", &[], message);
         }
-        let known = draft.client_variables();
+        let known = draft.client_supplied_variables();
         for condition in &self.filter {
             let unknown = condition
                 .variables()
-                .find(|variable| *variable != USER_VARIABLE && !known.contains(variable));
+                .find(|variable| *variable != USER_TEMPLATE_VARIABLE && !known.contains(variable));
             if let Some(variable) = unknown {
-                problems.add(Problem {
+                problems.add_error(SettingProblem {
                     key: format!("{table}.filter"),
-                    value: Some(format!("{:?}", condition.source)),
+                    value: Some(format!("{:?}", condition.source_text)),
                     source: None,
                     message: format!("{{{variable}}} is not a variable of the channel's rooms"),
                 });
@@ -103,7 +111,7 @@ impl Snapshot {
     }
 }
 
-impl Condition {
+impl FilterCondition {
     /// Parses `FIELD=VALUE` or `FIELD:KIND=VALUE`. The error is a message for the operator.
     pub fn parse(source: &str) -> Result<Self, String> {
         let (left, right) = source.split_once('=').ok_or("is missing =")?;
@@ -116,7 +124,7 @@ impl Condition {
         }
         let template = || RoomTemplate::parse(right).map_err(|error| format!("value {error}"));
         let value = match kind {
-            None => FilterValue::Untyped(template()?),
+            None => FilterValue::StringObjectIdOrInt(template()?),
             Some("string") => FilterValue::Text(template()?),
             Some("objectId") => FilterValue::ObjectId(template()?),
             Some("int") => FilterValue::Int(right.parse().map_err(|_| "value is not an integer")?),
@@ -128,16 +136,18 @@ impl Condition {
             Some(other) => return Err(format!("{other:?} is not string, objectId, int or bool")),
         };
         Ok(Self {
-            source: source.to_owned(),
+            source_text: source.to_owned(),
             field: field.to_owned(),
             value,
         })
     }
 
     /// Returns the field path and the value with its variables substituted.
-    pub fn expand(&self, variable: impl Fn(&str) -> String) -> (String, FieldValue) {
+    pub fn substitute_variables(&self, variable: impl Fn(&str) -> String) -> (String, FieldValue) {
         let value = match &self.value {
-            FilterValue::Untyped(template) => FieldValue::Untyped(template.expand(variable)),
+            FilterValue::StringObjectIdOrInt(template) => {
+                FieldValue::StringOrObjectIdOrInt(template.expand(variable))
+            }
             FilterValue::Text(template) => FieldValue::String(template.expand(variable)),
             FilterValue::ObjectId(template) => FieldValue::ObjectId(template.expand(variable)),
             FilterValue::Int(number) => FieldValue::Int(*number),
@@ -147,9 +157,9 @@ impl Condition {
     }
 
     /// Returns the BSON types that this condition can match, by their `$type` names.
-    pub fn bson_types(&self) -> &'static [&'static str] {
+    pub fn matching_bson_types(&self) -> &'static [&'static str] {
         match self.value {
-            FilterValue::Untyped(_) => &["string", "objectId", "number"],
+            FilterValue::StringObjectIdOrInt(_) => &["string", "objectId", "number"],
             FilterValue::Text(_) => &["string"],
             FilterValue::ObjectId(_) => &["objectId"],
             FilterValue::Int(_) => &["number"],
@@ -160,7 +170,7 @@ impl Condition {
     /// Returns the variables that occur in the value.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         let template = match &self.value {
-            FilterValue::Untyped(template)
+            FilterValue::StringObjectIdOrInt(template)
             | FilterValue::Text(template)
             | FilterValue::ObjectId(template) => Some(template),
             FilterValue::Int(_) | FilterValue::Bool(_) => None,
@@ -169,15 +179,15 @@ impl Condition {
     }
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for FilterCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.source)
+        f.write_str(&self.source_text)
     }
 }
 
-impl fmt::Debug for Condition {
+impl fmt::Debug for FilterCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Condition({})", self.source)
+        write!(f, "Condition({})", self.source_text)
     }
 }
 
@@ -187,14 +197,14 @@ impl SortField {
         let field = source.strip_prefix('-').unwrap_or(source);
         is_field_path(field).then(|| Self {
             field: field.to_owned(),
-            descending: field != source,
+            is_descending: field != source,
         })
     }
 }
 
 impl fmt::Display for SortField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.descending { "-" } else { "" })?;
+        f.write_str(if self.is_descending { "-" } else { "" })?;
         f.write_str(&self.field)
     }
 }
@@ -213,13 +223,14 @@ mod tests {
 
     #[test]
     fn parses_field_and_typed_value() {
-        let value = |source: &str| Condition::parse(source).map(|read| (read.field, read.value));
+        let value =
+            |source: &str| FilterCondition::parse(source).map(|read| (read.field, read.value));
         let template = |text: &str| RoomTemplate::parse(text).unwrap();
         for (source, field, expected) in [
             (
                 "userId={user}",
                 "userId",
-                FilterValue::Untyped(template("{user}")),
+                FilterValue::StringObjectIdOrInt(template("{user}")),
             ),
             (
                 "a.b:string=x={c}",

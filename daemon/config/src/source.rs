@@ -7,13 +7,13 @@ use toml::{Table, Value};
 
 /// Origin of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum SettingSource {
     /// The configuration file.
     File,
     /// The named environment variable.
     Env(String),
     /// The named systemd credential.
-    Credential(String),
+    SystemdCredential(String),
 }
 
 /// A setting's value before it is parsed as the type that its key requires.
@@ -22,46 +22,46 @@ pub enum Source {
 /// also parsed as numbers, booleans or comma-separated lists.
 #[derive(Clone, Copy)]
 pub(super) enum RawSetting<'a> {
-    File(&'a Value),
-    Env(&'a str),
+    TomlValue(&'a Value),
+    EnvString(&'a str),
 }
 
 impl<'a> RawSetting<'a> {
-    pub(super) fn text(self) -> Option<&'a str> {
+    pub(super) fn as_text(self) -> Option<&'a str> {
         match self {
-            Self::File(value) => value.as_str(),
-            Self::Env(text) => Some(text),
+            Self::TomlValue(value) => value.as_str(),
+            Self::EnvString(text) => Some(text),
         }
     }
 
-    pub(super) fn integer(self) -> Option<i64> {
+    pub(super) fn as_integer(self) -> Option<i64> {
         match self {
-            Self::File(value) => value.as_integer(),
-            Self::Env(text) => text.trim().parse().ok(),
+            Self::TomlValue(value) => value.as_integer(),
+            Self::EnvString(text) => text.trim().parse().ok(),
         }
     }
 
-    pub(super) fn boolean(self) -> Option<bool> {
+    pub(super) fn as_bool(self) -> Option<bool> {
         match self {
-            Self::File(value) => value.as_bool(),
-            Self::Env(text) => text.trim().parse().ok(),
+            Self::TomlValue(value) => value.as_bool(),
+            Self::EnvString(text) => text.trim().parse().ok(),
         }
     }
 
-    pub(super) fn list(self) -> Option<Vec<Cow<'a, str>>> {
+    pub(super) fn to_list(self) -> Option<Vec<Cow<'a, str>>> {
         match self {
-            Self::File(value) => {
+            Self::TomlValue(value) => {
                 let items = value.as_array()?.iter();
                 items.map(|item| item.as_str().map(Cow::Borrowed)).collect()
             }
-            Self::Env(text) if is_toml_array(text) => {
+            Self::EnvString(text) if is_toml_array(text) => {
                 let table: Table = format!("list = {text}").parse().ok()?;
                 let items = table.get("list")?.as_array()?.iter();
                 items
                     .map(|item| item.as_str().map(|text| Cow::Owned(text.to_owned())))
                     .collect()
             }
-            Self::Env(text) => {
+            Self::EnvString(text) => {
                 let items = text
                     .split(',')
                     .map(str::trim)
@@ -86,8 +86,8 @@ fn is_toml_array(text: &str) -> bool {
 impl fmt::Display for RawSetting<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File(value) => write!(f, "{value}"),
-            Self::Env(text) => write!(f, "{}", Value::String((*text).to_owned())),
+            Self::TomlValue(value) => write!(f, "{value}"),
+            Self::EnvString(text) => write!(f, "{}", Value::String((*text).to_owned())),
         }
     }
 }
@@ -99,20 +99,24 @@ mod tests {
     #[test]
     fn environment_lists_may_be_comma_separated_or_toml() {
         for text in ["a, b", "a,b,", r#"["a", "b"]"#, r#" ["a","b"]"#] {
-            assert_eq!(RawSetting::Env(text).list().unwrap(), ["a", "b"], "{text}");
+            assert_eq!(
+                RawSetting::EnvString(text).to_list().unwrap(),
+                ["a", "b"],
+                "{text}"
+            );
         }
-        assert!(RawSetting::Env("").list().unwrap().is_empty());
-        assert!(RawSetting::Env("[1]").list().is_none());
-        assert!(RawSetting::Env("[\"a\"").list().is_none());
+        assert!(RawSetting::EnvString("").to_list().unwrap().is_empty());
+        assert!(RawSetting::EnvString("[1]").to_list().is_none());
+        assert!(RawSetting::EnvString("[\"a\"").to_list().is_none());
     }
 
     #[test]
     fn file_values_are_not_coerced() {
         let number = Value::String("5".into());
-        assert_eq!(RawSetting::File(&number).integer(), None);
-        assert_eq!(RawSetting::Env("5").integer(), Some(5));
-        assert_eq!(RawSetting::File(&number).list(), None);
-        assert_eq!(RawSetting::Env("true").boolean(), Some(true));
-        assert_eq!(RawSetting::Env("yes").boolean(), None);
+        assert_eq!(RawSetting::TomlValue(&number).as_integer(), None);
+        assert_eq!(RawSetting::EnvString("5").as_integer(), Some(5));
+        assert_eq!(RawSetting::TomlValue(&number).to_list(), None);
+        assert_eq!(RawSetting::EnvString("true").as_bool(), Some(true));
+        assert_eq!(RawSetting::EnvString("yes").as_bool(), None);
     }
 }

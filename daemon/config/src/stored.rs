@@ -2,50 +2,61 @@
 
 use super::channels::ChannelBuilder;
 use super::keys::settings;
-use super::problem::Problems;
+use super::problem::ProblemCollector;
 use super::value_type;
-use super::{Condition, USER_VARIABLE};
+use super::{FilterCondition, USER_TEMPLATE_VARIABLE};
 
 settings! {
     /// Location in MongoDB of the values that a user subscribes to.
-    Stored {
+    StoredList {
         /// Collection that contains the lists.
-        collection: String = String::new(), REQUIRED_COLLECTION;
+        collection: String = String::new(), COLLECTION_NAME_TYPE;
         /// Conditions that select the user's documents; {user} is the user's id.
-        filter: Vec<Condition> = vec![Condition::parse("userId={user}").expect("the default filter is valid")], CONDITIONS;
+        filter: Vec<FilterCondition> = vec![FilterCondition::parse("userId={user}").expect("the default filter is valid")], FILTER_CONDITION_LIST_TYPE;
         /// Field that holds the values: a string, a list of strings, or a field of each item in a
         /// list.
-        field: String = String::new(), FIELD;
+        field: String = String::new(), DOCUMENT_FIELD_TYPE;
         /// Whether clients are subscribed to these values when they connect. Otherwise that happens
         /// when they send `subscribe:NAME` without values.
-        at_connect: bool = false, BOOLEAN;
+        at_connect: bool = false, BOOLEAN_TYPE;
     }
 }
 
-impl Stored {
+impl StoredList {
     /// Validates the settings against the variables of the channel's rooms.
-    pub(super) fn check(&self, name: &str, draft: &ChannelBuilder, problems: &mut Problems) {
+    pub(super) fn validate(
+        &self,
+        name: &str,
+        draft: &ChannelBuilder,
+        problems: &mut ProblemCollector,
+    ) {
         let table = format!("channels.{name}.stored");
         for (key, value, allowed) in [
             (
                 "collection",
                 &self.collection,
-                value_type::REQUIRED_COLLECTION.allowed,
+                value_type::COLLECTION_NAME_TYPE.allowed_values,
             ),
-            ("field", &self.field, value_type::FIELD.allowed),
+            (
+                "field",
+                &self.field,
+                value_type::DOCUMENT_FIELD_TYPE.allowed_values,
+            ),
         ] {
             if value.is_empty() {
                 let message = format!("must be {allowed}");
                 problems.add_conflict(&format!("{table}.{key}"), "\"\"", &[], message);
             }
         }
-        if draft.client_variables().len() != 1 {
+        if draft.client_supplied_variables().len() != 1 {
             let message =
                 "requires the channel's rooms to have exactly one client-supplied variable";
             let rooms = format!("channels.{name}.rooms");
             problems.add_conflict(&table, "{…}", &[&rooms], message);
         }
-        let others = |condition: &&Condition| condition.variables().any(|it| it != USER_VARIABLE);
+        let others = |condition: &&FilterCondition| {
+            condition.variables().any(|it| it != USER_TEMPLATE_VARIABLE)
+        };
         if let Some(condition) = self.filter.iter().find(others) {
             let message = "may only use the variable {user}, because no other value is known when the list \
                  is read";

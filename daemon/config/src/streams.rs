@@ -2,37 +2,37 @@
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
-use super::problem::Problems;
+use super::problem::ProblemCollector;
 use super::value_type;
-use super::{Condition, Config, RoomTemplate};
+use super::{Config, FilterCondition, RoomTemplate};
 
 settings! {
     /// A change stream on one collection, and the event that each change becomes.
-    Stream {
+    ChangeStreamSettings {
         /// Unique name of the stream, under which its position is stored in MongoDB. A renamed
         /// stream starts again from the present.
-        name: String = String::new(), STREAM_NAME;
+        name: String = String::new(), STREAM_NAME_TYPE;
         /// Collection to watch.
-        collection: String = String::new(), REQUIRED_COLLECTION;
+        collection: String = String::new(), COLLECTION_NAME_TYPE;
         /// Operations to watch. For an update, the document is sent as it is at the time the change
         /// is read.
-        operations: Vec<String> = vec!["insert".into()], OPERATIONS;
+        operations: Vec<String> = vec!["insert".into()], CHANGE_OPERATION_LIST_TYPE;
         /// Conditions that the document must meet after the change. Variables are not allowed.
-        filter: Vec<Condition> = Vec::new(), CONDITIONS;
+        filter: Vec<FilterCondition> = Vec::new(), FILTER_CONDITION_LIST_TYPE;
         /// Name of the event sent to clients.
-        event: String = String::new(), EVENT_NAME;
+        event: String = String::new(), EVENT_NAME_TYPE;
         /// Room to which the event is sent. {FIELD} is replaced by a field of the document, {a.b}
         /// by a nested field.
-        room: Option<RoomTemplate> = None, OPTIONAL_ROOM;
+        room: Option<RoomTemplate> = None, OPTIONAL_ROOM_TEMPLATE_TYPE;
         /// Namespace of the room.
-        namespace: String = MAIN_NAMESPACE.into(), NAMESPACE;
+        namespace: String = MAIN_NAMESPACE.into(), NAMESPACE_NAME_TYPE;
         /// Document fields to send. If empty, all fields are sent.
-        fields: Vec<String> = Vec::new(), TOP_LEVEL_FIELDS;
+        fields: Vec<String> = Vec::new(), TOP_LEVEL_FIELD_LIST_TYPE;
     }
 }
 
 /// Validates the `[[mongodb.streams]]` entries.
-pub(super) fn check(config: &Config, problems: &mut Problems) {
+pub(super) fn validate_mongodb_streams(config: &Config, problems: &mut ProblemCollector) {
     let streams = &config.mongodb.streams;
     for (at, stream) in streams.iter().enumerate() {
         let mut missing = |key: &str, allowed: &str| {
@@ -40,16 +40,22 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             problems.add_conflict(&key, "\"\"", &[], format!("must be {allowed}"));
         };
         if stream.name.is_empty() {
-            missing("name", value_type::STREAM_NAME.allowed);
+            missing("name", value_type::STREAM_NAME_TYPE.allowed_values);
         }
         if stream.collection.is_empty() {
-            missing("collection", value_type::REQUIRED_COLLECTION.allowed);
+            missing(
+                "collection",
+                value_type::COLLECTION_NAME_TYPE.allowed_values,
+            );
         }
         if stream.event.is_empty() {
-            missing("event", value_type::EVENT_NAME.allowed);
+            missing("event", value_type::EVENT_NAME_TYPE.allowed_values);
         }
         if stream.room.is_none() {
-            missing("room", value_type::OPTIONAL_ROOM.allowed);
+            missing(
+                "room",
+                value_type::OPTIONAL_ROOM_TEMPLATE_TYPE.allowed_values,
+            );
         }
         let quoted = |text: &str| format!("{text:?}");
         if streams[..at].iter().any(|other| other.name == stream.name) {

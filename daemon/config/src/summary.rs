@@ -4,35 +4,39 @@ use std::fmt::Write;
 
 use super::value_type::units::{format_duration, format_size};
 use super::{
-    AdminUiMode, AuthMode, Channel, Class, ClientIpHeader, Condition, Config, RoomTemplate,
+    AdminUiMode, AuthMode, Channel, ClientIpHeader, Config, DeliveryClass, FilterCondition,
+    RoomTemplate,
 };
 
 /// Width of the label column.
 const LABEL_WIDTH: usize = 13;
 
 /// Returns a summary of `config` followed by its warnings. Secrets are counted, never printed.
-pub fn describe(config: &Config) -> String {
+pub fn summarize_config(config: &Config) -> String {
     let mut out = SummaryWriter(String::new());
-    out.section("node", &node(config));
-    out.section("public", &public(config));
-    out.section("private", &private(config));
-    out.section(
+    out.write_section("node", &describe_node(config));
+    out.write_section("public", &describe_public_listener(config));
+    out.write_section("private", &describe_private_listener(config));
+    out.write_section(
         "clients",
-        &[authentication(config), origins_and_proxies(config)],
+        &[
+            describe_authentication(config),
+            describe_origins_and_proxies(config),
+        ],
     );
-    out.section("limits", &limits(config));
-    out.section("connections", &engine(config));
-    out.section("namespaces", &namespaces(config));
-    out.section("channels", &channels(config));
-    out.section("hooks", &hooks(config));
-    out.section("recovery", &[recovery(config)]);
-    out.section("cluster", &cluster(config));
-    out.section("mongodb", &mongodb(config));
-    out.section("admin UI", &[admin_ui(config)]);
-    out.section("drain", &[drain(config)]);
-    out.section("log", &[log(config)]);
+    out.write_section("limits", &describe_limits(config));
+    out.write_section("connections", &describe_engine_io(config));
+    out.write_section("namespaces", &describe_namespaces(config));
+    out.write_section("channels", &describe_channels(config));
+    out.write_section("hooks", &describe_hooks(config));
+    out.write_section("recovery", &[describe_recovery(config)]);
+    out.write_section("cluster", &describe_cluster(config));
+    out.write_section("mongodb", &describe_mongodb(config));
+    out.write_section("admin UI", &[describe_admin_ui(config)]);
+    out.write_section("drain", &[describe_shutdown_drain(config)]);
+    out.write_section("log", &[describe_logging(config)]);
     for warning in config.warnings() {
-        out.section("WARNING", &[warning]);
+        out.write_section("WARNING", &[warning]);
     }
     out.0
 }
@@ -41,7 +45,7 @@ struct SummaryWriter(String);
 
 impl SummaryWriter {
     /// Writes `lines`, with the section's label in front of the first one.
-    fn section(&mut self, section: &str, lines: &[String]) {
+    fn write_section(&mut self, section: &str, lines: &[String]) {
         for (at, line) in lines.iter().enumerate() {
             let section = if at == 0 { section } else { "" };
             writeln!(self.0, "{section:LABEL_WIDTH$}{line}")
@@ -50,7 +54,7 @@ impl SummaryWriter {
     }
 }
 
-fn node(config: &Config) -> [String; 2] {
+fn describe_node(config: &Config) -> [String; 2] {
     let threads = match config.node.shards {
         0 => "one thread per core".to_owned(),
         1 => "one thread".to_owned(),
@@ -62,12 +66,14 @@ fn node(config: &Config) -> [String; 2] {
     ]
 }
 
-fn cluster(config: &Config) -> Vec<String> {
+fn describe_cluster(config: &Config) -> Vec<String> {
     let cluster = &config.cluster;
     let Some(key) = &cluster.key else {
         return vec!["none (standalone node)".to_owned()];
     };
-    let address = cluster.address().map(|address| address.to_string());
+    let address = cluster
+        .advertised_address()
+        .map(|address| address.to_string());
     let address = address.or_else(|| cluster.advertise.clone());
     let address = address.unwrap_or_else(|| "an address detected at startup".to_owned());
     let seeds = match comma_separated(&cluster.seeds) {
@@ -83,7 +89,7 @@ fn cluster(config: &Config) -> Vec<String> {
     ]
 }
 
-fn hooks(config: &Config) -> Vec<String> {
+fn describe_hooks(config: &Config) -> Vec<String> {
     let hooks = config.hooks.iter().map(|hook| {
         let events = comma_separated(&hook.events);
         let timeout = format_duration(hook.timeout);
@@ -92,7 +98,7 @@ fn hooks(config: &Config) -> Vec<String> {
     hooks.collect()
 }
 
-fn mongodb(config: &Config) -> Vec<String> {
+fn describe_mongodb(config: &Config) -> Vec<String> {
     let mongodb = &config.mongodb;
     if mongodb.uri.is_none() {
         return vec!["not configured".to_owned()];
@@ -123,8 +129,12 @@ fn mongodb(config: &Config) -> Vec<String> {
     lines
 }
 
-fn public(config: &Config) -> Vec<String> {
-    let scheme = if config.uses_tls() { "https" } else { "http" };
+fn describe_public_listener(config: &Config) -> Vec<String> {
+    let scheme = if config.public_listener_uses_tls() {
+        "https"
+    } else {
+        "http"
+    };
     let listen = &config.listen;
     let mut lines = vec![format!(
         "{scheme}://{}{} for Socket.IO clients",
@@ -151,8 +161,8 @@ fn public(config: &Config) -> Vec<String> {
     lines
 }
 
-fn private(config: &Config) -> Vec<String> {
-    let scheme = if config.private_uses_tls() {
+fn describe_private_listener(config: &Config) -> Vec<String> {
+    let scheme = if config.private_listener_uses_tls() {
         "https"
     } else {
         "http"
@@ -173,7 +183,7 @@ fn private(config: &Config) -> Vec<String> {
     lines.into_iter().chain(redis).collect()
 }
 
-fn authentication(config: &Config) -> String {
+fn describe_authentication(config: &Config) -> String {
     let auth = &config.auth;
     let secret = match auth.secrets.len() {
         _ if auth.mode == AuthMode::None => {
@@ -184,7 +194,7 @@ fn authentication(config: &Config) -> String {
         count => format!("signed with the first of {count} secrets (***)"),
     };
     let has_linked = config.namespaces.iter().any(|namespace| namespace.linked);
-    let linked = match has_linked && config.linked_server_authenticates() {
+    let linked = match has_linked && config.is_auth_left_to_linked_server() {
         true => "the linked server authenticates clients of linked namespaces; other ",
         false => "",
     };
@@ -196,7 +206,7 @@ fn authentication(config: &Config) -> String {
     )
 }
 
-fn origins_and_proxies(config: &Config) -> String {
+fn describe_origins_and_proxies(config: &Config) -> String {
     let pages = match comma_separated(&config.http.origins) {
         list if list.is_empty() => "same-host pages may connect".to_owned(),
         list => format!("same-host pages and {list} may connect"),
@@ -214,7 +224,7 @@ fn origins_and_proxies(config: &Config) -> String {
     }
 }
 
-fn limits(config: &Config) -> Vec<String> {
+fn describe_limits(config: &Config) -> Vec<String> {
     let limits = &config.limits;
     let mut lines = vec![
         format!(
@@ -223,7 +233,7 @@ fn limits(config: &Config) -> Vec<String> {
         ),
         format!(
             "{} connections a minute per address{}",
-            format_limit(limits.connections_per_ip()),
+            format_limit(limits.effective_connections_per_ip()),
             match limits.connections_per_minute_per_ip {
                 Some(_) => "",
                 None => ", unlimited if Socket.IO servers are linked",
@@ -260,7 +270,7 @@ fn limits(config: &Config) -> Vec<String> {
     lines
 }
 
-fn engine(config: &Config) -> [String; 2] {
+fn describe_engine_io(config: &Config) -> [String; 2] {
     let engine = &config.engine;
     let transports = match (engine.transports.polling, engine.transports.websocket) {
         (true, true) => "polling and WebSocket",
@@ -280,7 +290,7 @@ fn engine(config: &Config) -> [String; 2] {
     ]
 }
 
-fn namespaces(config: &Config) -> [String; 1] {
+fn describe_namespaces(config: &Config) -> [String; 1] {
     let names: Vec<_> = config
         .namespaces
         .iter()
@@ -289,14 +299,14 @@ fn namespaces(config: &Config) -> [String; 1] {
             false => namespace.name.clone(),
         })
         .collect();
-    let until = match config.yields_to_linked_server() {
+    let until = match config.linked_server_can_take_over() {
         true => ", until a linked Socket.IO server takes over all namespaces",
         false => "",
     };
     [names.join(" ") + until]
 }
 
-fn channels(config: &Config) -> Vec<String> {
+fn describe_channels(config: &Config) -> Vec<String> {
     if config.channels.is_empty() {
         return vec!["none: clients cannot subscribe to anything".to_owned()];
     }
@@ -304,15 +314,15 @@ fn channels(config: &Config) -> Vec<String> {
         .channels
         .iter()
         .flat_map(|(name, channel)| {
-            let data = channel_mongodb_lines(name, channel).into_iter();
-            std::iter::once(channel_line(name, channel)).chain(data)
+            let data = describe_channel_queries(name, channel).into_iter();
+            std::iter::once(describe_channel(name, channel)).chain(data)
         })
         .collect()
 }
 
 /// Describes the MongoDB snapshot and stored list of a channel.
-fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
-    let of = |collection: &str, filter: &[Condition]| match comma_separated(filter) {
+fn describe_channel_queries(name: &str, channel: &Channel) -> Vec<String> {
+    let of = |collection: &str, filter: &[FilterCondition]| match comma_separated(filter) {
         list if list.is_empty() => collection.to_owned(),
         list => format!("{collection} where {list}"),
     };
@@ -338,11 +348,11 @@ fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
     lines
 }
 
-fn channel_line(name: &str, channel: &Channel) -> String {
+fn describe_channel(name: &str, channel: &Channel) -> String {
     let mut params: Vec<_> = channel
         .rooms
         .iter()
-        .flat_map(RoomTemplate::client_variables)
+        .flat_map(RoomTemplate::client_supplied_variables)
         .collect();
     params.dedup();
     let event = match params[..] {
@@ -350,14 +360,14 @@ fn channel_line(name: &str, channel: &Channel) -> String {
         _ => format!("subscribe:{name} {{{}}}", params.join(", ")),
     };
     let class = match channel.class {
-        Class::Live => "live".to_owned(),
-        Class::Conflated => {
+        DeliveryClass::Live => "live".to_owned(),
+        DeliveryClass::Conflated => {
             format!(
                 "conflated, one value every {}",
                 format_duration(channel.interval)
             )
         }
-        Class::Recoverable => "recoverable".to_owned(),
+        DeliveryClass::Recoverable => "recoverable".to_owned(),
     };
     let namespace = match channel.namespace.as_str() {
         "/" => String::new(),
@@ -369,7 +379,7 @@ fn channel_line(name: &str, channel: &Channel) -> String {
     )
 }
 
-fn recovery(config: &Config) -> String {
+fn describe_recovery(config: &Config) -> String {
     let recovery = &config.recovery;
     if recovery.window.is_zero() {
         return "off".to_owned();
@@ -382,7 +392,7 @@ fn recovery(config: &Config) -> String {
     )
 }
 
-fn admin_ui(config: &Config) -> String {
+fn describe_admin_ui(config: &Config) -> String {
     let admin_ui = &config.admin_ui;
     if !admin_ui.enabled {
         return "off".to_owned();
@@ -399,7 +409,7 @@ fn admin_ui(config: &Config) -> String {
     format!("on {namespace} for {username} (password hash ***): shows {shows}{acts}")
 }
 
-fn drain(config: &Config) -> String {
+fn describe_shutdown_drain(config: &Config) -> String {
     format!(
         "on SIGTERM, disconnects clients over {} and exits within {}",
         format_duration(config.drain.spread),
@@ -407,7 +417,7 @@ fn drain(config: &Config) -> String {
     )
 }
 
-fn log(config: &Config) -> String {
+fn describe_logging(config: &Config) -> String {
     let format = match config.log.format {
         super::LogFormat::Text => "text",
         super::LogFormat::Json => "JSON",
@@ -442,11 +452,11 @@ fn comma_separated<T: ToString>(items: &[T]) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::super::{Secret, TlsPaths, Transports};
+    use super::super::{EnabledTransports, Secret, TlsPaths};
     use super::*;
 
     fn assert_summary_contains(config: &Config, parts: &[&str]) {
-        let text = describe(config);
+        let text = summarize_config(config);
         for part in parts {
             assert!(text.contains(part), "no {part:?} in:\n{text}");
         }
@@ -477,7 +487,7 @@ mod tests {
     fn summarizes_snapshots_and_streams() {
         let text = "[mongodb]\nuri = 'mongodb://db/app'\n[[mongodb.streams]]\nname = 's'
             collection = 'c'\nevent = 'e'\nroom = 'r:{userId}'\noperations = ['insert', 'update']";
-        let config = Config::read(text, &Default::default()).unwrap();
+        let config = Config::from_toml_and_env(text, &Default::default()).unwrap();
         assert_summary_contains(
             &config,
             &[
@@ -495,7 +505,7 @@ mod tests {
         config.limits.events_per_minute_per_user = 0;
         config.limits.connections = 0;
         config.recovery.window = Duration::ZERO;
-        config.engine.transports = Transports {
+        config.engine.transports = EnabledTransports {
             polling: false,
             websocket: true,
         };
@@ -512,7 +522,7 @@ mod tests {
                 "channels     none: clients cannot subscribe to anything",
             ],
         );
-        assert!(!describe(&config).contains("rejected events"));
+        assert!(!summarize_config(&config).contains("rejected events"));
     }
 
     #[test]
@@ -542,6 +552,9 @@ mod tests {
                 "forwarding headers are trusted from 10.0.0.0/8",
             ],
         );
-        assert!(!describe(&config).contains("of all") && !describe(&config).contains("of keys"));
+        assert!(
+            !summarize_config(&config).contains("of all")
+                && !summarize_config(&config).contains("of keys")
+        );
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Replacement for a redacted part.
-const REDACTED: &str = "***";
+const REDACTED_PLACEHOLDER: &str = "***";
 
 /// Keywords that mark a query parameter as secret.
 const SECRET_KEYWORDS: [&str; 8] = [
@@ -15,9 +15,9 @@ const SECRET_KEYWORDS: [&str; 8] = [
 /// Secrets occur in the userinfo, in query parameters and, for many services, in the path. Anything
 /// there that does not look like plain words is hidden: `https://app.example/hooks/***?token=***`.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Url(String);
+pub struct RedactedUrl(String);
 
-impl Url {
+impl RedactedUrl {
     /// Wraps a URL.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
@@ -29,7 +29,7 @@ impl Url {
     }
 }
 
-impl fmt::Display for Url {
+impl fmt::Display for RedactedUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (url, query) = match self.0.split_once(['?', '#']) {
             Some((url, query)) => (url, Some(query)),
@@ -42,14 +42,18 @@ impl fmt::Display for Url {
         let mut parts = rest.split('/');
         let host = parts.next().unwrap_or_default();
         match host.rsplit_once('@') {
-            Some((_, host)) => write!(f, "{REDACTED}@{host}")?,
+            Some((_, host)) => write!(f, "{REDACTED_PLACEHOLDER}@{host}")?,
             None => f.write_str(host)?,
         }
         let mut follows_keyword = false;
         for part in parts {
             let is_harmless =
-                looks_like_words(part) && !follows_keyword && !contains_secret_keyword(part);
-            let displayed = if is_harmless { part } else { REDACTED };
+                is_human_readable_text(part) && !follows_keyword && !contains_secret_keyword(part);
+            let displayed = if is_harmless {
+                part
+            } else {
+                REDACTED_PLACEHOLDER
+            };
             write!(f, "/{displayed}")?;
             follows_keyword = ["token", "secret", "key"].contains(&&*part.to_ascii_lowercase());
         }
@@ -59,18 +63,22 @@ impl fmt::Display for Url {
         for (at, pair) in query.split('&').enumerate() {
             f.write_str(if at == 0 { "?" } else { "&" })?;
             match pair.split_once('=') {
-                Some((name, value)) if looks_like_words(value) && !is_secret_param_name(name) => {
+                Some((name, value))
+                    if is_human_readable_text(value) && !is_secret_param_name(name) =>
+                {
                     write!(f, "{name}={value}")?;
                 }
-                Some((name, _)) if looks_like_words(name) => write!(f, "{name}={REDACTED}")?,
-                _ => f.write_str(REDACTED)?,
+                Some((name, _)) if is_human_readable_text(name) => {
+                    write!(f, "{name}={REDACTED_PLACEHOLDER}")?
+                }
+                _ => f.write_str(REDACTED_PLACEHOLDER)?,
             }
         }
         Ok(())
     }
 }
 
-impl fmt::Debug for Url {
+impl fmt::Debug for RedactedUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.to_string())
     }
@@ -78,15 +86,15 @@ impl fmt::Debug for Url {
 
 /// Returns whether `text` consists of words and short numbers. Random tokens are longer or mix
 /// digits and letters.
-fn looks_like_words(text: &str) -> bool {
+fn is_human_readable_text(text: &str) -> bool {
     /// Maximum length of a word.
     const MAX_WORD_LETTERS: usize = 16;
     /// Maximum digits of a number on its own, such as a date.
     const MAX_NUMBER_DIGITS: usize = 8;
     /// Maximum digits at the end of a word.
     const MAX_SUFFIX_DIGITS: usize = 4;
-    /// Parts up to this length are too short to be secrets.
-    const MAX_HARMLESS_LEN: usize = 3;
+    /// Maximum length of a word that is too short to be a secret and is never redacted.
+    const MAX_NEVER_REDACTED_LEN: usize = 3;
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric());
     words.all(|word| {
         let digits = word.trim_start_matches(|c: char| c.is_ascii_alphabetic());
@@ -99,7 +107,7 @@ fn looks_like_words(text: &str) -> bool {
         let is_word = letters <= MAX_WORD_LETTERS
             && digits.len() <= max_digits
             && digits.bytes().all(|byte| byte.is_ascii_digit());
-        is_word || word.len() <= MAX_HARMLESS_LEN
+        is_word || word.len() <= MAX_NEVER_REDACTED_LEN
     })
 }
 
@@ -134,7 +142,7 @@ mod tests {
             "https://acme-staging-v02.api.letsencrypt.org/directory",
             "http://10.0.0.7:14000/dir",
         ] {
-            assert_eq!(Url::new(url).to_string(), url);
+            assert_eq!(RedactedUrl::new(url).to_string(), url);
         }
     }
 
@@ -172,7 +180,7 @@ mod tests {
             ("https://a/hook/very-secret-token", "https://a/hook/***"),
             ("https://a/token/swordfish/b", "https://a/token/***/b"),
         ] {
-            let url = Url::new(url);
+            let url = RedactedUrl::new(url);
             assert_eq!(url.to_string(), displayed);
             assert_eq!(format!("{url:?}"), format!("{displayed:?}"));
         }
@@ -181,12 +189,12 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn display_never_panics(text: String) {
-            let _ = Url::new(text).to_string();
+            let _ = RedactedUrl::new(text).to_string();
         }
 
         #[test]
         fn random_tokens_are_redacted(token in "[0-9a-f]{32}") {
-            let displayed = Url::new(format!("https://a/b/{token}?c={token}")).to_string();
+            let displayed = RedactedUrl::new(format!("https://a/b/{token}?c={token}")).to_string();
             proptest::prop_assert!(!displayed.contains(&token), "{}", displayed);
         }
     }

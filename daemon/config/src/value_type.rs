@@ -14,36 +14,38 @@ use std::time::Duration;
 
 use toml::Value;
 
-use super::{AdminUiMode, AuthMode, KeySource, LogFormat, Secret, source::RawSetting};
+use super::{AdminUiMode, AuthMode, ClusterKeySource, LogFormat, Secret, source::RawSetting};
 use crate::passwords;
 
 /// Builds the value type of a list whose items are parsed with `$read`.
-macro_rules! list {
+macro_rules! list_value_type {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
-            category: $crate::value_type::Category::Other,
-            allowed: $allowed,
-            read: |raw| $crate::value_type::each(raw, $read),
-            show: |value| $crate::value_type::show_list(value),
+            category: $crate::value_type::ValueCategory::Other,
+            allowed_values: $allowed,
+            parse_raw: |raw| $crate::value_type::parse_each_item(raw, $read),
+            to_toml: |value| $crate::value_type::list_to_toml(value),
         }
     };
 }
 
 /// Builds the value type of a printable ASCII string that satisfies a predicate.
-macro_rules! such {
+macro_rules! parse_validated_string {
     ($allowed:expr, $is_one:expr $(,)?) => {
-        $crate::value_type::ValueType::text($allowed, |raw| $crate::value_type::such(raw, $is_one))
+        $crate::value_type::ValueType::new_text($allowed, |raw| {
+            $crate::value_type::parse_validated_string(raw, $is_one)
+        })
     };
 }
 
 /// Builds the value type of an optional value, where `""` means `None`.
-macro_rules! optional {
+macro_rules! optional_value_type {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
-            category: $crate::value_type::Category::Other,
-            allowed: $allowed,
-            read: |raw| $crate::value_type::unless_empty(raw, $read),
-            show: $crate::value_type::show_optional,
+            category: $crate::value_type::ValueCategory::Other,
+            allowed_values: $allowed,
+            parse_raw: |raw| $crate::value_type::parse_unless_empty(raw, $read),
+            to_toml: $crate::value_type::optional_to_toml,
         }
     };
 }
@@ -53,29 +55,35 @@ mod mongo;
 pub(super) mod units;
 mod web;
 
-pub(super) use channel::{CASE, CHARS, CLASS, EVENT_NAME, EVENTS, NAMESPACE, ROOMS};
+pub(super) use channel::{
+    CASE_CONVERSION_TYPE, CHARACTER_SET_TYPE, DELIVERY_CLASS_TYPE, EVENT_NAME_TYPE,
+    EVENT_PATTERN_LIST_TYPE, NAMESPACE_NAME_TYPE, ROOM_TEMPLATE_LIST_TYPE,
+};
 pub(super) use mongo::{
-    COLLECTION, CONDITIONS, DATABASE, DOCUMENT_ID, FIELD, FIELD_PATH, FIELDS, OPERATIONS,
-    OPTIONAL_PASSPHRASE, OPTIONAL_ROOM, OPTIONAL_URI, REQUIRED_COLLECTION, SORT, STREAM_NAME,
-    TOP_LEVEL_FIELDS,
+    CHANGE_OPERATION_LIST_TYPE, COLLECTION_NAME_TYPE, DATABASE_NAME_TYPE, DOCUMENT_FIELD_LIST_TYPE,
+    DOCUMENT_FIELD_TYPE, DOCUMENT_ID_TEMPLATE_TYPE, FIELD_PATH_TYPE, FILTER_CONDITION_LIST_TYPE,
+    OPTIONAL_COLLECTION_NAME_TYPE, OPTIONAL_MONGODB_URI_TYPE, OPTIONAL_PASSPHRASE_TYPE,
+    OPTIONAL_ROOM_TEMPLATE_TYPE, SORT_FIELD_LIST_TYPE, STREAM_NAME_TYPE, TOP_LEVEL_FIELD_LIST_TYPE,
 };
 pub(super) use web::{
-    ADDRESS, CLIENT_IP_HEADER, CONTACT, COOKIE, DOMAINS, HOST_NAME, HTTPS_URL, NETWORKS,
-    OPTIONAL_ADDRESS, OPTIONAL_HOST, ORIGINS, SEEDS, TRANSPORTS, URL, URL_PATH,
+    CLIENT_IP_HEADER_TYPE, COOKIE_NAME_TYPE, DOMAIN_LIST_TYPE, EMAIL_LIST_TYPE, HOST_NAME_TYPE,
+    HTTP_OR_HTTPS_URL_TYPE, HTTPS_URL_TYPE, IP_NETWORK_LIST_TYPE, OPTIONAL_HOST_TYPE,
+    OPTIONAL_SOCKET_ADDRESS_TYPE, ORIGIN_LIST_TYPE, SEED_HOST_LIST_TYPE, SOCKET_ADDRESS_TYPE,
+    TRANSPORT_LIST_TYPE, URL_PATH_TYPE,
 };
 
 /// Parser, formatter and description for one type of setting.
 pub(super) struct ValueType<T> {
-    pub(super) category: Category,
+    pub(super) category: ValueCategory,
     /// Description of the valid values, worded to follow "must be".
-    pub(super) allowed: &'static str,
-    pub(super) read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
-    pub(super) show: fn(&T) -> Value,
+    pub(super) allowed_values: &'static str,
+    pub(super) parse_raw: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
+    pub(super) to_toml: fn(&T) -> Value,
 }
 
 /// Category of a value type. Selects the checks for likely mistakes in a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Category {
+pub(super) enum ValueCategory {
     /// A value that may be a file or directory path, checked for unexpanded shell syntax.
     Path,
     /// A duration, checked for `M` (months) in place of `m` (minutes).
@@ -86,15 +94,15 @@ pub(super) enum Category {
 
 impl<T: Display> ValueType<T> {
     /// Creates a value type that is displayed as a TOML string.
-    const fn text(
-        allowed: &'static str,
-        read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
+    const fn new_text(
+        allowed_values: &'static str,
+        parse_raw: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
     ) -> Self {
         Self {
-            category: Category::Other,
-            allowed,
-            read,
-            show: show_text,
+            category: ValueCategory::Other,
+            allowed_values,
+            parse_raw,
+            to_toml: text_to_toml,
         }
     }
 }
@@ -106,137 +114,145 @@ pub(super) struct InvalidValue(pub(super) Option<String>);
 const MIN_SECRET_CHARS: usize = 16;
 
 impl<T: Copy + TryFrom<i64> + TryInto<i64>> ValueType<T> {
-    const fn number(allowed: &'static str) -> Self {
+    const fn new_integer(allowed_values: &'static str) -> Self {
         Self {
-            category: Category::Other,
-            allowed,
-            read: number,
-            show: show_number,
+            category: ValueCategory::Other,
+            allowed_values,
+            parse_raw: parse_integer,
+            to_toml: integer_to_toml,
         }
     }
 }
 
-pub(super) const COUNT: ValueType<usize> = ValueType::number("a whole number, 0 or more");
+pub(super) const NON_NEGATIVE_INTEGER_TYPE: ValueType<usize> =
+    ValueType::new_integer("a whole number, 0 or more");
 
-pub(super) const LIMIT: ValueType<u32> = ValueType::number("a whole number, 0 for no limit");
+pub(super) const LIMIT_OR_UNLIMITED_TYPE: ValueType<u32> =
+    ValueType::new_integer("a whole number, 0 for no limit");
 
-pub(super) const CONNECTIONS: ValueType<usize> = ValueType::number(LIMIT.allowed);
+pub(super) const CONNECTION_LIMIT_TYPE: ValueType<usize> =
+    ValueType::new_integer(LIMIT_OR_UNLIMITED_TYPE.allowed_values);
 
-pub(super) const LIMIT_OR_AUTO: ValueType<Option<u32>> = ValueType {
-    category: Category::Other,
-    allowed: "\"auto\", or a whole number, 0 for no limit",
-    read: |raw| match raw.text() {
+pub(super) const LIMIT_OR_AUTO_TYPE: ValueType<Option<u32>> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "\"auto\", or a whole number, 0 for no limit",
+    parse_raw: |raw| match raw.as_text() {
         Some("auto") => Ok(None),
-        _ => number(raw).map(Some),
+        _ => parse_integer(raw).map(Some),
     },
-    show: |limit| match limit {
-        Some(limit) => show_number(limit),
+    to_toml: |limit| match limit {
+        Some(limit) => integer_to_toml(limit),
         None => Value::String("auto".into()),
     },
 };
 
-pub(super) const POSITIVE: ValueType<usize> = ValueType {
-    category: Category::Other,
-    allowed: "a whole number above 0",
-    read: positive,
-    show: show_number,
+pub(super) const POSITIVE_INTEGER_TYPE: ValueType<usize> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "a whole number above 0",
+    parse_raw: parse_positive_integer,
+    to_toml: integer_to_toml,
 };
 
-pub(super) const SIZE: ValueType<usize> = ValueType {
-    category: Category::Other,
-    allowed: "a size above 0 such as \"1MB\" (1,000,000) or \"1MiB\" (1,048,576), or bytes",
-    read: size,
-    show: show_size,
+pub(super) const BYTE_SIZE_TYPE: ValueType<usize> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "a size above 0 such as \"1MB\" (1,000,000) or \"1MiB\" (1,048,576), or bytes",
+    parse_raw: parse_byte_size,
+    to_toml: size_to_toml,
 };
 
-/// The lower bound is hyper's minimum buffer size for request headers, 8 KiB.
-pub(super) const HEADER_SIZE: ValueType<usize> = ValueType {
-    category: Category::Other,
-    allowed: "a size from \"8KiB\" to \"1MiB\", or bytes",
-    read: |raw| {
-        let size = size(raw)?;
+/// Value type of the request header size limit. The lower bound is hyper's minimum buffer size, 8
+/// KiB.
+pub(super) const HEADER_SIZE_LIMIT_TYPE: ValueType<usize> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "a size from \"8KiB\" to \"1MiB\", or bytes",
+    parse_raw: |raw| {
+        let size = parse_byte_size(raw)?;
         Some(size)
             .filter(|size| (8 << 10..=1 << 20).contains(size))
-            .or_invalid()
+            .ok_or_invalid_value()
     },
-    show: show_size,
+    to_toml: size_to_toml,
 };
 
-pub(super) const DURATION: ValueType<Duration> = ValueType {
-    category: Category::Duration,
-    allowed: "a duration above 0, such as \"25s\", \"250ms\" or \"2m\"",
-    read: |raw| duration(raw).filter(|value| !value.is_zero()).or_invalid(),
-    show: show_duration,
+pub(super) const POSITIVE_DURATION_TYPE: ValueType<Duration> = ValueType {
+    category: ValueCategory::Duration,
+    allowed_values: "a duration above 0, such as \"25s\", \"250ms\" or \"2m\"",
+    parse_raw: |raw| {
+        parse_raw_duration(raw)
+            .filter(|value| !value.is_zero())
+            .ok_or_invalid_value()
+    },
+    to_toml: duration_to_toml,
 };
 
-pub(super) const DURATION_OR_OFF: ValueType<Duration> = ValueType {
-    category: Category::Duration,
-    allowed: "a duration such as \"120s\", \"250ms\" or \"2m\", or \"0s\" for none",
-    read: |raw| duration(raw).or_invalid(),
-    show: show_duration,
+pub(super) const DURATION_OR_OFF_TYPE: ValueType<Duration> = ValueType {
+    category: ValueCategory::Duration,
+    allowed_values: "a duration such as \"120s\", \"250ms\" or \"2m\", or \"0s\" for none",
+    parse_raw: |raw| parse_raw_duration(raw).ok_or_invalid_value(),
+    to_toml: duration_to_toml,
 };
 
-pub(super) const BOOLEAN: ValueType<bool> = ValueType {
-    category: Category::Other,
-    allowed: "true or false",
-    read: |raw| raw.boolean().or_invalid(),
-    show: |value| Value::Boolean(*value),
+pub(super) const BOOLEAN_TYPE: ValueType<bool> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "true or false",
+    parse_raw: |raw| raw.as_bool().ok_or_invalid_value(),
+    to_toml: |value| Value::Boolean(*value),
 };
 
-pub(super) const LOG_LEVEL: ValueType<String> = such!(
+pub(super) const LOG_LEVEL_TYPE: ValueType<String> = parse_validated_string!(
     "off, error, warn, info, debug or trace, or directives such as \
               \"info,tidings::shard=debug\"",
     is_log_filter
 );
 
-pub(super) const OPTIONAL_NAME: ValueType<String> = ValueType::text(
+pub(super) const OPTIONAL_ASCII_NAME_TYPE: ValueType<String> = ValueType::new_text(
     "1 to 255 printable ASCII characters without spaces, or \"\" for none",
-    |raw| match raw.text() {
+    |raw| match raw.as_text() {
         Some("") => Ok(String::new()),
-        _ => parse_name(raw),
+        _ => parse_ascii_name(raw),
     },
 );
 
-pub(super) const NAME: ValueType<String> = ValueType::text(
+pub(super) const ASCII_NAME_TYPE: ValueType<String> = ValueType::new_text(
     "1 to 255 printable ASCII characters without spaces",
-    parse_name,
+    parse_ascii_name,
 );
 
-pub(super) const DIR: ValueType<PathBuf> = ValueType {
-    category: Category::Path,
-    allowed: "a directory path",
-    read: |raw| {
-        raw.text()
+pub(super) const DIR_PATH_TYPE: ValueType<PathBuf> = ValueType {
+    category: ValueCategory::Path,
+    allowed_values: "a directory path",
+    parse_raw: |raw| {
+        raw.as_text()
             .filter(|text| !text.is_empty())
             .map(PathBuf::from)
-            .or_invalid()
+            .ok_or_invalid_value()
     },
-    show: |value| Value::String(value.display().to_string()),
+    to_toml: |value| Value::String(value.display().to_string()),
 };
 
-pub(super) const FILE: ValueType<PathBuf> = ValueType {
-    category: Category::Path,
-    allowed: "the path of a PEM file, or \"\" for none",
-    read: |raw| Ok(optional_path(raw)?.unwrap_or_default()),
-    show: |value| Value::String(value.display().to_string()),
+pub(super) const PEM_FILE_PATH_TYPE: ValueType<PathBuf> = ValueType {
+    category: ValueCategory::Path,
+    allowed_values: "the path of a PEM file, or \"\" for none",
+    parse_raw: |raw| Ok(parse_optional_path(raw)?.unwrap_or_default()),
+    to_toml: |value| Value::String(value.display().to_string()),
 };
 
-pub(super) const OPTIONAL_DIR: ValueType<Option<PathBuf>> = ValueType {
-    category: Category::Path,
-    allowed: "a directory path, or \"\" for none",
-    read: optional_path,
-    show: show_optional_path,
+pub(super) const OPTIONAL_DIR_PATH_TYPE: ValueType<Option<PathBuf>> = ValueType {
+    category: ValueCategory::Path,
+    allowed_values: "a directory path, or \"\" for none",
+    parse_raw: parse_optional_path,
+    to_toml: optional_path_to_toml,
 };
 
-pub(super) const OPTIONAL_FILE: ValueType<Option<PathBuf>> = ValueType {
-    category: Category::Path,
-    allowed: "a file path, or \"\" for none",
-    read: optional_path,
-    show: show_optional_path,
+pub(super) const OPTIONAL_FILE_PATH_TYPE: ValueType<Option<PathBuf>> = ValueType {
+    category: ValueCategory::Path,
+    allowed_values: "a file path, or \"\" for none",
+    parse_raw: parse_optional_path,
+    to_toml: optional_path_to_toml,
 };
 
-fn optional_path(raw: RawSetting<'_>) -> Result<Option<PathBuf>, InvalidValue> {
-    let text = raw.text().or_invalid()?;
+fn parse_optional_path(raw: RawSetting<'_>) -> Result<Option<PathBuf>, InvalidValue> {
+    let text = raw.as_text().ok_or_invalid_value()?;
     if text.contains("-----BEGIN") {
         return Err(InvalidValue(Some(
             "expected a path, not the file's contents".to_owned(),
@@ -245,141 +261,145 @@ fn optional_path(raw: RawSetting<'_>) -> Result<Option<PathBuf>, InvalidValue> {
     Ok((!text.is_empty()).then(|| PathBuf::from(text)))
 }
 
-fn show_optional_path(path: &Option<PathBuf>) -> Value {
+fn optional_path_to_toml(path: &Option<PathBuf>) -> Value {
     let path = path.as_deref().map(std::path::Path::display);
     Value::String(path.map(|path| path.to_string()).unwrap_or_default())
 }
 
-pub(super) const CLUSTER_KEY: ValueType<Option<KeySource>> = ValueType {
-    category: Category::Path,
-    allowed: "a key file path, the file's contents, a secret of 32 or more letters and digits, or \
+pub(super) const CLUSTER_KEY_TYPE: ValueType<Option<ClusterKeySource>> = ValueType {
+    category: ValueCategory::Path,
+    allowed_values: "a key file path, the file's contents, a secret of 32 or more letters and digits, or \
               \"\" for none",
-    read: |raw| unless_empty(raw, |text| Ok(KeySource::new(text))),
-    show: show_optional,
+    parse_raw: |raw| parse_unless_empty(raw, |text| Ok(ClusterKeySource::new(text))),
+    to_toml: optional_to_toml,
 };
 
-pub(super) const SECRETS: ValueType<Vec<Secret>> = ValueType {
-    category: Category::Other,
-    allowed: "a list of secrets of 16 characters or more",
-    read: |raw| {
-        let items = raw.list().or_invalid()?;
+pub(super) const SECRET_LIST_TYPE: ValueType<Vec<Secret>> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "a list of secrets of 16 characters or more",
+    parse_raw: |raw| {
+        let items = raw.to_list().ok_or_invalid_value()?;
         items.iter().map(|text| parse_secret(text)).collect()
     },
-    show: |value| show_list(value),
+    to_toml: |value| list_to_toml(value),
 };
 
-pub(super) const OPTIONAL_SECRET: ValueType<Option<Secret>> = optional!(
+pub(super) const OPTIONAL_SECRET_TYPE: ValueType<Option<Secret>> = optional_value_type!(
     "a secret of 16 characters or more, or \"\" for none",
     parse_secret
 );
 
-pub(super) const AUTH_MODE: ValueType<AuthMode> = ValueType {
-    category: Category::Other,
-    allowed: "\"auto\", \"session\", \"backend\" or \"none\"",
-    read: |raw| one_of(raw, &AUTH_MODES),
-    show: |value| name_of(value, &AUTH_MODES),
+pub(super) const AUTH_MODE_TYPE: ValueType<AuthMode> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "\"auto\", \"session\", \"backend\" or \"none\"",
+    parse_raw: |raw| parse_enum_choice(raw, &AUTH_MODE_NAMES),
+    to_toml: |value| choice_to_toml(value, &AUTH_MODE_NAMES),
 };
 
-const AUTH_MODES: [(&str, AuthMode); 4] = [
+const AUTH_MODE_NAMES: [(&str, AuthMode); 4] = [
     ("auto", AuthMode::Auto),
     ("session", AuthMode::Session),
     ("backend", AuthMode::Backend),
     ("none", AuthMode::None),
 ];
 
-pub(super) const OPTIONAL_PASSWORD_HASH: ValueType<Option<Secret>> = optional!(
+pub(super) const OPTIONAL_PASSWORD_HASH_TYPE: ValueType<Option<Secret>> = optional_value_type!(
     "an argon2id hash that begins with \"$argon2id$v=19$\", or \"\" for none",
     |text| passwords::is_valid_hash(text)
         .then(|| Secret::new(text))
-        .or_invalid()
+        .ok_or_invalid_value()
 );
 
-pub(super) const ADMIN_UI_MODE: ValueType<AdminUiMode> = ValueType {
-    category: Category::Other,
-    allowed: "\"production\" or \"development\"",
-    read: |raw| one_of(raw, &ADMIN_UI_MODES),
-    show: |value| name_of(value, &ADMIN_UI_MODES),
+pub(super) const ADMIN_UI_MODE_TYPE: ValueType<AdminUiMode> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "\"production\" or \"development\"",
+    parse_raw: |raw| parse_enum_choice(raw, &ADMIN_UI_MODE_NAMES),
+    to_toml: |value| choice_to_toml(value, &ADMIN_UI_MODE_NAMES),
 };
 
-const ADMIN_UI_MODES: [(&str, AdminUiMode); 2] = [
+const ADMIN_UI_MODE_NAMES: [(&str, AdminUiMode); 2] = [
     ("production", AdminUiMode::Production),
     ("development", AdminUiMode::Development),
 ];
 
-pub(super) const LOG_FORMAT: ValueType<LogFormat> = ValueType {
-    category: Category::Other,
-    allowed: "\"text\" or \"json\"",
-    read: |raw| one_of(raw, &LOG_FORMATS),
-    show: |value| name_of(value, &LOG_FORMATS),
+pub(super) const LOG_FORMAT_TYPE: ValueType<LogFormat> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "\"text\" or \"json\"",
+    parse_raw: |raw| parse_enum_choice(raw, &LOG_FORMAT_NAMES),
+    to_toml: |value| choice_to_toml(value, &LOG_FORMAT_NAMES),
 };
 
-const LOG_FORMATS: [(&str, LogFormat); 2] = [("text", LogFormat::Text), ("json", LogFormat::Json)];
+const LOG_FORMAT_NAMES: [(&str, LogFormat); 2] =
+    [("text", LogFormat::Text), ("json", LogFormat::Json)];
 
-fn number<T: TryFrom<i64>>(raw: RawSetting<'_>) -> Result<T, InvalidValue> {
-    raw.integer()
+fn parse_integer<T: TryFrom<i64>>(raw: RawSetting<'_>) -> Result<T, InvalidValue> {
+    raw.as_integer()
         .and_then(|number| T::try_from(number).ok())
-        .or_invalid()
+        .ok_or_invalid_value()
 }
 
-fn positive(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
-    number(raw).and_then(|number| Some(number).filter(|n| *n > 0).or_invalid())
+fn parse_positive_integer(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
+    parse_integer(raw).and_then(|number| Some(number).filter(|n| *n > 0).ok_or_invalid_value())
 }
 
-fn show_number<T: Copy + TryInto<i64>>(value: &T) -> Value {
+fn integer_to_toml<T: Copy + TryInto<i64>>(value: &T) -> Value {
     Value::Integer((*value).try_into().unwrap_or(i64::MAX))
 }
 
-fn size(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
-    if raw.integer().is_some() {
-        return positive(raw);
+fn parse_byte_size(raw: RawSetting<'_>) -> Result<usize, InvalidValue> {
+    if raw.as_integer().is_some() {
+        return parse_positive_integer(raw);
     }
-    raw.text()
+    raw.as_text()
         .and_then(units::parse_size)
         .filter(|bytes| *bytes > 0)
-        .or_invalid()
+        .ok_or_invalid_value()
 }
 
-fn show_size(bytes: &usize) -> Value {
-    units::format_size(*bytes).map_or_else(|| show_number(bytes), Value::String)
+fn size_to_toml(bytes: &usize) -> Value {
+    units::format_size(*bytes).map_or_else(|| integer_to_toml(bytes), Value::String)
 }
 
-fn duration(raw: RawSetting<'_>) -> Option<Duration> {
-    units::parse_duration(raw.text()?)
+fn parse_raw_duration(raw: RawSetting<'_>) -> Option<Duration> {
+    units::parse_duration(raw.as_text()?)
 }
 
-fn show_duration(value: &Duration) -> Value {
+fn duration_to_toml(value: &Duration) -> Value {
     Value::String(units::format_duration(*value))
 }
 
-fn printable_ascii(raw: RawSetting<'_>) -> Option<String> {
-    let text = raw.text()?;
+fn parse_printable_ascii(raw: RawSetting<'_>) -> Option<String> {
+    let text = raw.as_text()?;
     let is_printable =
         (1..=255).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
     is_printable.then(|| text.to_owned())
 }
 
-fn such(raw: RawSetting<'_>, is_valid: impl Fn(&str) -> bool) -> Result<String, InvalidValue> {
-    printable_ascii(raw)
+fn parse_validated_string(
+    raw: RawSetting<'_>,
+    is_valid: impl Fn(&str) -> bool,
+) -> Result<String, InvalidValue> {
+    parse_printable_ascii(raw)
         .filter(|text| is_valid(text))
-        .or_invalid()
+        .ok_or_invalid_value()
 }
 
-fn unless_empty<T>(
+fn parse_unless_empty<T>(
     raw: RawSetting<'_>,
     read: impl Fn(&str) -> Result<T, InvalidValue>,
 ) -> Result<Option<T>, InvalidValue> {
-    match raw.text().or_invalid()? {
+    match raw.as_text().ok_or_invalid_value()? {
         "" => Ok(None),
         text => read(text).map(Some),
     }
 }
 
 /// Parses a printable ASCII name. The error identifies the first invalid character.
-fn parse_name(raw: RawSetting<'_>) -> Result<String, InvalidValue> {
+fn parse_ascii_name(raw: RawSetting<'_>) -> Result<String, InvalidValue> {
     let bad_char = |text: &str| text.chars().find(|c| !c.is_ascii_graphic());
-    let bad_char = raw.text().and_then(bad_char);
+    let bad_char = raw.as_text().and_then(bad_char);
     let reason = bad_char.map(|c| format!("{c:?} is not allowed"));
-    printable_ascii(raw).ok_or(InvalidValue(reason))
+    parse_printable_ascii(raw).ok_or(InvalidValue(reason))
 }
 
 fn is_log_filter(text: &str) -> bool {
@@ -393,57 +413,60 @@ fn is_log_filter(text: &str) -> bool {
 
 fn parse_secret(text: &str) -> Result<Secret, InvalidValue> {
     let is_long = text.chars().count() >= MIN_SECRET_CHARS;
-    is_long.then(|| Secret::new(text)).or_invalid()
+    is_long.then(|| Secret::new(text)).ok_or_invalid_value()
 }
 
-fn each<T>(
+fn parse_each_item<T>(
     raw: RawSetting<'_>,
     read: fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, InvalidValue> {
-    let items: Vec<Cow<'_, str>> = raw.list().or_invalid()?;
+    let items: Vec<Cow<'_, str>> = raw.to_list().ok_or_invalid_value()?;
     items
         .iter()
         .map(|item| read(item).map_err(|reason| InvalidValue(Some(reason))))
         .collect()
 }
 
-fn not_a(text: &str, expected: &str) -> String {
+fn unexpected_value_message(text: &str, expected: &str) -> String {
     format!("{text:?} is not {expected}")
 }
 
-fn one_of<T: Copy>(raw: RawSetting<'_>, choices: &[(&str, T)]) -> Result<T, InvalidValue> {
-    let text = raw.text().or_invalid()?;
+fn parse_enum_choice<T: Copy>(
+    raw: RawSetting<'_>,
+    choices: &[(&str, T)],
+) -> Result<T, InvalidValue> {
+    let text = raw.as_text().ok_or_invalid_value()?;
     choices
         .iter()
         .find(|(name, _)| *name == text)
         .map(|(_, value)| *value)
-        .or_invalid()
+        .ok_or_invalid_value()
 }
 
-fn name_of<T: PartialEq>(value: &T, choices: &[(&str, T)]) -> Value {
+fn choice_to_toml<T: PartialEq>(value: &T, choices: &[(&str, T)]) -> Value {
     let found = choices.iter().find(|(_, choice)| choice == value);
     Value::from(found.map(|(name, _)| *name).unwrap_or_default())
 }
 
-fn show_text<T: Display>(value: &T) -> Value {
+fn text_to_toml<T: Display>(value: &T) -> Value {
     Value::String(value.to_string())
 }
 
-fn show_optional<T: Display>(value: &Option<T>) -> Value {
+fn optional_to_toml<T: Display>(value: &Option<T>) -> Value {
     Value::String(value.as_ref().map(T::to_string).unwrap_or_default())
 }
 
-fn show_list<T: Display>(values: &[T]) -> Value {
-    Value::Array(values.iter().map(show_text).collect())
+fn list_to_toml<T: Display>(values: &[T]) -> Value {
+    Value::Array(values.iter().map(text_to_toml).collect())
 }
 
-trait OrInvalid<T> {
+trait OrInvalidValue<T> {
     /// Converts `None` into an `InvalidValue` without detail.
-    fn or_invalid(self) -> Result<T, InvalidValue>;
+    fn ok_or_invalid_value(self) -> Result<T, InvalidValue>;
 }
 
-impl<T> OrInvalid<T> for Option<T> {
-    fn or_invalid(self) -> Result<T, InvalidValue> {
+impl<T> OrInvalidValue<T> for Option<T> {
+    fn ok_or_invalid_value(self) -> Result<T, InvalidValue> {
         self.ok_or_else(InvalidValue::default)
     }
 }

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use super::{AdminUiMode, AuthMode, Class, Config, Origin};
+use super::{AdminUiMode, AllowedOrigin, AuthMode, Config, DeliveryClass};
 
 impl Config {
     /// Returns warnings about valid but risky settings, for the startup log and `tidings check`.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.remarks.clone();
+        let mut warnings = self.load_warnings.clone();
         let exposed = !is_loopback(self.listen.public);
         let mut warn = |condition: bool, text: &str| {
             if condition {
@@ -20,12 +20,12 @@ impl Config {
              connect as any user",
         );
         warn(
-            exposed && !self.uses_tls() && self.http.trusted_proxies.is_empty(),
+            exposed && !self.public_listener_uses_tls() && self.http.trusted_proxies.is_empty(),
             "listen.public serves plain HTTP to other machines: configure [tls] or [acme], or put \
              a TLS proxy in front and list it in http.trusted_proxies",
         );
         warn(
-            !is_loopback(self.listen.private) && !self.private_uses_tls(),
+            !is_loopback(self.listen.private) && !self.private_listener_uses_tls(),
             "listen.private is reachable from other machines without TLS: API keys are sent \
              unencrypted",
         );
@@ -35,7 +35,7 @@ impl Config {
              sent unencrypted",
         );
         warn(
-            self.http.origins.contains(&Origin::Any),
+            self.http.origins.contains(&AllowedOrigin::Any),
             "http.origins contains \"*\": any web page can connect with its visitor's cookie",
         );
         warn(
@@ -46,7 +46,8 @@ impl Config {
             "http.trusted_proxies trusts everyone: any client can claim any address",
         );
         warn(
-            self.recovery.window.is_zero() && self.has_class(Class::Recoverable),
+            self.recovery.window.is_zero()
+                && self.has_channel_with_delivery_class(DeliveryClass::Recoverable),
             "recovery.window is 0: clients of recoverable channels cannot recover missed events",
         );
         warn(
@@ -54,22 +55,22 @@ impl Config {
             "admin_ui.mode is \"development\": anyone who logs in to the Admin UI can see all \
              event payloads",
         );
-        warnings.extend(super::hooks::warnings(self));
+        warnings.extend(super::hooks::unreachable_event_warnings(self));
         warnings
     }
 
     /// Returns whether the public listener uses TLS.
-    pub fn uses_tls(&self) -> bool {
+    pub fn public_listener_uses_tls(&self) -> bool {
         self.tls.is_some() || !self.acme.domains.is_empty()
     }
 
     /// Returns whether the private listener uses TLS: if a certificate is configured and it is not
     /// on loopback.
-    pub fn private_uses_tls(&self) -> bool {
-        self.uses_tls() && !is_loopback(self.listen.private)
+    pub fn private_listener_uses_tls(&self) -> bool {
+        self.public_listener_uses_tls() && !is_loopback(self.listen.private)
     }
 
-    fn has_class(&self, class: Class) -> bool {
+    fn has_channel_with_delivery_class(&self, class: DeliveryClass) -> bool {
         self.channels.values().any(|channel| channel.class == class)
     }
 }
@@ -82,7 +83,7 @@ pub(super) fn is_loopback(address: SocketAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn address(text: &str) -> SocketAddr {
+    fn parse_address(text: &str) -> SocketAddr {
         text.parse().unwrap()
     }
 
@@ -90,7 +91,7 @@ mod tests {
     fn warns_about_insecure_settings() {
         let quiet = || {
             let mut config = Config::default();
-            config.listen.public = address("127.0.0.1:8080");
+            config.listen.public = parse_address("127.0.0.1:8080");
             config
         };
         let warned = |change: fn(&mut Config)| {
@@ -105,15 +106,15 @@ mod tests {
         assert_eq!(warned(|c| c.listen.insecure_private = true), [""; 0]);
         for (change, part) in [
             (
-                (|c| c.listen.public = address("0.0.0.0:8080")) as fn(&mut Config),
+                (|c| c.listen.public = parse_address("0.0.0.0:8080")) as fn(&mut Config),
                 "listen.public serves plain HTTP",
             ),
             (
-                |c| c.listen.private = address("10.0.0.1:8081"),
+                |c| c.listen.private = parse_address("10.0.0.1:8081"),
                 "listen.private is reachable",
             ),
             (
-                |c| c.http.origins = vec![Origin::Any],
+                |c| c.http.origins = vec![AllowedOrigin::Any],
                 "http.origins contains \"*\"",
             ),
             (
@@ -140,15 +141,15 @@ mod tests {
     }
 
     #[test]
-    fn private_listener_uses_tls_unless_on_loopback() {
+    fn tls_is_off_for_private_listener_on_loopback() {
         let mut config = Config {
             tls: Some(crate::TlsPaths::default()),
             ..Config::default()
         };
-        assert!(!config.private_uses_tls());
-        config.listen.private = address("10.0.0.1:8081");
-        assert!(config.private_uses_tls());
+        assert!(!config.private_listener_uses_tls());
+        config.listen.private = parse_address("10.0.0.1:8081");
+        assert!(config.private_listener_uses_tls());
         config.tls = None;
-        assert!(!config.private_uses_tls());
+        assert!(!config.private_listener_uses_tls());
     }
 }

@@ -16,8 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::sync::mpsc;
 
-pub use event::{AdminEvent, event};
-pub(crate) use event::{AdminEventKind, SocketName, truncated_data, truncated_event};
+pub use event::{AdminEvent, build_event};
+pub(crate) use event::{
+    AdminEventKind, NamespacedSocketId, truncated_client_event_json, truncated_event_json,
+};
 pub(crate) use token_bucket::TokenBucket;
 pub use view::AdminSocketView;
 
@@ -30,20 +32,20 @@ const QUEUE_CAPACITY: usize = 4096;
 /// Bounded queue of events from the shards to the Admin UI.
 pub struct AdminEventQueue {
     /// The Admin UI's own namespace.
-    pub namespace: String,
+    pub admin_namespace: String,
     sender: mpsc::Sender<AdminEvent>,
-    overflowed: AtomicBool,
+    has_overflowed: AtomicBool,
 }
 
 impl AdminEventQueue {
     /// Creates the queue and its receiver.
-    pub fn new(namespace: String) -> (Self, mpsc::Receiver<AdminEvent>) {
+    pub fn new(admin_namespace: String) -> (Self, mpsc::Receiver<AdminEvent>) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let overflowed = AtomicBool::new(false);
+        let has_overflowed = AtomicBool::new(false);
         let sender = Self {
-            namespace,
+            admin_namespace,
             sender,
-            overflowed,
+            has_overflowed,
         };
         (sender, receiver)
     }
@@ -53,18 +55,19 @@ impl AdminEventQueue {
         self.sender.try_send(event).is_ok()
     }
 
-    /// Returns whether the queue is less than half full, so that optional events may be added.
+    /// Returns whether the queue is less than half full, so that it can also take events that the
+    /// Admin UI could do without.
     pub(crate) fn has_spare_capacity(&self) -> bool {
         self.sender.capacity() > QUEUE_CAPACITY / 2
     }
 
     /// Records that a state change was dropped, which leaves the Admin UI out of date.
     pub(crate) fn mark_overflowed(&self) {
-        self.overflowed.store(true, Relaxed);
+        self.has_overflowed.store(true, Relaxed);
     }
 
     /// Returns and clears the overflow flag.
-    pub fn take_overflowed(&self) -> bool {
-        self.overflowed.swap(false, Relaxed)
+    pub fn take_overflow_flag(&self) -> bool {
+        self.has_overflowed.swap(false, Relaxed)
     }
 }

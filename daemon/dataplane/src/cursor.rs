@@ -22,29 +22,31 @@
 pub mod room;
 pub mod slot;
 
-use slot::{EpochId, Offset, Position, SLOTS, SlotNo};
+use slot::{EpochId, LogOffset, Position, SLOT_COUNT, SlotNo};
 
-const VERSION: u8 = b'1';
+const FORMAT_VERSION: u8 = b'1';
 const ENTRY_SEPARATOR: char = '~';
 const FIELD_SEPARATOR: char = '.';
-const RECORD_POSITION_PREFIX: char = '!';
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const RECOVERY_RECORD_POSITION_PREFIX: char = '!';
+const BASE64URL_DIGITS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const BITS_PER_DIGIT: u32 = 6;
-/// Number of digits in `u64::MAX_HELLO_BYTES`.
-const MAX_DIGITS: usize = 11;
-const SLOT_DIGITS: usize = 2;
+/// Number of base64url digits in `u64::MAX`.
+const MAX_ENCODED_U64_LEN: usize = 11;
+const ENCODED_SLOT_LEN: usize = 2;
 /// Maximum length of an entry: slot, three numbers, two dots and the separator.
-const MAX_ENTRY_LEN: usize = SLOT_DIGITS + 3 * MAX_DIGITS + 3;
+const MAX_ENTRY_LEN: usize = ENCODED_SLOT_LEN + 3 * MAX_ENCODED_U64_LEN + 3;
 /// Maximum length of an encoded cursor. Longer input is rejected without parsing.
-pub const MAX_ENCODED_LEN: usize = 1 + (SLOTS + 1) * MAX_ENTRY_LEN;
+pub const MAX_ENCODED_LEN: usize = 1 + (SLOT_COUNT + 1) * MAX_ENTRY_LEN;
 
 /// The position in each slot up to which all events were sent to a socket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// Sorted by slot, at most one per slot. A socket has only a few.
-    entries: Vec<(SlotNo, Position)>,
-    /// Position of the last write of the socket's record, unless an entry implies it.
-    record_position: Option<Position>,
+    slot_positions: Vec<(SlotNo, Position)>,
+    /// Log position of the last write of the socket's recovery record. `None` if there is none, or
+    /// if the position of the record's slot already implies it.
+    recovery_record_position: Option<Position>,
 }
 
 /// Error from decoding a cursor.
@@ -62,69 +64,84 @@ impl Cursor {
     /// Creates the cursor of a socket that has received no recoverable events.
     pub const fn new() -> Self {
         Self {
-            entries: Vec::new(),
-            record_position: None,
+            slot_positions: Vec::new(),
+            recovery_record_position: None,
         }
     }
 
     /// Creates a cursor with one entry.
-    pub fn single(offset: Offset) -> Self {
+    pub fn from_offset(offset: LogOffset) -> Self {
         Self {
-            entries: vec![(offset.slot, offset.position)],
-            record_position: None,
+            slot_positions: vec![(offset.slot, offset.position)],
+            recovery_record_position: None,
         }
     }
 
     /// Sets the position of a slot. Replaces the previous one even if the new epoch is lower,
     /// because the previous one may be from a dropped branch.
-    pub fn set(&mut self, slot: SlotNo, position: Position) {
-        match self.entries.binary_search_by_key(&slot, |entry| entry.0) {
-            Ok(at) => self.entries[at].1 = position,
-            Err(at) => self.entries.insert(at, (slot, position)),
+    pub fn set_slot_position(&mut self, slot: SlotNo, position: Position) {
+        match self
+            .slot_positions
+            .binary_search_by_key(&slot, |entry| entry.0)
+        {
+            Ok(at) => self.slot_positions[at].1 = position,
+            Err(at) => self.slot_positions.insert(at, (slot, position)),
         }
     }
 
     /// Returns the position of a slot, if any of its events were sent.
-    pub fn position(&self, slot: SlotNo) -> Option<Position> {
+    pub fn slot_position(&self, slot: SlotNo) -> Option<Position> {
         let at = self
-            .entries
+            .slot_positions
             .binary_search_by_key(&slot, |entry| entry.0)
             .ok()?;
-        Some(self.entries[at].1)
+        Some(self.slot_positions[at].1)
     }
 
     /// Returns whether the cursor consists of only this offset.
-    pub fn is_exactly(&self, offset: Offset) -> bool {
-        self.entries == [(offset.slot, offset.position)] && self.record_position.is_none()
+    pub fn equals_single_offset(&self, offset: LogOffset) -> bool {
+        self.slot_positions == [(offset.slot, offset.position)]
+            && self.recovery_record_position.is_none()
     }
 
-    /// Sets the position of the record's last write in `slot`, unless the slot's entry implies it.
-    /// An entry of another epoch does not, because it may be on a branch without the record.
-    pub fn set_record_position(&mut self, slot: SlotNo, record_position: Option<Position>) {
-        let known = self.position(slot);
+    /// Sets the position at which the socket's recovery record was last written in `slot`, unless
+    /// the cursor's position for that slot implies it. A position of another epoch does not,
+    /// because it may be on a branch without the record.
+    pub fn set_recovery_record_position(
+        &mut self,
+        slot: SlotNo,
+        record_position: Option<Position>,
+    ) {
+        let known = self.slot_position(slot);
         let is_implied = |record_position: &Position| {
             known.is_some_and(|known| {
                 known.epoch == record_position.epoch && known.seq >= record_position.seq
             })
         };
-        self.record_position =
+        self.recovery_record_position =
             record_position.filter(|record_position| !is_implied(record_position));
     }
 
-    /// Returns the position that the record in `slot` had reached when this cursor was sent.
-    pub fn record_position(&self, slot: SlotNo) -> Option<Position> {
-        self.record_position.or_else(|| self.position(slot))
+    /// Returns the position that the socket's recovery record, which is stored in `slot`, had
+    /// reached when this cursor was sent.
+    pub fn recovery_record_position(&self, slot: SlotNo) -> Option<Position> {
+        self.recovery_record_position
+            .or_else(|| self.slot_position(slot))
     }
 
     /// Iterates over the positions in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotNo, Position)> + '_ {
-        self.entries.iter().copied()
+        self.slot_positions.iter().copied()
     }
 
     /// Encodes the cursor for the client.
     pub fn encode(&self) -> String {
-        let mut text = String::with_capacity(16 + 8 * self.entries.len());
-        encode(&self.entries, self.record_position, &mut text);
+        let mut text = String::with_capacity(16 + 8 * self.slot_positions.len());
+        encode_cursor_entries(
+            &self.slot_positions,
+            self.recovery_record_position,
+            &mut text,
+        );
         text
     }
 
@@ -133,7 +150,7 @@ impl Cursor {
         if text.len() > MAX_ENCODED_LEN {
             return Err(CursorError::TooLong(text.len()));
         }
-        let cursor = parse(text).ok_or(CursorError::Malformed)?;
+        let cursor = parse_cursor_leniently(text).ok_or(CursorError::Malformed)?;
         if cursor.encode() == text {
             Ok(cursor)
         } else {
@@ -146,63 +163,71 @@ impl FromIterator<(SlotNo, Position)> for Cursor {
     fn from_iter<T: IntoIterator<Item = (SlotNo, Position)>>(entries: T) -> Self {
         let mut cursor = Self::new();
         for (slot, position) in entries {
-            cursor.set(slot, position);
+            cursor.set_slot_position(slot, position);
         }
         cursor
     }
 }
 
-impl Offset {
+impl LogOffset {
     /// Encodes this offset as a cursor. Allocates only once, because it runs for every recoverable
     /// emit.
     pub fn encode(&self) -> String {
         let mut text = String::with_capacity(1 + MAX_ENTRY_LEN);
-        encode(&[(self.slot, self.position)], None, &mut text);
+        encode_cursor_entries(&[(self.slot, self.position)], None, &mut text);
         text
     }
 
     /// Decodes a cursor that consists of exactly one offset.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
         let cursor = Cursor::decode(text)?;
-        match (&cursor.entries[..], cursor.record_position) {
+        match (&cursor.slot_positions[..], cursor.recovery_record_position) {
             (&[(slot, position)], None) => Ok(Self { slot, position }),
             _ => Err(CursorError::Malformed),
         }
     }
 }
 
-fn encode(entries: &[(SlotNo, Position)], written: Option<Position>, text: &mut String) {
-    text.push(VERSION.into());
+fn encode_cursor_entries(
+    entries: &[(SlotNo, Position)],
+    written: Option<Position>,
+    text: &mut String,
+) {
+    text.push(FORMAT_VERSION.into());
     let mut last = None;
     for (slot, position) in entries {
         if last.is_some() {
             text.push(ENTRY_SEPARATOR);
         }
-        text.push(digit(u64::from(*slot) >> BITS_PER_DIGIT));
-        text.push(digit(u64::from(*slot)));
-        push_position(*position, last, text);
+        text.push(base64url_digit(u64::from(*slot) >> BITS_PER_DIGIT));
+        text.push(base64url_digit(u64::from(*slot)));
+        push_encoded_position(*position, last, text);
         last = Some(position.epoch);
     }
     if let Some(written) = written {
-        text.push(RECORD_POSITION_PREFIX);
-        push_position(written, last, text);
+        text.push(RECOVERY_RECORD_POSITION_PREFIX);
+        push_encoded_position(written, last, text);
     }
 }
 
-fn push_position(Position { epoch, seq }: Position, last: Option<EpochId>, text: &mut String) {
-    push_number(seq, text);
+fn push_encoded_position(
+    Position { epoch, seq }: Position,
+    last: Option<EpochId>,
+    text: &mut String,
+) {
+    push_base64url_number(seq, text);
     if last != Some(epoch) {
         text.push(FIELD_SEPARATOR);
-        push_number(epoch.counter, text);
+        push_base64url_number(epoch.counter, text);
         text.push(FIELD_SEPARATOR);
-        push_number(epoch.random, text);
+        push_base64url_number(epoch.random_tiebreaker, text);
     }
 }
 
 /// Parses leniently. The caller rejects non-canonical forms by encoding the result again.
-fn parse(text: &str) -> Option<Cursor> {
-    let body = text.strip_prefix(char::from(VERSION))?;
-    let (entries, written) = match body.split_once(RECORD_POSITION_PREFIX) {
+fn parse_cursor_leniently(text: &str) -> Option<Cursor> {
+    let body = text.strip_prefix(char::from(FORMAT_VERSION))?;
+    let (entries, written) = match body.split_once(RECOVERY_RECORD_POSITION_PREFIX) {
         Some((entries, written)) => (entries, Some(written)),
         None => (body, None),
     };
@@ -210,49 +235,53 @@ fn parse(text: &str) -> Option<Cursor> {
     let mut last = None;
     let entries = (!entries.is_empty()).then(|| entries.split(ENTRY_SEPARATOR));
     for entry in entries.into_iter().flatten() {
-        let (slot, place) = entry.split_at_checked(SLOT_DIGITS)?;
-        let slot = SlotNo::try_from(number(slot)?).ok()?;
-        if cursor.entries.last().is_some_and(|entry| entry.0 >= slot) {
+        let (slot, place) = entry.split_at_checked(ENCODED_SLOT_LEN)?;
+        let slot = SlotNo::try_from(parse_base64url_number(slot)?).ok()?;
+        if cursor
+            .slot_positions
+            .last()
+            .is_some_and(|entry| entry.0 >= slot)
+        {
             return None;
         }
         let position = parse_position(place, last)?;
-        cursor.entries.push((slot, position));
+        cursor.slot_positions.push((slot, position));
         last = Some(position.epoch);
     }
     if let Some(written) = written {
-        cursor.record_position = Some(parse_position(written, last)?);
+        cursor.recovery_record_position = Some(parse_position(written, last)?);
     }
     Some(cursor)
 }
 
 fn parse_position(text: &str, last: Option<EpochId>) -> Option<Position> {
     let mut parts = text.split(FIELD_SEPARATOR);
-    let seq = number(parts.next()?)?;
+    let seq = parse_base64url_number(parts.next()?)?;
     let epoch = match parts.next() {
         Some(counter) => EpochId {
-            counter: number(counter)?,
-            random: number(parts.next()?)?,
+            counter: parse_base64url_number(counter)?,
+            random_tiebreaker: parse_base64url_number(parts.next()?)?,
         },
         None => last?,
     };
     parts.next().is_none().then_some(Position { epoch, seq })
 }
 
-fn digit(value: u64) -> char {
-    DIGITS[(value & 0x3f) as usize].into()
+fn base64url_digit(value: u64) -> char {
+    BASE64URL_DIGITS[(value & 0x3f) as usize].into()
 }
 
-fn push_number(value: u64, text: &mut String) {
+fn push_base64url_number(value: u64, text: &mut String) {
     let digits = (u64::BITS - value.leading_zeros())
         .div_ceil(BITS_PER_DIGIT)
         .max(1);
     for place in (0..digits).rev() {
-        text.push(digit(value >> (place * BITS_PER_DIGIT)));
+        text.push(base64url_digit(value >> (place * BITS_PER_DIGIT)));
     }
 }
 
-fn number(text: &str) -> Option<u64> {
-    if text.is_empty() || text.len() > MAX_DIGITS {
+fn parse_base64url_number(text: &str) -> Option<u64> {
+    if text.is_empty() || text.len() > MAX_ENCODED_U64_LEN {
         return None;
     }
     text.bytes().try_fold(0_u64, |value, byte| {
@@ -273,31 +302,33 @@ mod tests {
     use super::*;
     use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
     use proptest::{collection, option, prop_assert, prop_assert_eq};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
-    fn positions() -> impl Strategy<Value = Position> {
+    fn position_strategy() -> impl Strategy<Value = Position> {
         (0..3_u64, any::<u64>(), any::<u64>()).prop_map(|(counter, random, seq)| Position {
             epoch: EpochId {
                 counter,
-                random: if counter == 0 { 7 } else { random },
+                random_tiebreaker: if counter == 0 { 7 } else { random },
             },
             seq,
         })
     }
 
-    fn cursors() -> impl Strategy<Value = Cursor> {
-        let entries = collection::btree_map(any::<u8>(), positions(), 0..SLOTS);
-        (entries, option::of(positions())).prop_map(|(entries, record_position)| Cursor {
-            record_position,
-            ..entries.into_iter().collect()
-        })
+    fn cursor_strategy() -> impl Strategy<Value = Cursor> {
+        let entries = collection::btree_map(any::<u8>(), position_strategy(), 0..SLOT_COUNT);
+        (entries, option::of(position_strategy())).prop_map(
+            |(entries, recovery_record_position)| Cursor {
+                recovery_record_position,
+                ..entries.into_iter().collect()
+            },
+        )
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn cursor_round_trips(cursor in cursors()) {
+        fn cursor_round_trips(cursor in cursor_strategy()) {
             let text = cursor.encode();
             prop_assert!(text.len() <= MAX_ENCODED_LEN);
             prop_assert!(text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~!".contains(&b)));
@@ -313,40 +344,43 @@ mod tests {
 
         #[test]
         fn decode_memory_is_bounded(
-            text in mutated(cursors().prop_map(|cursor| cursor.encode().into_bytes())),
+            text in with_random_mutations(cursor_strategy().prop_map(|cursor| cursor.encode().into_bytes())),
         ) {
             let text = String::from_utf8_lossy(&text);
             assert_memory_bound(60, text.as_bytes(), || Cursor::decode(&text).is_ok());
         }
 
         #[test]
-        fn offset_encodes_like_a_single_slot_cursor(slot: u8, position in positions()) {
-            let offset = Offset { slot, position };
-            prop_assert_eq!(offset.encode(), Cursor::single(offset).encode());
-            prop_assert_eq!(Offset::decode(&offset.encode()), Ok(offset));
+        fn offset_encodes_like_a_single_slot_cursor(slot: u8, position in position_strategy()) {
+            let offset = LogOffset { slot, position };
+            prop_assert_eq!(offset.encode(), Cursor::from_offset(offset).encode());
+            prop_assert_eq!(LogOffset::decode(&offset.encode()), Ok(offset));
         }
     }
 
-    const EID: EpochId = EpochId {
+    const EPOCH_ID: EpochId = EpochId {
         counter: 1,
-        random: 0xffff_ffff_ffff_ffff,
+        random_tiebreaker: 0xffff_ffff_ffff_ffff,
     };
 
-    fn at(counter: u64, seq: u64) -> Position {
-        let epoch = EpochId { counter, ..EID };
+    fn test_position(counter: u64, seq: u64) -> Position {
+        let epoch = EpochId {
+            counter,
+            ..EPOCH_ID
+        };
         Position { epoch, seq }
     }
 
     #[test]
     fn encoding_is_stable() {
-        let mut cursor = Cursor::single(Offset {
+        let mut cursor = Cursor::from_offset(LogOffset {
             slot: 255,
-            position: at(1, 64),
+            position: test_position(1, 64),
         });
         assert_eq!(cursor.encode(), "1D_BA.B.P__________");
-        cursor.set(2, at(1, 0));
+        cursor.set_slot_position(2, test_position(1, 0));
         assert_eq!(cursor.encode(), "1ACA.B.P__________~D_BA");
-        cursor.set_record_position(3, Some(at(1, 5)));
+        cursor.set_recovery_record_position(3, Some(test_position(1, 5)));
         assert_eq!(cursor.encode(), "1ACA.B.P__________~D_BA!F");
         assert_eq!(Cursor::new().encode(), "1");
         assert_eq!(
@@ -357,39 +391,46 @@ mod tests {
 
     #[test]
     fn record_position_is_omitted_when_implied() {
-        let offset = Offset {
+        let offset = LogOffset {
             slot: 3,
-            position: at(2, 10),
+            position: test_position(2, 10),
         };
-        let mut cursor = Cursor::single(offset);
-        assert_eq!(cursor.record_position(3), Some(at(2, 10)));
-        assert_eq!(cursor.record_position(4), None);
+        let mut cursor = Cursor::from_offset(offset);
+        assert_eq!(
+            cursor.recovery_record_position(3),
+            Some(test_position(2, 10))
+        );
+        assert_eq!(cursor.recovery_record_position(4), None);
         for (slot, written, is_explicit) in [
-            (3, at(2, 10), false),
-            (3, at(2, 9), false),
-            (3, at(2, 11), true),
+            (3, test_position(2, 10), false),
+            (3, test_position(2, 9), false),
+            (3, test_position(2, 11), true),
             // The entry's branch may not descend from this one.
-            (3, at(1, 9), true),
-            (4, at(1, 1), true),
+            (3, test_position(1, 9), true),
+            (4, test_position(1, 1), true),
         ] {
-            cursor.set_record_position(slot, Some(written));
+            cursor.set_recovery_record_position(slot, Some(written));
             assert_eq!(
-                cursor.is_exactly(offset),
+                cursor.equals_single_offset(offset),
                 !is_explicit,
                 "{slot} {written:?}"
             );
-            let expected = if is_explicit { written } else { at(2, 10) };
-            assert_eq!(cursor.record_position(slot), Some(expected));
+            let expected = if is_explicit {
+                written
+            } else {
+                test_position(2, 10)
+            };
+            assert_eq!(cursor.recovery_record_position(slot), Some(expected));
         }
     }
 
     #[test]
-    fn set_replaces_position_even_with_lower_epoch() {
+    fn slot_position_is_replaced_even_by_lower_epoch() {
         let mut cursor = Cursor::new();
-        cursor.set(3, at(2, 10));
-        cursor.set(3, at(1, 4));
-        assert_eq!(cursor.position(3), Some(at(1, 4)));
-        assert_eq!(cursor.position(4), None);
+        cursor.set_slot_position(3, test_position(2, 10));
+        cursor.set_slot_position(3, test_position(1, 4));
+        assert_eq!(cursor.slot_position(3), Some(test_position(1, 4)));
+        assert_eq!(cursor.slot_position(4), None);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tidings_codec::{Decode, Encode};
 use tokio::sync::mpsc;
 
 use crate::{
-    cursor::{Cursor, slot::Offset},
+    cursor::{Cursor, slot::LogOffset},
     protocol::{
         frame::Frame,
         socket::{self, EventTemplate},
@@ -34,11 +34,11 @@ pub const BROADCAST_ROOM: &str = "";
 pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
 
 /// Prefix of the ids of emits that come from database changes.
-pub const CHANGE_ID_PREFIX: &str = "change:";
+pub const DATABASE_CHANGE_ID_PREFIX: &str = "change:";
 
 /// Returns whether an emit id denotes a database change, which two nodes may both emit.
-pub(crate) fn is_change_id(id: &str) -> bool {
-    id.starts_with(CHANGE_ID_PREFIX)
+pub(crate) fn is_database_change_emit_id(id: &str) -> bool {
+    id.starts_with(DATABASE_CHANGE_ID_PREFIX)
 }
 
 /// The delivery guarantee of a room.
@@ -71,58 +71,59 @@ pub struct EmitRequest {
     /// Target rooms; empty for the whole namespace.
     pub rooms: Vec<String>,
     /// Rooms whose members are excluded. A socket id also counts as a room.
-    pub except: Vec<String>,
+    pub excluded_rooms: Vec<String>,
     /// The event to emit.
     pub event: Event,
     /// Whether the event may be dropped for a client that is not writable.
     pub volatile: bool,
     /// The caller's idempotency key.
-    pub id: Option<String>,
+    pub idempotency_key: Option<String>,
     /// Whether to deliver only to this node's clients.
-    pub local: bool,
+    pub local_only: bool,
 }
 
 /// Delivery mode of an emit.
 #[derive(Clone, Debug)]
-pub(crate) enum Delivery {
+pub(crate) enum DeliveryMode {
     Live,
     Volatile,
-    /// Only the newest value per room is delivered; `stamp` orders the room's values on this node.
+    /// Delivers only the newest value of each room. `value_seq` orders the room's values on this
+    /// node.
     Conflated {
-        stamp: u64,
+        value_seq: u64,
         interval: Duration,
         /// Conflation key: in an outbox, a newer value replaces one with the same key.
-        key: u64,
+        conflation_key: u64,
     },
     /// A committed entry of a recoverable room.
     Recoverable {
         /// The entry's location in the log.
-        offset: Offset,
+        offset: LogOffset,
         /// The emit's id, if it was copied to many rooms. A socket gets only one of the copies.
-        copy_id: Option<Bytes>,
+        multi_room_emit_id: Option<Bytes>,
     },
-    /// Each member's acknowledgement is collected.
-    Acknowledged(Arc<AckRequest>),
+    /// Requests an acknowledgement from each recipient.
+    AckRequested(Arc<AckRequest>),
 }
 
 /// State shared by the shards that deliver an emit with acknowledgements.
 #[derive(Debug)]
 pub(crate) struct AckRequest {
     /// Packet id, identical for all recipients.
-    pub(crate) id: u64,
+    pub(crate) packet_id: u64,
     /// Channel on which shards report recipients and acknowledgements.
-    pub(crate) reports: mpsc::UnboundedSender<AckReport>,
+    pub(crate) report_tx: mpsc::UnboundedSender<AckReport>,
 }
 
 /// A shard's report to the collector of an `AckRequest`.
 #[derive(Debug)]
 pub(crate) enum AckReport {
     /// The shard sent the emit to these sockets.
-    Sent(Vec<Arc<str>>),
+    SentToSockets(Vec<Arc<str>>),
     /// A socket acknowledged.
-    Acked(ClientAck),
+    SocketAcked(ClientAck),
     /// A socket disconnected without acknowledging.
-    Disconnected(Arc<str>),
+    SocketDisconnected(Arc<str>),
 }
 
 /// A client's acknowledgement: socket id, JSON array of arguments, and attachments.
@@ -130,126 +131,136 @@ pub type ClientAck = (Arc<str>, String, Vec<Bytes>);
 
 /// An encoded emit, ready for delivery by shards.
 #[derive(Debug)]
-pub struct Emit {
-    pub(crate) namespace: NamespaceId,
+pub struct EncodedEmit {
+    pub(crate) namespace_id: NamespaceId,
     /// Never empty; `BROADCAST_ROOM` for a broadcast.
     pub(crate) rooms: Vec<Arc<str>>,
-    pub(crate) except: Vec<Arc<str>>,
-    pub(crate) body: EncodedEvent,
-    pub(crate) delivery: Delivery,
+    pub(crate) excluded_rooms: Vec<Arc<str>>,
+    pub(crate) encoded_event: EncodedEvent,
+    pub(crate) delivery_mode: DeliveryMode,
 }
 
 /// An event's frames, encoded once and shared by all recipients.
 #[derive(Debug)]
 pub(crate) struct EncodedEvent {
     /// When this node started delivering the event.
-    started_at: Instant,
-    template: EventTemplate,
-    plain_frames: Vec<Frame>,
-    /// Frames with a trailing `null`, present if the last argument is a string. A client with a
-    /// `pid` would otherwise take that string for its offset.
-    pid_frames: Option<Vec<Frame>>,
-    /// Frames with the single-slot cursor of a recoverable entry.
-    offset_frames: Option<Vec<Frame>>,
+    delivery_started_at: Instant,
+    frame_template: EventTemplate,
+    frames_without_recovery: Vec<Frame>,
+    /// Frames for clients that have a private session id (`pid`) for recovery. They add a trailing
+    /// `null`, and exist only if the last argument is a string, which such a client would otherwise
+    /// take for its offset.
+    frames_for_recovery_clients: Option<Vec<Frame>>,
+    /// Frames of a recoverable event whose last argument is the event's own log offset, encoded as
+    /// a cursor.
+    frames_with_log_offset: Option<Vec<Frame>>,
 }
 
 impl EncodedEvent {
     /// Encodes an event that requests no acknowledgement.
-    pub(crate) fn new(namespace: &str, event: &Event, offset: Option<Offset>) -> Self {
+    pub(crate) fn new(namespace: &str, event: &Event, offset: Option<LogOffset>) -> Self {
         let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
-        let template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
-        let pid_frames = template
-            .ends_in_string()
-            .then(|| template.frames(Some("null")));
-        let offset_frames =
-            offset.map(|offset| template.frames(Some(&cursor_arg(&offset.encode()))));
+        let frame_template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
+        let frames_for_recovery_clients = frame_template
+            .last_arg_is_string()
+            .then(|| frame_template.build_frames(Some("null")));
+        let frames_with_log_offset = offset.map(|offset| {
+            frame_template.build_frames(Some(&cursor_as_json_string(&offset.encode())))
+        });
         Self {
-            started_at: Instant::now(),
-            plain_frames: template.frames(None),
-            pid_frames,
-            offset_frames,
-            template,
+            delivery_started_at: Instant::now(),
+            frames_without_recovery: frame_template.build_frames(None),
+            frames_for_recovery_clients,
+            frames_with_log_offset,
+            frame_template,
         }
     }
 
     /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
     /// argument, so it cannot mistake a string for an offset.
-    pub(crate) fn with_ack(namespace: &str, event: &Event, id: u64) -> Self {
+    pub(crate) fn with_ack_request(namespace: &str, event: &Event, id: u64) -> Self {
         let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
         let (name, attachments) = (&event.name, &event.attachments);
-        let template = EventTemplate::with_id(namespace, Some(id), name, &args, attachments);
+        let frame_template =
+            EventTemplate::with_ack_id(namespace, Some(id), name, &args, attachments);
         Self {
-            started_at: Instant::now(),
-            plain_frames: template.frames(None),
-            template,
-            pid_frames: None,
-            offset_frames: None,
+            delivery_started_at: Instant::now(),
+            frames_without_recovery: frame_template.build_frames(None),
+            frame_template,
+            frames_for_recovery_clients: None,
+            frames_with_log_offset: None,
         }
     }
 
     /// Returns whether these frames encode `event`.
-    pub(crate) fn encodes(&self, event: &Event) -> bool {
-        self.event().to_bytes() == event.to_bytes()
+    pub(crate) fn is_encoding_of(&self, event: &Event) -> bool {
+        self.to_event().to_bytes() == event.to_bytes()
     }
 
     /// Reconstructs the event, for sending to a peer.
-    pub(crate) fn event(&self) -> Event {
-        let (name, args) = self.template.event();
+    pub(crate) fn to_event(&self) -> Event {
+        let (name, args) = self.frame_template.decode_name_and_args();
         Event {
             name,
             args,
-            attachments: self.template.attachments().collect(),
+            attachments: self.frame_template.attachments().collect(),
         }
     }
 
     /// Returns when this node started delivering the event; for a recoverable event, that is after
     /// its commit.
-    pub(crate) fn started_at(&self) -> Instant {
-        self.started_at
+    pub(crate) fn delivery_started_at(&self) -> Instant {
+        self.delivery_started_at
     }
 
-    /// Returns the frames for a client without a `pid`.
-    pub(crate) fn plain_frames(&self) -> &[Frame] {
-        &self.plain_frames
+    /// Returns the frames for a client that has no private session id (`pid`) for recovery.
+    pub(crate) fn frames_without_recovery(&self) -> &[Frame] {
+        &self.frames_without_recovery
     }
 
-    /// Returns the frames of a live event for a client with a `pid`.
-    pub(crate) fn pid_frames(&self) -> &[Frame] {
-        self.pid_frames.as_deref().unwrap_or(&self.plain_frames)
+    /// Returns the frames of a live event for a client that has a private session id (`pid`) for
+    /// recovery.
+    pub(crate) fn frames_for_recovery_clients(&self) -> &[Frame] {
+        self.frames_for_recovery_clients
+            .as_deref()
+            .unwrap_or(&self.frames_without_recovery)
     }
 
-    /// Returns whether clients with a `pid` need different frames.
-    pub(crate) fn has_distinct_pid_frames(&self) -> bool {
-        self.pid_frames.is_some()
+    /// Returns whether clients with a private session id (`pid`) need different frames than other
+    /// clients.
+    pub(crate) fn has_distinct_recovery_frames(&self) -> bool {
+        self.frames_for_recovery_clients.is_some()
     }
 
-    /// Returns the frames whose cursor is exactly this entry's offset.
-    pub(crate) fn offset_frames(&self) -> Option<&[Frame]> {
-        self.offset_frames.as_deref()
+    /// Returns the frames of a recoverable event whose cursor is exactly the event's own log
+    /// offset.
+    pub(crate) fn frames_with_log_offset(&self) -> Option<&[Frame]> {
+        self.frames_with_log_offset.as_deref()
     }
 
     /// Encodes frames that end in `cursor`.
     pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
-        self.template.frames(Some(&cursor_arg(&cursor.encode())))
+        self.frame_template
+            .build_frames(Some(&cursor_as_json_string(&cursor.encode())))
     }
 }
 
 /// Quotes an encoded cursor as a JSON string. It never needs escaping.
-fn cursor_arg(cursor: &str) -> String {
+fn cursor_as_json_string(cursor: &str) -> String {
     format!("\"{cursor}\"")
 }
 
 /// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.
-pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
+pub(crate) fn unique_rooms_or_broadcast(rooms: &[String]) -> Vec<Arc<str>> {
     if rooms.is_empty() {
         return vec![Arc::from(BROADCAST_ROOM)];
     }
     /// Up to this many rooms, a linear search is faster than hashing.
-    const MAX_LINEAR_SEARCH: usize = 16;
+    const MAX_LINEAR_SEARCH_ROOMS: usize = 16;
     let mut names: Vec<Arc<str>> = Vec::with_capacity(rooms.len());
     let mut seen = HashSet::new();
     for room in rooms {
-        let is_new = match rooms.len() <= MAX_LINEAR_SEARCH {
+        let is_new = match rooms.len() <= MAX_LINEAR_SEARCH_ROOMS {
             true => !names.iter().any(|name| **name == **room),
             false => seen.insert(room),
         };
@@ -276,33 +287,33 @@ impl Event {
 }
 
 #[cfg(test)]
-impl Emit {
+impl EncodedEmit {
     /// Creates an emit to one room of the main namespace.
-    pub(crate) fn for_test(event: &Event, room: &str, delivery: Delivery) -> Self {
+    pub(crate) fn for_test(event: &Event, room: &str, delivery_mode: DeliveryMode) -> Self {
         Self {
-            namespace: 0,
+            namespace_id: 0,
             rooms: vec![room.into()],
-            except: Vec::new(),
-            body: EncodedEvent::new("/", event, None),
-            delivery,
+            excluded_rooms: Vec::new(),
+            encoded_event: EncodedEvent::new("/", event, None),
+            delivery_mode,
         }
     }
 }
 
 /// Format version of a serialized event.
-const STORED_VERSION: u8 = 1;
+const STORED_FORMAT_VERSION: u8 = 1;
 
 impl Event {
     /// Serializes the event for the log: a version byte, then name, arguments and attachments as
     /// lists. Each list has a count and each item a length (32 bits, big-endian).
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(self.stored_len());
+        let mut bytes = Vec::with_capacity(self.serialized_len());
         self.write_to(&mut bytes);
         bytes.into()
     }
 
     /// Returns the length of the output of `to_bytes`.
-    pub(crate) fn stored_len(&self) -> usize {
+    pub(crate) fn serialized_len(&self) -> usize {
         let args = self.args.iter().map(|arg| arg.get().len());
         let parts = args.chain(self.attachments.iter().map(Bytes::len));
         // Version, three counts, and each item with its length prefix.
@@ -311,7 +322,7 @@ impl Event {
 
     /// Appends the serialized event to `bytes`.
     pub(crate) fn write_to(&self, bytes: &mut impl BufMut) {
-        bytes.put_u8(STORED_VERSION);
+        bytes.put_u8(STORED_FORMAT_VERSION);
         bytes.put_list(std::iter::once(&self.name));
         bytes.put_list(self.args.iter().map(|arg| arg.get()));
         bytes.put_list(self.attachments.iter());
@@ -321,7 +332,7 @@ impl Event {
     /// version.
     pub(crate) fn from_bytes(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
-        if rest.try_get_u8() != Ok(STORED_VERSION) {
+        if rest.try_get_u8() != Ok(STORED_FORMAT_VERSION) {
             return None;
         }
         // The name is a list of one.
@@ -330,7 +341,7 @@ impl Event {
         Some(Self {
             name: rest.take_string::<u32>()?,
             args: rest.take_list(arg)?,
-            attachments: rest.take_list(Bytes::take_prefixed::<u32>)?,
+            attachments: rest.take_list(Bytes::take_length_prefixed::<u32>)?,
         })
     }
 }
@@ -366,7 +377,7 @@ pub fn inline_attachments(
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
@@ -376,7 +387,7 @@ mod tests {
             let rooms: Vec<String> = (0..count)
                 .map(|n| format!("r{}", n % (count - 1)))
                 .collect();
-            let names = room_names(&rooms);
+            let names = unique_rooms_or_broadcast(&rooms);
             assert!(
                 names
                     .iter()
@@ -387,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_placeholder_is_inlined_up_to_a_limit() {
+    fn repeated_attachment_is_inlined_up_to_a_size_limit() {
         let arg = || RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap();
         let args = inline_attachments([arg(), arg()], &[Bytes::from_static(b"one")]);
         assert!(args.iter().all(|arg| arg.get() == r#"{"base64":"b25l"}"#));
@@ -412,7 +423,7 @@ mod tests {
                     .collect(),
                 attachments: attachments.into_iter().map(Bytes::from).collect(),
             };
-            assert_eq!(event.to_bytes().len(), event.stored_len());
+            assert_eq!(event.to_bytes().len(), event.serialized_len());
             let back = Event::from_bytes(&event.to_bytes()).unwrap();
             prop_assert_eq!(format!("{event:?}"), format!("{back:?}"));
         }
@@ -428,13 +439,13 @@ mod tests {
             args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
             let event = Event { name, args, attachments: vec![attachment.into()] };
             let body = EncodedEvent::new("/x", &event, None);
-            prop_assert_eq!(format!("{:?}", body.event()), format!("{event:?}"));
+            prop_assert_eq!(format!("{:?}", body.to_event()), format!("{event:?}"));
         }
 
         /// Repeated placeholders must not amplify a small input.
         #[test]
         fn inlining_memory_is_bounded(
-            text in tidings_test_support::json(&["_placeholder", "num"]),
+            text in tidings_test_support::json_text_strategy(&["_placeholder", "num"]),
             count in 0..3000_usize,
             attachment in proptest::collection::vec(any::<u8>(), 0..3000),
         ) {
@@ -454,7 +465,7 @@ mod tests {
 
         #[test]
         fn decode_memory_is_bounded(
-            bytes in mutated(proptest::collection::vec(any::<i64>(), 0..9).prop_map(|args| {
+            bytes in with_random_mutations(proptest::collection::vec(any::<i64>(), 0..9).prop_map(|args| {
                 let args = args.iter().map(|arg| serde_json::value::to_raw_value(arg).unwrap());
                 let attachments = vec![Bytes::new(); 3];
                 let event = Event { name: "e".into(), args: args.collect(), attachments };

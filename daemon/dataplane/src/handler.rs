@@ -1,10 +1,10 @@
-//! The [`Handler`] trait, through which the application authorizes clients and handles their
-//! events.
+//! The [`ApplicationHandler`] trait, through which the application authorizes clients and handles
+//! their events.
 //!
-//! [`Handler::connect`] runs on the control plane and may wait. The other methods run on a shard's
-//! thread between two packets: they must return at once and leave slow work to `Effect::Spawn`.
-//! Their effects are applied after they return. If they panic, no effect is applied and the
-//! connection is closed.
+//! [`ApplicationHandler::authorize_connect`] runs on the control plane and may wait. The other
+//! methods run on a shard's thread between two packets: they must return at once and leave slow
+//! work to `Effect::SpawnTask`. Their effects are applied after they return. If they panic, no
+//! effect is applied and the connection is closed.
 
 use std::{future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
@@ -27,67 +27,75 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// Properties of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceRules {
-    /// Whether the namespace has recoverable rooms, so that its clients get a `pid`.
-    pub recoverable: bool,
+    /// Whether the namespace has recoverable rooms, so that its clients get a private session id
+    /// (`pid`) to recover with.
+    pub has_recoverable_rooms: bool,
     /// Whether the namespace is configured by name. Dynamic namespaces are removed with their last
     /// socket.
-    pub is_static: bool,
+    pub is_configured_by_name: bool,
 }
 
 /// Application logic for clients: admission, room classes and events.
-pub trait Handler: Send + Sync + 'static {
+pub trait ApplicationHandler: Send + Sync + 'static {
     /// Returns the properties of a namespace, or `None` if it does not exist.
-    fn namespace(&self, name: &str) -> Option<NamespaceRules>;
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules>;
 
     /// Returns the delivery guarantee of a room.
-    fn class(&self, namespace: &str, room: &str) -> RoomClass;
+    fn room_class(&self, namespace: &str, room: &str) -> RoomClass;
 
     /// Returns whether a room's members are notified when users join and leave.
-    fn has_presence(&self, _namespace: &str, _room: &str) -> bool {
+    fn is_presence_enabled(&self, _namespace: &str, _room: &str) -> bool {
         false
     }
 
     /// Authenticates a client and decides whether it may join a namespace.
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>>;
+    fn authorize_connect(
+        &self,
+        request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>>;
 
-    /// Synchronous fast path for [`Handler::connect`], run on the shard's thread. Returns `None` if
-    /// the decision needs to wait, in which case `connect` is called.
-    fn connect_now(&self, _request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
+    /// Synchronous fast path for [`ApplicationHandler::authorize_connect`], run on the shard's
+    /// thread. Returns `None` if the decision needs to wait, in which case `connect` is called.
+    fn try_authorize_connect(
+        &self,
+        _request: &ConnectRequest,
+    ) -> Option<Result<AdmittedClient, ConnectError>> {
         None
     }
 
     /// Returns whether each client of a namespace needs external approval before it is admitted.
-    fn requires_approval(&self, _namespace: &str) -> bool {
+    fn requires_connect_approval(&self, _namespace: &str) -> bool {
         false
     }
 
-    /// Called when a new or recovering client needs approval. The client waits for `Effect::Admit`,
-    /// `Effect::Reject` or `Effect::Defer`.
-    fn approval_requested(&self, _socket: &mut SocketContext<'_>) {}
+    /// Called when a new or recovering client needs approval. The client waits for
+    /// `Effect::AdmitClient`, `Effect::RejectClient` or `Effect::CloseForRetry`.
+    fn on_connect_approval_requested(&self, _socket: &mut SocketContext<'_>) {}
 
     /// Called when a client has joined a namespace. The CONNECT reply precedes any effects
     /// requested here.
-    fn connected(&self, _socket: &mut SocketContext<'_>) {}
+    fn on_connected(&self, _socket: &mut SocketContext<'_>) {}
 
     /// Called when a client emits an event.
-    fn event(&self, socket: &mut SocketContext<'_>, event: ClientEvent<'_>);
+    fn on_client_event(&self, socket: &mut SocketContext<'_>, event: ClientEvent<'_>);
 
-    /// Called when a socket disconnects, if `approval_requested` or `connected` was called for it.
-    fn disconnected(&self, _socket: &SocketView<'_>, _reason: Reason) {}
+    /// Called when a socket disconnects, if `on_connect_approval_requested` or `connected` was
+    /// called for it.
+    fn on_disconnected(&self, _socket: &SocketView<'_>, _reason: Reason) {}
 
     /// Called for an event that a handler on another node sent to all handlers. Returns an optional
     /// JSON reply.
-    fn server_event(&self, _event: &str, _args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
+    fn on_event_from_peer(&self, _event: &str, _args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
         None
     }
 
     /// Called for a message on the raw Engine.IO endpoint. Returns an optional reply.
-    fn raw(&self, _message: RawMessage) -> Option<RawMessage> {
+    fn on_raw_engine_io_message(&self, _message: RawMessage) -> Option<RawMessage> {
         None
     }
 
     /// Returns whether a linked server admits the clients of a namespace and handles their events.
-    fn is_linked(&self, _namespace: &str) -> bool {
+    fn is_namespace_linked(&self, _namespace: &str) -> bool {
         false
     }
 
@@ -98,13 +106,13 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Called when a server links. Returns `true` if the handler hands its own namespaces over to
     /// linked servers as a result.
-    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
+    fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Returns whether [`Handler::event`] handles an event in a linked namespace. All other events
-    /// go to the linked server.
-    fn handles_event(&self, _namespace: &str, _event: &str) -> bool {
+    /// Returns whether [`ApplicationHandler::on_client_event`] handles an event in a linked
+    /// namespace. All other events go to the linked server.
+    fn intercepts_linked_event(&self, _namespace: &str, _event: &str) -> bool {
         false
     }
 
@@ -113,8 +121,8 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether to retain CONNECT payloads for [`SocketView::auth`].
-    fn keeps_auth(&self) -> bool {
+    /// Returns whether to retain CONNECT payloads for [`SocketView::auth_payload`].
+    fn keeps_auth_payload(&self) -> bool {
         self.keeps_handshake()
     }
 }
@@ -131,15 +139,16 @@ pub struct Handshake {
     /// close reason.
     #[serde(default)]
     #[serde(rename = "hears_why")]
-    pub reads_close_frame: bool,
+    pub reconnects_after_close_frame: bool,
     /// Whether the client library accepts any number of packets in one poll response.
     #[serde(default)]
     #[serde(rename = "reads_all")]
-    pub accepts_unlimited_packets: bool,
+    pub accepts_unlimited_poll_packets: bool,
     /// The request's `Cookie` headers.
     pub cookie: Option<String>,
     /// Whether the client accepts recovery; `?recovery=0` opts out.
-    pub recovery: bool,
+    #[serde(rename = "recovery")]
+    pub accepts_recovery: bool,
     /// Path and query of the request, retained only if the handler needs them.
     pub url: Option<String>,
     /// Request headers, retained only if the handler needs them.
@@ -152,22 +161,22 @@ pub struct ConnectRequest {
     /// Namespace name.
     pub namespace: Arc<str>,
     /// The CONNECT payload: a JSON object.
-    pub auth: Option<Box<RawValue>>,
+    pub auth_payload: Option<Box<RawValue>>,
     /// The connection's handshake.
     pub handshake: Arc<Handshake>,
 }
 
 /// The identity and initial rooms of an accepted client.
 #[derive(Clone, Debug, Default)]
-pub struct Admission {
+pub struct AdmittedClient {
     /// The user, or `None` for an anonymous client.
     pub user: Option<Arc<str>>,
     /// The login session. The socket is disconnected when it ends.
-    pub session: Option<Arc<str>>,
+    pub session_id: Option<Arc<str>>,
     /// Expiry of the session, in Unix milliseconds.
-    pub expires_ms: Option<u64>,
+    pub session_expires_at_ms: Option<u64>,
     /// Rooms to join immediately.
-    pub rooms: Vec<Arc<str>>,
+    pub initial_rooms: Vec<Arc<str>>,
 }
 
 /// The reason why a client was not admitted.
@@ -192,7 +201,7 @@ pub struct ClientEvent<'a> {
     /// Binary attachments.
     pub attachments: &'a [Bytes],
     /// Packet id, if the client requests an acknowledgement.
-    pub ack: Option<u64>,
+    pub ack_id: Option<u64>,
 }
 
 /// Read-only view of a socket.
@@ -205,15 +214,15 @@ pub struct SocketView<'a> {
     /// The authenticated user, if any.
     pub user: Option<&'a Arc<str>>,
     /// The login session, if any.
-    pub session: Option<&'a Arc<str>>,
+    pub session_id: Option<&'a Arc<str>>,
     /// Whether the socket was recovered and gets the events that it missed.
-    pub recovered: bool,
+    pub was_recovered: bool,
     /// The CONNECT payload, if the handler retains it.
-    pub auth: Option<&'a RawValue>,
+    pub auth_payload: Option<&'a RawValue>,
     /// The connection's handshake.
     pub handshake: &'a Arc<Handshake>,
     /// Engine.IO session id.
-    pub connection: &'a Arc<str>,
+    pub connection_id: &'a Arc<str>,
     /// The connection's current transport.
     pub transport: Transport,
 }
@@ -243,7 +252,7 @@ impl EffectSender {
 /// An action that a handler asks the shard to perform.
 pub enum Effect {
     /// Sends an event to this socket.
-    Emit(Event),
+    EmitToSocket(Event),
     /// Acknowledges an event. Delayed until preceding room changes are committed.
     Ack {
         /// Packet id.
@@ -254,41 +263,41 @@ pub enum Effect {
         attachments: Vec<Bytes>,
     },
     /// Adds the socket to a room.
-    Join(Arc<str>),
+    JoinRoom(Arc<str>),
     /// Removes the socket from a room.
-    Leave(Arc<str>),
+    LeaveRoom(Arc<str>),
     /// Disconnects the socket from its namespace.
     Disconnect {
         /// Whether to close the whole connection too.
-        close: bool,
+        close_connection: bool,
     },
     /// Admits a client that awaits approval.
-    Admit,
+    AdmitClient,
     /// Permanently rejects a client that awaits approval.
-    Reject {
+    RejectClient {
         /// Human-readable message.
         message: String,
         /// The packet's `data` field, as JSON.
         data: Box<RawValue>,
     },
     /// Closes the connection of a client that awaits approval, so that it retries.
-    Defer,
+    CloseForRetry,
     /// Calls the function with an `EffectSender` for this socket.
-    WithSender(Box<dyn FnOnce(EffectSender) + Send>),
+    ProvideEffectSender(Box<dyn FnOnce(EffectSender) + Send>),
     /// Emits to rooms through the hub.
     Broadcast(EmitRequest),
     /// Runs a future on the control plane, then applies the effects that it returns.
-    Spawn(BoxFuture<Vec<Effect>>),
+    SpawnTask(BoxFuture<Vec<Effect>>),
     /// Runs a callback on the shard with the socket's current state, as for an event.
-    Callback(SocketCallback),
-    /// Like `Spawn`, but starts only once preceding joins are committed and known to peers. Emits
-    /// to `rooms` are buffered from now until the effects are applied, so the client sees the
-    /// snapshot first.
-    Snapshot {
+    RunCallback(SocketCallback),
+    /// Runs a future that reads a snapshot for the socket, once preceding joins are committed and
+    /// known to peers, and applies the effects that it returns. Emits to `buffered_rooms` are held
+    /// back from now until then, so the client sees the snapshot first.
+    ReadAndSendSnapshot {
         /// Rooms whose emits are buffered.
-        rooms: Vec<Arc<str>>,
+        buffered_rooms: Vec<Arc<str>>,
         /// The future that reads the snapshot.
-        work: BoxFuture<Vec<Effect>>,
+        read_snapshot: BoxFuture<Vec<Effect>>,
     },
 }
 
@@ -299,18 +308,18 @@ pub struct SocketContext<'a> {
     /// Rooms that the socket is in.
     pub rooms: &'a [Arc<str>],
     /// Effects requested so far.
-    pub effects: &'a mut Vec<Effect>,
+    pub requested_effects: &'a mut Vec<Effect>,
 }
 
 impl SocketContext<'_> {
     /// Sends an event to this socket.
     pub fn emit(&mut self, event: Event) {
-        self.effects.push(Effect::Emit(event));
+        self.requested_effects.push(Effect::EmitToSocket(event));
     }
 
     /// Acknowledges an event with one argument.
     pub fn ack(&mut self, id: u64, arg: Box<RawValue>) {
-        self.effects.push(Effect::Ack {
+        self.requested_effects.push(Effect::Ack {
             id,
             args: vec![arg],
             attachments: Vec::new(),
@@ -319,6 +328,6 @@ impl SocketContext<'_> {
 
     /// Requests an arbitrary effect.
     pub fn push_effect(&mut self, effect: Effect) {
-        self.effects.push(effect);
+        self.requested_effects.push(effect);
     }
 }

@@ -19,20 +19,20 @@ use std::{
 
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use crate::{
-    cursor::slot::{Offset, SlotNo},
+    cursor::slot::{LogOffset, SlotNo},
     event::{
-        ClientAck, Delivery, Emit, EmitRequest, EncodedEvent, Event, InvalidRoomName, NamespaceId,
-        RoomClass, RoomName, room_names,
+        ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent, Event, InvalidRoomName,
+        NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
-    room_index::{NO_NAMESPACE, RoomIndex},
+    room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{
         command::{Command, ShardHandle},
         context::DataPlane,
         metrics::ShardMetrics,
     },
 };
-use ack_ids::AckIds;
+use ack_ids::AckIdGenerator;
 pub use local_node::LocalNode;
 
 /// The result of an accepted emit.
@@ -41,16 +41,16 @@ pub struct EmitReceipt {
     /// The caller's idempotency key, or a generated one.
     pub id: String,
     /// Commit details, if the emit went to recoverable rooms.
-    pub history: Option<CommitInfo>,
+    pub commit_info: Option<CommitInfo>,
 }
 
 /// Details of an emit's commit to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitInfo {
     /// The entry's offset, if the only target was one recoverable room.
-    pub offset: Option<Offset>,
+    pub offset: Option<LogOffset>,
     /// Number of nodes that store the entry; the minimum over all rooms.
-    pub copies: u8,
+    pub replica_count: u8,
     /// Whether the entry is in an epoch that a quorum has stored. If not, it may be lost, and
     /// recovering clients are then notified.
     pub quorum_committed: bool,
@@ -61,25 +61,25 @@ pub struct CommitInfo {
 pub enum EmitError {
     /// The namespace does not exist.
     #[error("there is no namespace {0:?}")]
-    Namespace(String),
+    UnknownNamespace(String),
     /// A room name is invalid.
     #[error(transparent)]
-    Room(#[from] InvalidRoomName),
+    InvalidRoomName(#[from] InvalidRoomName),
     /// The event name is reserved, empty or too long.
     #[error("the event name {0:?} is reserved or not 1 to {MAX_EVENT_NAME_BYTES} bytes long")]
-    EventName(String),
+    InvalidEventName(String),
     /// The event is too large for the log.
     #[error("{0}")]
-    TooLong(String),
+    EventTooLarge(String),
     /// The commit to the log failed. Other rooms of the same emit may have received the event.
     #[error("failed to commit the event to the history: {0}")]
-    History(String),
+    CommitFailed(String),
     /// The node is shutting down.
     #[error("this node is shutting down")]
-    Draining,
+    NodeDraining,
     /// The node has not yet learned its peers' interest in rooms.
     #[error("this node is joining its cluster")]
-    Joining,
+    NodeJoiningCluster,
 }
 
 /// Maximum length of an event name.
@@ -91,7 +91,7 @@ pub struct AckResponses {
     /// Acknowledgements in order of arrival.
     pub responses: Vec<ClientAck>,
     /// Sockets that received the emit but did not acknowledge it in time.
-    pub missing: Vec<Arc<str>>,
+    pub unacked_socket_ids: Vec<Arc<str>>,
 }
 
 /// Routes emits and queries to the shards of a node.
@@ -99,17 +99,18 @@ pub struct Hub {
     shards: Arc<[ShardHandle]>,
     room_index: Arc<RoomIndex>,
     /// Deduplicates retries of partly delivered emits.
-    dedup: dedup::EmitDedup,
-    /// Appends that are still in flight after a wait for them timed out.
-    overdue_appends: order::OverdueAppends,
-    watermarks: delivery_watermark::DeliveryWatermarks,
-    idle_gap: idle_gap::IdleGap,
+    emit_deduplicator: dedup::EmitDeduplicator,
+    /// Counts log appends that are still in flight although a later emit has timed out waiting for
+    /// them.
+    overdue_log_appends: order::OverdueAppendCounter,
+    delivery_watermarks: delivery_watermark::DeliveryWatermarks,
+    emit_pause_detector: idle_gap::EmitPauseDetector,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
-    ack_ids: AckIds,
+    ack_id_generator: AckIdGenerator,
     /// Number of emits accepted by this node, excluding those forwarded by peers.
-    pub emits: AtomicU64,
-    conflation_hasher: RandomState,
+    pub accepted_emit_count: AtomicU64,
+    conflation_key_hasher: RandomState,
 }
 
 impl Hub {
@@ -118,14 +119,14 @@ impl Hub {
         Self {
             shards,
             room_index,
-            dedup: dedup::EmitDedup::default(),
-            overdue_appends: order::OverdueAppends::default(),
-            watermarks: delivery_watermark::DeliveryWatermarks::default(),
-            idle_gap: idle_gap::IdleGap::new(Instant::now()),
+            emit_deduplicator: dedup::EmitDeduplicator::default(),
+            overdue_log_appends: order::OverdueAppendCounter::default(),
+            delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
+            emit_pause_detector: idle_gap::EmitPauseDetector::new(Instant::now()),
             commit_latency: Arc::default(),
-            ack_ids: AckIds::new(),
-            emits: AtomicU64::new(0),
-            conflation_hasher: RandomState::new(),
+            ack_id_generator: AckIdGenerator::new(),
+            accepted_emit_count: AtomicU64::new(0),
+            conflation_key_hasher: RandomState::new(),
         }
     }
 
@@ -136,63 +137,63 @@ impl Hub {
         plane: &DataPlane,
         request: EmitRequest,
     ) -> Result<EmitReceipt, EmitError> {
-        self.publish(plane, request).await?.committed().await
+        self.publish(plane, request).await?.wait_for_commit().await
     }
 
     /// Disconnects the members of a recoverable room whose feed may have a gap, so that they
     /// reconnect and recover.
-    pub(crate) async fn reset_room(&self, namespace: &str, room: &str) {
-        let Some(number) = self.room_index.namespaces.find(namespace) else {
+    pub(crate) async fn disconnect_room_members(&self, namespace: &str, room: &str) {
+        let Some(number) = self.room_index.namespaces.id_of(namespace) else {
             return;
         };
         let room: Arc<str> = room.into();
-        self.query_shards(move |state| state.reset_room(number, &room))
+        self.query_shards(move |state| state.disconnect_room_members(number, &room))
             .await;
     }
 
     /// Rewrites the recovery records in a slot after its owner has changed.
-    pub(crate) async fn rewrite_records(&self, slot: SlotNo) {
-        self.query_shards(move |state| state.rewrite_records(slot))
+    pub(crate) async fn rewrite_recovery_records(&self, slot: SlotNo) {
+        self.query_shards(move |state| state.rewrite_records_stored_in_slot(slot))
             .await;
     }
 
     /// Rewrites the recovery records with positions in `slot`, before those positions become too
     /// old to verify.
-    pub(crate) async fn renew_records(&self, slot: SlotNo) {
-        self.query_shards(move |state| state.renew_records(slot))
+    pub(crate) async fn renew_recovery_records(&self, slot: SlotNo) {
+        self.query_shards(move |state| state.rewrite_records_with_rooms_in_slot(slot))
             .await;
     }
 
     /// Wakes every shard to recheck what it is waiting for.
     pub(crate) fn wake_shards(&self) {
         for shard in self.shards.iter() {
-            shard.wake.notify_one();
+            shard.loop_waker.notify_one();
         }
     }
 
     /// Delivers a committed entry of a recoverable room to the `shards` in the bitmask.
-    pub(crate) async fn deliver_entry(
+    pub(crate) async fn deliver_log_entry(
         &self,
         shards: u64,
         target: RoomTarget,
         body: EncodedEvent,
-        delivery: Delivery,
+        delivery: DeliveryMode,
     ) {
-        self.send_to(shards, Arc::new(target.into_emit(body, delivery)))
+        self.send_to_shards(shards, Arc::new(target.into_encoded_emit(body, delivery)))
             .await;
     }
 
     async fn emit_conflated(&self, request: &EmitRequest, target: RoomTarget, interval: Duration) {
-        let (namespace, room) = (target.namespace, target.room.clone());
+        let (namespace, room) = (target.namespace_id, target.room.clone());
         let make =
-            self.conflated_emit_builder(target, &request.namespace, &request.event, interval);
+            self.make_conflated_emit_factory(target, &request.namespace, &request.event, interval);
         let emit = self.room_index.latest_values.put(namespace, &room, make);
-        let mask = self.shard_mask(namespace, &emit.rooms);
-        self.send_to(mask, emit).await;
+        let mask = self.shard_mask_for_rooms(namespace, &emit.rooms);
+        self.send_to_shards(mask, emit).await;
     }
 
     /// Delivers a peer's latest value of a conflated room, unless this node has a newer one.
-    pub(crate) async fn apply_peer_value(
+    pub(crate) async fn apply_peer_latest_value(
         &self,
         plane: &DataPlane,
         namespace: &str,
@@ -200,104 +201,117 @@ impl Hub {
         event: &Event,
         at: Instant,
     ) {
-        let RoomClass::Conflated(interval) = plane.handler.class(namespace, &room) else {
+        let RoomClass::Conflated(interval) = plane.client_handler.room_class(namespace, &room)
+        else {
             return;
         };
-        let Some(number) = self.room_index.namespaces.find(namespace) else {
+        let Some(number) = self.room_index.namespaces.id_of(namespace) else {
             return;
         };
         let target = RoomTarget {
-            namespace: number,
+            namespace_id: number,
             room: room.clone(),
-            except: Vec::new(),
+            excluded_rooms: Vec::new(),
         };
-        let make = self.conflated_emit_builder(target, namespace, event, interval);
+        let make = self.make_conflated_emit_factory(target, namespace, event, interval);
         if let Some(emit) = self
             .room_index
             .latest_values
             .put_if_newer(number, &room, event, at, make)
         {
-            let mask = self.shard_mask(number, &emit.rooms);
-            self.send_to(mask, emit).await;
+            let mask = self.shard_mask_for_rooms(number, &emit.rooms);
+            self.send_to_shards(mask, emit).await;
         }
     }
 
-    /// Returns a closure that builds a conflated emit from its stamp.
-    fn conflated_emit_builder(
+    /// Returns a closure that builds a conflated emit from the sequence number that orders the
+    /// room's values.
+    fn make_conflated_emit_factory(
         &self,
         target: RoomTarget,
         namespace: &str,
         event: &Event,
         interval: Duration,
-    ) -> impl FnOnce(u64) -> Emit + use<> {
+    ) -> impl FnOnce(u64) -> EncodedEmit + use<> {
         let body = EncodedEvent::new(namespace, event, None);
         // Conflation key for outboxes.
-        let key = self
-            .conflation_hasher
-            .hash_one((target.namespace, &*target.room, &event.name));
-        move |stamp| {
-            let delivery = Delivery::Conflated {
-                stamp,
+        let conflation_key =
+            self.conflation_key_hasher
+                .hash_one((target.namespace_id, &*target.room, &event.name));
+        move |value_seq| {
+            let delivery = DeliveryMode::Conflated {
+                value_seq,
                 interval,
-                key,
+                conflation_key,
             };
-            target.into_emit(body, delivery)
+            target.into_encoded_emit(body, delivery)
         }
     }
 
-    fn classify_rooms(&self, plane: &DataPlane, request: &EmitRequest) -> RoomsByClass {
+    fn group_rooms_by_delivery_class(
+        &self,
+        plane: &DataPlane,
+        request: &EmitRequest,
+    ) -> RoomsByDeliveryClass {
         // Volatile, node-local and forwarded emits bypass the log.
-        let skips_history = request.volatile || request.local;
-        let mut rooms = RoomsByClass::default();
-        for room in room_names(&request.rooms) {
-            match plane.handler.class(&request.namespace, &room) {
-                RoomClass::Recoverable if !skips_history => rooms.recoverable.push(room),
-                RoomClass::Live | RoomClass::Recoverable => rooms.live.push(room),
-                RoomClass::Conflated(interval) => rooms.conflated.push((room, interval)),
+        let skips_history = request.volatile || request.local_only;
+        let mut rooms = RoomsByDeliveryClass::default();
+        for room in unique_rooms_or_broadcast(&request.rooms) {
+            match plane.client_handler.room_class(&request.namespace, &room) {
+                RoomClass::Recoverable if !skips_history => rooms.recoverable_rooms.push(room),
+                RoomClass::Live | RoomClass::Recoverable => rooms.live_rooms.push(room),
+                RoomClass::Conflated(interval) => rooms.conflated_rooms.push((room, interval)),
             }
         }
         rooms
     }
 
-    fn validate(&self, plane: &DataPlane, request: &EmitRequest) -> Result<NamespaceId, EmitError> {
+    fn validate_emit(
+        &self,
+        plane: &DataPlane,
+        request: &EmitRequest,
+    ) -> Result<NamespaceId, EmitError> {
         if plane.is_closed() {
-            return Err(EmitError::Draining);
+            return Err(EmitError::NodeDraining);
         }
-        if !request.local && plane.peers.is_joining() {
-            return Err(EmitError::Joining);
+        if !request.local_only && plane.peers.is_joining_cluster() {
+            return Err(EmitError::NodeJoiningCluster);
         }
-        let unknown = || EmitError::Namespace(request.namespace.clone());
+        let unknown = || EmitError::UnknownNamespace(request.namespace.clone());
         let name = &request.namespace;
-        let rules = plane.handler.namespace(name).ok_or_else(unknown)?;
+        let rules = plane
+            .client_handler
+            .namespace_rules(name)
+            .ok_or_else(unknown)?;
         let known = &self.room_index.namespaces;
-        let namespace = match rules.is_static {
-            true => known.intern(name).ok_or_else(unknown)?,
-            false => known.find(name).unwrap_or(NO_NAMESPACE),
+        let namespace = match rules.is_configured_by_name {
+            true => known.get_or_create_id(name).ok_or_else(unknown)?,
+            false => known.id_of(name).unwrap_or(UNKNOWN_NAMESPACE_ID),
         };
-        for room in request.rooms.iter().chain(&request.except) {
-            RoomName::check(room)?;
+        for room in request.rooms.iter().chain(&request.excluded_rooms) {
+            RoomName::validate(room)?;
         }
         let name = &request.event.name;
-        let reserved = crate::protocol::socket::RESERVED_NAMES.contains(&name.as_str());
+        let reserved = crate::protocol::socket::RESERVED_EVENT_NAMES.contains(&name.as_str());
         if reserved || name.is_empty() || name.len() > MAX_EVENT_NAME_BYTES {
-            return Err(EmitError::EventName(name.chars().take(64).collect()));
+            return Err(EmitError::InvalidEventName(name.chars().take(64).collect()));
         }
         Ok(namespace)
     }
 
     /// Returns the bitmask of shards with members in any of `rooms`. An unknown name that looks
     /// like a socket id selects all shards.
-    pub(crate) fn shard_mask(&self, namespace: NamespaceId, rooms: &[Arc<str>]) -> u64 {
+    pub(crate) fn shard_mask_for_rooms(&self, namespace: NamespaceId, rooms: &[Arc<str>]) -> u64 {
         let every = u64::MAX >> (64 - self.shards.len());
         // Include shards with pending joins: a linked server may join a socket to a room and emit
         // to it right away.
         let joining = self.shards.iter().enumerate();
         let joining = joining.fold(0, |mask, (index, shard)| {
-            mask | u64::from(shard.metrics.has_pending_joins()) << index
+            mask | u64::from(shard.metrics.has_pending_room_joins()) << index
         });
         rooms.iter().fold(joining, |mask, room| {
-            mask | match self.room_index.registry.shards(namespace, room) {
-                0 if crate::ids::socket_node_tag(room).is_some() => every,
+            mask | match self.room_index.shards_by_room.shard_mask(namespace, room) {
+                0 if crate::ids::node_name_hash_of_socket_id(room).is_some() => every,
                 found => found,
             }
         })
@@ -308,22 +322,24 @@ impl Hub {
     ///
     /// Fast path: after an idle gap, an emit for one parked shard may be delivered inline on this
     /// thread.
-    async fn send_to(&self, mask: u64, emit: Arc<Emit>) -> usize {
-        let try_inline =
-            self.idle_gap.record_emit(emit.body.started_at()) && mask.is_power_of_two();
+    async fn send_to_shards(&self, mask: u64, emit: Arc<EncodedEmit>) -> usize {
+        let try_inline = self
+            .emit_pause_detector
+            .record_emit(emit.encoded_event.delivery_started_at())
+            && mask.is_power_of_two();
         let mut dedup = 0;
         for (index, shard) in self.shards.iter().enumerate() {
             if mask & (1 << index) == 0 {
                 continue;
             }
             // All recoverable rooms share one feed, which must not stall on one room's clients.
-            if !matches!(emit.delivery, Delivery::Recoverable { .. }) {
+            if !matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) {
                 wait_for_lagging_shard(&shard.metrics).await;
             }
-            if try_inline && shard.parked_state.try_deliver(&emit) {
+            if try_inline && shard.state_while_parked.try_deliver_inline(&emit) {
                 return 1;
             }
-            let emit = Command::Emit(emit.clone());
+            let emit = Command::DeliverEmit(emit.clone());
             dedup += usize::from(shard.mailbox.send(emit).await.is_ok());
         }
         dedup
@@ -336,45 +352,49 @@ async fn wait_for_lagging_shard(metrics: &ShardMetrics) {
     const MAX_BACKPRESSURE_WAIT: Duration = Duration::from_millis(100);
     const POLL_INTERVAL: Duration = Duration::from_millis(2);
     let until = Instant::now() + MAX_BACKPRESSURE_WAIT;
-    while metrics.is_lagging() && Instant::now() < until {
+    while metrics.are_most_clients_lagging() && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// An emit's target rooms, grouped by `RoomClass`.
 #[derive(Default)]
-struct RoomsByClass {
-    /// Rooms that share a single delivery.
-    live: Vec<Arc<str>>,
-    /// Rooms that each get their own value, with their intervals.
-    conflated: Vec<(Arc<str>, Duration)>,
+struct RoomsByDeliveryClass {
+    /// Rooms with at-most-once delivery, which all share a single encoded emit.
+    live_rooms: Vec<Arc<str>>,
+    /// Conflated rooms, each with its minimum interval between values. Each room gets its own emit.
+    conflated_rooms: Vec<(Arc<str>, Duration)>,
     /// Rooms that each get their own log entry.
-    recoverable: Vec<Arc<str>>,
+    recoverable_rooms: Vec<Arc<str>>,
 }
 
 /// One target room of an emit, with its exclusions.
 #[derive(Clone, Debug)]
 pub(crate) struct RoomTarget {
-    pub(crate) namespace: NamespaceId,
+    pub(crate) namespace_id: NamespaceId,
     pub(crate) room: Arc<str>,
-    pub(crate) except: Vec<Arc<str>>,
+    pub(crate) excluded_rooms: Vec<Arc<str>>,
 }
 
 impl RoomTarget {
-    fn into_emit(self, body: EncodedEvent, delivery: Delivery) -> Emit {
-        Emit {
-            namespace: self.namespace,
+    fn into_encoded_emit(
+        self,
+        encoded_event: EncodedEvent,
+        delivery_mode: DeliveryMode,
+    ) -> EncodedEmit {
+        EncodedEmit {
+            namespace_id: self.namespace_id,
             rooms: vec![self.room],
-            except: self.except,
-            body,
-            delivery,
+            excluded_rooms: self.excluded_rooms,
+            encoded_event,
+            delivery_mode,
         }
     }
 }
 
-fn room_names_or_none(rooms: &[String]) -> Vec<Arc<str>> {
+fn unique_room_names(rooms: &[String]) -> Vec<Arc<str>> {
     match rooms {
         [] => Vec::new(),
-        rooms => room_names(rooms),
+        rooms => unique_rooms_or_broadcast(rooms),
     }
 }

@@ -1,10 +1,11 @@
 //! Rate limits on events, handshakes and logins, and the limit on subscriptions. They apply to the
 //! whole node and, through `sync`, to the whole cluster.
 //!
-//! [`Limits`] is a cheap handle for any thread. A check locks one stripe of one table for well
-//! under a microsecond, never across an await, and never touches the disk. [`Limits::take_changes`]
-//! returns changed windows for write-behind, and [`Limits::restore`] loads them. Subscriptions are
-//! not persisted, because they end with their sockets.
+//! [`RateLimiter`] is a cheap handle for any thread. A check locks one stripe of one table for well
+//! under a microsecond, never across an await, and never touches the disk.
+//! [`RateLimiter::take_changed_windows`] returns changed windows for write-behind, and
+//! [`RateLimiter::restore_windows`] loads them. Subscriptions are not persisted, because they end
+//! with their sockets.
 
 mod subscriptions;
 mod sync;
@@ -17,13 +18,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use subscriptions::SubscriptionCounts;
 pub use subscriptions::SubscriptionLimitError;
-use subscriptions::Subscriptions;
 pub use sync::{CountUpdate, SYNC_INTERVAL};
-use table::{AnyTable, Key, Table};
+use table::{ErasedWindowTable, SlidingWindowTable, TableKey};
 use tidings_storage::{CounterRow, Store, StoreError};
 use tokio::sync::Notify;
-use window::{HitResult, SlidingWindow};
+use window::{RateLimitDecision, SlidingWindow};
 
 /// Maximum length of a user name. Longer login names get no window of their own.
 const MAX_LOGIN_NAME_BYTES: usize = 512;
@@ -42,7 +43,7 @@ pub struct LimitRules {
     /// Login attempts per window for one user name.
     pub logins_per_user: u32,
     /// Rejected events per window that count as abuse, as a multiple of `events_per_user`.
-    pub abuse_windows: u32,
+    pub abuse_threshold_multiplier: u32,
 }
 
 /// A rate limit was reached; holds the time until a retry can succeed. The attempt was not counted.
@@ -70,9 +71,9 @@ tidings_common::named! {
         /// Subscriptions per user.
         Subscriptions = "subscriptions_per_user",
         /// Logins per address.
-        LoginsOfIp = "logins_per_minute_per_ip",
+        LoginsPerIp = "logins_per_minute_per_ip",
         /// Logins per user name.
-        LoginsOfUser = "logins_per_minute_per_user",
+        LoginsPerUser = "logins_per_minute_per_user",
         /// Connections per node.
         Connections = "connections",
     }
@@ -83,26 +84,27 @@ tidings_common::named! {
 
 /// The rate limiter of a node. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Limits(Arc<Inner>);
+pub struct RateLimiter(Arc<LimiterState>);
 
 #[derive(Debug)]
-struct Inner {
+struct LimiterState {
     rules: Reloadable<LimitRules>,
-    events: Table<Box<str>>,
+    event_windows_by_user: SlidingWindowTable<Box<str>>,
     /// Counts rejected events, to distinguish abuse from a merely busy client.
-    rejected_events: Table<Box<str>>,
-    handshakes: Table<IpPrefix>,
-    login_nets: Table<IpPrefix>,
-    login_names: Table<Box<str>>,
-    subscriptions: Subscriptions,
+    rejected_event_windows: SlidingWindowTable<Box<str>>,
+    handshake_windows_by_ip: SlidingWindowTable<IpPrefix>,
+    login_windows_by_ip: SlidingWindowTable<IpPrefix>,
+    login_windows_by_user: SlidingWindowTable<Box<str>>,
+    subscriptions: SubscriptionCounts,
     /// Whether counts are synced with peers.
     is_clustered: AtomicBool,
-    /// Notified when there are changes to sync.
-    unsynced: Arc<Notify>,
-    /// The last tick in which subscription counts were refreshed.
-    last_refresh_tick: AtomicU64,
+    /// Notified when there are count changes to send to peers.
+    sync_needed: Arc<Notify>,
+    /// Number of the last refresh interval in which subscription counts were marked for resending
+    /// to peers.
+    last_subscription_resend_tick: AtomicU64,
     /// Number of rejections, indexed like [`LimitKind::ALL`].
-    rejections: [AtomicU64; LimitKind::ALL.len()],
+    rejection_counts: [AtomicU64; LimitKind::ALL.len()],
 }
 
 /// The unit of per-address limits: an IPv4 address, or an IPv6 /64, which is what one household or
@@ -115,22 +117,22 @@ pub enum IpPrefix {
     V6([u8; 8]),
 }
 
-impl Limits {
+impl RateLimiter {
     /// Creates a limiter with all counts at zero.
     pub fn new(rules: LimitRules) -> Self {
-        let unsynced = Arc::new(Notify::new());
-        Self(Arc::new(Inner {
+        let sync_needed = Arc::new(Notify::new());
+        Self(Arc::new(LimiterState {
             rules: Reloadable::new(rules),
-            events: Table::new(b'e', &unsynced),
-            rejected_events: Table::new(b'r', &unsynced),
-            handshakes: Table::new(b'h', &unsynced),
-            login_nets: Table::new(b'i', &unsynced),
-            login_names: Table::new(b'u', &unsynced),
-            subscriptions: Subscriptions::new(&unsynced),
+            event_windows_by_user: SlidingWindowTable::new(b'e', &sync_needed),
+            rejected_event_windows: SlidingWindowTable::new(b'r', &sync_needed),
+            handshake_windows_by_ip: SlidingWindowTable::new(b'h', &sync_needed),
+            login_windows_by_ip: SlidingWindowTable::new(b'i', &sync_needed),
+            login_windows_by_user: SlidingWindowTable::new(b'u', &sync_needed),
+            subscriptions: SubscriptionCounts::new(&sync_needed),
             is_clustered: AtomicBool::new(false),
-            unsynced,
-            last_refresh_tick: AtomicU64::new(0),
-            rejections: Default::default(),
+            sync_needed,
+            last_subscription_resend_tick: AtomicU64::new(0),
+            rejection_counts: Default::default(),
         }))
     }
 
@@ -147,63 +149,78 @@ impl Limits {
 
     /// Returns the number of rejections by `limit` on this node.
     pub fn rejection_count(&self, limit: LimitKind) -> u64 {
-        self.0.rejections[limit as usize].load(Relaxed)
+        self.0.rejection_counts[limit as usize].load(Relaxed)
     }
 
     /// Counts a rejection by `limit`.
     pub fn record_rejection(&self, limit: LimitKind) {
-        self.0.rejections[limit as usize].fetch_add(1, Relaxed);
+        self.0.rejection_counts[limit as usize].fetch_add(1, Relaxed);
     }
 
     /// Counts one event of `user`.
-    pub fn check_event(&self, user: &str, now_ms: u64) -> Result<(), EventLimitError> {
+    pub fn try_count_event(&self, user: &str, now_ms: u64) -> Result<(), EventLimitError> {
         let inner = &*self.0;
         let rules = **inner.rules.load();
         let limit = rules.events_per_user;
-        hit(&inner.events, user, now_ms, limit).map_err(|retry_after| {
-            self.record_rejection(LimitKind::Events);
-            log_rejection(Cause::EventRate, || user.to_owned());
-            let threshold = limit.saturating_mul(rules.abuse_windows);
-            EventLimitError {
-                retry_after,
-                is_abuse: inner.is_abuse(user, now_ms, threshold),
-            }
-        })
+        try_count_request(&inner.event_windows_by_user, user, now_ms, limit).map_err(
+            |retry_after| {
+                self.record_rejection(LimitKind::Events);
+                log_rejection(Cause::EventRate, || user.to_owned());
+                let threshold = limit.saturating_mul(rules.abuse_threshold_multiplier);
+                EventLimitError {
+                    retry_after,
+                    is_abuse: inner.record_rejection_and_check_abuse(user, now_ms, threshold),
+                }
+            },
+        )
     }
 
     /// Counts one Engine.IO handshake from `ip`.
-    pub fn check_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
+    pub fn try_count_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
         let limit = self.0.rules.load().connections_per_ip;
-        let passed = hit(&self.0.handshakes, &IpPrefix::from(ip), now_ms, limit);
+        let passed = try_count_request(
+            &self.0.handshake_windows_by_ip,
+            &IpPrefix::from(ip),
+            now_ms,
+            limit,
+        );
         passed.inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
 
     /// Refunds a handshake that turned out to be a recovery, which is exempt.
     pub fn refund_handshake(&self, ip: IpAddr, now_ms: u64) {
-        self.0.handshakes.update(&IpPrefix::from(ip), |window, _| {
-            (window.refund(now_ms), true)
-        });
+        self.0
+            .handshake_windows_by_ip
+            .update_window(&IpPrefix::from(ip), |window, _| {
+                (window.refund_hit(now_ms), true)
+            });
     }
 
     /// Counts one attempt to log in as `name` from `ip`, regardless of its outcome.
-    pub fn check_login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
+    pub fn try_count_login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
         let inner = &*self.0;
         let rules = **inner.rules.load();
-        let passed = hit(
-            &inner.login_nets,
+        let passed = try_count_request(
+            &inner.login_windows_by_ip,
             &IpPrefix::from(ip),
             now_ms,
             rules.logins_per_ip,
         );
         passed.inspect_err(|_| {
-            self.record_rejection(LimitKind::LoginsOfIp);
+            self.record_rejection(LimitKind::LoginsPerIp);
             log_rejection(Cause::LoginRatePerIp, || ip.to_string());
         })?;
         if name.len() > MAX_LOGIN_NAME_BYTES {
             return Ok(());
         }
-        hit(&inner.login_names, name, now_ms, rules.logins_per_user).inspect_err(|_| {
-            self.record_rejection(LimitKind::LoginsOfUser);
+        try_count_request(
+            &inner.login_windows_by_user,
+            name,
+            now_ms,
+            rules.logins_per_user,
+        )
+        .inspect_err(|_| {
+            self.record_rejection(LimitKind::LoginsPerUser);
             // Do not log the name: people mistype their password into that field.
             log_rejection(Cause::LoginRatePerUser, || format!("from {ip}"));
         })
@@ -211,16 +228,18 @@ impl Limits {
 
     /// Refunds a login attempt whose password could not be checked.
     pub fn refund_login(&self, ip: IpAddr, name: &str, now_ms: u64) {
-        let refund = |window: &mut SlidingWindow, _: &[_]| (window.refund(now_ms), true);
-        self.0.login_nets.update(&IpPrefix::from(ip), refund);
+        let refund = |window: &mut SlidingWindow, _: &[_]| (window.refund_hit(now_ms), true);
+        self.0
+            .login_windows_by_ip
+            .update_window(&IpPrefix::from(ip), refund);
         if name.len() <= MAX_LOGIN_NAME_BYTES {
-            self.0.login_names.update(name, refund);
+            self.0.login_windows_by_user.update_window(name, refund);
         }
     }
 
     /// Counts one more of `user`'s sockets in `room`, and returns whether the room is new for the
-    /// user. Each success must be paired with one [`Self::unsubscribe`].
-    pub fn subscribe(
+    /// user. Each success must be paired with one [`Self::remove_subscription`].
+    pub fn try_add_subscription(
         &self,
         user: &str,
         room: &str,
@@ -234,98 +253,111 @@ impl Limits {
         })
     }
 
-    /// Counts one of `user`'s sockets out of `room`.
-    pub fn unsubscribe(&self, user: &str, room: &str) {
+    /// Records that one of `user`'s sockets has left `room`.
+    pub fn remove_subscription(&self, user: &str, room: &str) {
         self.0.subscriptions.remove(user, room);
     }
 
     /// Returns the number of distinct rooms that `user` subscribes to on this node.
-    pub fn subscriptions(&self, user: &str) -> usize {
-        self.0.subscriptions.count(user)
+    pub fn subscription_count(&self, user: &str) -> usize {
+        self.0.subscriptions.subscribed_room_count(user)
     }
 
     /// Persists the changed windows and returns their number. Call at least once a second, and on
     /// drain. The next call retries a failed write.
-    pub async fn save(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
-        let rows = self.take_changes(now_ms);
+    pub async fn save_changed_windows(
+        &self,
+        store: &Store,
+        now_ms: u64,
+    ) -> Result<usize, StoreError> {
+        let rows = self.take_changed_windows(now_ms);
         if rows.is_empty() {
             return Ok(0);
         }
         store
             .save_counters(rows.clone())
             .await
-            .inspect_err(|_| self.requeue_changes(&rows))?;
+            .inspect_err(|_| self.requeue_changed_windows(&rows))?;
         Ok(rows.len())
     }
 
     /// Loads the windows that a previous run persisted, and returns their number. Call before the
     /// first hit.
-    pub async fn load(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
-        Ok(self.restore(&store.counters().await?, now_ms))
+    pub async fn load_windows(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
+        Ok(self.restore_windows(&store.list_counters().await?, now_ms))
     }
 
     /// Returns the windows that changed since the last call; persist them at least once a second
     /// and on drain. Also sweeps one stripe, so that every idle key is gone after a few calls.
-    pub fn take_changes(&self, now_ms: u64) -> Vec<CounterRow> {
+    pub fn take_changed_windows(&self, now_ms: u64) -> Vec<CounterRow> {
         let mut rows = Vec::new();
-        for table in self.0.tables() {
-            table.take_changes(now_ms, &mut rows);
+        for table in self.0.window_tables() {
+            table.take_changed_windows(now_ms, &mut rows);
         }
         rows
     }
 
-    /// Marks rows as changed again after a failed write, for the next [`Self::take_changes`].
-    pub fn requeue_changes(&self, rows: &[CounterRow]) {
+    /// Marks rows as changed again after a failed write, for the next
+    /// [`Self::take_changed_windows`].
+    pub fn requeue_changed_windows(&self, rows: &[CounterRow]) {
         for (key, ..) in rows {
             self.0
-                .with_table(key, |table, name| table.mark_changed(name));
+                .with_table_for_key(key, |table, name| table.mark_changed(name));
         }
     }
 
     /// Restores persisted windows and returns their number. Skips rows in an unknown format, which
     /// at worst makes one window too generous.
-    pub fn restore(&self, rows: &[(Vec<u8>, Vec<u8>)], now_ms: u64) -> usize {
+    pub fn restore_windows(&self, rows: &[(Vec<u8>, Vec<u8>)], now_ms: u64) -> usize {
         let restored = rows.iter().filter(|(key, value)| {
             let Some(mut window) = SlidingWindow::from_bytes(value) else {
                 return false;
             };
             !window.is_idle(now_ms)
-                && self
-                    .0
-                    .with_table(key, |table, name| table.insert_stored(name, &window))
+                && self.0.with_table_for_key(key, |table, name| {
+                    table.insert_stored_window(name, &window)
+                })
         });
         restored.count()
     }
 }
 
-impl Inner {
-    fn is_abuse(&self, user: &str, now_ms: u64, threshold: u32) -> bool {
+impl LimiterState {
+    fn record_rejection_and_check_abuse(&self, user: &str, now_ms: u64, threshold: u32) -> bool {
         threshold > 0
-            && self.rejected_events.update(user, |window, others| {
-                match window.hit_with_remote(others, now_ms, threshold) {
-                    HitResult::Allowed { remaining } => (remaining == 0, true),
-                    HitResult::Rejected { .. } => (true, false),
-                }
-            })
+            && self
+                .rejected_event_windows
+                .update_window(user, |window, others| {
+                    match window.try_record_hit_with_peer_counts(others, now_ms, threshold) {
+                        RateLimitDecision::Allowed { remaining_hits } => {
+                            (remaining_hits == 0, true)
+                        }
+                        RateLimitDecision::Rejected { .. } => (true, false),
+                    }
+                })
     }
 
     /// Calls `act` with the table that a stored key belongs to, and the key without its kind byte.
-    fn with_table(&self, key: &[u8], act: impl FnOnce(&dyn AnyTable, &[u8]) -> bool) -> bool {
+    fn with_table_for_key(
+        &self,
+        key: &[u8],
+        act: impl FnOnce(&dyn ErasedWindowTable, &[u8]) -> bool,
+    ) -> bool {
         let Some((&kind, name)) = key.split_first() else {
             return false;
         };
-        let tables = self.tables().into_iter();
-        let mut of_kind = tables.filter(|table| table.kind() == kind);
+        let tables = self.window_tables().into_iter();
+        let mut of_kind = tables.filter(|table| table.key_prefix() == kind);
         of_kind.next().is_some_and(|table| act(table, name))
     }
 
-    fn tables(&self) -> [&dyn AnyTable; 5] {
+    fn window_tables(&self) -> [&dyn ErasedWindowTable; 5] {
         [
-            &self.events,
-            &self.rejected_events,
-            &self.handshakes,
-            &self.login_nets,
-            &self.login_names,
+            &self.event_windows_by_user,
+            &self.rejected_event_windows,
+            &self.handshake_windows_by_ip,
+            &self.login_windows_by_ip,
+            &self.login_windows_by_user,
         ]
     }
 }
@@ -349,7 +381,7 @@ impl From<IpAddr> for IpPrefix {
     }
 }
 
-impl Key for IpPrefix {
+impl TableKey for IpPrefix {
     type Borrowed = Self;
 
     fn from_borrowed(borrowed: &Self) -> Self {
@@ -369,7 +401,7 @@ impl Key for IpPrefix {
     }
 }
 
-impl Key for Box<str> {
+impl TableKey for Box<str> {
     type Borrowed = str;
 
     fn from_borrowed(borrowed: &str) -> Self {
@@ -385,8 +417,8 @@ impl Key for Box<str> {
     }
 }
 
-fn hit<K: Key>(
-    table: &Table<K>,
+fn try_count_request<K: TableKey>(
+    table: &SlidingWindowTable<K>,
     key: &K::Borrowed,
     now_ms: u64,
     limit: u32,
@@ -394,10 +426,10 @@ fn hit<K: Key>(
     if limit == 0 {
         return Ok(());
     }
-    table.update(key, |window, others| {
-        match window.hit_with_remote(others, now_ms, limit) {
-            HitResult::Allowed { .. } => (Ok(()), true),
-            HitResult::Rejected { retry_after } => (Err(RetryAfter(retry_after)), false),
+    table.update_window(key, |window, others| {
+        match window.try_record_hit_with_peer_counts(others, now_ms, limit) {
+            RateLimitDecision::Allowed { .. } => (Ok(()), true),
+            RateLimitDecision::Rejected { retry_after } => (Err(RetryAfter(retry_after)), false),
         }
     })
 }

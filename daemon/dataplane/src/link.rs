@@ -43,13 +43,13 @@ use crate::{
     linked_servers::{LinkedServer, ServerInfo},
     locks::lock,
     protocol::frame::MAX_CLOSE_REASON_BYTES,
-    relay::{Relay, linked_servers::ServerMessage},
+    relay::{ClusterRelay, linked_servers::InterServerMessage},
     shard::{command::Command, state::ShardState},
     utf8::truncate_utf8,
 };
 use commands::RequestHandler;
-pub use wire::{Hello, PublicEndpoint};
-use wire::{PROTOCOL_VERSION, Ready, ServerRequest};
+pub use wire::{HelloMessage, PublicEndpoint};
+use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 
 /// Maximum size of one WebSocket message from a server.
 const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -75,26 +75,26 @@ enum CloseReason {
     #[error("the backend left")]
     ServerLeft,
     #[error("the connection ended")]
-    Closed,
+    ConnectionEnded,
     #[error("the server sent nothing for {} s", IDLE_TIMEOUT.as_secs())]
     TimedOut,
     #[error("{0}")]
     ProtocolError(String),
     #[error("the API key no longer allows linking")]
-    KeyRevoked,
+    ApiKeyRevoked,
     #[error("this node is shutting down")]
-    Draining,
+    NodeDraining,
 }
 
 impl CloseReason {
     /// Returns the close frame for the server, or `None` if the connection is already gone.
     fn close_frame(&self) -> Option<CloseFrame> {
         let code = match self {
-            Self::Closed => return None,
+            Self::ConnectionEnded => return None,
             Self::ServerLeft => CloseCode::Normal,
-            Self::TimedOut | Self::Draining => CloseCode::Again,
+            Self::TimedOut | Self::NodeDraining => CloseCode::Again,
             Self::ProtocolError(_) => CloseCode::Protocol,
-            Self::KeyRevoked => CloseCode::Policy,
+            Self::ApiKeyRevoked => CloseCode::Policy,
         };
         Some(CloseFrame {
             code,
@@ -104,27 +104,27 @@ impl CloseReason {
 }
 
 /// An accepted link that is ready to be served.
-pub struct Link {
+pub struct ServerLink {
     /// The first message to the server.
-    pub hello: Hello,
-    /// The node whose clients the server gets.
-    pub local: Arc<LocalNode>,
+    pub hello_message: HelloMessage,
+    /// The local node, whose clients are routed to the linked server.
+    pub local_node: Arc<LocalNode>,
     /// Relay to the other nodes.
-    pub relay: Arc<Relay>,
+    pub cluster_relay: Arc<ClusterRelay>,
     /// Bytes that were read along with the upgrade request.
-    pub read_ahead: Bytes,
+    pub read_ahead_bytes: Bytes,
     /// Cancelled when the node drains.
-    pub draining: CancellationToken,
+    pub drain_token: CancellationToken,
     /// Completes when the server's API key is no longer valid.
-    pub revoked: AbortOnDropHandle<()>,
+    pub api_key_revocation_watcher: AbortOnDropHandle<()>,
 }
 
-impl Link {
+impl ServerLink {
     /// Serves the link on a shard's thread, so that traffic with that shard's clients wakes no
     /// other thread.
     pub fn serve_on_shard(self, stream: std::net::TcpStream) -> BoxFuture<()> {
-        let shards = self.local.shards.clone();
-        let nth = self.local.linked_servers.linked().len() % shards.len();
+        let shards = self.local_node.shards.clone();
+        let nth = self.local_node.linked_servers.connected_servers().len() % shards.len();
         let load = shards[nth].metrics.clone();
         let serve = move |state: &mut ShardState| {
             let Some(shard) = state.state_cell() else {
@@ -132,50 +132,53 @@ impl Link {
             };
             tokio::task::spawn_local(async move {
                 if let Ok(stream) = TcpStream::from_std(stream) {
-                    load.links.fetch_add(1, Relaxed);
-                    self.serve_on(stream, shard).await;
-                    load.links.fetch_sub(1, Relaxed);
+                    load.server_link_count.fetch_add(1, Relaxed);
+                    self.serve_on_thread(stream, shard).await;
+                    load.server_link_count.fetch_sub(1, Relaxed);
                 }
             });
         };
         Box::pin(async move {
-            let _ = shards[nth].mailbox.send(Command::run(serve)).await;
+            let _ = shards[nth].mailbox.send(Command::from_closure(serve)).await;
         })
     }
 
     /// Serves the link on the current task until it closes.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(self, stream: S) {
-        self.serve_on(stream, NonShardThread).await;
+        self.serve_on_thread(stream, NonShardThread).await;
     }
 
-    async fn serve_on<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn serve_on_thread<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         stream: S,
         link_thread: impl LinkThread,
     ) {
         let Self {
-            hello,
-            local,
-            relay,
-            read_ahead,
-            draining,
-            revoked,
+            hello_message,
+            local_node,
+            cluster_relay,
+            read_ahead_bytes,
+            drain_token,
+            api_key_revocation_watcher,
         } = self;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .max_message_size(Some(MAX_MESSAGE_BYTES))
             .max_frame_size(Some(MAX_MESSAGE_BYTES));
-        let (read_ahead, role) = (read_ahead.into(), Role::Server);
+        let (read_ahead, role) = (read_ahead_bytes.into(), Role::Server);
         let socket =
             WebSocketStream::from_partially_read(stream, read_ahead, role, Some(config)).await;
         let (mut out, mut incoming) = socket.split();
         // Do this first: clients may connect as soon as the server knows that it is linked.
-        local.hub.yield_namespaces(&local).await;
+        local_node
+            .hub
+            .cede_namespaces_to_linked_servers(&local_node)
+            .await;
         let handshake = async {
-            out.send(Message::Binary(wire::hello(&hello)))
+            out.send(Message::Binary(wire::encode_hello(&hello_message)))
                 .await
-                .map_err(|_| CloseReason::Closed)?;
-            read_ready(&mut incoming).await
+                .map_err(|_| CloseReason::ConnectionEnded)?;
+            read_ready_message(&mut incoming).await
         };
         let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
@@ -198,16 +201,18 @@ impl Link {
             "linked server connected"
         );
         let accepts_clients = ready.accepts_clients;
-        let server = local.linked_servers.register(server_info(ready));
+        let server = local_node
+            .linked_servers
+            .register(server_info_from_ready(ready));
         if accepts_clients {
-            local.linked_servers.mark_accepting(&server);
+            local_node.linked_servers.mark_accepting_clients(&server);
         }
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
         // A separate task, so that these conditions are not polled for every message.
-        let watchdog = AbortOnDropHandle::new(tokio::spawn(watch_for_close(
+        let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(
             last_received_at.clone(),
-            revoked,
-            draining,
+            api_key_revocation_watcher,
+            drain_token,
         )));
         let writing = async {
             let mut pings = tokio::time::interval(PING_INTERVAL);
@@ -215,9 +220,9 @@ impl Link {
             loop {
                 // Both are cancel-safe.
                 let sent = tokio::select! {
-                    messages = server.next_batch() => {
+                    messages = server.next_message_batch() => {
                         let mut sent = Ok(());
-                        for message in wire::outbound_messages(&messages, MAX_BATCH_BYTES) {
+                        for message in wire::encode_batches(&messages, MAX_BATCH_BYTES) {
                             sent = sent.and(out.send(Message::Binary(message)).await);
                         }
                         sent
@@ -225,27 +230,31 @@ impl Link {
                     _ = pings.tick() => out.send(Message::Ping(Default::default())).await,
                 };
                 if sent.is_err() {
-                    return CloseReason::Closed;
+                    return CloseReason::ConnectionEnded;
                 }
             }
         };
         let reading = async {
-            let mut handler =
-                RequestHandler::new(local.clone(), relay.clone(), server.clone(), link_thread);
-            if handler.execute(rest).await.is_break() {
+            let mut handler = RequestHandler::new(
+                local_node.clone(),
+                cluster_relay.clone(),
+                server.clone(),
+                link_thread,
+            );
+            if handler.execute_batch(rest).await.is_break() {
                 return CloseReason::ServerLeft;
             }
             loop {
                 let Some(Ok(message)) = incoming.next().await else {
-                    return CloseReason::Closed;
+                    return CloseReason::ConnectionEnded;
                 };
                 *lock(&last_received_at) = Instant::now();
                 let Message::Binary(bytes) = message else {
                     continue;
                 };
-                match wire::read(&bytes) {
+                match wire::decode_batch(&bytes) {
                     Ok(requests) => {
-                        if handler.execute(requests).await.is_break() {
+                        if handler.execute_batch(requests).await.is_break() {
                             return CloseReason::ServerLeft;
                         }
                     }
@@ -260,10 +269,10 @@ impl Link {
         let mut both = FuturesUnordered::from_iter([Either::Left(writing), Either::Right(reading)]);
         let reason = tokio::select! {
             Some(reason) = both.next() => reason,
-            reason = watchdog => reason.unwrap_or(CloseReason::Closed),
+            reason = watchdog => reason.unwrap_or(CloseReason::ConnectionEnded),
         };
         drop(both);
-        unregister(&local, &relay, &server, &reason);
+        unregister_lost_server(&local_node, &cluster_relay, &server, &reason);
         if let Some(frame) = reason.close_frame() {
             let _ = timeout(HANDSHAKE_TIMEOUT, out.send(Message::Close(Some(frame)))).await;
         }
@@ -272,7 +281,7 @@ impl Link {
 
 /// Waits until the server has been silent for `IDLE_TIMEOUT`, its key is revoked, or the node
 /// drains.
-async fn watch_for_close(
+async fn wait_for_close_reason(
     last_received_at: Arc<Mutex<Instant>>,
     revoked: AbortOnDropHandle<()>,
     draining: CancellationToken,
@@ -288,40 +297,42 @@ async fn watch_for_close(
     };
     tokio::select! {
         () = silent => CloseReason::TimedOut,
-        _ = revoked => CloseReason::KeyRevoked,
-        () = draining.cancelled() => CloseReason::Draining,
+        _ = revoked => CloseReason::ApiKeyRevoked,
+        () = draining.cancelled() => CloseReason::NodeDraining,
     }
 }
 
 /// Reads the server's `ready` message, and returns it with any further requests in the same batch.
-async fn read_ready<S: AsyncRead + AsyncWrite + Unpin>(
+async fn read_ready_message<S: AsyncRead + AsyncWrite + Unpin>(
     incoming: &mut SplitStream<WebSocketStream<S>>,
-) -> Result<(Ready, Vec<ServerRequest>), CloseReason> {
+) -> Result<(ReadyMessage, Vec<LinkedServerRequest>), CloseReason> {
     loop {
-        let message = incoming.next().await.ok_or(CloseReason::Closed)?;
+        let message = incoming.next().await.ok_or(CloseReason::ConnectionEnded)?;
         let bytes = match message {
             Ok(Message::Binary(bytes)) => bytes,
             Ok(_) => continue,
             Err(tungstenite::Error::Capacity(error)) => {
                 return Err(CloseReason::ProtocolError(error.to_string()));
             }
-            Err(_) => return Err(CloseReason::Closed),
+            Err(_) => return Err(CloseReason::ConnectionEnded),
         };
-        let requests =
-            wire::read(&bytes).map_err(|error| CloseReason::ProtocolError(error.to_string()))?;
+        let requests = wire::decode_batch(&bytes)
+            .map_err(|error| CloseReason::ProtocolError(error.to_string()))?;
         let mut requests = requests.into_iter();
         return match requests.next() {
-            Some(ServerRequest::Ready(ready))
-                if !(1..=PROTOCOL_VERSION).contains(&ready.protocol) =>
+            Some(LinkedServerRequest::Ready(ready))
+                if !(1..=PROTOCOL_VERSION).contains(&ready.protocol_version) =>
             {
-                let protocol = ready.protocol;
+                let protocol = ready.protocol_version;
                 let detail =
                     format!("protocol {protocol} is not spoken here, only 1 to {PROTOCOL_VERSION}");
                 Err(CloseReason::ProtocolError(detail))
             }
-            Some(ServerRequest::Ready(ready)) if !ready.id.is_empty() && ready.id.len() <= 64 => {
+            Some(LinkedServerRequest::Ready(ready))
+                if !ready.id.is_empty() && ready.id.len() <= 64 =>
+            {
                 let name = ready.name.chars().take(80).collect();
-                Ok((Ready { name, ..ready }, requests.collect()))
+                Ok((ReadyMessage { name, ..ready }, requests.collect()))
             }
             _ => Err(CloseReason::ProtocolError(
                 "the first word must be ready, with an id".into(),
@@ -331,23 +342,28 @@ async fn read_ready<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Extracts the server's identity and configuration from its `ready` message.
-fn server_info(ready: Ready) -> ServerInfo {
-    let path = ready.path.map(|path| path.trim_end_matches('/').into());
+fn server_info_from_ready(ready: ReadyMessage) -> ServerInfo {
+    let url_path = ready.path.map(|path| path.trim_end_matches('/').into());
     ServerInfo {
         id: ready.id.into(),
         name: ready.name,
-        application: ready.application.into(),
-        path,
+        application_name: ready.application.into(),
+        url_path,
         supports_failover: ready.supports_failover,
     }
 }
 
 /// Marks a server as lost, which starts failover, and notifies the other servers.
-fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reason: &CloseReason) {
+fn unregister_lost_server(
+    local: &LocalNode,
+    relay: &ClusterRelay,
+    server: &Arc<LinkedServer>,
+    reason: &CloseReason,
+) {
     let info = &server.info;
-    let clients = server.clients();
+    let clients = server.client_count();
     match reason {
-        CloseReason::ServerLeft | CloseReason::Draining => {
+        CloseReason::ServerLeft | CloseReason::NodeDraining => {
             tracing::info!(
                 backend = &*info.name,
                 id = &*info.id,
@@ -360,19 +376,23 @@ fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reas
         }
     }
     local.linked_servers.mark_lost(server);
-    let message = ServerMessage {
-        from: info.id.to_string(),
-        to: None,
+    let message = InterServerMessage {
+        sender_id: info.id.to_string(),
+        recipient_id: None,
         body: None,
     };
-    relay.send_to_servers(local, &message);
+    relay.send_to_linked_servers(local, &message);
 }
 
 /// Fails over the clients of lost servers for as long as the node runs.
 pub async fn run_failover_loop(local: Arc<LocalNode>) {
     const RETRY_INTERVAL: Duration = Duration::from_secs(1);
     loop {
-        let _ = timeout(RETRY_INTERVAL, local.linked_servers.changed.notified()).await;
-        local.hub.run_failover(&local).await;
+        let _ = timeout(
+            RETRY_INTERVAL,
+            local.linked_servers.availability_changed.notified(),
+        )
+        .await;
+        local.hub.fail_over_lost_servers(&local).await;
     }
 }

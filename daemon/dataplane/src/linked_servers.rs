@@ -35,28 +35,28 @@ use crate::{
     histogram::Histogram,
     locks::{lock, read, write},
 };
-use message::{ClientNumber, ConnectionInfo, Packet, ToServer};
+use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet};
 use queue::MessageQueue;
-use retained_data::RetainedData;
+use retained_data::RetainedSocketData;
 use selector::ServerSelector;
-use verdict::{PendingVerdicts, Verdict};
+use verdict::{ConnectVerdict, PendingConnectVerdicts};
 
 /// Limits and timeouts for the clients of linked servers.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkSettings {
     /// Maximum time that a client waits for a server or for its verdict.
-    pub wait_timeout: Duration,
+    pub wait_for_server_timeout: Duration,
     /// Bytes of client packets queued for one server above which backpressure pauses its clients.
     pub max_queue_bytes: usize,
     /// Maximum events per second from one socket; 0 for no limit.
-    pub events_per_second: u32,
+    pub max_events_per_second: u32,
 }
 
 /// Maximum number of distinct server paths that are remembered.
-const MAX_PATHS: usize = 64;
+const MAX_KNOWN_URL_PATHS: usize = 64;
 
 /// Queue length above which failover delays giving a server more clients.
-const BUSY_QUEUE_LEN: usize = 1000;
+const BUSY_SERVER_QUEUE_THRESHOLD: usize = 1000;
 
 /// Identity and configuration that a linked server reports about itself.
 #[derive(Clone, Debug, Default)]
@@ -66,9 +66,9 @@ pub struct ServerInfo {
     /// Human-readable name.
     pub name: String,
     /// Application name. Servers of the same application can take over each other's clients.
-    pub application: Arc<str>,
+    pub application_name: Arc<str>,
     /// URL path that the server's clients use, without a trailing slash.
-    pub path: Option<Arc<str>>,
+    pub url_path: Option<Arc<str>>,
     /// Whether clients fail over to another server when this one is lost. If not, they are
     /// disconnected and reconnect.
     pub supports_failover: bool,
@@ -76,98 +76,99 @@ pub struct ServerInfo {
 
 /// The linked server timed out or was lost before it returned a verdict.
 #[derive(Debug)]
-pub struct NoVerdictError;
+pub struct NoConnectVerdictError;
 
 /// A linked server. Outlives its link until all its clients have failed over.
 pub struct LinkedServer {
-    /// Node-local number, never reused. 0 is the placeholder.
-    pub number: u64,
+    /// Node-local id of the server, never reused. 0 identifies the placeholder that holds clients
+    /// while no server is available.
+    pub local_id: u64,
     /// Identity and configuration.
     pub info: ServerInfo,
     /// Number of connections assigned to the server.
-    clients: AtomicUsize,
+    client_count: AtomicUsize,
     /// Whether new clients may be assigned to the server.
     accepts_clients: AtomicBool,
     /// Whether the server must return a verdict before a client connects.
-    vets_clients: AtomicBool,
-    pending_verdicts: PendingVerdicts,
-    queue: Mutex<MessageQueue>,
+    requires_connect_verdict: AtomicBool,
+    pending_connect_verdicts: PendingConnectVerdicts,
+    message_queue: Mutex<MessageQueue>,
     /// Notified when a message is queued.
-    has_messages: Notify,
+    message_queued: Notify,
     /// When the link was lost.
-    lost_at: OnceLock<Instant>,
+    link_lost_at: OnceLock<Instant>,
     /// Time from queueing a message to the server's acknowledgement.
-    pub latency: Histogram,
+    pub ack_latency: Histogram,
 }
 
 /// All linked servers of a node.
 pub struct LinkedServers {
-    /// Limits and timeouts for their clients.
+    /// Limits and timeouts for the clients of linked servers.
     pub settings: LinkSettings,
     /// Servers whose link is up.
-    linked: RwLock<Vec<Arc<LinkedServer>>>,
+    connected_servers: RwLock<Vec<Arc<LinkedServer>>>,
     /// Lost servers that may still have clients. The first is `placeholder`, which holds the
     /// clients that found no server.
-    lost: Mutex<Vec<Arc<LinkedServer>>>,
-    placeholder: Arc<LinkedServer>,
+    lost_servers: Mutex<Vec<Arc<LinkedServer>>>,
+    placeholder_server: Arc<LinkedServer>,
     /// URL paths of all servers that have linked so far.
-    paths: RwLock<BTreeSet<Arc<str>>>,
-    retained_data: Mutex<RetainedData>,
-    next_server_number: AtomicU64,
+    known_url_paths: RwLock<BTreeSet<Arc<str>>>,
+    retained_socket_data: Mutex<RetainedSocketData>,
+    next_server_id: AtomicU64,
     next_client_number: AtomicU64,
     /// Notified when a server starts accepting clients or is lost.
-    pub changed: Notify,
+    pub availability_changed: Notify,
 }
 
 impl LinkedServer {
-    fn new(number: u64, info: ServerInfo) -> Arc<Self> {
+    fn new(local_id: u64, info: ServerInfo) -> Arc<Self> {
         Arc::new(Self {
-            number,
+            local_id,
             info,
-            clients: AtomicUsize::new(0),
+            client_count: AtomicUsize::new(0),
             accepts_clients: AtomicBool::new(false),
-            vets_clients: AtomicBool::new(false),
-            pending_verdicts: PendingVerdicts::default(),
-            queue: Mutex::default(),
-            has_messages: Notify::new(),
-            lost_at: OnceLock::new(),
-            latency: Histogram::default(),
+            requires_connect_verdict: AtomicBool::new(false),
+            pending_connect_verdicts: PendingConnectVerdicts::default(),
+            message_queue: Mutex::default(),
+            message_queued: Notify::new(),
+            link_lost_at: OnceLock::new(),
+            ack_latency: Histogram::default(),
         })
     }
 
     /// Returns the number of connections assigned to the server.
-    pub fn clients(&self) -> usize {
-        self.clients.load(Relaxed)
+    pub fn client_count(&self) -> usize {
+        self.client_count.load(Relaxed)
     }
 
     /// Returns the bytes of client packets that the server has not acknowledged.
     pub fn queued_bytes(&self) -> usize {
-        self.queue().bytes()
+        self.message_queue().queued_bytes()
     }
 
     /// Returns when the link was lost, or `None` while it is up.
-    pub(crate) fn lost_since(&self) -> Option<Instant> {
-        self.lost_at.get().copied()
+    pub(crate) fn link_lost_at(&self) -> Option<Instant> {
+        self.link_lost_at.get().copied()
     }
 
     pub(crate) fn add_client(&self) {
-        self.clients.fetch_add(1, Relaxed);
+        self.client_count.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn remove_client(&self) {
-        self.clients.fetch_sub(1, Relaxed);
+        self.client_count.fetch_sub(1, Relaxed);
     }
 
     /// Queues a message for the server. Never blocks.
-    pub fn send(&self, message: ToServer) {
-        self.queue().push(Arc::new(message), Instant::now());
-        self.has_messages.notify_one();
+    pub fn send(&self, message: MessageToServer) {
+        self.message_queue().push(Arc::new(message), Instant::now());
+        self.message_queued.notify_one();
     }
 
     /// Queues a message that a lost server did not acknowledge.
-    pub(crate) fn resend(&self, message: Arc<ToServer>) {
-        self.queue().push(message, Instant::now());
-        self.has_messages.notify_one();
+    pub(crate) fn resend(&self, message: Arc<MessageToServer>) {
+        self.message_queue().push(message, Instant::now());
+        self.message_queued.notify_one();
     }
 
     /// Queues a client's packet. Returns `false` if the client must be paused, because the queue
@@ -178,230 +179,245 @@ impl LinkedServer {
         packet: Packet,
         limit: usize,
     ) -> bool {
-        let mut queue = self.queue();
-        let message = ToServer::Packet(client, packet);
+        let mut queue = self.message_queue();
+        let message = MessageToServer::ClientPacket(client, packet);
         queue.push(Arc::new(message), Instant::now());
-        let has_space = queue.check_capacity(client, limit);
+        let has_space = queue.check_capacity_or_pause(client, limit);
         drop(queue);
-        self.has_messages.notify_one();
+        self.message_queued.notify_one();
         has_space
     }
 
     /// Waits for unsent messages and returns all of them. Supports one caller at a time;
     /// cancel-safe.
-    pub async fn next_batch(&self) -> Vec<Arc<ToServer>> {
+    pub async fn next_message_batch(&self) -> Vec<Arc<MessageToServer>> {
         loop {
-            let messages = self.queue().take_unsent();
+            let messages = self.message_queue().take_unsent();
             if !messages.is_empty() {
                 return messages;
             }
-            self.has_messages.notified().await;
+            self.message_queued.notified().await;
         }
     }
 
     /// Records that the server has processed the oldest `count` messages. Returns the paused
     /// clients that may resume.
-    pub fn acknowledge(&self, count: u64, limit: usize) -> Vec<ClientNumber> {
+    pub fn acknowledge_messages(&self, count: u64, limit: usize) -> Vec<ClientNumber> {
         let now = Instant::now();
-        let mut queue = self.queue();
+        let mut queue = self.message_queue();
         for since in queue.acknowledge(count) {
-            self.latency.record(now.saturating_duration_since(since));
+            self.ack_latency
+                .record(now.saturating_duration_since(since));
         }
-        queue.take_resumable(limit)
+        queue.take_resumable_clients(limit)
     }
 
     /// Removes and returns the unacknowledged messages of the selected clients.
-    pub(crate) fn take_unacked(
+    pub(crate) fn take_unacked_messages(
         &self,
         is_selected: impl Fn(ClientNumber) -> bool,
-    ) -> Vec<Arc<ToServer>> {
-        self.queue()
-            .remove(|message| message.client().is_some_and(&is_selected))
+    ) -> Vec<Arc<MessageToServer>> {
+        self.message_queue()
+            .remove_matching(|message| message.client_number().is_some_and(&is_selected))
     }
 
     /// Requires the server's verdict for every client that connects from now on.
-    pub fn enable_vetting(&self) {
-        self.vets_clients.store(true, Relaxed);
+    pub fn require_connect_verdicts(&self) {
+        self.requires_connect_verdict.store(true, Relaxed);
     }
 
     /// Delivers the server's verdict to the request that waits for it.
-    pub fn resolve_verdict(&self, request_id: u64, verdict: Verdict) {
-        self.pending_verdicts.resolve(request_id, verdict);
+    pub fn deliver_connect_verdict(&self, request_id: u64, verdict: ConnectVerdict) {
+        self.pending_connect_verdicts.resolve(request_id, verdict);
     }
 
     /// Returns whether clients stay connected after the server is lost.
     pub(crate) fn supports_failover(&self) -> bool {
-        self.info.supports_failover || self.number == 0
+        self.info.supports_failover || self.local_id == 0
     }
 
     /// Drops messages that were queued earlier than `before`.
-    fn drop_older_than(&self, before: Instant) {
-        self.queue().drop_older_than(before);
+    fn drop_messages_older_than(&self, before: Instant) {
+        self.message_queue().drop_older_than(before);
     }
 
-    fn queue(&self) -> MutexGuard<'_, MessageQueue> {
-        lock(&self.queue)
+    fn message_queue(&self) -> MutexGuard<'_, MessageQueue> {
+        lock(&self.message_queue)
     }
 }
 
 impl LinkedServers {
     /// Creates an empty registry.
     pub fn new(settings: LinkSettings) -> Self {
-        let placeholder = LinkedServer::new(0, ServerInfo::default());
-        let _ = placeholder.lost_at.set(Instant::now());
+        let placeholder_server = LinkedServer::new(0, ServerInfo::default());
+        let _ = placeholder_server.link_lost_at.set(Instant::now());
         Self {
             settings,
-            linked: RwLock::default(),
-            lost: Mutex::new(vec![placeholder.clone()]),
-            placeholder,
-            paths: RwLock::default(),
-            retained_data: Mutex::default(),
-            next_server_number: AtomicU64::new(1),
+            connected_servers: RwLock::default(),
+            lost_servers: Mutex::new(vec![placeholder_server.clone()]),
+            placeholder_server,
+            known_url_paths: RwLock::default(),
+            retained_socket_data: Mutex::default(),
+            next_server_id: AtomicU64::new(1),
             next_client_number: AtomicU64::new(1),
-            changed: Notify::new(),
+            availability_changed: Notify::new(),
         }
     }
 
-    /// Registers a newly linked server. It gets clients only after `mark_accepting`.
+    /// Registers a newly linked server. It gets clients only after `mark_accepting_clients`.
     pub fn register(&self, info: ServerInfo) -> Arc<LinkedServer> {
-        if let Some(path) = &info.path {
-            let mut paths = write(&self.paths);
-            if paths.len() < MAX_PATHS {
+        if let Some(path) = &info.url_path {
+            let mut paths = write(&self.known_url_paths);
+            if paths.len() < MAX_KNOWN_URL_PATHS {
                 paths.insert(path.clone());
             }
         }
-        let server = LinkedServer::new(self.next_server_number.fetch_add(1, Relaxed), info);
-        write(&self.linked).push(server.clone());
+        let server = LinkedServer::new(self.next_server_id.fetch_add(1, Relaxed), info);
+        write(&self.connected_servers).push(server.clone());
         server
     }
 
     /// Starts assigning clients to `server`.
-    pub fn mark_accepting(&self, server: &LinkedServer) {
+    pub fn mark_accepting_clients(&self, server: &LinkedServer) {
         server.accepts_clients.store(true, Relaxed);
-        self.changed.notify_one();
+        self.availability_changed.notify_one();
     }
 
     /// Returns whether any server, present or past, has used this URL path.
-    pub fn serves_path(&self, path: &str) -> bool {
-        read(&self.paths).contains(selector::trim_trailing_slash(path))
+    pub fn is_known_url_path(&self, path: &str) -> bool {
+        read(&self.known_url_paths).contains(selector::trim_trailing_slash(path))
     }
 
     /// Marks a server as lost, which triggers failover of its clients.
     pub fn mark_lost(&self, server: &Arc<LinkedServer>) {
-        let _ = server.lost_at.set(Instant::now());
-        server.pending_verdicts.cancel_all();
+        let _ = server.link_lost_at.set(Instant::now());
+        server.pending_connect_verdicts.cancel_all();
         if !server.supports_failover() {
-            server.queue().remove(|_| true);
+            server.message_queue().remove_matching(|_| true);
         }
-        write(&self.linked).retain(|other| !Arc::ptr_eq(other, server));
-        self.lost().push(server.clone());
-        self.changed.notify_one();
+        write(&self.connected_servers).retain(|other| !Arc::ptr_eq(other, server));
+        self.lost_servers().push(server.clone());
+        self.availability_changed.notify_one();
     }
 
     /// Returns the servers whose link is up.
-    pub fn linked(&self) -> Vec<Arc<LinkedServer>> {
-        read(&self.linked).clone()
+    pub fn connected_servers(&self) -> Vec<Arc<LinkedServer>> {
+        read(&self.connected_servers).clone()
     }
 
     /// Returns the number of clients that are waiting for a server.
-    pub fn waiting_clients(&self) -> usize {
-        self.lost().iter().map(|server| server.clients()).sum()
+    pub fn waiting_client_count(&self) -> usize {
+        self.lost_servers()
+            .iter()
+            .map(|server| server.client_count())
+            .sum()
     }
 
     /// Returns the best accepting server for `selector`, if any.
-    pub(crate) fn find(&self, selector: ServerSelector<'_>) -> Option<Arc<LinkedServer>> {
-        selector.choose(&self.accepting()).cloned()
+    pub(crate) fn select_server(&self, selector: ServerSelector<'_>) -> Option<Arc<LinkedServer>> {
+        selector
+            .choose_server(&self.servers_accepting_clients())
+            .cloned()
     }
 
-    /// Like `find`, but falls back to the placeholder, which queues messages until a server links.
-    pub(crate) fn find_or_placeholder(&self, selector: ServerSelector<'_>) -> Arc<LinkedServer> {
-        self.find(selector)
-            .unwrap_or_else(|| self.placeholder.clone())
+    /// Returns the best accepting server for `selector`, or else the placeholder, which queues
+    /// messages until a server links.
+    pub(crate) fn select_server_or_placeholder(
+        &self,
+        selector: ServerSelector<'_>,
+    ) -> Arc<LinkedServer> {
+        self.select_server(selector)
+            .unwrap_or_else(|| self.placeholder_server.clone())
     }
 
     /// Asks a connecting client's server whether to accept it, and returns the server with its
     /// verdict.
     ///
     /// Returns `None` if no verdict is needed, and an error if the server does not reply.
-    pub async fn request_verdict(
+    pub async fn request_connect_verdict(
         &self,
         client: &ConnectionInfo,
-    ) -> Result<Option<(Arc<LinkedServer>, Verdict)>, NoVerdictError> {
-        if selector::has_request_token(&client.handshake) {
+    ) -> Result<Option<(Arc<LinkedServer>, ConnectVerdict)>, NoConnectVerdictError> {
+        if selector::has_approval_token(&client.handshake) {
             return Ok(None);
         }
-        let server = self.find(ServerSelector::from_handshake(&client.handshake));
-        let Some(server) = server.filter(|it| it.vets_clients.load(Relaxed)) else {
+        let server = self.select_server(ServerSelector::from_handshake(&client.handshake));
+        let Some(server) = server.filter(|it| it.requires_connect_verdict.load(Relaxed)) else {
             return Ok(None);
         };
-        let (request_id, verdict_rx) = server.pending_verdicts.register();
-        server.send(ToServer::VerdictRequest(request_id, client.clone()));
-        let verdict = tokio::time::timeout(self.settings.wait_timeout, verdict_rx).await;
+        let (request_id, verdict_rx) = server.pending_connect_verdicts.register();
+        server.send(MessageToServer::ConnectVerdictRequest(
+            request_id,
+            client.clone(),
+        ));
+        let verdict = tokio::time::timeout(self.settings.wait_for_server_timeout, verdict_rx).await;
         let verdict = verdict
-            .map_err(|_| NoVerdictError)?
-            .map_err(|_| NoVerdictError)?;
+            .map_err(|_| NoConnectVerdictError)?
+            .map_err(|_| NoConnectVerdictError)?;
         Ok(Some((server, verdict)))
     }
 
     /// Returns whether any accepting server vets clients before they connect.
-    pub fn any_vets_clients(&self) -> bool {
-        self.accepting()
+    pub fn any_requires_connect_verdict(&self) -> bool {
+        self.servers_accepting_clients()
             .iter()
-            .any(|it| it.vets_clients.load(Relaxed))
+            .any(|it| it.requires_connect_verdict.load(Relaxed))
     }
 
     /// Returns the servers that accept clients.
-    fn accepting(&self) -> Vec<Arc<LinkedServer>> {
-        let linked = read(&self.linked);
+    fn servers_accepting_clients(&self) -> Vec<Arc<LinkedServer>> {
+        let linked = read(&self.connected_servers);
         let accepting = linked.iter().filter(|it| it.accepts_clients.load(Relaxed));
         accepting.cloned().collect()
     }
 
-    /// Returns whether any accepting server has more than `BUSY_QUEUE_LEN` unacknowledged messages.
-    pub(crate) fn any_busy(&self) -> bool {
-        self.accepting()
+    /// Returns whether any accepting server has more than `BUSY_SERVER_QUEUE_THRESHOLD`
+    /// unacknowledged messages.
+    pub(crate) fn is_any_server_busy(&self) -> bool {
+        self.servers_accepting_clients()
             .iter()
-            .any(|it| it.queue().len() > BUSY_QUEUE_LEN)
+            .any(|it| it.message_queue().len() > BUSY_SERVER_QUEUE_THRESHOLD)
     }
 
     /// Allocates the number that identifies a client of `shard` on the link.
     pub(crate) fn allocate_client_number(&self, shard: usize) -> ClientNumber {
-        message::client(self.next_client_number.fetch_add(1, Relaxed), shard)
+        message::compose_client_number(self.next_client_number.fetch_add(1, Relaxed), shard)
     }
 
     /// Returns the lost servers whose clients can now be reassigned or closed. Also drops expired
     /// messages and fully drained servers.
-    pub(crate) fn pending_failovers(&self) -> Vec<Arc<LinkedServer>> {
-        let cutoff = Instant::now().checked_sub(self.settings.wait_timeout);
-        let mut lost = self.lost();
+    pub(crate) fn servers_awaiting_failover(&self) -> Vec<Arc<LinkedServer>> {
+        let cutoff = Instant::now().checked_sub(self.settings.wait_for_server_timeout);
+        let mut lost = self.lost_servers();
         if let Some(cutoff) = cutoff {
             // Count from the loss, not from queueing: a hung server's old messages must survive
             // until failover.
-            let lost = lost.iter().filter(|it| it.lost_since() < Some(cutoff));
-            lost.for_each(|server| server.drop_older_than(cutoff));
+            let lost = lost.iter().filter(|it| it.link_lost_at() < Some(cutoff));
+            lost.for_each(|server| server.drop_messages_older_than(cutoff));
         }
         let is_drained = |server: &Arc<LinkedServer>| {
-            server.clients() == 0 && (!server.supports_failover() || server.queue().is_empty())
+            server.client_count() == 0
+                && (!server.supports_failover() || server.message_queue().is_empty())
         };
-        lost.retain(|server| Arc::ptr_eq(server, &self.placeholder) || !is_drained(server));
-        let has_successors = !self.accepting().is_empty();
+        lost.retain(|server| Arc::ptr_eq(server, &self.placeholder_server) || !is_drained(server));
+        let has_successors = !self.servers_accepting_clients().is_empty();
         let left = lost.iter().filter(|it| !is_drained(it));
         let left = left.filter(|it| has_successors || !it.supports_failover());
         left.cloned().collect()
     }
 
     /// Stores the `socket.data` of a disconnected client in case it recovers.
-    pub(crate) fn retain_data(&self, id: Arc<str>, data: Option<Bytes>) {
-        lock(&self.retained_data).insert(id, data);
+    pub(crate) fn retain_socket_data(&self, id: Arc<str>, data: Option<Bytes>) {
+        lock(&self.retained_socket_data).insert(id, data);
     }
 
     /// Takes the stored `socket.data` of a recovered client. The outer `None` means that there is
     /// no entry.
-    pub(crate) fn take_retained_data(&self, id: &str) -> Option<Option<Bytes>> {
-        lock(&self.retained_data).remove(id)
+    pub(crate) fn take_retained_socket_data(&self, id: &str) -> Option<Option<Bytes>> {
+        lock(&self.retained_socket_data).remove(id)
     }
 
-    fn lost(&self) -> MutexGuard<'_, Vec<Arc<LinkedServer>>> {
-        lock(&self.lost)
+    fn lost_servers(&self) -> MutexGuard<'_, Vec<Arc<LinkedServer>>> {
+        lock(&self.lost_servers)
     }
 }

@@ -25,59 +25,60 @@ use std::{
 
 use tidings_cluster::{
     Cluster, Peer,
-    proto::{Lifecycle, RoomKey},
+    proto::{NodeLifecycle, RoomKey},
 };
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     cursor::room,
-    ids::{BootTag, NameTag, boot_tag, name_tag},
+    ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
 };
-use first_members::FirstMemberQueue;
+use first_members::LatestValueFetchQueue;
 use recent_commits::RecentCommits;
 
 /// Maximum time that a client waits for peers to acknowledge its rooms. A healthy peer takes
 /// milliseconds; gossip detects a dead or partitioned one within twice this time.
-pub(crate) const INTEREST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const ROOM_ANNOUNCEMENT_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handle to the other nodes of the cluster.
 #[derive(Default)]
 pub struct Peers {
     /// Set once at startup, if clustering is enabled.
     cluster: OnceLock<Cluster>,
-    live: RwLock<LivePeers>,
-    pub(crate) first_members: FirstMemberQueue,
+    live_peers: RwLock<LivePeers>,
+    pub(crate) latest_value_fetch_queue: LatestValueFetchQueue,
     recent_commits: Mutex<RecentCommits>,
     /// Notified when peers acknowledge more interest announcements.
-    interest_acked: Notify,
+    notify_room_announcement_acked: Notify,
     /// Number of replies sent to clients before all peers had acknowledged their rooms.
-    barrier_timeouts: AtomicU64,
+    announcement_ack_timeout_count: AtomicU64,
 }
 
 /// The live peers, indexed for routing by connection and socket id.
 #[derive(Default)]
 struct LivePeers {
-    by_boot: HashMap<BootTag, Arc<str>>,
+    name_by_boot_hash: HashMap<NodeBootHash, Arc<str>>,
     by_name: HashMap<Arc<str>, LivePeer>,
 }
 
 /// A live peer.
 struct LivePeer {
     generation: u64,
-    /// Cancelled when the peer goes down. Its links notice that much later.
-    gone: CancellationToken,
+    /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
+    /// later.
+    cancelled_when_down: CancellationToken,
 }
 
 impl Drop for LivePeer {
     fn drop(&mut self) {
-        self.gone.cancel();
+        self.cancelled_when_down.cancel();
     }
 }
 
 impl Peers {
     /// Attaches the cluster. Call before accepting clients.
-    pub fn join(&self, cluster: Cluster) {
+    pub fn attach_cluster(&self, cluster: Cluster) {
         let _ = self.cluster.set(cluster);
     }
 
@@ -87,57 +88,65 @@ impl Peers {
     }
 
     /// Returns whether the node is still joining, so that emits would not reach all peers.
-    pub fn is_joining(&self) -> bool {
+    pub fn is_joining_cluster(&self) -> bool {
         let lifecycle = self.cluster().map(Cluster::lifecycle);
-        lifecycle == Some(Lifecycle::Joining)
+        lifecycle == Some(NodeLifecycle::Joining)
     }
 
     /// Announces a room's first member on this node. Returns the announcement's sequence number.
-    pub(crate) fn announce_interest(&self, namespace: &str, room: &str) -> u64 {
+    pub(crate) fn announce_room_has_members(&self, namespace: &str, room: &str) -> u64 {
         self.cluster()
-            .map_or(0, |cluster| cluster.join(room_key(namespace, room)))
+            .map_or(0, |cluster| cluster.join_room(room_hash(namespace, room)))
     }
 
-    /// Announces a room that is about to get members, and returns the sequence number. The
-    /// announcement lingers for as long as that of a room that was just left.
-    pub(crate) fn preannounce_interest(&self, namespace: &str, room: &str) -> u64 {
-        let interest_seq = self.announce_interest(namespace, room);
-        self.withdraw_interest(namespace, room);
+    /// Announces to peers a room that is about to get members here, and returns the announcement's
+    /// sequence number. If no member joins, the announcement expires after the same delay as for a
+    /// room whose last member has left.
+    pub(crate) fn announce_upcoming_room_join(&self, namespace: &str, room: &str) -> u64 {
+        let interest_seq = self.announce_room_has_members(namespace, room);
+        self.announce_room_is_empty(namespace, room);
         interest_seq
     }
 
     /// Withdraws interest in a room after its last member on this node has left.
-    pub(crate) fn withdraw_interest(&self, namespace: &str, room: &str) {
+    pub(crate) fn announce_room_is_empty(&self, namespace: &str, room: &str) {
         if let Some(cluster) = self.cluster() {
-            cluster.leave(room_key(namespace, room));
+            cluster.leave_room(room_hash(namespace, room));
         }
     }
 
     /// Returns whether every ready peer has acknowledged the announcement `interest_seq`.
-    pub(crate) fn is_interest_acked(&self, interest_seq: u64) -> bool {
+    pub(crate) fn is_room_announcement_acked(&self, interest_seq: u64) -> bool {
         match self.cluster() {
-            Some(cluster) => interest_seq <= cluster.ack_watermark(),
+            Some(cluster) => interest_seq <= cluster.acked_join_seq(),
             None => true,
         }
     }
 
     /// Waits until peers have acknowledged all announcements so far, after which emits on any node
     /// reach the new members. Times out, because a peer may be failing.
-    pub(crate) async fn wait_for_all_interest_acks(&self) {
+    pub(crate) async fn wait_for_all_announcement_acks(&self) {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        self.wait_for_interest_ack(cluster.interest_seq(), INTEREST_ACK_TIMEOUT)
-            .await;
+        self.wait_for_room_announcement_ack(
+            cluster.last_room_change_seq(),
+            ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
+        )
+        .await;
     }
 
     /// Waits up to `limit` for every ready peer to acknowledge `interest_seq`. Returns whether they
     /// did.
-    pub(crate) async fn wait_for_interest_ack(&self, interest_seq: u64, limit: Duration) -> bool {
+    pub(crate) async fn wait_for_room_announcement_ack(
+        &self,
+        interest_seq: u64,
+        limit: Duration,
+    ) -> bool {
         let acked = async {
             loop {
-                let notified = self.interest_acked.notified();
-                if self.is_interest_acked(interest_seq) {
+                let notified = self.notify_room_announcement_acked.notified();
+                if self.is_room_announcement_acked(interest_seq) {
                     return;
                 }
                 notified.await;
@@ -147,48 +156,52 @@ impl Peers {
     }
 
     /// Wakes the tasks that wait for peers to acknowledge an announcement.
-    pub(crate) fn interest_acked(&self) {
-        self.interest_acked.notify_waiters();
+    pub(crate) fn notify_room_announcement_acked(&self) {
+        self.notify_room_announcement_acked.notify_waiters();
     }
 
     /// Counts a reply that was sent before all peers had acknowledged the client's rooms.
-    pub(crate) fn record_barrier_timeout(&self) {
-        self.barrier_timeouts.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_announcement_ack_timeout(&self) {
+        self.announcement_ack_timeout_count
+            .fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the number of replies sent before all peers had acknowledged the client's rooms.
-    pub fn barrier_timeouts(&self) -> u64 {
-        self.barrier_timeouts.load(Ordering::Relaxed)
+    pub fn announcement_ack_timeout_count(&self) -> u64 {
+        self.announcement_ack_timeout_count.load(Ordering::Relaxed)
     }
 
     /// Returns whether any peer has members in a room.
-    pub(crate) fn has_remote_members(&self, namespace: &str, room: &str) -> bool {
-        self.interested_in_room(namespace, room) != 0
+    pub(crate) fn room_has_remote_members(&self, namespace: &str, room: &str) -> bool {
+        self.peer_mask_for_room(namespace, room) != 0
     }
 
     /// Returns the live peer that holds the connections with this boot tag.
-    pub(crate) fn peer_by_boot_tag(&self, boot: BootTag) -> Option<Arc<str>> {
-        self.live().by_boot.get(&boot).cloned()
+    pub(crate) fn peer_by_boot_hash(&self, boot: NodeBootHash) -> Option<Arc<str>> {
+        self.live_peers().name_by_boot_hash.get(&boot).cloned()
     }
 
     /// Returns the live peers whose name hashes to `tag`.
-    fn peers_by_name_tag(&self, tag: NameTag) -> Vec<Arc<str>> {
-        let live = self.live();
-        let named = live.by_name.keys().filter(|name| name_tag(name) == tag);
+    fn peers_by_name_hash(&self, tag: NodeNameHash) -> Vec<Arc<str>> {
+        let live = self.live_peers();
+        let named = live
+            .by_name
+            .keys()
+            .filter(|name| node_name_hash(name) == tag);
         named.cloned().collect()
     }
 
     /// Runs `work`, or returns `None` if `peer` goes down first.
-    pub(crate) async fn run_while_alive<T>(
+    pub(crate) async fn run_while_peer_alive<T>(
         &self,
         peer: &Peer,
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let gone = {
-            let live = self.live();
+            let live = self.live_peers();
             let entry = live.by_name.get(&peer.name);
             let entry = entry.filter(|entry| entry.generation == peer.generation);
-            entry.map(|entry| entry.gone.clone())
+            entry.map(|entry| entry.cancelled_when_down.clone())
         };
         let Some(gone) = gone else {
             // The link came up before gossip reported the peer.
@@ -198,34 +211,42 @@ impl Peers {
     }
 
     /// Registers a live peer, replacing any earlier boot of it.
-    pub(crate) fn peer_up(&self, peer: Peer) {
-        let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
-        let tag = boot_tag(&peer.name, peer.generation);
-        live.by_boot.retain(|_, name| *name != peer.name);
-        live.by_boot.insert(tag, peer.name.clone());
+    pub(crate) fn on_peer_up(&self, peer: Peer) {
+        let mut live = self
+            .live_peers
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        let tag = node_boot_hash(&peer.name, peer.generation);
+        live.name_by_boot_hash.retain(|_, name| *name != peer.name);
+        live.name_by_boot_hash.insert(tag, peer.name.clone());
         let entry = LivePeer {
             generation: peer.generation,
-            gone: CancellationToken::new(),
+            cancelled_when_down: CancellationToken::new(),
         };
         live.by_name.insert(peer.name, entry);
     }
 
     /// Removes a peer that went down.
-    pub(crate) fn peer_down(&self, name: &str) {
-        let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
-        live.by_boot.retain(|_, other| **other != *name);
+    pub(crate) fn on_peer_down(&self, name: &str) {
+        let mut live = self
+            .live_peers
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        live.name_by_boot_hash.retain(|_, other| **other != *name);
         live.by_name.remove(name);
     }
 
-    fn live(&self) -> RwLockReadGuard<'_, LivePeers> {
-        self.live.read().unwrap_or_else(PoisonError::into_inner)
+    fn live_peers(&self) -> RwLockReadGuard<'_, LivePeers> {
+        self.live_peers
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the hash that identifies a room in the cluster.
-fn room_key(namespace: &str, room: &str) -> RoomKey {
+fn room_hash(namespace: &str, room: &str) -> RoomKey {
     // A namespace ends at the first NUL.
-    RoomKey::from_name(&room::key(namespace, room))
+    RoomKey::from_name(&room::room_log_key(namespace, room))
 }
 
 #[cfg(test)]
@@ -233,22 +254,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_found_by_boot_and_name_tags() {
+    fn peers_are_found_by_boot_and_name_hashes() {
         let peers = Peers::default();
         let boot = |generation| Peer {
             name: "b".into(),
             generation,
         };
-        peers.peer_up(boot(1));
+        peers.on_peer_up(boot(1));
         assert_eq!(
-            peers.peer_by_boot_tag(boot_tag("b", 1)).as_deref(),
+            peers.peer_by_boot_hash(node_boot_hash("b", 1)).as_deref(),
             Some("b")
         );
-        peers.peer_up(boot(2));
-        assert_eq!(peers.peer_by_boot_tag(boot_tag("b", 1)), None);
-        assert_eq!(peers.peers_by_name_tag(name_tag("b")), ["b".into()]);
-        peers.peer_down("b");
-        assert_eq!(peers.peer_by_boot_tag(boot_tag("b", 2)), None);
-        assert!(peers.peers_by_name_tag(name_tag("b")).is_empty());
+        peers.on_peer_up(boot(2));
+        assert_eq!(peers.peer_by_boot_hash(node_boot_hash("b", 1)), None);
+        assert_eq!(peers.peers_by_name_hash(node_name_hash("b")), ["b".into()]);
+        peers.on_peer_down("b");
+        assert_eq!(peers.peer_by_boot_hash(node_boot_hash("b", 2)), None);
+        assert!(peers.peers_by_name_hash(node_name_hash("b")).is_empty());
     }
 }

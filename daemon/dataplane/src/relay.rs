@@ -36,57 +36,57 @@ mod sessions;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use tidings_cluster::{Application, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
+use tidings_cluster::{ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
 
 use crate::{clock::now_ms, hub::LocalNode, peers::Peers};
-use acks::AckCollections;
+use acks::PeerAckCollector;
 pub use acks::PendingClusterAcks;
-pub use admin_watchers::AdminView;
+pub use admin_watchers::AdminUiView;
 use client_proxy::ProxyCounters;
 pub use client_proxy::ProxyStats;
-pub use client_proxy::Tunnel;
+pub use client_proxy::WebSocketTunnel;
 use proxied_request::ProxiedRequest;
-pub use query::ClusterResult;
-use replication::Replication;
+pub use query::ClusterQueryResult;
+use replication::ReplicationState;
 pub use replication::{AccountObserver, ReplicationMetrics};
 pub use revocation::EndedSessions;
 pub use sessions::SessionLookupError;
-use sessions::Sessions;
+use sessions::SessionLookups;
 
 /// Handles traffic from peers and sends requests to them.
-pub struct Relay {
-    /// For spawning tasks that outlive the caller.
+pub struct ClusterRelay {
+    /// Weak reference to this relay, for spawning tasks that outlive the caller.
     weak_self: Weak<Self>,
     /// Outbound side of the cluster.
     pub peers: Arc<Peers>,
     /// This node; set by `attach`.
-    local: OnceLock<Weak<LocalNode>>,
+    local_node: OnceLock<Weak<LocalNode>>,
     /// The Admin UI's view of this node, if it is enabled.
-    admin_view: OnceLock<Weak<dyn AdminView>>,
-    ack_collections: AckCollections,
-    sessions: Sessions,
-    replication: Replication,
+    admin_view: OnceLock<Weak<dyn AdminUiView>>,
+    ack_collector: PeerAckCollector,
+    session_lookups: SessionLookups,
+    replication: ReplicationState,
     proxy_counters: ProxyCounters,
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Creates a relay for `peers`.
     pub fn new(peers: Arc<Peers>) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
             peers,
-            local: OnceLock::new(),
+            local_node: OnceLock::new(),
             admin_view: OnceLock::new(),
-            ack_collections: AckCollections::default(),
-            sessions: Sessions::default(),
-            replication: Replication::default(),
+            ack_collector: PeerAckCollector::default(),
+            session_lookups: SessionLookups::default(),
+            replication: ReplicationState::default(),
             proxy_counters: ProxyCounters::default(),
         })
     }
 
     /// Attaches the local node once it has been built.
-    pub fn attach(&self, local: &Arc<LocalNode>) {
-        let _ = self.local.set(Arc::downgrade(local));
+    pub fn attach_local_node(&self, local: &Arc<LocalNode>) {
+        let _ = self.local_node.set(Arc::downgrade(local));
     }
 
     /// Returns the cluster, if clustering is enabled.
@@ -95,27 +95,27 @@ impl Relay {
     }
 
     /// Returns the local node, or `None` before `attach` and after shutdown.
-    pub fn local(&self) -> Option<Arc<LocalNode>> {
-        self.local.get()?.upgrade()
+    pub fn local_node(&self) -> Option<Arc<LocalNode>> {
+        self.local_node.get()?.upgrade()
     }
 }
 
-impl Application for Relay {
-    fn deliver<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
-        Box::pin(self.apply_forwarded(from, frames))
+impl ApplicationCallbacks for ClusterRelay {
+    fn deliver_frames<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
+        Box::pin(self.apply_forwarded_frames(from, frames))
     }
 
     fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes> {
-        if ProxiedRequest::has_tag(&request) {
+        if ProxiedRequest::has_request_tag(&request) {
             let answer = self
                 .peers
-                .run_while_alive(from, self.handle_proxied_request(request));
+                .run_while_peer_alive(from, self.handle_proxied_request(request));
             return Box::pin(async { answer.await.unwrap_or_default() });
         }
         Box::pin(self.handle_rpc(from, request))
     }
 
-    fn handle_tunnel<'a>(
+    fn serve_tunneled_client<'a>(
         &'a self,
         from: &'a Peer,
         head: Bytes,
@@ -123,7 +123,7 @@ impl Application for Relay {
     ) -> BoxFuture<'a, ()> {
         let tunnel = self
             .peers
-            .run_while_alive(from, self.accept_tunnel(head, stream));
+            .run_while_peer_alive(from, self.accept_tunnel(head, stream));
         Box::pin(async { tunnel.await.unwrap_or_default() })
     }
 
@@ -131,29 +131,34 @@ impl Application for Relay {
         match change {
             ClusterEvent::PeerUp(peer) => {
                 let name = peer.name.clone();
-                self.peers.peer_up(peer);
-                self.replica_up(name);
+                self.peers.on_peer_up(peer);
+                self.start_replicating_with(name);
             }
             ClusterEvent::PeerDown(name) => {
-                self.peers.peer_down(&name);
-                self.replica_down(&name);
-                self.refresh_after_peer_loss();
-                if let Some(local) = self.local() {
-                    let recovery = &local.recovery;
+                self.peers.on_peer_down(&name);
+                self.stop_replicating_with(&name);
+                self.refresh_admin_view_after_peer_loss();
+                if let Some(local) = self.local_node() {
+                    let recovery = &local.recovery_service;
                     recovery
-                        .reconnect_allowance()
-                        .expect_unknown_clients(recovery.window());
+                        .reconnect_limit_exemptions()
+                        .exempt_orphaned_clients(recovery.recovery_window());
                 }
             }
-            ClusterEvent::AckWatermark(_) => {
-                self.peers.interest_acked();
-                if let Some(local) = self.local() {
+            ClusterEvent::AckedJoinSeqChanged(_) => {
+                self.peers.notify_room_announcement_acked();
+                if let Some(local) = self.local_node() {
                     local.hub.wake_shards();
                 }
             }
-            ClusterEvent::RemoteCounts { key, parts } => {
-                if let Some(local) = self.local() {
-                    local.limits.apply_remote_counts(&key, &parts, now_ms());
+            ClusterEvent::RemoteCountsChanged {
+                counter_key,
+                amounts_with_ttl,
+            } => {
+                if let Some(local) = self.local_node() {
+                    local
+                        .limits
+                        .apply_remote_counts(&counter_key, &amounts_with_ttl, now_ms());
                 }
             }
         }

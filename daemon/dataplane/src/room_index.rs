@@ -6,15 +6,17 @@ mod presence;
 mod registry;
 
 pub(crate) use latest_values::LatestValues;
-pub(crate) use namespaces::{NO_NAMESPACE, Namespaces};
-pub(crate) use presence::{PeerProgress, Presence, PresenceEvent, PresencePage, RoomUser};
+pub(crate) use namespaces::{Namespaces, UNKNOWN_NAMESPACE_ID};
+pub(crate) use presence::{
+    PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom,
+};
 pub(crate) use registry::RoomRegistry;
 
 /// Node-wide index of namespaces, rooms, latest values and presence, shared by shards and emitters.
 #[derive(Debug, Default)]
 pub struct RoomIndex {
     /// The shards that have members in each room.
-    pub registry: RoomRegistry,
+    pub shards_by_room: RoomRegistry,
     /// The latest value of each conflated room.
     pub(crate) latest_values: LatestValues,
     pub(crate) namespaces: Namespaces,

@@ -10,16 +10,16 @@
 //! | module | main type | contents |
 //! |---|---|---|
 //! | `keys` | `SocketKey` | keys of connections and sockets |
-//! | `target` | `Target` | socket selectors and operator actions |
+//! | `target` | `SocketSelector` | socket selectors and operator actions |
 //! | `metrics` | `ShardMetrics` | counters, and flags that other threads read |
 //! | `timers` | `Timers` | PURE: the timer queue |
-//! | `loop_status` | `LoopStatus` | whether the event loop must be woken |
-//! | `rooms` | `Rooms` | room members, and the interest barrier |
+//! | `loop_status` | `EventLoopStatus` | whether the event loop must be woken |
+//! | `rooms` | `RoomsByNamespace` | room members, and the interest barrier |
 //! | `connections` | `ConnectionTable` | transports, outboxes, protocol state and teardown |
 //! | `sockets` | `SocketTable` | sockets, their sessions and their buffered output |
 //! | `delivery` | `DeliveryState` | batching, conflation, recipients and pending flushes |
 //! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
-//! | `linked` | `LinkedClients` | clients of linked servers, and failover plans |
+//! | `linked` | `LinkedServerClients` | clients of linked servers, and failover plans |
 //! | `admin` | `AdminReporter` | reports to the Admin UI |
 //! | `jobs` | `JobBacklog` | jobs that wait for the control plane |
 //! | `command` | `Command` | the mailbox's commands, and the handle to a shard |

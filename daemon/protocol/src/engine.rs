@@ -26,13 +26,13 @@ pub enum RawMessage {
 
 /// Maximum number of packets in one poll response for a client that may be python-engineio, which
 /// rejects more.
-pub const MAX_POLL_PACKETS: usize = 16;
+pub const MAX_PACKETS_PER_POLL_RESPONSE: usize = 16;
 
 /// Separates the packets of a polling payload.
-const SEPARATOR: char = '\u{1e}';
+const PACKET_SEPARATOR: char = '\u{1e}';
 
 /// Base64 with optional padding when decoding, since clients differ on it.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
@@ -65,10 +65,10 @@ pub enum Packet<'a> {
 ///
 /// # Errors
 ///
-/// [`DecodeError::Empty`], [`DecodeError::EngineType`] or [`DecodeError::Base64`].
-pub fn decode_text(text: &str) -> Result<Packet<'_>, DecodeError> {
+/// [`DecodeError::EmptyPacket`], [`DecodeError::UnknownEnginePacketType`] or [`DecodeError::InvalidBase64`].
+pub fn decode_text_packet(text: &str) -> Result<Packet<'_>, DecodeError> {
     let mut chars = text.chars();
-    let kind = chars.next().ok_or(DecodeError::Empty)?;
+    let kind = chars.next().ok_or(DecodeError::EmptyPacket)?;
     let data = chars.as_str();
     Ok(match kind {
         '0' => Packet::Open(data),
@@ -78,65 +78,70 @@ pub fn decode_text(text: &str) -> Result<Packet<'_>, DecodeError> {
         '4' => Packet::Message(data),
         '5' => Packet::Upgrade,
         '6' => Packet::Noop,
-        'b' => Packet::Binary(BASE64.decode(data).map_err(|_| DecodeError::Base64)?.into()),
-        _ => return Err(DecodeError::EngineType),
+        'b' => Packet::Binary(
+            LENIENT_BASE64
+                .decode(data)
+                .map_err(|_| DecodeError::InvalidBase64)?
+                .into(),
+        ),
+        _ => return Err(DecodeError::UnknownEnginePacketType),
     })
 }
 
 /// Decodes the packets of a polling payload in order. Iteration stops after the first error.
-pub fn decode_payload(body: &str) -> Payload<'_> {
-    Payload(Some(body))
+pub fn decode_polling_payload(body: &str) -> PayloadPacketIter<'_> {
+    PayloadPacketIter(Some(body))
 }
 
 /// Iterator over the packets of a polling payload.
 #[derive(Clone, Debug)]
-pub struct Payload<'a>(Option<&'a str>);
+pub struct PayloadPacketIter<'a>(Option<&'a str>);
 
-impl<'a> Payload<'a> {
+impl<'a> PayloadPacketIter<'a> {
     /// Returns the part of the payload that has not been decoded yet, if any.
-    pub fn rest(&self) -> Option<&'a str> {
+    pub fn undecoded_text(&self) -> Option<&'a str> {
         self.0
     }
 }
 
-impl<'a> Iterator for Payload<'a> {
+impl<'a> Iterator for PayloadPacketIter<'a> {
     type Item = Result<Packet<'a>, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let body = self.0.take()?;
-        let (text, rest) = match body.split_once(SEPARATOR) {
+        let (text, rest) = match body.split_once(PACKET_SEPARATOR) {
             Some((text, rest)) => (text, Some(rest)),
             None => (body, None),
         };
-        let packet = decode_text(text);
+        let packet = decode_text_packet(text);
         self.0 = rest.filter(|_| packet.is_ok());
         Some(packet)
     }
 }
 
 /// Joins packets into a polling payload, using a single allocation of the exact size.
-pub fn encode_payload<'f, I>(frames: I) -> Bytes
+pub fn encode_polling_payload<'f, I>(frames: I) -> Bytes
 where
     I: IntoIterator<Item = &'f Frame, IntoIter: Clone>,
 {
     let frames = frames.into_iter();
     let separated: usize = frames
         .clone()
-        .map(|frame| poll_len(frame) + SEPARATOR.len_utf8())
+        .map(|frame| polling_encoded_len(frame) + PACKET_SEPARATOR.len_utf8())
         .sum();
-    let len = separated.saturating_sub(SEPARATOR.len_utf8());
+    let len = separated.saturating_sub(PACKET_SEPARATOR.len_utf8());
     let mut body = BytesMut::with_capacity(len);
     for (index, frame) in frames.enumerate() {
         if index > 0 {
-            body.put_u8(SEPARATOR as u8);
+            body.put_u8(PACKET_SEPARATOR as u8);
         }
-        write_poll(frame, &mut body);
+        write_polling_packet(frame, &mut body);
     }
     body.freeze()
 }
 
 /// Returns the encoded size of a packet in a polling payload, excluding separators.
-pub fn poll_len(frame: &Frame) -> usize {
+pub fn polling_encoded_len(frame: &Frame) -> usize {
     let len = frame.payload().len();
     if frame.is_binary() {
         1 + len.div_ceil(3) * 4
@@ -145,40 +150,40 @@ pub fn poll_len(frame: &Frame) -> usize {
     }
 }
 
-fn write_poll(frame: &Frame, body: &mut BytesMut) {
+fn write_polling_packet(frame: &Frame, body: &mut BytesMut) {
     if !frame.is_binary() {
         return body.put_slice(frame.payload());
     }
     body.put_u8(b'b');
     let start = body.len();
-    body.resize(start + poll_len(frame) - 1, 0);
-    BASE64
+    body.resize(start + polling_encoded_len(frame) - 1, 0);
+    LENIENT_BASE64
         .encode_slice(frame.payload(), &mut body[start..])
         .expect("the buffer has the exact base64 length");
 }
 
 /// Encodes a text message. `data` must not contain U+001E if the frame may be sent by polling.
-pub fn message(data: &str) -> Frame {
-    Frame::from_parts(&["4", data])
+pub fn encode_message(data: &str) -> Frame {
+    Frame::from_text_parts(&["4", data])
 }
 
 /// Returns a ping packet.
-pub fn ping() -> Frame {
+pub fn ping_frame() -> Frame {
     Frame::from_static(b"\x81\x012")
 }
 
 /// Encodes the reply to a ping that carried `data`, such as `probe`.
-pub fn pong(data: &str) -> Frame {
-    Frame::from_parts(&["3", data])
+pub fn encode_pong(data: &str) -> Frame {
+    Frame::from_text_parts(&["3", data])
 }
 
 /// Returns a close packet, which ends the session.
-pub fn close() -> Frame {
+pub fn close_packet_frame() -> Frame {
     Frame::from_static(b"\x81\x011")
 }
 
 /// Returns a noop packet, which ends a poll without data.
-pub fn noop() -> Frame {
+pub fn noop_frame() -> Frame {
     Frame::from_static(b"\x81\x016")
 }
 
@@ -202,9 +207,9 @@ pub struct Handshake<'a> {
 
 impl Handshake<'_> {
     /// Encodes the packet that opens the session.
-    pub fn packet(&self) -> Frame {
+    pub fn encode_open_packet(&self) -> Frame {
         let json = serde_json::to_string(self).expect("strings and integers always serialize");
-        Frame::from_parts(&["0", &json])
+        Frame::from_text_parts(&["0", &json])
     }
 }
 
@@ -219,45 +224,56 @@ mod tests {
     use super::super::arbitrary;
     use super::*;
 
-    fn decode_all(body: &str) -> Vec<Result<Packet<'_>, DecodeError>> {
-        decode_payload(body).collect()
+    fn decode_all_packets(body: &str) -> Vec<Result<Packet<'_>, DecodeError>> {
+        decode_polling_payload(body).collect()
     }
 
     #[test]
     fn decodes_every_packet_type() {
-        assert_eq!(decode_text("0{}"), Ok(Packet::Open("{}")));
-        assert_eq!(decode_text("1"), Ok(Packet::Close));
-        assert_eq!(decode_text("2probe"), Ok(Packet::Ping("probe")));
-        assert_eq!(decode_text("3"), Ok(Packet::Pong("")));
-        assert_eq!(decode_text("4hello"), Ok(Packet::Message("hello")));
-        assert_eq!(decode_text("4"), Ok(Packet::Message("")));
-        assert_eq!(decode_text("5"), Ok(Packet::Upgrade));
-        assert_eq!(decode_text("6"), Ok(Packet::Noop));
+        assert_eq!(decode_text_packet("0{}"), Ok(Packet::Open("{}")));
+        assert_eq!(decode_text_packet("1"), Ok(Packet::Close));
+        assert_eq!(decode_text_packet("2probe"), Ok(Packet::Ping("probe")));
+        assert_eq!(decode_text_packet("3"), Ok(Packet::Pong("")));
+        assert_eq!(decode_text_packet("4hello"), Ok(Packet::Message("hello")));
+        assert_eq!(decode_text_packet("4"), Ok(Packet::Message("")));
+        assert_eq!(decode_text_packet("5"), Ok(Packet::Upgrade));
+        assert_eq!(decode_text_packet("6"), Ok(Packet::Noop));
     }
 
     #[test]
     fn rejects_empty_or_unknown_packet() {
-        assert_eq!(decode_text(""), Err(DecodeError::Empty));
+        assert_eq!(decode_text_packet(""), Err(DecodeError::EmptyPacket));
         for text in ["abc", "7", "€", "-1", " 4", "\u{1e}"] {
-            assert_eq!(decode_text(text), Err(DecodeError::EngineType), "{text}");
+            assert_eq!(
+                decode_text_packet(text),
+                Err(DecodeError::UnknownEnginePacketType),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn decodes_binary_with_or_without_padding() {
         let bytes = Bytes::from_static(&[1, 2, 3, 4]);
-        assert_eq!(decode_text("bAQIDBA=="), Ok(Packet::Binary(bytes.clone())));
-        assert_eq!(decode_text("bAQIDBA"), Ok(Packet::Binary(bytes)));
-        assert_eq!(decode_text("b"), Ok(Packet::Binary(Bytes::new())));
+        assert_eq!(
+            decode_text_packet("bAQIDBA=="),
+            Ok(Packet::Binary(bytes.clone()))
+        );
+        assert_eq!(decode_text_packet("bAQIDBA"), Ok(Packet::Binary(bytes)));
+        assert_eq!(decode_text_packet("b"), Ok(Packet::Binary(Bytes::new())));
         for text in ["b!", "bA", "bAQID BA==", "bAQ€="] {
-            assert_eq!(decode_text(text), Err(DecodeError::Base64), "{text}");
+            assert_eq!(
+                decode_text_packet(text),
+                Err(DecodeError::InvalidBase64),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn decodes_payload_in_order() {
         assert_eq!(
-            decode_all("4hello\u{1e}2\u{1e}bAQIDBA==\u{1e}4world"),
+            decode_all_packets("4hello\u{1e}2\u{1e}bAQIDBA==\u{1e}4world"),
             [
                 Ok(Packet::Message("hello")),
                 Ok(Packet::Ping("")),
@@ -269,40 +285,46 @@ mod tests {
 
     #[test]
     fn payload_decoding_stops_at_first_error() {
-        assert_eq!(decode_all(""), [Err(DecodeError::Empty)]);
-        assert_eq!(decode_all("abc"), [Err(DecodeError::EngineType)]);
+        assert_eq!(decode_all_packets(""), [Err(DecodeError::EmptyPacket)]);
         assert_eq!(
-            decode_all("2\u{1e}x\u{1e}4a"),
-            [Ok(Packet::Ping("")), Err(DecodeError::EngineType),]
+            decode_all_packets("abc"),
+            [Err(DecodeError::UnknownEnginePacketType)]
         );
         assert_eq!(
-            decode_all("4a\u{1e}"),
-            [Ok(Packet::Message("a")), Err(DecodeError::Empty)]
+            decode_all_packets("2\u{1e}x\u{1e}4a"),
+            [
+                Ok(Packet::Ping("")),
+                Err(DecodeError::UnknownEnginePacketType),
+            ]
+        );
+        assert_eq!(
+            decode_all_packets("4a\u{1e}"),
+            [Ok(Packet::Message("a")), Err(DecodeError::EmptyPacket)]
         );
     }
 
     #[test]
     fn encodes_payload_in_order() {
         let frames = [
-            message("hello"),
+            encode_message("hello"),
             Frame::binary(&[1, 2, 3, 4]),
-            ping(),
+            ping_frame(),
             Frame::binary(&[]),
         ];
         assert_eq!(
-            encode_payload(&frames)[..],
+            encode_polling_payload(&frames)[..],
             *b"4hello\x1ebAQIDBA==\x1e2\x1eb"
         );
-        assert_eq!(encode_payload(&frames[..1])[..], *b"4hello");
-        assert_eq!(encode_payload(&[])[..], *b"");
+        assert_eq!(encode_polling_payload(&frames[..1])[..], *b"4hello");
+        assert_eq!(encode_polling_payload(&[])[..], *b"");
     }
 
     #[test]
     fn encodes_control_packets() {
-        assert_eq!(ping(), Frame::text("2"));
-        assert_eq!(pong("probe"), Frame::text("3probe"));
-        assert_eq!(close(), Frame::text("1"));
-        assert_eq!(noop(), Frame::text("6"));
+        assert_eq!(ping_frame(), Frame::text("2"));
+        assert_eq!(encode_pong("probe"), Frame::text("3probe"));
+        assert_eq!(close_packet_frame(), Frame::text("1"));
+        assert_eq!(noop_frame(), Frame::text("6"));
     }
 
     #[test]
@@ -315,7 +337,7 @@ mod tests {
             max_payload: 1_000_000,
         };
         assert_eq!(
-            handshake.packet(),
+            handshake.encode_open_packet(),
             Frame::text(concat!(
                 r#"0{"sid":"lv_VI97HAXpY6yYWAAAC","upgrades":["websocket"],"#,
                 r#""pingInterval":300,"pingTimeout":200,"maxPayload":1000000}"#,
@@ -326,17 +348,17 @@ mod tests {
             ..handshake
         };
         assert!(
-            last.packet()
+            last.encode_open_packet()
                 .payload()
                 .starts_with(br#"0{"sid":"lv_VI97HAXpY6yYWAAAC","upgrades":[],"pingInterval""#)
         );
     }
 
     /// Frames that a polling payload can carry: text without the separator, or binary data.
-    fn frames() -> impl Strategy<Value = Vec<Frame>> {
+    fn polling_frames_strategy() -> impl Strategy<Value = Vec<Frame>> {
         prop::collection::vec(
             prop_oneof![
-                "[^\u{1e}]{0,40}".prop_map(|data| message(&data)),
+                "[^\u{1e}]{0,40}".prop_map(|data| encode_message(&data)),
                 prop::collection::vec(any::<u8>(), 0..40).prop_map(|data| Frame::binary(&data)),
             ],
             1..20,
@@ -345,14 +367,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn payload_round_trips(frames in frames()) {
-            let body = encode_payload(&frames);
-            let lens = frames.iter().map(poll_len).sum::<usize>();
+        fn payload_round_trips(frames in polling_frames_strategy()) {
+            let body = encode_polling_payload(&frames);
+            let lens = frames.iter().map(polling_encoded_len).sum::<usize>();
             prop_assert_eq!(body.len(), lens + frames.len() - 1);
 
-            let read: Vec<Frame> = decode_payload(std::str::from_utf8(&body).unwrap())
+            let read: Vec<Frame> = decode_polling_payload(std::str::from_utf8(&body).unwrap())
                 .map(|packet| match packet.unwrap() {
-                    Packet::Message(data) => message(data),
+                    Packet::Message(data) => encode_message(data),
                     Packet::Binary(data) => Frame::binary(&data),
                     other => panic!("{other:?} was never written"),
                 })
@@ -361,11 +383,11 @@ mod tests {
         }
 
         #[test]
-        fn any_text_decodes_or_ends_in_one_error(text in arbitrary::packet_like_text()) {
-            let packets = decode_all(&text);
+        fn any_text_decodes_or_ends_in_one_error(text in arbitrary::packet_like_text_strategy()) {
+            let packets = decode_all_packets(&text);
             let errors = packets.iter().filter(|packet| packet.is_err()).count();
             prop_assert!(errors == 0 || (errors == 1 && packets.last().unwrap().is_err()));
-            prop_assert!(errors == 1 || packets.len() == text.split(SEPARATOR).count());
+            prop_assert!(errors == 1 || packets.len() == text.split(PACKET_SEPARATOR).count());
         }
     }
 }

@@ -9,12 +9,12 @@ use std::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_common::utf8::truncate_utf8;
 
-const TEXT: u8 = 0x81;
-const BINARY: u8 = 0x82;
-const CLOSE: u8 = 0x88;
+const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
+const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
+const CLOSE_FRAME_FIRST_BYTE: u8 = 0x88;
 
 /// Largest payload that fits a two-byte header. Also the limit for control frames.
-const MAX_SHORT_LEN: usize = 125;
+const MAX_SHORT_PAYLOAD_BYTES: usize = 125;
 /// Value of the second header byte when a 16-bit length follows.
 const LEN_U16_MARKER: u8 = 126;
 /// Value of the second header byte when a 64-bit length follows.
@@ -30,19 +30,22 @@ pub struct Frame(Bytes);
 impl Frame {
     /// Encodes a text packet. `payload` must start with the packet type.
     pub fn text(payload: &str) -> Self {
-        Self::from_parts(&[payload])
+        Self::from_text_parts(&[payload])
     }
 
     /// Encodes a binary packet, which has no type prefix on a WebSocket.
     pub fn binary(payload: &[u8]) -> Self {
-        let mut buffer = buffer_with_header(BINARY, payload.len());
+        let mut buffer = new_buffer_with_frame_header(BINARY_FRAME_FIRST_BYTE, payload.len());
         buffer.put_slice(payload);
         Self(buffer.freeze())
     }
 
     /// Encodes a text packet by concatenating `parts`, copying each once.
-    pub fn from_parts(parts: &[&str]) -> Self {
-        let mut buffer = buffer_with_header(TEXT, parts.iter().map(|part| part.len()).sum());
+    pub fn from_text_parts(parts: &[&str]) -> Self {
+        let mut buffer = new_buffer_with_frame_header(
+            TEXT_FRAME_FIRST_BYTE,
+            parts.iter().map(|part| part.len()).sum(),
+        );
         for part in parts {
             buffer.put_slice(part.as_bytes());
         }
@@ -55,13 +58,13 @@ impl Frame {
     }
 
     /// Returns the complete WebSocket frame, including its header.
-    pub fn ws(&self) -> &Bytes {
+    pub fn websocket_bytes(&self) -> &Bytes {
         &self.0
     }
 
-    /// Returns the size of the WebSocket frame, which is also what it counts towards an outbox's
-    /// limit.
-    pub fn ws_len(&self) -> usize {
+    /// Returns the size of the WebSocket frame in bytes. This size also counts towards the limit of
+    /// a connection's outgoing queue.
+    pub fn websocket_len(&self) -> usize {
         self.0.len()
     }
 
@@ -72,13 +75,13 @@ impl Frame {
 
     /// Returns whether the payload is a binary attachment rather than text.
     pub fn is_binary(&self) -> bool {
-        self.0[0] == BINARY
+        self.0[0] == BINARY_FRAME_FIRST_BYTE
     }
 
-    /// Same as [`Frame::ws_len`]; never zero.
+    /// Same as [`Frame::websocket_len`]; never zero.
     #[allow(clippy::len_without_is_empty, reason = "a frame has at least its head")]
     pub fn len(&self) -> usize {
-        self.ws_len()
+        self.websocket_len()
     }
 
     fn header_len(&self) -> usize {
@@ -101,29 +104,30 @@ impl fmt::Debug for Frame {
 }
 
 /// Returns the total size of `frames` on a WebSocket.
-pub fn total_ws_len(frames: &[Frame]) -> usize {
-    frames.iter().map(Frame::ws_len).sum()
+pub fn total_websocket_len(frames: &[Frame]) -> usize {
+    frames.iter().map(Frame::websocket_len).sum()
 }
 
 /// Maximum length of a close reason: 125 bytes of payload, minus two for the code.
-pub const MAX_CLOSE_REASON_BYTES: usize = MAX_SHORT_LEN - size_of::<u16>();
+pub const MAX_CLOSE_REASON_BYTES: usize = MAX_SHORT_PAYLOAD_BYTES - size_of::<u16>();
 
 /// Encodes a WebSocket close frame. `reason` is truncated to `MAX_CLOSE_REASON_BYTES` at a
 /// character boundary.
 ///
 /// RFC 6455 (7.4) reserves the codes 1005, 1006 and 1015, which must never be sent.
-pub fn close_frame(code: u16, reason: &str) -> Bytes {
+pub fn encode_close_frame(code: u16, reason: &str) -> Bytes {
     let reason = truncate_utf8(reason, MAX_CLOSE_REASON_BYTES);
-    let mut buffer = buffer_with_header(CLOSE, size_of::<u16>() + reason.len());
+    let mut buffer =
+        new_buffer_with_frame_header(CLOSE_FRAME_FIRST_BYTE, size_of::<u16>() + reason.len());
     buffer.put_u16(code);
     buffer.put_slice(reason.as_bytes());
     buffer.freeze()
 }
 
 /// Allocates a buffer that contains the frame header and has capacity for exactly `len` more bytes.
-fn buffer_with_header(opcode: u8, len: usize) -> BytesMut {
+fn new_buffer_with_frame_header(opcode: u8, len: usize) -> BytesMut {
     let (mark, extra) = match len {
-        0..=MAX_SHORT_LEN => (len as u8, 0),
+        0..=MAX_SHORT_PAYLOAD_BYTES => (len as u8, 0),
         126..=0xffff => (LEN_U16_MARKER, 2),
         _ => (LEN_U64_MARKER, 8),
     };
@@ -143,7 +147,7 @@ mod tests {
     use super::*;
 
     /// Parses a frame with an independent implementation of RFC 6455.
-    fn parse(ws: &[u8]) -> (OpCode, &[u8]) {
+    fn parse_websocket_frame(ws: &[u8]) -> (OpCode, &[u8]) {
         let mut cursor = std::io::Cursor::new(ws);
         let (header, len) = FrameHeader::parse(&mut cursor).unwrap().unwrap();
         let payload = &ws[cursor.position() as usize..];
@@ -155,13 +159,16 @@ mod tests {
 
     #[test]
     fn encodes_small_frames() {
-        assert_eq!(Frame::text("4hello").ws()[..], *b"\x81\x064hello");
         assert_eq!(
-            Frame::binary(&[1, 2, 3, 4]).ws()[..],
+            Frame::text("4hello").websocket_bytes()[..],
+            *b"\x81\x064hello"
+        );
+        assert_eq!(
+            Frame::binary(&[1, 2, 3, 4]).websocket_bytes()[..],
             *b"\x82\x04\x01\x02\x03\x04"
         );
         assert_eq!(
-            Frame::from_parts(&["4", "", "hel", "lo"]),
+            Frame::from_text_parts(&["4", "", "hel", "lo"]),
             Frame::text("4hello")
         );
     }
@@ -171,10 +178,10 @@ mod tests {
         for (len, head) in [(0, 2), (125, 2), (126, 4), (65_535, 4), (65_536, 10)] {
             let payload = vec![7; len];
             let frame = Frame::binary(&payload);
-            assert_eq!(frame.ws_len(), head + len);
+            assert_eq!(frame.websocket_len(), head + len);
             assert_eq!(frame.payload(), payload);
             assert_eq!(
-                parse(frame.ws()),
+                parse_websocket_frame(frame.websocket_bytes()),
                 (OpCode::Data(Data::Binary), &payload[..])
             );
         }
@@ -183,24 +190,27 @@ mod tests {
     #[test]
     fn clones_share_one_buffer() {
         let frame = Frame::text("42[\"x\"]");
-        assert_eq!(frame.clone().ws().as_ptr(), frame.ws().as_ptr());
+        assert_eq!(
+            frame.clone().websocket_bytes().as_ptr(),
+            frame.websocket_bytes().as_ptr()
+        );
     }
 
     #[test]
     fn close_reason_is_truncated_at_char_boundary() {
-        assert_eq!(close_frame(1000, "")[..], *b"\x88\x02\x03\xe8");
+        assert_eq!(encode_close_frame(1000, "")[..], *b"\x88\x02\x03\xe8");
         assert_eq!(
-            close_frame(1009, "too big")[..],
+            encode_close_frame(1009, "too big")[..],
             *b"\x88\x09\x03\xf1too big"
         );
 
         let reason = format!("{}é", "x".repeat(122));
-        let ws = close_frame(1008, &reason);
-        let (opcode, payload) = parse(&ws);
+        let ws = encode_close_frame(1008, &reason);
+        let (opcode, payload) = parse_websocket_frame(&ws);
         assert_eq!(opcode, OpCode::Control(Control::Close));
         assert_eq!(payload[2..], *"x".repeat(122).as_bytes());
 
-        assert_eq!(close_frame(1008, &"x".repeat(500)).len(), 2 + 125);
+        assert_eq!(encode_close_frame(1008, &"x".repeat(500)).len(), 2 + 125);
     }
 
     #[test]
@@ -213,17 +223,17 @@ mod tests {
         #[test]
         fn text_frame_round_trips(parts in prop::collection::vec(".{0,200}", 0..8)) {
             let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-            let frame = Frame::from_parts(&parts);
+            let frame = Frame::from_text_parts(&parts);
             let joined = parts.concat();
             prop_assert_eq!(frame.payload(), joined.as_bytes());
-            prop_assert_eq!(parse(frame.ws()), (OpCode::Data(Data::Text), joined.as_bytes()));
+            prop_assert_eq!(parse_websocket_frame(frame.websocket_bytes()), (OpCode::Data(Data::Text), joined.as_bytes()));
             prop_assert!(!frame.is_binary());
         }
 
         #[test]
         fn any_close_reason_yields_valid_frame(code: u16, reason in ".{0,200}") {
-            let ws = close_frame(code, &reason);
-            let (_, payload) = parse(&ws);
+            let ws = encode_close_frame(code, &reason);
+            let (_, payload) = parse_websocket_frame(&ws);
             prop_assert!(payload.len() <= 125);
             prop_assert_eq!(&payload[..2], code.to_be_bytes());
             prop_assert!(reason.starts_with(std::str::from_utf8(&payload[2..]).unwrap()));

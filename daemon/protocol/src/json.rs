@@ -12,7 +12,7 @@ use super::DecodeError;
 
 /// Maximum nesting depth of arrays and objects. Deeper than any real document, but shallow enough
 /// for a receiver with a recursive parser.
-pub const MAX_DEPTH: usize = 1000;
+pub const MAX_NESTING_DEPTH: usize = 1000;
 
 /// Characters that JSON treats as whitespace.
 const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
@@ -24,17 +24,17 @@ pub(super) fn trim(text: &str) -> &str {
 
 /// Checks that `text` is a single JSON value within the depth limit.
 pub(super) fn validate(text: &str) -> Result<(), DecodeError> {
-    serde_json::from_str::<IgnoredAny>(text).map_err(|_| DecodeError::Json)?;
-    check_depth(text)
+    serde_json::from_str::<IgnoredAny>(text).map_err(|_| DecodeError::InvalidJson)?;
+    check_nesting_depth(text)
 }
 
 /// Splits a JSON array into its unparsed items. Returns `not_an_array` for any other valid value.
-pub(super) fn array_items(
+pub(super) fn split_array_items(
     text: &str,
     not_an_array: DecodeError,
 ) -> Result<Vec<&RawValue>, DecodeError> {
     match serde_json::from_str(text) {
-        Ok(array_items) => check_depth(text).map(|()| array_items),
+        Ok(array_items) => check_nesting_depth(text).map(|()| array_items),
         Err(_) => Err(validate(text).err().unwrap_or(not_an_array)),
     }
 }
@@ -55,16 +55,16 @@ pub(super) fn quote(text: &str) -> String {
     serde_json::to_string(text).expect("text always serializes")
 }
 
-fn check_depth(valid: &str) -> Result<(), DecodeError> {
+fn check_nesting_depth(valid: &str) -> Result<(), DecodeError> {
     let mut depth = 0;
-    for token in Tokens::new(valid) {
+    for token in Tokenizer::new(valid) {
         match token {
-            Token::Open(_) => depth += 1,
-            Token::Close => depth -= 1,
+            Token::ContainerStart(_) => depth += 1,
+            Token::ContainerEnd => depth -= 1,
             _ => {}
         }
-        if depth > MAX_DEPTH {
-            return Err(DecodeError::Depth);
+        if depth > MAX_NESTING_DEPTH {
+            return Err(DecodeError::NestingTooDeep);
         }
     }
     Ok(())
@@ -74,11 +74,11 @@ fn check_depth(valid: &str) -> Result<(), DecodeError> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Token<'a> {
     /// The beginning of an object or an array.
-    Open(Container),
+    ContainerStart(ContainerKind),
     /// The end of the innermost object or array.
-    Close,
+    ContainerEnd,
     /// A string, including its quotes. May be a key or a value.
-    Text(&'a str),
+    StringLiteral(&'a str),
     /// A number, `true`, `false` or `null`.
     Scalar(&'a str),
     /// The separator between two items.
@@ -89,57 +89,67 @@ pub(super) enum Token<'a> {
 
 /// The kind of a JSON container.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Container {
-    /// `{}`
+pub(super) enum ContainerKind {
+    /// A JSON object, `{…}`.
     Object,
-    /// `[]`
+    /// A JSON array, `[…]`.
     Array,
 }
 
 /// Iterator over the tokens of valid JSON. On invalid input it yields arbitrary tokens, but never
 /// panics.
-pub(super) struct Tokens<'a> {
-    rest: &'a str,
+pub(super) struct Tokenizer<'a> {
+    remaining_input: &'a str,
 }
 
-impl<'a> Tokens<'a> {
+impl<'a> Tokenizer<'a> {
     pub(super) fn new(valid: &'a str) -> Self {
-        Self { rest: valid }
+        Self {
+            remaining_input: valid,
+        }
     }
 
     /// Returns the input after the last token yielded.
-    pub(super) fn rest(&self) -> &'a str {
-        self.rest
+    pub(super) fn remaining_input(&self) -> &'a str {
+        self.remaining_input
     }
 
-    fn take(&mut self, len: usize) -> &'a str {
-        let (taken, rest) = self.rest.split_at(len);
-        self.rest = rest;
+    fn consume_bytes(&mut self, len: usize) -> &'a str {
+        let (taken, rest) = self.remaining_input.split_at(len);
+        self.remaining_input = rest;
         taken
     }
 }
 
-impl<'a> Iterator for Tokens<'a> {
+impl<'a> Iterator for Tokenizer<'a> {
     type Item = Token<'a>;
 
     fn next(&mut self) -> Option<Token<'a>> {
-        self.rest = self.rest.trim_start_matches(WHITESPACE);
-        let single = match self.rest.as_bytes().first()? {
-            b'{' => Token::Open(Container::Object),
-            b'[' => Token::Open(Container::Array),
-            b'}' | b']' => Token::Close,
+        self.remaining_input = self.remaining_input.trim_start_matches(WHITESPACE);
+        let single = match self.remaining_input.as_bytes().first()? {
+            b'{' => Token::ContainerStart(ContainerKind::Object),
+            b'[' => Token::ContainerStart(ContainerKind::Array),
+            b'}' | b']' => Token::ContainerEnd,
             b',' => Token::Comma,
             b':' => Token::Colon,
-            b'"' => return Some(Token::Text(self.take(string_len(self.rest)))),
-            _ => return Some(Token::Scalar(self.take(scalar_len(self.rest)))),
+            b'"' => {
+                return Some(Token::StringLiteral(
+                    self.consume_bytes(string_literal_len(self.remaining_input)),
+                ));
+            }
+            _ => {
+                return Some(Token::Scalar(
+                    self.consume_bytes(scalar_len(self.remaining_input)),
+                ));
+            }
         };
-        self.take(1);
+        self.consume_bytes(1);
         Some(single)
     }
 }
 
 /// Returns the length of the string literal at the start of `text`, including quotes.
-fn string_len(text: &str) -> usize {
+fn string_literal_len(text: &str) -> usize {
     let mut escaped = false;
     for (at, byte) in text.bytes().enumerate().skip(1) {
         match byte {
@@ -166,14 +176,17 @@ mod tests {
     use super::super::arbitrary;
     use super::*;
 
-    fn nest(levels: usize) -> String {
+    fn nested_arrays_json(levels: usize) -> String {
         "[".repeat(levels) + &"]".repeat(levels)
     }
 
     #[test]
-    fn depth_is_bounded() {
-        assert_eq!(validate(&nest(MAX_DEPTH)), Ok(()));
-        assert_eq!(validate(&nest(MAX_DEPTH + 1)), Err(DecodeError::Depth));
+    fn rejects_nesting_beyond_max_depth() {
+        assert_eq!(validate(&nested_arrays_json(MAX_NESTING_DEPTH)), Ok(()));
+        assert_eq!(
+            validate(&nested_arrays_json(MAX_NESTING_DEPTH + 1)),
+            Err(DecodeError::NestingTooDeep)
+        );
     }
 
     #[test]
@@ -186,12 +199,18 @@ mod tests {
     #[test]
     fn deep_nesting_does_not_overflow_stack() {
         let levels = 1_000_000;
-        assert_eq!(validate(&nest(levels)), Err(DecodeError::Depth));
-        assert_eq!(validate(&"[".repeat(levels)), Err(DecodeError::Json));
-        assert_eq!(validate(&"{\"a\":".repeat(levels)), Err(DecodeError::Json));
         assert_eq!(
-            array_items(&nest(levels), DecodeError::AckData).err(),
-            Some(DecodeError::Depth)
+            validate(&nested_arrays_json(levels)),
+            Err(DecodeError::NestingTooDeep)
+        );
+        assert_eq!(validate(&"[".repeat(levels)), Err(DecodeError::InvalidJson));
+        assert_eq!(
+            validate(&"{\"a\":".repeat(levels)),
+            Err(DecodeError::InvalidJson)
+        );
+        assert_eq!(
+            split_array_items(&nested_arrays_json(levels), DecodeError::InvalidAckPayload).err(),
+            Some(DecodeError::NestingTooDeep)
         );
     }
 
@@ -218,11 +237,11 @@ mod tests {
             "[\u{a0}1]",
         ];
         for text in wrong {
-            assert_eq!(validate(text), Err(DecodeError::Json), "{text}");
+            assert_eq!(validate(text), Err(DecodeError::InvalidJson), "{text}");
         }
         for byte in 0..0x20_u8 {
             let text = format!("[\"{}\"]", char::from(byte));
-            assert_eq!(validate(&text), Err(DecodeError::Json), "{byte:#x}");
+            assert_eq!(validate(&text), Err(DecodeError::InvalidJson), "{byte:#x}");
         }
     }
 
@@ -240,27 +259,27 @@ mod tests {
     }
 
     #[test]
-    fn array_items_distinguishes_invalid_json_from_non_array() {
+    fn splitting_reports_invalid_json_and_non_array_differently() {
         assert_eq!(
-            array_items("{}", DecodeError::AckData).err(),
-            Some(DecodeError::AckData)
+            split_array_items("{}", DecodeError::InvalidAckPayload).err(),
+            Some(DecodeError::InvalidAckPayload)
         );
         assert_eq!(
-            array_items("[", DecodeError::AckData).err(),
-            Some(DecodeError::Json)
+            split_array_items("[", DecodeError::InvalidAckPayload).err(),
+            Some(DecodeError::InvalidJson)
         );
     }
 
     proptest! {
         #[test]
-        fn tokens_cover_the_whole_input(value in arbitrary::json()) {
+        fn tokens_cover_the_whole_input(value in arbitrary::json_value_strategy()) {
             let text = value.to_string();
-            let spelled: String = Tokens::new(&text)
+            let spelled: String = Tokenizer::new(&text)
                 .map(|token| match token {
-                    Token::Open(Container::Object) => "{",
-                    Token::Open(Container::Array) => "[",
-                    Token::Close => ".",
-                    Token::Text(text) | Token::Scalar(text) => text,
+                    Token::ContainerStart(ContainerKind::Object) => "{",
+                    Token::ContainerStart(ContainerKind::Array) => "[",
+                    Token::ContainerEnd => ".",
+                    Token::StringLiteral(text) | Token::Scalar(text) => text,
                     Token::Comma => ",",
                     Token::Colon => ":",
                 })
@@ -270,10 +289,10 @@ mod tests {
         }
 
         #[test]
-        fn array_items_preserve_source_text(values in prop::collection::vec(arbitrary::json(), 0..6)) {
+        fn array_items_preserve_source_text(values in prop::collection::vec(arbitrary::json_value_strategy(), 0..6)) {
             let written: Vec<String> = values.iter().map(Value::to_string).collect();
             let text = format!("[ {} ]", written.join(" ,\n"));
-            let read = array_items(&text, DecodeError::AckData).unwrap();
+            let read = split_array_items(&text, DecodeError::InvalidAckPayload).unwrap();
             let read: Vec<&str> = read.into_iter().map(RawValue::get).collect();
             prop_assert_eq!(read, written);
         }
@@ -282,7 +301,7 @@ mod tests {
         /// invalid.
         #[test]
         fn agrees_with_a_full_parse(
-            value in arbitrary::json(),
+            value in arbitrary::json_value_strategy(),
             at: prop::sample::Index,
             put in r#"[\[\]{}",:0-9 .a\\n-]?"#,
         ) {
@@ -294,9 +313,9 @@ mod tests {
         }
 
         #[test]
-        fn tokenizer_terminates_on_any_input(text: String, nearly in arbitrary::packet_like_text()) {
-            prop_assert!(Tokens::new(&text).count() <= text.len());
-            prop_assert!(Tokens::new(&nearly).count() <= nearly.len());
+        fn tokenizer_terminates_on_any_input(text: String, nearly in arbitrary::packet_like_text_strategy()) {
+            prop_assert!(Tokenizer::new(&text).count() <= text.len());
+            prop_assert!(Tokenizer::new(&nearly).count() <= nearly.len());
         }
 
         #[test]

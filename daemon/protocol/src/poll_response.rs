@@ -9,8 +9,9 @@ use tokio::sync::oneshot;
 /// Response to a poll (GET).
 #[derive(Debug)]
 pub enum PollResponse {
-    /// An encoded payload, and the signal of a POST response that must be written first, if any.
-    Packets(Bytes, Option<PostWrittenRx>),
+    /// The encoded packets for the client, and an optional signal that resolves once a POST
+    /// response that must precede this one has been written.
+    Packets(Bytes, Option<PostResponseWrittenReceiver>),
     /// The poll was rejected.
     Rejected(Rejection),
 }
@@ -25,25 +26,28 @@ pub enum PostResponse {
 }
 
 /// Resolves when the response to a POST has been written.
-pub type PostWrittenRx = oneshot::Receiver<()>;
+pub type PostResponseWrittenReceiver = oneshot::Receiver<()>;
 
 impl PostResponse {
-    /// Creates a success response, and a signal that resolves once it has been written.
+    /// Creates a success response to a POST, and a signal that resolves once it has been written.
     ///
     /// Until the client sees this response it sends nothing else and drops volatile packets, so a
-    /// poll response should not overtake it. If a peer proxies both, only the order in which they
-    /// leave this node is guaranteed.
-    pub fn ok() -> (Self, PostWrittenRx) {
+    /// poll response should not overtake it. If another node proxies both responses, only the order
+    /// in which they leave this node is guaranteed.
+    pub fn ok_with_written_signal() -> (Self, PostResponseWrittenReceiver) {
         let (written_tx, written_rx) = oneshot::channel();
-        (Self::Ok(Bytes::from_owner(OkBody(written_tx))), written_rx)
+        (
+            Self::Ok(Bytes::from_owner(SignalOnDropBody(written_tx))),
+            written_rx,
+        )
     }
 }
 
-struct OkBody(
+struct SignalOnDropBody(
     #[expect(dead_code, reason = "dropping it signals the receiver")] oneshot::Sender<()>,
 );
 
-impl AsRef<[u8]> for OkBody {
+impl AsRef<[u8]> for SignalOnDropBody {
     fn as_ref(&self) -> &[u8] {
         b"ok"
     }
@@ -61,15 +65,20 @@ pub enum Rejection {
     /// The request does not match its connection or transport.
     BadRequest,
     /// The request's origin is not allowed.
-    Forbidden,
+    #[serde(rename = "Forbidden")]
+    ForbiddenOrigin,
     /// The protocol version is not Engine.IO 4.
-    BadVersion,
+    #[serde(rename = "BadVersion")]
+    UnsupportedVersion,
     /// Another poll of this connection is already pending.
-    Overlap,
+    #[serde(rename = "Overlap")]
+    OverlappingPoll,
     /// The packets could not be decoded.
-    Malformed,
+    #[serde(rename = "Malformed")]
+    MalformedPackets,
     /// The body exceeds the payload limit.
-    TooLarge,
+    #[serde(rename = "TooLarge")]
+    PayloadTooLarge,
     /// Too many handshakes from this address. Holds the time until the client may retry.
     RateLimited(Duration),
     /// The node is full or temporarily unable to serve.
@@ -80,12 +89,12 @@ pub enum Rejection {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "rejection").assert_round_trip::<Rejection>();
+        GoldenSamples::load("cluster", "rejection").assert_round_trip::<Rejection>();
     }
 }

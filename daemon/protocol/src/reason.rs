@@ -57,7 +57,7 @@ tidings_common::named! {
 
 impl Reason {
     /// Returns the WebSocket close code and reason to send to the client.
-    pub fn close_code(self) -> (u16, &'static str) {
+    pub fn close_code_and_reason(self) -> (u16, &'static str) {
         match self {
             Reason::ShuttingDown => (1013, "shutting_down"),
             Reason::SlowReader => (1013, "slow_reader"),
@@ -75,7 +75,7 @@ impl Reason {
     /// Returns whether the failure is temporary, so the client should reconnect to this or another
     /// node.
     pub fn is_transient(self) -> bool {
-        self.close_code().0 == 1013
+        self.close_code_and_reason().0 == 1013
     }
 
     /// Returns whether a reconnecting client may recover the events that it missed.

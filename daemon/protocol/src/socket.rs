@@ -23,12 +23,13 @@ mod encode;
 mod event;
 mod placeholder;
 
-pub use decode::{Envelope, Kind, Packet, decode, envelope};
+pub use decode::{Envelope, Packet, PacketKind, decode, decode_envelope};
 pub use encode::{
-    EventTemplate, ack_text, connect, connect_error, disconnect, encode_ack, event_text,
+    EventTemplate, encode_ack, encode_ack_text, encode_connect_error, encode_connect_reply,
+    encode_disconnect, encode_event_text,
 };
-pub use event::{Event, args, event};
-pub use placeholder::{check_placeholders, replace_placeholders};
+pub use event::{Event, parse_ack_args, parse_event};
+pub use placeholder::{check_attachment_placeholders, replace_placeholders};
 
 /// Maximum number of attachments in one packet. Matches the reference implementation's default.
 pub const MAX_ATTACHMENTS: usize = 10;
@@ -37,7 +38,7 @@ pub const MAX_ATTACHMENTS: usize = 10;
 pub const MAX_ACK_ID: u64 = (1 << 53) - 1;
 
 /// Event names that the client libraries reserve for themselves.
-pub const RESERVED_NAMES: [&str; 6] = [
+pub const RESERVED_EVENT_NAMES: [&str; 6] = [
     "connect",
     "connect_error",
     "disconnect",

@@ -16,18 +16,18 @@ const MIN_IDLE_BEFORE_EVICTION: Duration = Duration::from_secs(1);
 
 /// The idle connections of one listener. Clones share the same set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct IdleConnections(Arc<Mutex<State>>);
+pub(super) struct IdleConnections(Arc<Mutex<IdleConnectionTable>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct IdleConnectionTable {
     last_id: u64,
     /// Accept time and eviction signal of each connection, oldest first.
-    by_id: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
+    connections_by_id: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
 }
 
 /// Keeps a connection registered as idle until it is dropped.
 #[derive(Debug)]
-pub(super) struct IdleGuard {
+pub(super) struct IdleConnectionGuard {
     connections: IdleConnections,
     id: u64,
     evict_rx: oneshot::Receiver<()>,
@@ -35,14 +35,14 @@ pub(super) struct IdleGuard {
 
 impl IdleConnections {
     /// Registers a newly accepted connection.
-    pub(super) fn register(&self, now: Instant) -> IdleGuard {
+    pub(super) fn register(&self, now: Instant) -> IdleConnectionGuard {
         let (evict_tx, evict_rx) = oneshot::channel();
         let mut state = lock(&self.0);
         state.last_id += 1;
         let id = state.last_id;
-        state.by_id.insert(id, (now, evict_tx));
+        state.connections_by_id.insert(id, (now, evict_tx));
         drop(state);
-        IdleGuard {
+        IdleConnectionGuard {
             connections: self.clone(),
             id,
             evict_rx,
@@ -53,7 +53,7 @@ impl IdleConnections {
     /// evicted.
     pub(super) fn evict_oldest(&self, now: Instant) -> bool {
         let mut state = lock(&self.0);
-        let oldest = state.by_id.first_entry();
+        let oldest = state.connections_by_id.first_entry();
         let oldest = oldest.filter(|oldest| {
             now.saturating_duration_since(oldest.get().0) >= MIN_IDLE_BEFORE_EVICTION
         });
@@ -61,18 +61,18 @@ impl IdleConnections {
     }
 }
 
-impl IdleGuard {
+impl IdleConnectionGuard {
     /// Completes when this connection is evicted. Cancel-safe.
-    pub(super) async fn evicted(&mut self) {
+    pub(super) async fn wait_for_eviction(&mut self) {
         if (&mut self.evict_rx).await.is_err() {
             std::future::pending().await
         }
     }
 }
 
-impl Drop for IdleGuard {
+impl Drop for IdleConnectionGuard {
     fn drop(&mut self) {
-        lock(&self.connections.0).by_id.remove(&self.id);
+        lock(&self.connections.0).connections_by_id.remove(&self.id);
     }
 }
 
@@ -94,8 +94,8 @@ mod tests {
             connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)
                 && !connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)
         );
-        assert!(two.evicted().now_or_never().is_some());
-        assert!(three.evicted().now_or_never().is_none());
+        assert!(two.wait_for_eviction().now_or_never().is_some());
+        assert!(three.wait_for_eviction().now_or_never().is_none());
         assert!(connections.evict_oldest(start + 2 * MIN_IDLE_BEFORE_EVICTION));
     }
 }

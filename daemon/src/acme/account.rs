@@ -12,13 +12,13 @@ use crate::config;
 
 /// Loads the stored account for the configured CA, if any, and updates its contacts if they
 /// changed.
-pub(super) async fn load(
-    settings: &config::Acme,
+pub(super) async fn load_account(
+    settings: &config::AcmeSettings,
     store: &AcmeStore,
     https: &HttpsClient,
 ) -> Result<Option<Account>, AcmeError> {
     let (reader, directory) = (store.clone(), settings.directory.expose().to_owned());
-    let Some(mut stored_account) = run_blocking_io(move || reader.account(&directory)).await?
+    let Some(mut stored_account) = run_blocking_io(move || reader.load_account(&directory)).await?
     else {
         return Ok(None);
     };
@@ -26,11 +26,11 @@ pub(super) async fn load(
     let credentials = credentials.map_err(instant_acme::Error::from)?;
     let builder = Account::builder_with_http(Box::new(https.clone()));
     let account = builder.from_credentials(credentials).await?;
-    if stored_account.contact != settings.contact {
+    if stored_account.contact_emails != settings.contact {
         let contact = contact_uris(settings);
         let contact: Vec<_> = contact.iter().map(String::as_str).collect();
         account.update_contacts(&contact).await?;
-        stored_account.contact.clone_from(&settings.contact);
+        stored_account.contact_emails.clone_from(&settings.contact);
         let store = store.clone();
         run_blocking_io(move || store.save_account(&stored_account)).await?;
     }
@@ -38,8 +38,8 @@ pub(super) async fn load(
 }
 
 /// Creates an account with the CA and persists it.
-pub(super) async fn create(
-    settings: &config::Acme,
+pub(super) async fn create_account(
+    settings: &config::AcmeSettings,
     store: &AcmeStore,
     https: &HttpsClient,
 ) -> Result<Account, AcmeError> {
@@ -52,7 +52,7 @@ pub(super) async fn create(
     };
     let builder = Account::builder_with_http(Box::new(https.clone()));
     // Configuration validation has ensured that the key decodes.
-    let key = settings.hmac_key();
+    let key = settings.decode_hmac_key();
     let binding = key.map(|key| ExternalAccountKey::new(settings.eab_kid.clone(), &key));
     let (account, credentials) = builder
         .create(
@@ -62,8 +62,8 @@ pub(super) async fn create(
         )
         .await?;
     let stored = store::StoredAccount {
-        directory: settings.directory.expose().to_owned(),
-        contact: settings.contact.clone(),
+        directory_url: settings.directory.expose().to_owned(),
+        contact_emails: settings.contact.clone(),
         credentials: serde_json::to_value(&credentials).map_err(instant_acme::Error::from)?,
     };
     let store = store.clone();
@@ -71,7 +71,7 @@ pub(super) async fn create(
     Ok(account)
 }
 
-fn contact_uris(settings: &config::Acme) -> Vec<String> {
+fn contact_uris(settings: &config::AcmeSettings) -> Vec<String> {
     let mail = settings.contact.iter().map(|mail| format!("mailto:{mail}"));
     mail.collect()
 }

@@ -19,18 +19,22 @@ pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
 /// Active challenge certificates, by domain. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Challenges(Reloadable<BTreeMap<String, Arc<CertifiedKey>>>);
+pub(super) struct ChallengeCertificates(Reloadable<BTreeMap<String, Arc<CertifiedKey>>>);
 
-impl Default for Challenges {
+impl Default for ChallengeCertificates {
     fn default() -> Self {
         Self(Reloadable::new(BTreeMap::new()))
     }
 }
 
-impl Challenges {
+impl ChallengeCertificates {
     /// Starts serving the challenge response for `domain`.
-    pub(super) fn publish(&self, domain: &str, key: &KeyAuthorization) -> Result<(), AcmeError> {
-        let certificate = Arc::new(challenge_certificate(domain, key.digest().as_ref())?);
+    pub(super) fn start_serving_challenge(
+        &self,
+        domain: &str,
+        key: &KeyAuthorization,
+    ) -> Result<(), AcmeError> {
+        let certificate = Arc::new(build_challenge_certificate(domain, key.digest().as_ref())?);
         let mut certificates = BTreeMap::clone(&self.0.load());
         certificates.insert(domain.to_ascii_lowercase(), certificate);
         self.0.replace(certificates);
@@ -44,7 +48,7 @@ impl Challenges {
 }
 
 /// Creates the self-signed certificate that answers a challenge (RFC 8737, 3).
-fn challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, AcmeError> {
+fn build_challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, AcmeError> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(vec![domain.to_owned()])?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
@@ -61,14 +65,17 @@ fn challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, Ac
 pub(super) struct CertResolver {
     /// The node's certificate. Without one, client handshakes fail.
     certificate: Option<Arc<CertifiedKey>>,
-    challenges: Challenges,
+    challenge_certificates: ChallengeCertificates,
 }
 
 impl CertResolver {
-    pub(super) fn new(certificate: Option<Arc<CertifiedKey>>, challenges: Challenges) -> Self {
+    pub(super) fn new(
+        certificate: Option<Arc<CertifiedKey>>,
+        challenge_certificates: ChallengeCertificates,
+    ) -> Self {
         Self {
             certificate,
-            challenges,
+            challenge_certificates,
         }
     }
 }
@@ -79,7 +86,7 @@ impl ResolvesServerCert for CertResolver {
         // A validating CA offers no other protocol.
         if protocols.next() == Some(ACME_TLS_ALPN) && protocols.next().is_none() {
             let domain = hello.server_name()?.to_ascii_lowercase();
-            return self.challenges.0.load().get(&domain).cloned();
+            return self.challenge_certificates.0.load().get(&domain).cloned();
         }
         self.certificate.clone()
     }

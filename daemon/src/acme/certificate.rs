@@ -6,14 +6,14 @@ use rustls::{crypto::ring, pki_types::CertificateDer, sign::CertifiedKey};
 use sha2::{Digest, Sha256};
 use x509_parser::extensions::GeneralName;
 
-use crate::tls::Validity;
+use crate::tls::ValidityPeriod;
 
 /// A parsed certificate chain and key, ready to be served.
-pub(super) struct Certificate {
-    pub(super) pair: Arc<CertifiedKey>,
-    pub(super) lifetime: Validity,
+pub(super) struct IssuedCertificate {
+    pub(super) certified_key: Arc<CertifiedKey>,
+    pub(super) validity: ValidityPeriod,
     /// ACME directory URL of the issuing CA.
-    pub(super) directory: String,
+    pub(super) ca_directory_url: String,
     domains: Vec<String>,
 }
 
@@ -30,31 +30,32 @@ pub(super) enum CertificateError {
     Malformed,
 }
 
-impl Certificate {
+impl IssuedCertificate {
     /// Parses a PEM string that contains both the chain and the key.
     pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, CertificateError> {
-        let chain = tidings_common::pem::certificates(pem)?;
-        let key = tidings_common::pem::private_key(pem)?;
+        let chain = tidings_common::pem::parse_certificates(pem)?;
+        let key = tidings_common::pem::parse_private_key(pem)?;
         let leaf = chain.first().ok_or(CertificateError::Malformed)?;
-        let (lifetime, domains) = lifetime_and_domains(leaf).ok_or(CertificateError::Malformed)?;
+        let (validity, domains) =
+            parse_validity_and_domains(leaf).ok_or(CertificateError::Malformed)?;
         let pair = CertifiedKey::from_der(chain, key, &ring::default_provider())?;
         Ok(Self {
-            pair: Arc::new(pair),
-            lifetime,
-            directory: directory.to_owned(),
+            certified_key: Arc::new(pair),
+            validity,
+            ca_directory_url: directory.to_owned(),
             domains,
         })
     }
 
     /// Returns the end-entity certificate.
-    pub(super) fn leaf(&self) -> &CertificateDer<'static> {
+    pub(super) fn leaf_certificate(&self) -> &CertificateDer<'static> {
         // `parse` has checked that the chain is not empty.
-        &self.pair.cert[0]
+        &self.certified_key.cert[0]
     }
 
     /// Returns a pseudo-random number that is stable for this certificate.
-    pub(super) fn jitter_seed(&self) -> u64 {
-        let digest: [u8; 32] = Sha256::digest(self.leaf()).into();
+    pub(super) fn renewal_jitter_seed(&self) -> u64 {
+        let digest: [u8; 32] = Sha256::digest(self.leaf_certificate()).into();
         digest
             .iter()
             .take(8)
@@ -62,12 +63,12 @@ impl Certificate {
     }
 
     /// Returns whether the certificate covers at least one of `domains`.
-    pub(super) fn covers_any(&self, domains: &[String]) -> bool {
+    pub(super) fn covers_any_domain(&self, domains: &[String]) -> bool {
         domains.iter().any(|domain| self.covers_domain(domain))
     }
 
     /// Returns whether the certificate covers all of `domains`.
-    pub(super) fn covers_all(&self, domains: &[String]) -> bool {
+    pub(super) fn covers_all_domains(&self, domains: &[String]) -> bool {
         domains.iter().all(|domain| self.covers_domain(domain))
     }
 
@@ -78,9 +79,11 @@ impl Certificate {
 }
 
 /// Extracts the validity period and the DNS names from a certificate.
-fn lifetime_and_domains(certificate: &CertificateDer<'_>) -> Option<(Validity, Vec<String>)> {
+fn parse_validity_and_domains(
+    certificate: &CertificateDer<'_>,
+) -> Option<(ValidityPeriod, Vec<String>)> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let lifetime = Validity::from_certificate(&parsed);
+    let lifetime = ValidityPeriod::from_certificate(&parsed);
     let names = parsed.subject_alternative_name().ok()??;
     let domains = names
         .value
@@ -94,7 +97,7 @@ fn lifetime_and_domains(certificate: &CertificateDer<'_>) -> Option<(Validity, V
 }
 
 /// Concatenates a PEM chain and key, normalizing the line endings and blank lines that vary by CA.
-pub(super) fn join_pem(chain: &str, key: &str) -> String {
+pub(super) fn join_chain_and_key_pem(chain: &str, key: &str) -> String {
     let lines = chain.lines().chain(key.lines()).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
@@ -105,7 +108,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Generates a self-signed certificate for `names` and returns it with its key.
-    pub(in super::super) fn pem(names: &[&str]) -> (String, String) {
+    pub(in super::super) fn self_signed_pem(names: &[&str]) -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let params = rcgen::CertificateParams::new(names).unwrap();
@@ -113,32 +116,36 @@ pub(super) mod tests {
         (certificate.pem(), key.serialize_pem())
     }
 
-    fn names(names: &[&str]) -> Vec<String> {
+    fn to_strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|it| (*it).to_owned()).collect()
     }
 
     #[test]
     fn domain_matching_ignores_case_and_order() {
-        let (chain, key) = pem(&["a.example", "B.example"]);
-        let parsed = Certificate::parse("https://ca/dir", &(chain + &key)).unwrap();
-        assert!(parsed.covers_all(&names(&["b.example", "a.example"])));
-        let other = names(&["a.example", "c.example"]);
-        assert!(!parsed.covers_all(&other) && parsed.covers_any(&other));
-        assert!(!parsed.covers_any(&names(&["c.example"])));
+        let (chain, key) = self_signed_pem(&["a.example", "B.example"]);
+        let parsed = IssuedCertificate::parse("https://ca/dir", &(chain + &key)).unwrap();
+        assert!(parsed.covers_all_domains(&to_strings(&["b.example", "a.example"])));
+        let other = to_strings(&["a.example", "c.example"]);
+        assert!(!parsed.covers_all_domains(&other) && parsed.covers_any_domain(&other));
+        assert!(!parsed.covers_any_domain(&to_strings(&["c.example"])));
     }
 
     #[test]
     fn mismatched_key_is_rejected() {
-        let ((chain, _), (_, key)) = (pem(&["a.example"]), pem(&["a.example"]));
-        let parsed = Certificate::parse("", &(chain + &key));
+        let ((chain, _), (_, key)) = (
+            self_signed_pem(&["a.example"]),
+            self_signed_pem(&["a.example"]),
+        );
+        let parsed = IssuedCertificate::parse("", &(chain + &key));
         assert!(matches!(parsed, Err(CertificateError::KeyMismatch(_))));
     }
 
-    /// RFC 8555, section 9.1, refers to RFC 7468, which permits any line ending.
+    /// Checks that a PEM chain parses with any line ending, as RFC 7468 permits (see RFC 8555,
+    /// section 9.1).
     #[test]
     fn chain_parses_with_any_line_ending() {
-        let (chain, key) = pem(&["a.example"]);
-        let plain = join_pem(&chain, &key);
+        let (chain, key) = self_signed_pem(&["a.example"]);
+        let plain = join_chain_and_key_pem(&chain, &key);
         assert_eq!(plain, chain.clone() + &key);
         for variant in [
             chain.replace('\n', "\r\n"),
@@ -146,8 +153,8 @@ pub(super) mod tests {
             // No trailing newline.
             chain.trim_end().to_owned(),
         ] {
-            assert_eq!(join_pem(&variant, &key), plain, "{variant:?}");
-            Certificate::parse("", &join_pem(&variant, &key)).unwrap();
+            assert_eq!(join_chain_and_key_pem(&variant, &key), plain, "{variant:?}");
+            IssuedCertificate::parse("", &join_chain_and_key_pem(&variant, &key)).unwrap();
         }
     }
 }

@@ -22,9 +22,9 @@ use tokio_rustls::TlsConnector;
 use super::{
     acme_error::{AcmeError, ErrorResponse, TransportError},
     run_blocking_io,
-    schedule::ari::LONG_RETRY_SECS,
+    schedule::ari::LASTING_ERROR_RETRY_DELAY_SECS,
 };
-use crate::{config, http_client::fetch_once, locks::lock, tls};
+use crate::{config, http_client::fetch_on_new_connection, locks::lock, tls};
 
 /// Timeout for one request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,38 +38,39 @@ const MAX_RETRY_AFTER_SECS: i64 = 365 * 86_400;
 /// HTTP client used by `instant_acme`. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct HttpsClient {
-    tls: TlsConnector,
-    hints: Arc<Mutex<ResponseHints>>,
+    tls_connector: TlsConnector,
+    last_response_metadata: Arc<Mutex<CaResponseMetadata>>,
 }
 
 /// Values from the CA's last response that `instant_acme` does not expose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ResponseHints {
+pub(super) struct CaResponseMetadata {
     /// Value of the `Retry-After` header, in seconds.
     pub(super) retry_after_secs: Option<i64>,
     /// Expiry of the returned resource, in Unix seconds.
-    pub(super) expires_at: Option<i64>,
+    pub(super) resource_expires_at: Option<i64>,
 }
 
 impl HttpsClient {
     /// Creates a client that trusts the CA certificates in `acme.ca`, if that is set.
-    pub(super) async fn from_settings(settings: &config::Acme) -> Result<Self, AcmeError> {
+    pub(super) async fn from_settings(settings: &config::AcmeSettings) -> Result<Self, AcmeError> {
         let ca_file = settings.ca.clone();
         run_blocking_io(move || Self::new(ca_file.as_deref())).await
     }
 
     /// Creates a client that trusts only the certificates in `ca_file`, or else the public roots.
     fn new(ca_file: Option<&Path>) -> Result<Self, AcmeError> {
-        let roots = tls::trusted_roots(ca_file).map_err(AcmeError::CaCerts)?;
+        let roots = tls::trusted_roots(ca_file).map_err(AcmeError::InvalidCaCerts)?;
         Ok(Self {
-            tls: TlsConnector::from(Arc::new(tls::client_config(roots)?)),
-            hints: Arc::default(),
+            tls_connector: TlsConnector::from(Arc::new(tls::client_config(roots)?)),
+            last_response_metadata: Arc::default(),
         })
     }
 
-    /// Returns the hints from the last response. Assumes that requests are made one at a time.
-    pub(super) fn hints(&self) -> ResponseHints {
-        *lock(&self.hints)
+    /// Returns the `Retry-After` delay and resource expiry of the CA's last response. Assumes that
+    /// requests are made one at a time.
+    pub(super) fn last_response_metadata(&self) -> CaResponseMetadata {
+        *lock(&self.last_response_metadata)
     }
 }
 
@@ -81,11 +82,16 @@ impl HttpClient for HttpsClient {
         let https = self.clone();
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
-            *lock(&https.hints) = ResponseHints::default();
+            *lock(&https.last_response_metadata) = CaResponseMetadata::default();
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
             let request = Request::from_parts(head, Full::new(body.to_bytes()));
-            let response = fetch_once(&https.tls, request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES);
+            let response = fetch_on_new_connection(
+                &https.tls_connector,
+                request,
+                REQUEST_TIMEOUT,
+                MAX_RESPONSE_BYTES,
+            );
             let response = match response.await {
                 Ok(response) => response,
                 Err(reason) => {
@@ -94,8 +100,8 @@ impl HttpClient for HttpsClient {
                     ));
                 }
             };
-            let hints = ResponseHints::from_response(&response, SystemTime::now());
-            *lock(&https.hints) = hints;
+            let hints = CaResponseMetadata::from_response(&response, SystemTime::now());
+            *lock(&https.last_response_metadata) = hints;
             let response = normalize_response(host, response, hints.retry_after_secs);
             let response = response.map_err(|error| instant_acme::Error::Other(error))?;
             Ok(BytesResponse::from(response.map(Full::new)))
@@ -103,25 +109,26 @@ impl HttpClient for HttpsClient {
     }
 }
 
-impl ResponseHints {
+impl CaResponseMetadata {
     fn from_response(response: &Response<Bytes>, now: SystemTime) -> Self {
         #[derive(Deserialize)]
-        struct ExpiresField {
+        struct BodyWithExpiry {
             #[serde(rename = "expires")]
-            expires_at: String,
+            resource_expires_at: String,
         }
         // Certificate and error responses have no `expires` field.
-        let body: Option<ExpiresField> = serde_json::from_slice(response.body()).ok();
-        let expires_at = body.and_then(|it| OffsetDateTime::parse(&it.expires_at, &Rfc3339).ok());
+        let body: Option<BodyWithExpiry> = serde_json::from_slice(response.body()).ok();
+        let expires_at =
+            body.and_then(|it| OffsetDateTime::parse(&it.resource_expires_at, &Rfc3339).ok());
         Self {
-            retry_after_secs: retry_after(response.headers(), now),
-            expires_at: expires_at.map(OffsetDateTime::unix_timestamp),
+            retry_after_secs: parse_retry_after(response.headers(), now),
+            resource_expires_at: expires_at.map(OffsetDateTime::unix_timestamp),
         }
     }
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3), into seconds.
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
+fn parse_retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = if text.bytes().all(|byte| byte.is_ascii_digit()) {
         // Saturate if the number overflows.
@@ -144,14 +151,14 @@ fn normalize_response(
     retry_after: Option<i64>,
 ) -> Result<Response<Bytes>, Box<ErrorResponse>> {
     #[derive(Deserialize)]
-    struct InstanceField {
+    struct ProblemWithInstanceUrl {
         instance: String,
     }
     let status = response.status();
     if !status.is_client_error() && !status.is_server_error() {
         // `instant_acme` requires this header for renewal information and adds it to the current
         // time unchecked.
-        let retry_after = HeaderValue::from(retry_after.unwrap_or(LONG_RETRY_SECS));
+        let retry_after = HeaderValue::from(retry_after.unwrap_or(LASTING_ERROR_RETRY_DELAY_SECS));
         response.headers_mut().insert(RETRY_AFTER, retry_after);
         return Ok(response);
     }
@@ -164,12 +171,12 @@ fn normalize_response(
         // `instant_acme` retries with a fresh nonce.
         return Ok(response);
     }
-    let instance: Option<InstanceField> = serde_json::from_slice(response.body()).ok();
+    let instance: Option<ProblemWithInstanceUrl> = serde_json::from_slice(response.body()).ok();
     Err(Box::new(ErrorResponse {
         host,
         status,
-        problem: problem.filter(|it| it.r#type.is_some() || it.detail.is_some()),
-        instance_url: instance.map(|it| it.instance),
+        problem_document: problem.filter(|it| it.r#type.is_some() || it.detail.is_some()),
+        operator_action_url: instance.map(|it| it.instance),
         retry_after_secs: retry_after,
     }))
 }
@@ -178,7 +185,7 @@ fn normalize_response(
 mod tests {
     use super::*;
 
-    fn response(status: u16, retry_after: &str, body: &str) -> Response<Bytes> {
+    fn build_response(status: u16, retry_after: &str, body: &str) -> Response<Bytes> {
         let response = Response::builder()
             .status(status)
             .header(RETRY_AFTER, retry_after);
@@ -189,7 +196,7 @@ mod tests {
     fn parses_retry_after_and_expires() {
         let now = httpdate::parse_http_date("Fri, 31 Dec 1999 23:59:59 GMT").unwrap();
         let retry_after = |text: &str| {
-            ResponseHints::from_response(&response(200, text, ""), now).retry_after_secs
+            CaResponseMetadata::from_response(&build_response(200, text, ""), now).retry_after_secs
         };
         assert_eq!(
             [retry_after("5"), retry_after(" 120 "), retry_after("")],
@@ -205,14 +212,14 @@ mod tests {
         );
 
         let order = r#"{"status": "pending", "expires": "2000-01-01T01:00:00.5+01:00"}"#;
-        let hints = ResponseHints::from_response(&response(200, "", order), now);
-        assert_eq!(hints.expires_at, Some(946_684_800));
+        let hints = CaResponseMetadata::from_response(&build_response(200, "", order), now);
+        assert_eq!(hints.resource_expires_at, Some(946_684_800));
     }
 
     #[test]
     fn error_responses_from_ca_or_proxy_are_recognized() {
         let normalize = |status, body: &str| {
-            normalize_response("ca".to_owned(), response(status, "", body), None)
+            normalize_response("ca".to_owned(), build_response(status, "", body), None)
                 .map(|response| response.status())
         };
         assert_eq!(normalize(200, "{}").unwrap(), 200);
@@ -220,7 +227,7 @@ mod tests {
         assert_eq!(normalize(400, nonce).unwrap(), 400);
         for body in ["<h1>503</h1>", "", "{}", "[]"] {
             let error = normalize(503, body).unwrap_err();
-            assert!(error.problem.is_none(), "{body}");
+            assert!(error.problem_document.is_none(), "{body}");
         }
         // RFC 8555, section 7.3.3.
         let terms = r#"{"type": "urn:ietf:params:acme:error:userActionRequired",

@@ -5,7 +5,7 @@ use instant_acme::CertificateIdentifier;
 use super::{
     account,
     acme_error::AcmeError,
-    certificate::{Certificate, CertificateError},
+    certificate::{CertificateError, IssuedCertificate},
     https::HttpsClient,
     run_blocking_io,
     schedule::ari::RenewalInfo,
@@ -17,7 +17,7 @@ use crate::config;
 ///
 /// Returns `None` if there is no certificate or account, or if the CA does not support ARI.
 pub(super) async fn fetch_renewal_info(
-    settings: &config::Acme,
+    settings: &config::AcmeSettings,
     store: &AcmeStore,
 ) -> Result<Option<(RenewalInfo, u64)>, AcmeError> {
     let reader = store.clone();
@@ -25,7 +25,7 @@ pub(super) async fn fetch_renewal_info(
         return Ok(None);
     };
     let https = HttpsClient::from_settings(settings).await?;
-    let Some(account) = account::load(settings, store, &https).await? else {
+    let Some(account) = account::load_account(settings, store, &https).await? else {
         return Ok(None);
     };
     let (info, retry_after) = match account.renewal_info(&certificate_id(&current)?).await {
@@ -34,27 +34,29 @@ pub(super) async fn fetch_renewal_info(
     };
     let window = info.suggested_window;
     let renewal_info = RenewalInfo {
-        window: (window.start.unix_timestamp(), window.end.unix_timestamp()),
+        renewal_window: (window.start.unix_timestamp(), window.end.unix_timestamp()),
         explanation_url: info.explanation_url,
         retry_after_secs: retry_after.as_secs().try_into().unwrap_or(i64::MAX),
     };
-    Ok(Some((renewal_info, current.jitter_seed())))
+    Ok(Some((renewal_info, current.renewal_jitter_seed())))
 }
 
 /// Returns the ARI identifier of `current` if a new order for the configured domains would replace
 /// it.
 pub(super) fn replaced_certificate_id(
-    current: &Certificate,
-    settings: &config::Acme,
+    current: &IssuedCertificate,
+    settings: &config::AcmeSettings,
 ) -> Option<CertificateIdentifier<'static>> {
-    let is_replaced =
-        current.directory == settings.directory.expose() && current.covers_any(&settings.domains);
+    let is_replaced = current.ca_directory_url == settings.directory.expose()
+        && current.covers_any_domain(&settings.domains);
     // Certificates without an authority key identifier cannot be used with ARI.
     certificate_id(current).ok().filter(|_| is_replaced)
 }
 
-fn certificate_id(certificate: &Certificate) -> Result<CertificateIdentifier<'static>, AcmeError> {
-    let id = CertificateIdentifier::try_from(certificate.leaf());
+fn certificate_id(
+    certificate: &IssuedCertificate,
+) -> Result<CertificateIdentifier<'static>, AcmeError> {
+    let id = CertificateIdentifier::try_from(certificate.leaf_certificate());
     let id = id.map_err(|_| CertificateError::Malformed)?;
     Ok(id.into_owned())
 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    certificate::{Certificate, CertificateError},
+    certificate::{CertificateError, IssuedCertificate},
     metrics::PendingOrder,
     schedule::RetryState,
 };
@@ -32,13 +32,14 @@ const ORDER_FILE: &str = "order.json";
 const RETRY_STATE_FILE: &str = "tries.json";
 
 /// Prefix of the line in `certificate.pem` that holds the CA's directory URL.
-const ISSUER_PREFIX: &str = "Issued by ";
+const ISSUER_LINE_PREFIX: &str = "Issued by ";
 
 /// A pending order, as persisted in `order.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredOrder {
     /// ACME directory URL of the CA.
-    pub(super) directory: String,
+    #[serde(rename = "directory")]
+    pub(super) directory_url: String,
     pub(super) domains: Vec<String>,
     /// URL of the order.
     pub(super) url: String,
@@ -52,21 +53,22 @@ pub(super) struct StoredOrder {
     #[serde(rename = "next")]
     pub(super) next_poll_at: i64,
     /// PEM private key for the certificate, set when the order is finalized.
-    pub(super) key: Option<String>,
+    #[serde(rename = "key")]
+    pub(super) private_key_pem: Option<String>,
 }
 
 impl StoredOrder {
     /// Returns the order's progress for status reports.
-    pub(super) fn to_pending(&self) -> PendingOrder {
+    pub(super) fn to_pending_order(&self) -> PendingOrder {
         PendingOrder {
             ordered_at: self.created_at,
-            is_validated: self.key.is_some(),
+            has_validated_domains: self.private_key_pem.is_some(),
         }
     }
 
-    fn is_for(&self, directory: &str, domains: &[String]) -> bool {
+    fn matches_ca_and_domains(&self, directory: &str, domains: &[String]) -> bool {
         let names = |domains: &[String]| domains.iter().cloned().collect::<BTreeSet<_>>();
-        self.directory == directory && names(&self.domains) == names(domains)
+        self.directory_url == directory && names(&self.domains) == names(domains)
     }
 }
 
@@ -74,18 +76,21 @@ impl StoredOrder {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredAccount {
     /// ACME directory URL of the CA.
-    pub(super) directory: String,
-    pub(super) contact: Vec<String>,
+    #[serde(rename = "directory")]
+    pub(super) directory_url: String,
+    #[serde(rename = "contact")]
+    pub(super) contact_emails: Vec<String>,
     /// Credentials including the key, as serialized by `instant_acme`.
     pub(super) credentials: Value,
 }
 
 #[derive(Serialize, Deserialize)]
 struct StoredRetryState {
-    directory: String,
+    #[serde(rename = "directory")]
+    directory_url: String,
     domains: Vec<String>,
     #[serde(flatten)]
-    tries: RetryState,
+    retry_state: RetryState,
 }
 
 /// Handle to the `acme/` directory.
@@ -98,29 +103,29 @@ impl AcmeStore {
     }
 
     /// Loads the stored certificate, if there is one.
-    pub(super) fn load_certificate(&self) -> Result<Option<Certificate>, CertificateError> {
-        let Some(pem) = self.read(CERTIFICATE_FILE)? else {
+    pub(super) fn load_certificate(&self) -> Result<Option<IssuedCertificate>, CertificateError> {
+        let Some(pem) = self.read_file_if_exists(CERTIFICATE_FILE)? else {
             return Ok(None);
         };
         let directory = pem
             .lines()
-            .find_map(|line| line.strip_prefix(ISSUER_PREFIX));
-        Certificate::parse(directory.unwrap_or_default(), &pem).map(Some)
+            .find_map(|line| line.strip_prefix(ISSUER_LINE_PREFIX));
+        IssuedCertificate::parse(directory.unwrap_or_default(), &pem).map(Some)
     }
 
     /// Stores a PEM chain and its key.
     pub(super) fn save_certificate(&self, directory: &str, pem: &str) -> io::Result<()> {
         self.write_atomically(
             CERTIFICATE_FILE,
-            &format!("{ISSUER_PREFIX}{directory}\n{pem}"),
+            &format!("{ISSUER_LINE_PREFIX}{directory}\n{pem}"),
         )
     }
 
     /// Loads the account for the given CA. A corrupt file is treated as missing.
-    pub(super) fn account(&self, directory: &str) -> io::Result<Option<StoredAccount>> {
-        let text = self.read(ACCOUNT_FILE)?;
+    pub(super) fn load_account(&self, directory: &str) -> io::Result<Option<StoredAccount>> {
+        let text = self.read_file_if_exists(ACCOUNT_FILE)?;
         let account: Option<StoredAccount> = text.and_then(|it| serde_json::from_str(&it).ok());
-        Ok(account.filter(|account| account.directory == directory))
+        Ok(account.filter(|account| account.directory_url == directory))
     }
 
     pub(super) fn save_account(&self, account: &StoredAccount) -> io::Result<()> {
@@ -129,10 +134,10 @@ impl AcmeStore {
 
     /// Loads the pending order for the given CA and domains. An unreadable file is treated as
     /// missing.
-    pub(super) fn order(&self, directory: &str, domains: &[String]) -> Option<StoredOrder> {
-        let text = self.read(ORDER_FILE).ok().flatten();
+    pub(super) fn load_order(&self, directory: &str, domains: &[String]) -> Option<StoredOrder> {
+        let text = self.read_file_if_exists(ORDER_FILE).ok().flatten();
         let order: Option<StoredOrder> = text.and_then(|it| serde_json::from_str(&it).ok());
-        order.filter(|order| order.is_for(directory, domains))
+        order.filter(|order| order.matches_ca_and_domains(directory, domains))
     }
 
     pub(super) fn save_order(&self, order: &StoredOrder) -> io::Result<()> {
@@ -145,29 +150,29 @@ impl AcmeStore {
     }
 
     /// Loads the retry state for the given CA and domains, or returns the default.
-    pub(super) fn retry_state(&self, directory: &str, domains: &[String]) -> RetryState {
-        let text = self.read(RETRY_STATE_FILE).ok().flatten();
+    pub(super) fn load_retry_state(&self, directory: &str, domains: &[String]) -> RetryState {
+        let text = self.read_file_if_exists(RETRY_STATE_FILE).ok().flatten();
         let stored: Option<StoredRetryState> = text.and_then(|it| serde_json::from_str(&it).ok());
         let same =
-            stored.filter(|stored| stored.directory == directory && stored.domains == domains);
-        same.map(|stored| stored.tries).unwrap_or_default()
+            stored.filter(|stored| stored.directory_url == directory && stored.domains == domains);
+        same.map(|stored| stored.retry_state).unwrap_or_default()
     }
 
     pub(super) fn save_retry_state(
         &self,
         directory: &str,
         domains: &[String],
-        tries: RetryState,
+        retry_state: RetryState,
     ) -> io::Result<()> {
         let stored = StoredRetryState {
-            directory: directory.to_owned(),
+            directory_url: directory.to_owned(),
             domains: domains.to_vec(),
-            tries,
+            retry_state,
         };
         self.write_atomically(RETRY_STATE_FILE, &serde_json::to_string(&stored)?)
     }
 
-    fn read(&self, name: &str) -> io::Result<Option<String>> {
+    fn read_file_if_exists(&self, name: &str) -> io::Result<Option<String>> {
         ignore_not_found(fs::read_to_string(self.0.join(name)))
     }
 
@@ -176,7 +181,7 @@ impl AcmeStore {
         // Backups skip files with this extension.
         let new = self.0.join(name).with_extension("new");
         ignore_not_found(fs::remove_file(&new))?;
-        let mut file = files::create_private(&new)?;
+        let mut file = files::create_private_file(&new)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         files::rename_durably(&new, &self.0.join(name))
@@ -187,22 +192,22 @@ impl AcmeStore {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use super::super::certificate::tests::pem;
+    use super::super::certificate::tests::self_signed_pem;
     use super::*;
 
-    fn strings(strings: &[&str]) -> Vec<String> {
+    fn to_strings(strings: &[&str]) -> Vec<String> {
         strings.iter().map(|it| (*it).to_owned()).collect()
     }
 
-    fn order() -> StoredOrder {
+    fn sample_order() -> StoredOrder {
         StoredOrder {
-            directory: "https://ca/dir".to_owned(),
-            domains: strings(&["a.example", "b.example"]),
+            directory_url: "https://ca/dir".to_owned(),
+            domains: to_strings(&["a.example", "b.example"]),
             url: "https://ca/order/1".to_owned(),
             created_at: 1,
             expires_at: 2,
             next_poll_at: 3,
-            key: Some("secret".to_owned()),
+            private_key_pem: Some("secret".to_owned()),
         }
     }
 
@@ -211,13 +216,13 @@ mod tests {
         let data_dir = tempfile::tempdir().unwrap();
         let store = AcmeStore::new(data_dir.path().join("acme"));
         assert!(store.load_certificate().unwrap().is_none());
-        let (chain, key) = pem(&["a.example"]);
+        let (chain, key) = self_signed_pem(&["a.example"]);
         store
             .save_certificate("https://ca/dir", &(chain + &key))
             .unwrap();
         let stored = store.load_certificate().unwrap().unwrap();
-        assert_eq!(stored.directory, "https://ca/dir");
-        store.save_order(&order()).unwrap();
+        assert_eq!(stored.ca_directory_url, "https://ca/dir");
+        store.save_order(&sample_order()).unwrap();
         let mode = |name: &str| {
             let metadata = fs::metadata(data_dir.path().join(name)).unwrap();
             metadata.permissions().mode() & 0o777
@@ -230,12 +235,15 @@ mod tests {
     fn order_is_keyed_by_ca_and_domains() {
         let data_dir = tempfile::tempdir().unwrap();
         let store = AcmeStore::new(data_dir.path().join("acme"));
-        let found = |domains: &[&str]| store.order("https://ca/dir", &strings(domains));
+        let found = |domains: &[&str]| store.load_order("https://ca/dir", &to_strings(domains));
         store.delete_order().unwrap();
-        store.save_order(&order()).unwrap();
-        assert_eq!(found(&["b.example", "a.example"]), Some(order()));
+        store.save_order(&sample_order()).unwrap();
+        assert_eq!(found(&["b.example", "a.example"]), Some(sample_order()));
         assert_eq!(found(&["a.example"]), None);
-        assert_eq!(store.order("https://other", &order().domains), None);
+        assert_eq!(
+            store.load_order("https://other", &sample_order().domains),
+            None
+        );
         store.delete_order().unwrap();
         assert_eq!(found(&["b.example", "a.example"]), None);
     }
@@ -244,30 +252,34 @@ mod tests {
     fn retry_state_is_keyed_by_ca_and_domains() {
         let data_dir = tempfile::tempdir().unwrap();
         let store = AcmeStore::new(data_dir.path().join("acme"));
-        let (one, other) = (strings(&["a.example"]), strings(&["b.example"]));
+        let (one, other) = (to_strings(&["a.example"]), to_strings(&["b.example"]));
         let tries = RetryState {
-            failures: 3,
+            consecutive_failures: 3,
             next_attempt_at: 99,
-            issued: 7,
+            last_issued_at: 7,
             was_rapid_renewal: true,
         };
         store.save_retry_state("https://ca", &one, tries).unwrap();
-        assert_eq!(store.retry_state("https://ca", &one), tries);
+        assert_eq!(store.load_retry_state("https://ca", &one), tries);
         assert_eq!(
-            store.retry_state("https://ca", &other),
+            store.load_retry_state("https://ca", &other),
             RetryState::default()
         );
         assert_eq!(
-            store.retry_state("https://other", &one),
+            store.load_retry_state("https://other", &one),
             RetryState::default()
         );
 
         // Format written by the first release.
         let old = r#"{"directory":"https://ca","domains":["a.example"],"failures":2,"next":5}"#;
         store.write_atomically(RETRY_STATE_FILE, old).unwrap();
-        let tries = store.retry_state("https://ca", &one);
+        let tries = store.load_retry_state("https://ca", &one);
         assert_eq!(
-            (tries.failures, tries.next_attempt_at, tries.issued),
+            (
+                tries.consecutive_failures,
+                tries.next_attempt_at,
+                tries.last_issued_at
+            ),
             (2, 5, 0)
         );
     }
@@ -275,16 +287,16 @@ mod tests {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "acme-account").assert_round_trip::<StoredAccount>();
-        Samples::load("node", "acme-order").assert_round_trip::<StoredOrder>();
-        Samples::load("node", "acme-retries")
+        GoldenSamples::load("node", "acme-account").assert_round_trip::<StoredAccount>();
+        GoldenSamples::load("node", "acme-order").assert_round_trip::<StoredOrder>();
+        GoldenSamples::load("node", "acme-retries")
             .assert_round_trip::<StoredRetryState>()
-            .assert_covers::<RetryState>();
+            .assert_covers_fields_and_variants::<RetryState>();
     }
 }

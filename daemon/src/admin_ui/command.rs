@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use crate::{
     event::{EmitRequest, Event, RoomName},
     handler::ClientEvent,
-    shard::target::{SocketAction, Target},
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// A command from the Admin UI, executed on all nodes.
@@ -16,7 +16,7 @@ pub(super) enum AdminCommand {
     /// Emit an event.
     Emit(EmitRequest),
     /// Make the targeted sockets join or leave a room, or disconnect them.
-    SocketAction(Target, SocketAction),
+    SocketAction(SocketSelector, SocketAction),
 }
 
 impl AdminCommand {
@@ -24,26 +24,26 @@ impl AdminCommand {
     pub(super) fn parse(event: &ClientEvent<'_>) -> Option<Self> {
         let args = &event.event.args[..];
         match &*event.event.name {
-            "emit" => parse_emit(args, event.attachments),
+            "emit" => parse_emit_command(args, event.attachments),
             "join" => {
                 let (namespace, room, filter) = parse_action_args(args)?;
-                act(
+                socket_action_command(
                     namespace,
                     filter,
-                    SocketAction::Join(vec![room_name(room)?]),
+                    SocketAction::Join(vec![validate_room_name(room)?]),
                 )
             }
             "leave" => {
                 let (namespace, room, filter) = parse_action_args(args)?;
-                act(
+                socket_action_command(
                     namespace,
                     filter,
-                    SocketAction::Leave(vec![room_name(room)?]),
+                    SocketAction::Leave(vec![validate_room_name(room)?]),
                 )
             }
             "_disconnect" => {
                 let (namespace, close, filter) = parse_action_args(args)?;
-                act(namespace, filter, SocketAction::Disconnect { close })
+                socket_action_command(namespace, filter, SocketAction::Disconnect { close })
             }
             _ => None,
         }
@@ -64,7 +64,7 @@ impl AdminCommand {
     }
 }
 
-fn parse_emit(args: &[&RawValue], attachments: &[Bytes]) -> Option<AdminCommand> {
+fn parse_emit_command(args: &[&RawValue], attachments: &[Bytes]) -> Option<AdminCommand> {
     let [namespace, filter, name, args @ ..] = args else {
         return None;
     };
@@ -75,22 +75,28 @@ fn parse_emit(args: &[&RawValue], attachments: &[Bytes]) -> Option<AdminCommand>
     };
     Some(AdminCommand::Emit(EmitRequest {
         namespace: parse_arg(namespace)?,
-        rooms: non_empty(parse_arg(filter)?).into_iter().collect(),
-        except: Vec::new(),
+        rooms: non_empty_room_filter(parse_arg(filter)?)
+            .into_iter()
+            .collect(),
+        excluded_rooms: Vec::new(),
         event,
         volatile: false,
-        id: None,
-        local: false,
+        idempotency_key: None,
+        local_only: false,
     }))
 }
 
-fn act(namespace: String, filter: Option<String>, act: SocketAction) -> Option<AdminCommand> {
-    let room = non_empty(filter);
-    let target = Target {
+fn socket_action_command(
+    namespace: String,
+    filter: Option<String>,
+    act: SocketAction,
+) -> Option<AdminCommand> {
+    let room = non_empty_room_filter(filter);
+    let target = SocketSelector {
         namespace: Some(namespace),
         everybody: room.is_none(),
         rooms: room.into_iter().collect(),
-        ..Target::default()
+        ..SocketSelector::default()
     };
     Some(AdminCommand::SocketAction(target, act))
 }
@@ -111,31 +117,31 @@ fn parse_arg<T: DeserializeOwned>(arg: &RawValue) -> Option<T> {
     serde_json::from_str(arg.get()).ok()
 }
 
-fn room_name(room: String) -> Option<String> {
-    RoomName::check(&room).is_ok().then_some(room)
+fn validate_room_name(room: String) -> Option<String> {
+    RoomName::validate(&room).is_ok().then_some(room)
 }
 
-/// Treats an empty filter as absent, like the reference server.
-fn non_empty(filter: Option<String>) -> Option<String> {
+/// Treats an empty room filter as absent, as `@socket.io/admin-ui` does.
+fn non_empty_room_filter(filter: Option<String>) -> Option<String> {
     filter.filter(|filter| !filter.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{protocol::socket, test_table::cases};
+    use crate::{protocol::socket, test_table::parse_test_cases};
 
     fn parse_command(data: &str) -> Option<AdminCommand> {
         AdminCommand::parse(&ClientEvent {
-            event: socket::event(data).unwrap(),
+            event: socket::parse_event(data).unwrap(),
             attachments: &[],
-            ack: None,
+            ack_id: None,
         })
     }
 
     #[test]
     fn socket_actions_target_a_room_or_whole_namespace() {
-        for (data, description) in cases(
+        for (data, description) in parse_test_cases(
             r#"
             ["join","/","r","s"] => Join(["r"]) for ["s"] of /
             ["leave","/a","r"] => Leave(["r"]) for [] of /a

@@ -1,4 +1,4 @@
-//! `Handler` wrapper that adds the Admin UI namespace.
+//! `ApplicationHandler` wrapper that adds the Admin UI namespace.
 
 use std::sync::Arc;
 
@@ -6,73 +6,73 @@ use serde_json::{json, value::RawValue};
 
 use super::{
     command::AdminCommand,
-    login::{Operator, OperatorAuth},
-    monitor::Monitor,
+    login::{OperatorAccount, OperatorAuth},
+    monitor::AdminUiMonitor,
 };
 use crate::{
-    admin_events::event,
-    app::cookie::Keyring,
+    admin_events::build_event,
+    app::cookie::CookieKeyring,
     clock::now_ms,
     config::Config,
     event::RoomClass,
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
-        NamespaceRules, SocketContext, SocketView,
+        AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
+        Effect, NamespaceRules, SocketContext, SocketView,
     },
-    limits::Limits,
+    limits::RateLimiter,
     protocol::{engine::RawMessage, reason::Reason},
-    relay::Relay,
+    relay::ClusterRelay,
     reloadable::Reloadable,
 };
 
 /// Serves the Admin UI namespace and delegates all others to an inner handler.
 pub struct AdminUiHandler {
     /// Handler for all other namespaces.
-    inner: Arc<dyn Handler>,
-    monitor: Arc<Monitor>,
-    login: Arc<OperatorAuth>,
+    inner_handler: Arc<dyn ApplicationHandler>,
+    monitor: Arc<AdminUiMonitor>,
+    operator_auth: Arc<OperatorAuth>,
     /// Executes commands across the cluster.
-    relay: Arc<Relay>,
-    read_only: bool,
+    cluster_relay: Arc<ClusterRelay>,
+    is_read_only: bool,
 }
 
 impl AdminUiHandler {
-    /// Wraps `inner`. Session tokens are signed with `keyring`, and login attempts count against
-    /// `limits`.
+    /// Wraps `inner_handler`. Session tokens are signed with `keyring`, and login attempts count
+    /// against `limits`.
     pub fn new(
         config: &Config,
-        inner: Arc<dyn Handler>,
-        operator: Operator,
-        keyring: Reloadable<Keyring>,
-        limits: Limits,
-        relay: Arc<Relay>,
+        inner_handler: Arc<dyn ApplicationHandler>,
+        operator: OperatorAccount,
+        keyring: Reloadable<CookieKeyring>,
+        limits: RateLimiter,
+        cluster_relay: Arc<ClusterRelay>,
     ) -> Self {
-        let monitor = Monitor::new(config, relay.clone());
+        let monitor = AdminUiMonitor::new(config, cluster_relay.clone());
         Self {
-            inner,
+            inner_handler,
             monitor: Arc::new(monitor),
-            login: Arc::new(OperatorAuth::new(operator, keyring, limits)),
-            relay,
-            read_only: config.admin_ui.read_only,
+            operator_auth: Arc::new(OperatorAuth::new(operator, keyring, limits)),
+            cluster_relay,
+            is_read_only: config.admin_ui.read_only,
         }
     }
 
     /// Returns the monitor, which the node's shards and the monitor task share.
-    pub fn monitor(&self) -> Arc<Monitor> {
+    pub fn monitor(&self) -> Arc<AdminUiMonitor> {
         self.monitor.clone()
     }
 
     fn is_admin_namespace(&self, namespace: &str) -> bool {
-        namespace == self.monitor.events.namespace
+        namespace == self.monitor.event_queue.admin_namespace
     }
 
     /// Returns the features that the UI may use.
     fn supported_features(&self) -> Vec<&'static str> {
         let mut supported_features = vec!["AGGREGATED_EVENTS"];
-        if self.monitor.detailed {
+        if self.monitor.reports_clients_and_events {
             supported_features.push("ALL_EVENTS");
         }
-        if !self.read_only {
+        if !self.is_read_only {
             supported_features.extend([
                 "EMIT",
                 "JOIN",
@@ -88,12 +88,14 @@ impl AdminUiHandler {
 
     /// Parses a command from the UI and executes it on all nodes.
     fn handle_command(&self, context: &mut SocketContext<'_>, event: &ClientEvent<'_>) {
-        let (ip, session) = (context.socket.handshake.ip, context.socket.session);
+        let (ip, session) = (context.socket.handshake.ip, context.socket.session_id);
         let Some(admin_command) = AdminCommand::parse(event) else {
             return tracing::debug!(%ip, "ignoring an unknown or malformed admin UI command");
         };
-        let operator = self.login.operator_name(session.map(|session| &**session));
-        if self.read_only {
+        let operator = self
+            .operator_auth
+            .operator_name_from_token(session.map(|session| &**session));
+        if self.is_read_only {
             let refused = admin_command.describe();
             return tracing::warn!(%ip, %operator, refused, "rejected a command because the admin UI is read-only");
         }
@@ -101,9 +103,9 @@ impl AdminUiHandler {
         match admin_command {
             AdminCommand::Emit(request) => context.push_effect(Effect::Broadcast(request)),
             AdminCommand::SocketAction(target, act) => {
-                let relay = self.relay.clone();
-                context.push_effect(Effect::Spawn(Box::pin(async move {
-                    relay.apply_action_and_log(target, act).await;
+                let relay = self.cluster_relay.clone();
+                context.push_effect(Effect::SpawnTask(Box::pin(async move {
+                    relay.apply_socket_action_and_log(target, act).await;
                     Vec::new()
                 })));
             }
@@ -111,111 +113,121 @@ impl AdminUiHandler {
     }
 }
 
-impl Handler for AdminUiHandler {
-    fn namespace(&self, name: &str) -> Option<NamespaceRules> {
+impl ApplicationHandler for AdminUiHandler {
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         match self.is_admin_namespace(name) {
             true => Some(NamespaceRules {
-                recoverable: false,
-                is_static: true,
+                has_recoverable_rooms: false,
+                is_configured_by_name: true,
             }),
-            false => self.inner.namespace(name),
+            false => self.inner_handler.namespace_rules(name),
         }
     }
 
-    fn class(&self, namespace: &str, room: &str) -> RoomClass {
+    fn room_class(&self, namespace: &str, room: &str) -> RoomClass {
         match self.is_admin_namespace(namespace) {
             true => RoomClass::Live,
-            false => self.inner.class(namespace, room),
+            false => self.inner_handler.room_class(namespace, room),
         }
     }
 
-    fn has_presence(&self, namespace: &str, room: &str) -> bool {
-        !self.is_admin_namespace(namespace) && self.inner.has_presence(namespace, room)
+    fn is_presence_enabled(&self, namespace: &str, room: &str) -> bool {
+        !self.is_admin_namespace(namespace)
+            && self.inner_handler.is_presence_enabled(namespace, room)
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
+    fn authorize_connect(
+        &self,
+        request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
         if !self.is_admin_namespace(&request.namespace) {
-            return self.inner.connect(request);
+            return self.inner_handler.authorize_connect(request);
         }
-        let login = self.login.clone();
+        let login = self.operator_auth.clone();
         Box::pin(async move {
             let ip = request.handshake.ip;
-            login.admit(request.auth.as_deref(), ip, now_ms()).await
+            login
+                .authenticate(request.auth_payload.as_deref(), ip, now_ms())
+                .await
         })
     }
 
-    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
+    fn try_authorize_connect(
+        &self,
+        request: &ConnectRequest,
+    ) -> Option<Result<AdmittedClient, ConnectError>> {
         match self.is_admin_namespace(&request.namespace) {
             true => None,
-            false => self.inner.connect_now(request),
+            false => self.inner_handler.try_authorize_connect(request),
         }
     }
 
-    fn requires_approval(&self, namespace: &str) -> bool {
-        !self.is_admin_namespace(namespace) && self.inner.requires_approval(namespace)
+    fn requires_connect_approval(&self, namespace: &str) -> bool {
+        !self.is_admin_namespace(namespace)
+            && self.inner_handler.requires_connect_approval(namespace)
     }
 
-    fn approval_requested(&self, context: &mut SocketContext<'_>) {
-        self.inner.approval_requested(context);
+    fn on_connect_approval_requested(&self, context: &mut SocketContext<'_>) {
+        self.inner_handler.on_connect_approval_requested(context);
     }
 
-    fn connected(&self, context: &mut SocketContext<'_>) {
+    fn on_connected(&self, context: &mut SocketContext<'_>) {
         if !self.is_admin_namespace(context.socket.namespace) {
-            return self.inner.connected(context);
+            return self.inner_handler.on_connected(context);
         }
         // Sent after the CONNECT reply, when the UI is listening. The reference server sends it
         // before.
-        if let Some(session) = context.socket.session {
-            context.emit(event("session", &(session,)));
+        if let Some(session) = context.socket.session_id {
+            context.emit(build_event("session", &(session,)));
         }
         let config = json!({ "supportedFeatures": self.supported_features() });
-        context.emit(event("config", &(config,)));
-        context.push_effect(Effect::Join(super::OPERATORS_ROOM.into()));
-        context.push_effect(self.monitor.snapshot_effect());
+        context.emit(build_event("config", &(config,)));
+        context.push_effect(Effect::JoinRoom(super::OPERATORS_ROOM.into()));
+        context.push_effect(self.monitor.socket_snapshot_effect());
     }
 
-    fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
+    fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
         match self.is_admin_namespace(context.socket.namespace) {
             true => self.handle_command(context, &event),
-            false => self.inner.event(context, event),
+            false => self.inner_handler.on_client_event(context, event),
         }
     }
 
-    fn is_linked(&self, namespace: &str) -> bool {
-        !self.is_admin_namespace(namespace) && self.inner.is_linked(namespace)
+    fn is_namespace_linked(&self, namespace: &str) -> bool {
+        !self.is_admin_namespace(namespace) && self.inner_handler.is_namespace_linked(namespace)
     }
 
     fn has_linked_namespaces(&self) -> bool {
-        self.inner.has_linked_namespaces()
+        self.inner_handler.has_linked_namespaces()
     }
 
-    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
-        self.inner.yield_to_linked_server()
+    fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
+        self.inner_handler.cede_namespaces_to_linked_server()
     }
 
-    fn handles_event(&self, namespace: &str, event: &str) -> bool {
-        self.inner.handles_event(namespace, event)
+    fn intercepts_linked_event(&self, namespace: &str, event: &str) -> bool {
+        self.inner_handler.intercepts_linked_event(namespace, event)
     }
 
-    fn disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
+    fn on_disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
         if !self.is_admin_namespace(socket.namespace) {
-            self.inner.disconnected(socket, reason);
+            self.inner_handler.on_disconnected(socket, reason);
         }
     }
 
-    fn server_event(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
-        self.inner.server_event(event, args)
+    fn on_event_from_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
+        self.inner_handler.on_event_from_peer(event, args)
     }
 
-    fn raw(&self, message: RawMessage) -> Option<RawMessage> {
-        self.inner.raw(message)
+    fn on_raw_engine_io_message(&self, message: RawMessage) -> Option<RawMessage> {
+        self.inner_handler.on_raw_engine_io_message(message)
     }
 
     fn keeps_handshake(&self) -> bool {
-        self.monitor.detailed || self.inner.keeps_handshake()
+        self.monitor.reports_clients_and_events || self.inner_handler.keeps_handshake()
     }
 
-    fn keeps_auth(&self) -> bool {
-        self.inner.keeps_auth()
+    fn keeps_auth_payload(&self) -> bool {
+        self.inner_handler.keeps_auth_payload()
     }
 }

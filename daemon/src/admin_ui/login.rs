@@ -14,48 +14,49 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use crate::{
-    app::cookie::Keyring,
+    app::cookie::CookieKeyring,
     config::Secret,
-    handler::{Admission, ConnectError},
-    limits::Limits,
-    passwords::{PasswordError, PasswordPool},
+    handler::{AdmittedClient, ConnectError},
+    limits::RateLimiter,
+    passwords::{PasswordError, PasswordHashingPool},
     protocol::reason::Reason,
     random,
     reloadable::Reloadable,
 };
 
-/// Lifetime of a session token, the same as in the reference server.
+/// Lifetime of an operator's session token, the same as in `@socket.io/admin-ui`.
 const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Error message that makes the UI show its login form. The UI compares it exactly.
-const INVALID_CREDENTIALS: &str = "invalid credentials";
+const INVALID_CREDENTIALS_MESSAGE: &str = "invalid credentials";
 
-/// Prefix that distinguishes these tokens from other values signed with the same secrets.
+/// Prefix that distinguishes Admin UI session tokens from other values signed with the cookie
+/// secrets.
 const TOKEN_PREFIX: &str = "admin-ui";
 
 /// Digest that identifies a password hash without revealing it.
 type PasswordFingerprint = String;
 
 /// The operator account from the configuration.
-pub struct Operator {
+pub struct OperatorAccount {
     name: String,
     /// Argon2id hash of the password.
-    hash: Secret,
-    passwords: PasswordPool,
+    password_hash: Secret,
+    password_hashing_pool: PasswordHashingPool,
 }
 
-impl Operator {
+impl OperatorAccount {
     /// Creates an operator from a name and a password hash.
-    pub fn new(name: String, hash: Secret) -> Self {
+    pub fn new(name: String, password_hash: Secret) -> Self {
         Self {
             name,
-            hash,
-            passwords: PasswordPool::dedicated(),
+            password_hash,
+            password_hashing_pool: PasswordHashingPool::new_dedicated(),
         }
     }
 
     /// Compares `name` with the operator's name in constant time.
-    fn has_name(&self, name: &str) -> bool {
+    fn name_matches(&self, name: &str) -> bool {
         let digest = |name: &str| Sha256::digest(name);
         digest(name).ct_eq(&digest(&self.name)).into()
     }
@@ -68,13 +69,13 @@ impl Operator {
         name: &str,
         password: &str,
     ) -> Result<Option<PasswordFingerprint>, PasswordError> {
-        let hash = self.has_name(name).then(|| self.hash.expose());
-        let is_correct = self.passwords.verify(password, hash).await?;
-        Ok(is_correct.then(|| self.fingerprint()))
+        let hash = self.name_matches(name).then(|| self.password_hash.expose());
+        let is_correct = self.password_hashing_pool.verify(password, hash).await?;
+        Ok(is_correct.then(|| self.password_fingerprint()))
     }
 
-    fn fingerprint(&self) -> PasswordFingerprint {
-        BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(self.hash.expose())[..12])
+    fn password_fingerprint(&self) -> PasswordFingerprint {
+        BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(self.password_hash.expose())[..12])
     }
 }
 
@@ -93,127 +94,137 @@ struct AuthPayload {
 /// Contents of a session token.
 #[derive(Debug, PartialEq, Eq)]
 struct TokenClaims {
-    name: String,
+    operator_name: String,
     expires_ms: u64,
-    fingerprint: PasswordFingerprint,
+    password_fingerprint: PasswordFingerprint,
 }
 
 /// Authenticates operators and issues their session tokens.
 pub(super) struct OperatorAuth {
-    operator: Operator,
-    keyring: Reloadable<Keyring>,
+    operator: OperatorAccount,
+    keyring: Reloadable<CookieKeyring>,
     /// Rate-limits login attempts.
-    limits: Limits,
+    login_limits: RateLimiter,
 }
 
 impl OperatorAuth {
-    pub(super) fn new(operator: Operator, keyring: Reloadable<Keyring>, limits: Limits) -> Self {
+    pub(super) fn new(
+        operator: OperatorAccount,
+        keyring: Reloadable<CookieKeyring>,
+        login_limits: RateLimiter,
+    ) -> Self {
         Self {
             operator,
             keyring,
-            limits,
+            login_limits,
         }
     }
 
     /// Authenticates the `auth` payload of a CONNECT.
-    pub(super) async fn admit(
+    pub(super) async fn authenticate(
         &self,
         auth: Option<&RawValue>,
         ip: IpAddr,
         now_ms: u64,
-    ) -> Result<Admission, ConnectError> {
+    ) -> Result<AdmittedClient, ConnectError> {
         let payload = auth.and_then(|auth| serde_json::from_str(auth.get()).ok());
         let payload: AuthPayload = payload.unwrap_or_default();
         if let Some(token) = payload.session_id {
             let claims =
-                verify_token(&self.keyring.load(), &token).ok_or_else(invalid_credentials)?;
-            let is_known = self.operator.has_name(&claims.name)
-                && self.operator.fingerprint() == claims.fingerprint;
+                verify_token(&self.keyring.load(), &token).ok_or_else(invalid_credentials_error)?;
+            let is_known = self.operator.name_matches(&claims.operator_name)
+                && self.operator.password_fingerprint() == claims.password_fingerprint;
             if claims.expires_ms <= now_ms || !is_known {
-                return Err(invalid_credentials());
+                return Err(invalid_credentials_error());
             }
-            return Ok(admission(token, claims.expires_ms));
+            return Ok(admission_until_token_expiry(token, claims.expires_ms));
         }
-        let (Some(name), Some(password)) = (payload.username, payload.password) else {
-            return Err(invalid_credentials());
+        let (Some(operator_name), Some(password)) = (payload.username, payload.password) else {
+            return Err(invalid_credentials_error());
         };
         // Key the limit by prefix and IP, so that neither a client with the same name nor an
         // attacker elsewhere can lock the operator out. Total guessing is bounded because only one
         // hash runs at a time.
-        let limit_key = format!("{TOKEN_PREFIX}\0{ip}\0{name}");
-        if let Err(after) = self.limits.check_login(ip, &limit_key, now_ms) {
+        let limit_key = format!("{TOKEN_PREFIX}\0{ip}\0{operator_name}");
+        if let Err(after) = self.login_limits.try_count_login(ip, &limit_key, now_ms) {
             tracing::warn!(%ip, %after, "too many attempts to log in to the admin UI");
-            return Err(invalid_credentials());
+            return Err(invalid_credentials_error());
         }
-        match self.operator.verify_password(&name, &password).await {
-            Ok(Some(fingerprint)) => {
-                tracing::info!(%ip, operator = %name, "logged in to the admin UI");
+        match self
+            .operator
+            .verify_password(&operator_name, &password)
+            .await
+        {
+            Ok(Some(password_fingerprint)) => {
+                tracing::info!(%ip, operator = %operator_name, "logged in to the admin UI");
                 let expires_ms = now_ms + SESSION_TTL_MS;
                 let claims = TokenClaims {
-                    name,
+                    operator_name,
                     expires_ms,
-                    fingerprint,
+                    password_fingerprint,
                 };
-                Ok(admission(
+                Ok(admission_until_token_expiry(
                     sign_token(&self.keyring.load(), &claims),
                     expires_ms,
                 ))
             }
             Ok(None) => {
                 tracing::warn!(%ip, "admin UI login failed: wrong name or password");
-                Err(invalid_credentials())
+                Err(invalid_credentials_error())
             }
-            Err(PasswordError::Busy) => {
-                self.limits.refund_login(ip, &limit_key, now_ms);
+            Err(PasswordError::HashingQueueFull) => {
+                self.login_limits.refund_login(ip, &limit_key, now_ms);
                 Err(ConnectError::Transient(Reason::Unavailable))
             }
             Err(error) => {
                 tracing::error!(%error, "failed to verify the admin UI password");
-                Err(invalid_credentials())
+                Err(invalid_credentials_error())
             }
         }
     }
 
     /// Returns the operator's name from a session token, or an empty string if the token is
     /// invalid.
-    pub(super) fn operator_name(&self, session: Option<&str>) -> String {
+    pub(super) fn operator_name_from_token(&self, session: Option<&str>) -> String {
         let claims = session.and_then(|token| verify_token(&self.keyring.load(), token));
-        claims.map(|claims| claims.name).unwrap_or_default()
+        claims
+            .map(|claims| claims.operator_name)
+            .unwrap_or_default()
     }
 }
 
 /// Builds an admission that disconnects the socket when its token expires.
-fn admission(token: String, expires_ms: u64) -> Admission {
-    Admission {
+fn admission_until_token_expiry(token: String, expires_ms: u64) -> AdmittedClient {
+    AdmittedClient {
         user: None,
-        session: Some(token.into()),
-        expires_ms: Some(expires_ms),
-        rooms: Vec::new(),
+        session_id: Some(token.into()),
+        session_expires_at_ms: Some(expires_ms),
+        initial_rooms: Vec::new(),
     }
 }
 
 /// Returns the single error used for all failed logins, so that it reveals nothing.
-fn invalid_credentials() -> ConnectError {
+fn invalid_credentials_error() -> ConnectError {
     ConnectError::Permanent {
-        message: INVALID_CREDENTIALS.to_owned(),
+        message: INVALID_CREDENTIALS_MESSAGE.to_owned(),
         data: None,
     }
 }
 
-fn sign_token(keyring: &Keyring, claims: &TokenClaims) -> String {
-    let name = BASE64_URL_SAFE_NO_PAD.encode(&claims.name);
+fn sign_token(keyring: &CookieKeyring, claims: &TokenClaims) -> String {
+    let name = BASE64_URL_SAFE_NO_PAD.encode(&claims.operator_name);
     let TokenClaims {
         expires_ms,
-        fingerprint,
+        password_fingerprint,
         ..
     } = claims;
-    let nonce = random::base62(12);
+    let nonce = random::base62_string(12);
     keyring.sign(&format!(
-        "{TOKEN_PREFIX}.{name}.{expires_ms}.{fingerprint}.{nonce}"
+        "{TOKEN_PREFIX}.{name}.{expires_ms}.{password_fingerprint}.{nonce}"
     ))
 }
 
-fn verify_token(keyring: &Keyring, token: &str) -> Option<TokenClaims> {
+fn verify_token(keyring: &CookieKeyring, token: &str) -> Option<TokenClaims> {
     let signed = keyring.verify(token)?;
     let mut parts = signed.split('.');
     if parts.next() != Some(TOKEN_PREFIX) {
@@ -221,9 +232,9 @@ fn verify_token(keyring: &Keyring, token: &str) -> Option<TokenClaims> {
     }
     let name = BASE64_URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
     let claims = TokenClaims {
-        name: String::from_utf8(name).ok()?,
+        operator_name: String::from_utf8(name).ok()?,
         expires_ms: parts.next()?.parse().ok()?,
-        fingerprint: parts.next()?.to_owned(),
+        password_fingerprint: parts.next()?.to_owned(),
     };
     (parts.next().is_some() && parts.next().is_none()).then_some(claims)
 }
@@ -233,30 +244,30 @@ mod tests {
     use super::*;
     use crate::{limits::LimitRules, passwords::hash_blocking};
 
-    const NOW: u64 = 1_000_000;
+    const NOW_MS: u64 = 1_000_000;
 
-    fn login(password: &str, limit: u32) -> OperatorAuth {
+    fn new_operator_auth(password: &str, limit: u32) -> OperatorAuth {
         let hash = Secret::new(hash_blocking(password).unwrap());
-        let keyring = Keyring::new(["a secret of cookies"]).unwrap();
+        let keyring = CookieKeyring::new(["a secret of cookies"]).unwrap();
         let rules = LimitRules {
             logins_per_ip: limit,
             ..LimitRules::default()
         };
         OperatorAuth::new(
-            Operator::new("admin".into(), hash),
+            OperatorAccount::new("admin".into(), hash),
             Reloadable::new(keyring),
-            Limits::new(rules),
+            RateLimiter::new(rules),
         )
     }
 
-    async fn admit(
+    async fn try_authenticate(
         login: &OperatorAuth,
         auth: serde_json::Value,
         now_ms: u64,
-    ) -> Option<Admission> {
+    ) -> Option<AdmittedClient> {
         let auth = RawValue::from_string(auth.to_string()).unwrap();
         let ip = [192, 0, 2, 1].into();
-        match login.admit(Some(&auth), ip, now_ms).await {
+        match login.authenticate(Some(&auth), ip, now_ms).await {
             Ok(admission) => Some(admission),
             Err(ConnectError::Permanent { message, data }) => {
                 assert_eq!((&*message, data.is_none()), ("invalid credentials", true));
@@ -266,41 +277,47 @@ mod tests {
         }
     }
 
-    fn password(name: &str, password: &str) -> serde_json::Value {
+    fn password_auth_payload(name: &str, password: &str) -> serde_json::Value {
         serde_json::json!({ "username": name, "password": password })
     }
 
     #[tokio::test]
     async fn token_is_valid_until_expiry_or_password_change() {
-        let one = login("right", 0);
-        let admission = admit(&one, password("admin", "right"), NOW).await.unwrap();
+        let one = new_operator_auth("right", 0);
+        let admission = try_authenticate(&one, password_auth_payload("admin", "right"), NOW_MS)
+            .await
+            .unwrap();
         assert_eq!(admission.user, None);
-        let session = admission.session.unwrap();
-        assert_eq!(one.operator_name(Some(&session)), "admin");
+        let session = admission.session_id.unwrap();
+        assert_eq!(one.operator_name_from_token(Some(&session)), "admin");
         let again = serde_json::json!({ "sessionId": *session });
         assert!(
-            admit(&one, again.clone(), NOW + SESSION_TTL_MS - 1)
+            try_authenticate(&one, again.clone(), NOW_MS + SESSION_TTL_MS - 1)
                 .await
                 .is_some()
         );
         assert!(
-            admit(&one, again.clone(), NOW + SESSION_TTL_MS)
+            try_authenticate(&one, again.clone(), NOW_MS + SESSION_TTL_MS)
                 .await
                 .is_none()
         );
         // Rehashing the same password changes its fingerprint.
-        assert!(admit(&login("right", 0), again, NOW).await.is_none());
+        assert!(
+            try_authenticate(&new_operator_auth("right", 0), again, NOW_MS)
+                .await
+                .is_none()
+        );
     }
 
     #[tokio::test]
     async fn bad_credentials_all_get_the_same_error() {
-        let login = login("right", 0);
-        let cookie = Keyring::new(["a secret of cookies"]).unwrap();
+        let login = new_operator_auth("right", 0);
+        let cookie = CookieKeyring::new(["a secret of cookies"]).unwrap();
         let cookie = cookie.sign("some session id");
         for auth in [
-            password("admin", "wrong"),
-            password("admin", ""),
-            password("root", "right"),
+            password_auth_payload("admin", "wrong"),
+            password_auth_payload("admin", ""),
+            password_auth_payload("root", "right"),
             serde_json::json!({}),
             serde_json::json!({ "username": "admin" }),
             serde_json::json!({ "username": 1, "password": ["right"] }),
@@ -308,15 +325,21 @@ mod tests {
             serde_json::json!({ "sessionId": cookie }),
             serde_json::json!([]),
         ] {
-            assert!(admit(&login, auth.clone(), NOW).await.is_none(), "{auth}");
+            assert!(
+                try_authenticate(&login, auth.clone(), NOW_MS)
+                    .await
+                    .is_none(),
+                "{auth}"
+            );
         }
     }
 
     #[tokio::test]
     async fn login_attempts_are_rate_limited_per_ip() {
-        let login = login("right", 2);
+        let login = new_operator_auth("right", 2);
         for (given, expected) in [("wrong", false), ("right", true), ("right", false)] {
-            let admitted = admit(&login, password("admin", given), NOW).await;
+            let admitted =
+                try_authenticate(&login, password_auth_payload("admin", given), NOW_MS).await;
             assert_eq!(admitted.is_some(), expected, "{given}");
         }
     }

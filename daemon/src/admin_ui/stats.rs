@@ -11,7 +11,7 @@ use crate::{
 
 /// Counters summed over all shards since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub(super) struct TrafficTotals {
     open_connections: u64,
     /// Closed connections, indexed like [`Reason::ALL`].
     closes_by_reason: [u64; Reason::ALL.len()],
@@ -24,7 +24,7 @@ pub(super) struct Totals {
 /// Count of one kind of event in one second, in the Admin UI's `aggregatedEvents` format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct AggregatedEvent {
+pub(super) struct AggregatedEventCount {
     /// Start of the second, in Unix milliseconds.
     timestamp: u64,
     #[serde(rename = "type")]
@@ -34,15 +34,15 @@ pub(super) struct AggregatedEvent {
     count: u64,
 }
 
-impl Totals {
+impl TrafficTotals {
     /// Sums the current counters of `shards`.
     pub(super) fn from_shards(shards: &[ShardHandle]) -> Self {
         let sum = |counter: &dyn Fn(&ShardMetrics) -> u64| {
             shards.iter().map(|it| counter(&it.metrics)).sum()
         };
         Self {
-            open_connections: sum(&|load| load.connections.load(Relaxed) as u64),
-            closes_by_reason: Reason::ALL.map(|reason| sum(&|load| load.closes(reason))),
+            open_connections: sum(&|load| load.connection_count.load(Relaxed) as u64),
+            closes_by_reason: Reason::ALL.map(|reason| sum(&|load| load.closes_by_reason(reason))),
             packets_in: sum(&|load| load.packets_in.load(Relaxed)),
             packets_out: sum(&|load| load.packets_out.load(Relaxed)),
             bytes_in: sum(&|load| load.bytes_in.load(Relaxed)),
@@ -51,9 +51,13 @@ impl Totals {
     }
 
     /// Returns the non-zero differences from `before`.
-    pub(super) fn events_since(&self, before: &Self, now_ms: u64) -> Vec<AggregatedEvent> {
+    pub(super) fn event_counts_since(
+        &self,
+        before: &Self,
+        now_ms: u64,
+    ) -> Vec<AggregatedEventCount> {
         let timestamp = now_ms - now_ms % 1000;
-        let event = |kind, sub_type, count| AggregatedEvent {
+        let event = |kind, sub_type, count| AggregatedEventCount {
             timestamp,
             kind,
             sub_type,
@@ -88,17 +92,17 @@ mod tests {
 
     #[test]
     fn reports_only_nonzero_deltas() {
-        let mut before = Totals {
+        let mut before = TrafficTotals {
             open_connections: 5,
             packets_in: 10,
-            ..Totals::default()
+            ..TrafficTotals::default()
         };
         before.closes_by_reason[0] = 3;
         let mut after = before.clone();
         after.open_connections = 4;
         after.closes_by_reason[0] = 5;
         after.packets_in = 17;
-        let event = after.events_since(&before, 61_999);
+        let event = after.event_counts_since(&before, 61_999);
         let text = serde_json::to_value(&event).unwrap();
         let expected = serde_json::json!([
             { "timestamp": 61_000, "type": "rawConnection", "count": 1 },
@@ -109,6 +113,6 @@ mod tests {
             },
         ]);
         assert_eq!(text, expected);
-        assert_eq!(after.events_since(&after, 0), []);
+        assert_eq!(after.event_counts_since(&after, 0), []);
     }
 }

@@ -18,11 +18,11 @@ mod replicated;
 mod secrets;
 mod sessions;
 
-use super::{admins::Admins, cookie::Keyring, keys::ApiKeys};
+use super::{admins::AdminAccounts, cookie::CookieKeyring, keys::ApiKeys};
 use crate::{
     config::Secret,
-    passwords::{PasswordError, PasswordPool},
-    relay::{AccountObserver, Relay, SessionLookupError},
+    passwords::{PasswordError, PasswordHashingPool},
+    relay::{AccountObserver, ClusterRelay, SessionLookupError},
     reloadable::Reloadable,
 };
 pub use changes::RevokedSessions;
@@ -31,7 +31,7 @@ use serde::Serialize;
 pub use sessions::SessionView;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tidings_storage::{AccountTable, SYNCHRONIZED_KEY, Session, Store, StoreError, User};
+use tidings_storage::{AccountTable, SYNC_STATE_METADATA_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
 
 /// End of the year 9999, the latest time that RFC 3339 can represent.
@@ -51,7 +51,7 @@ pub struct AccountOptions {
     /// Whether other nodes may hold copies of the sessions.
     pub is_clustered: bool,
     /// Relay for notifying sockets and peers. `None` when the CLI opens the store without a node.
-    pub relay: Option<Arc<Relay>>,
+    pub cluster_relay: Option<Arc<ClusterRelay>>,
 }
 
 /// Error from an account operation.
@@ -61,19 +61,19 @@ pub struct AccountOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
     /// An argument is invalid.
-    #[error("{field} must be {allowed}")]
-    Invalid {
+    #[error("{field} must be {allowed_values}")]
+    InvalidArgument {
         /// The invalid argument.
         field: &'static str,
         /// Description of the valid values.
-        allowed: &'static str,
+        allowed_values: &'static str,
     },
     /// The user, session, key or admin does not exist.
     #[error("there is no such {0}")]
     NotFound(&'static str),
     /// The entry already exists.
     #[error("{0} already exists")]
-    Conflict(&'static str),
+    AlreadyExists(&'static str),
     /// The name or the password is wrong. Deliberately does not say which.
     #[error("wrong user name or password")]
     WrongCredentials,
@@ -86,9 +86,9 @@ pub enum AccountError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A lookup on other nodes failed, so the answer is unknown.
+    /// Looking up a session on other nodes failed, so it is unknown whether it exists.
     #[error(transparent)]
-    Lookup(SessionLookupError),
+    PeerSessionLookupFailed(SessionLookupError),
 }
 
 /// A user as returned by the API, without the password hash.
@@ -102,17 +102,17 @@ pub struct UserView {
 
 /// Manages users, sessions, admins and API keys. Cheap to clone.
 #[derive(Clone)]
-pub struct Accounts(Arc<Inner>);
+pub struct Accounts(Arc<AccountsShared>);
 
-struct Inner {
+struct AccountsShared {
     store: Store,
-    passwords: PasswordPool,
-    keys: ApiKeys,
-    admins: Admins,
-    keyring: Reloadable<Keyring>,
+    password_hashing_pool: PasswordHashingPool,
+    api_keys: ApiKeys,
+    admins: AdminAccounts,
+    cookie_keyring: Reloadable<CookieKeyring>,
     session_ttl: Duration,
     is_clustered: bool,
-    relay: Option<Arc<Relay>>,
+    cluster_relay: Option<Arc<ClusterRelay>>,
     /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
     /// revoked.
     write_lock: Mutex<()>,
@@ -124,65 +124,73 @@ impl Accounts {
     /// Generates a cookie secret if there is none. A cluster node defers that until it has
     /// synchronized.
     pub async fn open(store: Store, options: AccountOptions) -> Result<Self, AccountError> {
-        let passwords = PasswordPool::default();
+        let password_hashing_pool = PasswordHashingPool::default();
         secrets::migrate_legacy_secret(&store).await?;
-        let keyring = match configured_keyring(&options.cookie_secrets) {
+        let keyring = match keyring_from_secrets(&options.cookie_secrets) {
             Some(keyring) => keyring,
             None if options.is_clustered => secrets::load_keyring(&store).await?,
-            None => secrets::load_or_generate(&store, None).await?,
+            None => secrets::load_or_generate_keyring(&store, None).await?,
         };
         // A store that was once part of a cluster may rejoin it.
-        let is_clustered = options.is_clustered || store.meta(SYNCHRONIZED_KEY).await?.is_some();
-        let inner = Arc::new(Inner {
+        let is_clustered =
+            options.is_clustered || store.get_metadata(SYNC_STATE_METADATA_KEY).await?.is_some();
+        let inner = Arc::new(AccountsShared {
             // Separate hashing pools, so that a flood of public logins cannot delay backends or
             // admins.
-            admins: Admins::new(
+            admins: AdminAccounts::new(
                 store.clone(),
-                PasswordPool::dedicated(),
-                options.relay.clone(),
+                PasswordHashingPool::new_dedicated(),
+                options.cluster_relay.clone(),
             ),
-            keys: ApiKeys::new(
+            api_keys: ApiKeys::new(
                 store.clone(),
-                PasswordPool::dedicated(),
+                PasswordHashingPool::new_dedicated(),
                 options.api_key.as_ref().map(Secret::expose),
-                options.relay.clone(),
+                options.cluster_relay.clone(),
             ),
             store,
-            passwords,
-            keyring: Reloadable::new(keyring),
+            password_hashing_pool,
+            cookie_keyring: Reloadable::new(keyring),
             session_ttl: options.session_ttl,
             is_clustered,
-            relay: options.relay,
+            cluster_relay: options.cluster_relay,
             write_lock: Mutex::new(()),
         });
-        if let Some(relay) = &inner.relay {
+        if let Some(relay) = &inner.cluster_relay {
             let observer: Arc<dyn AccountObserver> = inner.clone();
-            relay.observe_accounts(Arc::downgrade(&observer));
+            relay.set_account_observer(Arc::downgrade(&observer));
         }
         Ok(Self(inner))
     }
 
     /// Returns the API keys.
-    pub fn keys(&self) -> &ApiKeys {
-        &self.0.keys
+    pub fn api_keys(&self) -> &ApiKeys {
+        &self.0.api_keys
     }
 
     /// Returns the accounts of the admin page.
-    pub fn admins(&self) -> &Admins {
+    pub fn admins(&self) -> &AdminAccounts {
         &self.0.admins
     }
 
     /// Returns the keyring that signs and verifies session cookies.
-    pub fn keyring(&self) -> &Reloadable<Keyring> {
-        &self.0.keyring
+    pub fn cookie_keyring(&self) -> &Reloadable<CookieKeyring> {
+        &self.0.cookie_keyring
     }
 
-    /// Builds a replacement for [`Accounts::keyring`] from `secrets`, or from the generated secrets
-    /// if `secrets` is empty.
-    pub async fn build_keyring(&self, secrets: &[Secret]) -> Result<Keyring, AccountError> {
-        match configured_keyring(secrets) {
+    /// Builds a replacement for [`Accounts::cookie_keyring`] from `secrets`, or from the generated
+    /// secrets if `secrets` is empty.
+    pub async fn build_cookie_keyring(
+        &self,
+        secrets: &[Secret],
+    ) -> Result<CookieKeyring, AccountError> {
+        match keyring_from_secrets(secrets) {
             Some(keyring) => Ok(keyring),
-            None => Ok(secrets::load_or_generate(&self.0.store, self.0.relay.as_ref()).await?),
+            None => Ok(secrets::load_or_generate_keyring(
+                &self.0.store,
+                self.0.cluster_relay.as_ref(),
+            )
+            .await?),
         }
     }
 
@@ -194,10 +202,10 @@ impl Accounts {
         now_ms: u64,
     ) -> Result<UserView, AccountError> {
         validate_user_id(name)?;
-        let password_hash = self.0.passwords.hash(password).await?;
+        let password_hash = self.0.password_hashing_pool.hash(password).await?;
         let changes = self.0.write_lock.lock().await;
-        if self.0.store.user(name).await?.is_some() {
-            return Err(AccountError::Conflict("user"));
+        if self.0.store.get_user(name).await?.is_some() {
+            return Err(AccountError::AlreadyExists("user"));
         }
         let user = User {
             name: name.to_owned(),
@@ -217,7 +225,7 @@ impl Accounts {
         password: &str,
         now_ms: u64,
     ) -> Result<RevokedSessions, AccountError> {
-        let password_hash = self.0.passwords.hash(password).await?;
+        let password_hash = self.0.password_hashing_pool.hash(password).await?;
         let (this, name) = (self.clone(), name.to_owned());
         run_to_completion(async move {
             let ended = {
@@ -228,7 +236,7 @@ impl Accounts {
                     ..user
                 };
                 this.0.store.put_user(user, now_ms).await?;
-                this.revoke_all_sessions(&name, now_ms).await?
+                this.revoke_user_sessions_in_store(&name, now_ms).await?
             };
             Ok(tokio::join!(this.replicate_user(&name), this.broadcast_revocation(ended)).1)
         })
@@ -248,7 +256,7 @@ impl Accounts {
                 this.require_user(&name).await?;
                 // Delete the user last, so that the removal can be retried if the store fails in
                 // between.
-                let ended = this.revoke_all_sessions(&name, now_ms).await?;
+                let ended = this.revoke_user_sessions_in_store(&name, now_ms).await?;
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
             };
@@ -258,8 +266,8 @@ impl Accounts {
     }
 
     /// Returns all users, ordered by name.
-    pub async fn users(&self) -> Result<Vec<UserView>, AccountError> {
-        let users = self.0.store.users().await?;
+    pub async fn list_users(&self) -> Result<Vec<UserView>, AccountError> {
+        let users = self.0.store.list_users().await?;
         Ok(users.into_iter().map(UserView::from).collect())
     }
 
@@ -270,16 +278,16 @@ impl Accounts {
         password: &str,
         now_ms: u64,
     ) -> Result<Session, AccountError> {
-        let user = self.user(name).await?;
+        let user = self.find_user(name).await?;
         let hash = user.as_ref().map(|user| user.password_hash.as_str());
-        if !self.0.passwords.verify(password, hash).await? {
+        if !self.0.password_hashing_pool.verify(password, hash).await? {
             return Err(AccountError::WrongCredentials);
         }
         let _changes = self.0.write_lock.lock().await;
-        if self.user(name).await? != user {
+        if self.find_user(name).await? != user {
             return Err(AccountError::WrongCredentials);
         }
-        let session = self.new_session(name, self.0.session_ttl, None, now_ms)?;
+        let session = self.build_session(name, self.0.session_ttl, None, now_ms)?;
         // Do not wait for replication, as a peer may hang. A peer that misses the session looks it
         // up.
         let (session, _replication) = self.store_session(session, None).await?;
@@ -287,27 +295,27 @@ impl Accounts {
     }
 
     async fn require_user(&self, name: &str) -> Result<User, AccountError> {
-        let user = self.user(name).await?;
+        let user = self.find_user(name).await?;
         user.ok_or(AccountError::NotFound("user"))
     }
 
     /// Returns whether any live peer runs an older release that does not replicate users, admins
     /// and keys.
-    pub fn has_legacy_peers(&self) -> bool {
-        let relay = self.0.relay.as_ref();
-        relay.is_some_and(|relay| relay.replication_metrics().legacy_peers > 0)
+    pub fn has_peers_on_older_release(&self) -> bool {
+        let relay = self.0.cluster_relay.as_ref();
+        relay.is_some_and(|relay| relay.replication_metrics().legacy_peer_count > 0)
     }
 
     async fn replicate_user(&self, name: &str) {
-        if let Some(relay) = &self.0.relay {
+        if let Some(relay) = &self.0.cluster_relay {
             relay.replicate_account(AccountTable::Users, name).await;
         }
     }
 
     /// Looks up a user. An invalid name is treated as not found.
-    async fn user(&self, name: &str) -> Result<Option<User>, StoreError> {
+    async fn find_user(&self, name: &str) -> Result<Option<User>, StoreError> {
         if is_valid_user_id(name) {
-            self.0.store.user(name).await
+            self.0.store.get_user(name).await
         } else {
             Ok(None)
         }
@@ -332,7 +340,7 @@ pub fn is_valid_session_id(id: &str) -> bool {
 }
 
 /// Formats Unix milliseconds as RFC 3339 in UTC.
-pub fn rfc3339(ms: u64) -> String {
+pub fn format_rfc3339(ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIMESTAMP_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
@@ -345,42 +353,45 @@ pub(in crate::app) fn validate_user_id(user: &str) -> Result<(), AccountError> {
 pub(in crate::app) fn validate_name(field: &'static str, name: &str) -> Result<(), AccountError> {
     match is_valid_user_id(name) {
         true => Ok(()),
-        false => invalid(field, "1 to 128 characters without control characters"),
+        false => invalid_argument_error(field, "1 to 128 characters without control characters"),
     }
 }
 
-pub(in crate::app) fn invalid<T>(
+pub(in crate::app) fn invalid_argument_error<T>(
     field: &'static str,
-    allowed: &'static str,
+    allowed_values: &'static str,
 ) -> Result<T, AccountError> {
-    Err(AccountError::Invalid { field, allowed })
+    Err(AccountError::InvalidArgument {
+        field,
+        allowed_values,
+    })
 }
 
-fn configured_keyring(secrets: &[Secret]) -> Option<Keyring> {
-    Keyring::new(secrets.iter().map(Secret::expose))
+fn keyring_from_secrets(secrets: &[Secret]) -> Option<CookieKeyring> {
+    CookieKeyring::new(secrets.iter().map(Secret::expose))
 }
 
 impl AccountError {
     /// Returns the error code for HTTP and CLI responses.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Invalid { .. } => "invalid_params",
+            Self::InvalidArgument { .. } => "invalid_params",
             Self::NotFound(_) => "not_found",
-            Self::Conflict(_) => "conflict",
+            Self::AlreadyExists(_) => "conflict",
             Self::WrongCredentials => "invalid_credentials",
-            Self::Busy | Self::Store(_) | Self::Lookup(_) => "unavailable",
+            Self::Busy | Self::Store(_) | Self::PeerSessionLookupFailed(_) => "unavailable",
             Self::PasswordHashing(_) => "internal",
         }
     }
 
     /// Returns the HTTP status for this error.
-    pub fn status(&self) -> u16 {
+    pub fn http_status(&self) -> u16 {
         match self {
-            Self::Invalid { .. } => 400,
+            Self::InvalidArgument { .. } => 400,
             Self::NotFound(_) => 404,
-            Self::Conflict(_) => 409,
+            Self::AlreadyExists(_) => 409,
             Self::WrongCredentials => 401,
-            Self::Busy | Self::Store(_) | Self::Lookup(_) => 503,
+            Self::Busy | Self::Store(_) | Self::PeerSessionLookupFailed(_) => 503,
             Self::PasswordHashing(_) => 500,
         }
     }
@@ -389,12 +400,12 @@ impl AccountError {
 impl From<PasswordError> for AccountError {
     fn from(error: PasswordError) -> Self {
         match error {
-            PasswordError::Busy => Self::Busy,
-            PasswordError::TooShort | PasswordError::InvalidLength => Self::Invalid {
+            PasswordError::HashingQueueFull => Self::Busy,
+            PasswordError::TooShort | PasswordError::InvalidLength => Self::InvalidArgument {
                 field: "a password",
-                allowed: "1 to 1024 bytes long",
+                allowed_values: "1 to 1024 bytes long",
             },
-            PasswordError::Hash(error) => Self::PasswordHashing(error.to_string()),
+            PasswordError::HashingFailed(error) => Self::PasswordHashing(error.to_string()),
         }
     }
 }
@@ -403,7 +414,7 @@ impl From<User> for UserView {
     fn from(user: User) -> Self {
         Self {
             name: user.name,
-            created: rfc3339(user.created_ms),
+            created: format_rfc3339(user.created_ms),
         }
     }
 }

@@ -5,20 +5,20 @@
 mod call;
 mod perform;
 
-pub(crate) use call::{AccountKind, AdminCall, CallError, URL_ESCAPE_SET};
-pub(crate) use perform::{THIS_NODE_ONLY_FIELD, perform};
+pub(crate) use call::{AccountKind, AdminCall, CallDecodeError, URL_ESCAPE_SET};
+pub(crate) use perform::{NOT_REPLICATED_FIELD_NAME, perform_admin_call};
 
 /// Route that returns the cluster status.
-pub(crate) const CLUSTER_PATH: &str = "/admin/cluster";
+pub(crate) const CLUSTER_STATUS_PATH: &str = "/admin/cluster";
 
 /// Route that streams a backup.
 pub(crate) const BACKUP_PATH: &str = "/admin/backup";
 
 /// Route that returns the owners of recovery slots.
-pub(crate) const SLOTS_PATH: &str = "/admin/cluster/slots";
+pub(crate) const CLUSTER_SLOTS_PATH: &str = "/admin/cluster/slots";
 
 /// Route that removes a node from the quorum; the node's id is appended.
-pub(crate) const FORGET_PATH_PREFIX: &str = "/admin/cluster/forget/";
+pub(crate) const FORGET_NODE_PATH_PREFIX: &str = "/admin/cluster/forget/";
 
 /// Route that returns the health summary.
 pub(crate) const HEALTH_PATH: &str = "/admin/health";
@@ -30,7 +30,7 @@ pub(crate) const DETAILED_HEALTH_PATH: &str = "/admin/health/detailed";
 pub(crate) const RELOAD_PATH: &str = "/admin/reload";
 
 /// Route that renews the ACME certificate.
-pub(crate) const RENEW_PATH: &str = "/admin/certificate/renew";
+pub(crate) const RENEW_CERTIFICATE_PATH: &str = "/admin/certificate/renew";
 
 /// Error code for a reload that was rejected because of invalid settings.
-pub(crate) const BAD_SETTINGS_CODE: &str = "bad_settings";
+pub(crate) const BAD_SETTINGS_ERROR_CODE: &str = "bad_settings";

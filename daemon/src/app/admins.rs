@@ -16,27 +16,29 @@ use std::sync::{Arc, Mutex};
 
 use tidings_storage::{AccountTable, Store, StoreError, User};
 
-use super::accounts::{AccountError, UserView, invalid, is_valid_user_id, validate_user_id};
+use super::accounts::{
+    AccountError, UserView, invalid_argument_error, is_valid_user_id, validate_user_id,
+};
 use crate::clock::now_ms;
 use crate::locks::lock;
-use crate::passwords::{PasswordPool, STRONG_PASSWORD_BYTES};
-use crate::relay::Relay;
+use crate::passwords::{PasswordHashingPool, STRONG_PASSWORD_LENGTH_RANGE};
+use crate::relay::ClusterRelay;
 pub use lockout::Lockout;
-use lockout::Lockouts;
-use sessions::Sessions;
-pub use sessions::{AdminSession, MAX_LIFETIME_MS, NewAdminSession};
+use lockout::LoginLockouts;
+use sessions::AdminSessionTable;
+pub use sessions::{AdminSession, MAX_SESSION_LIFETIME_MS, NewAdminSession};
 
 /// Manages admin accounts and their sessions. Cheap to clone.
 #[derive(Clone)]
-pub struct Admins(Arc<Inner>);
+pub struct AdminAccounts(Arc<AdminAccountsShared>);
 
-struct Inner {
+struct AdminAccountsShared {
     store: Store,
-    passwords: PasswordPool,
+    password_hashing_pool: PasswordHashingPool,
     /// Relay for replication. `None` when the CLI opens the store without a node.
-    relay: Option<Arc<Relay>>,
-    sessions: Mutex<Sessions>,
-    lockouts: Mutex<Lockouts>,
+    cluster_relay: Option<Arc<ClusterRelay>>,
+    sessions: Mutex<AdminSessionTable>,
+    lockouts: Mutex<LoginLockouts>,
     /// Makes read-modify-write sequences atomic.
     write_lock: tokio::sync::Mutex<()>,
 }
@@ -46,19 +48,23 @@ struct Inner {
 pub enum LoginError {
     /// There were too many failed attempts, so the password was not checked.
     #[error("too many failed attempts: {}", .0.retry_after)]
-    Locked(Lockout),
+    LockedOut(Lockout),
     /// The credentials are wrong or could not be checked.
     #[error(transparent)]
     Account(#[from] AccountError),
 }
 
-impl Admins {
+impl AdminAccounts {
     /// Creates a manager for the admin accounts in `store`.
-    pub fn new(store: Store, passwords: PasswordPool, relay: Option<Arc<Relay>>) -> Self {
-        Self(Arc::new(Inner {
+    pub fn new(
+        store: Store,
+        password_hashing_pool: PasswordHashingPool,
+        cluster_relay: Option<Arc<ClusterRelay>>,
+    ) -> Self {
+        Self(Arc::new(AdminAccountsShared {
             store,
-            passwords,
-            relay,
+            password_hashing_pool,
+            cluster_relay,
             sessions: Mutex::default(),
             lockouts: Mutex::default(),
             write_lock: tokio::sync::Mutex::new(()),
@@ -73,10 +79,10 @@ impl Admins {
         now_ms: u64,
     ) -> Result<UserView, AccountError> {
         validate_user_id(name)?;
-        let password_hash = self.hash(password).await?;
+        let password_hash = self.validate_and_hash_password(password).await?;
         let _changes = self.0.write_lock.lock().await;
-        if self.0.store.admin(name).await?.is_some() {
-            return Err(AccountError::Conflict("name"));
+        if self.0.store.get_admin(name).await?.is_some() {
+            return Err(AccountError::AlreadyExists("name"));
         }
         let admin = User {
             name: name.to_owned(),
@@ -85,15 +91,15 @@ impl Admins {
         };
         self.0.store.put_admin(admin.clone(), now_ms).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was added");
-        self.replicate(name).await;
+        self.replicate_admin(name).await;
         Ok(UserView::from(admin))
     }
 
     /// Changes an admin's password and returns the number of sessions revoked.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<usize, AccountError> {
-        let password_hash = self.hash(password).await?;
+        let password_hash = self.validate_and_hash_password(password).await?;
         let _changes = self.0.write_lock.lock().await;
-        let admin = self.account(name).await?;
+        let admin = self.find_account(name).await?;
         let admin = admin.ok_or(AccountError::NotFound("admin"))?;
         let admin = User {
             password_hash,
@@ -101,8 +107,8 @@ impl Admins {
         };
         self.0.store.put_admin(admin, now_ms()).await?;
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin's password was changed");
-        let ended = self.invalidate(name);
-        self.replicate(name).await;
+        let ended = self.reset_sessions_and_lockout(name);
+        self.replicate_admin(name).await;
         Ok(ended)
     }
 
@@ -113,28 +119,28 @@ impl Admins {
             return Err(AccountError::NotFound("admin"));
         }
         tracing::info!(target: "tidings::audit", admin = ?name, "an admin was removed");
-        let ended = self.invalidate(name);
-        self.replicate(name).await;
+        let ended = self.reset_sessions_and_lockout(name);
+        self.replicate_admin(name).await;
         Ok(ended)
     }
 
-    /// Revokes the sessions of an admin whose account changed on any node, and returns their
-    /// number.
-    pub(super) fn invalidate(&self, name: &str) -> usize {
+    /// Revokes the sessions and clears the login lockout of an admin whose account changed on any
+    /// node. Returns the number of sessions revoked.
+    pub(super) fn reset_sessions_and_lockout(&self, name: &str) -> usize {
         // Failed guesses at the old password must not lock out the new one.
-        lock(&self.0.lockouts).reset_name(name);
-        lock(&self.0.sessions).end_all(name)
+        lock(&self.0.lockouts).clear_name_failures(name);
+        lock(&self.0.sessions).end_sessions_of_admin(name)
     }
 
-    async fn replicate(&self, name: &str) {
-        if let Some(relay) = &self.0.relay {
+    async fn replicate_admin(&self, name: &str) {
+        if let Some(relay) = &self.0.cluster_relay {
             relay.replicate_account(AccountTable::Admins, name).await;
         }
     }
 
     /// Returns all admins, ordered by name.
     pub async fn list(&self) -> Result<Vec<UserView>, AccountError> {
-        let admins = self.0.store.admins().await?;
+        let admins = self.0.store.list_admins().await?;
         Ok(admins.into_iter().map(UserView::from).collect())
     }
 
@@ -149,20 +155,20 @@ impl Admins {
         from: IpAddr,
         now_ms: u64,
     ) -> Result<NewAdminSession, LoginError> {
-        if !STRONG_PASSWORD_BYTES.contains(&password.len()) {
+        if !STRONG_PASSWORD_LENGTH_RANGE.contains(&password.len()) {
             // No admin can have such a password, so neither hash it nor count it as a guess.
             return Err(AccountError::WrongCredentials.into());
         }
         // All invalid names share one lockout.
         let lockout_key = if is_valid_user_id(name) { name } else { "" };
-        let attempt = lock(&self.0.lockouts).try_attempt(lockout_key, from, now_ms);
-        attempt.map_err(LoginError::Locked)?;
+        let attempt = lock(&self.0.lockouts).try_begin_login_attempt(lockout_key, from, now_ms);
+        attempt.map_err(LoginError::LockedOut)?;
         let result = self.verify_and_open_session(name, password, now_ms).await;
         match &result {
             Ok(_) => lock(&self.0.lockouts).record_success(lockout_key, from),
             Err(AccountError::WrongCredentials) => {}
             // The password was not checked, so the attempt does not count.
-            Err(_) => lock(&self.0.lockouts).refund_attempt(lockout_key, from),
+            Err(_) => lock(&self.0.lockouts).uncount_attempt(lockout_key, from),
         }
         Ok(result?)
     }
@@ -173,14 +179,14 @@ impl Admins {
         password: &str,
         now_ms: u64,
     ) -> Result<NewAdminSession, AccountError> {
-        let admin = self.account(name).await?;
+        let admin = self.find_account(name).await?;
         let hash = admin.as_ref().map(|admin| admin.password_hash.as_str());
-        if !self.0.passwords.verify(password, hash).await? {
+        if !self.0.password_hashing_pool.verify(password, hash).await? {
             return Err(AccountError::WrongCredentials);
         }
-        let opened = lock(&self.0.sessions).open(name, now_ms);
-        if self.account(name).await? != admin {
-            lock(&self.0.sessions).end(&opened.token);
+        let opened = lock(&self.0.sessions).open_session(name, now_ms);
+        if self.find_account(name).await? != admin {
+            lock(&self.0.sessions).end_session(&opened.token);
             return Err(AccountError::WrongCredentials);
         }
         Ok(opened)
@@ -188,35 +194,35 @@ impl Admins {
 
     /// Returns whether an admin with this name exists. For logging only.
     pub async fn exists(&self, name: &str) -> bool {
-        matches!(self.account(name).await, Ok(Some(_)))
+        matches!(self.find_account(name).await, Ok(Some(_)))
     }
 
     /// Returns the session for `token`, unless it has expired.
-    pub fn session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
+    pub fn find_session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).find(token, now_ms)
     }
 
     /// Resets the session's idle timeout, up to its maximum lifetime.
-    pub fn renew(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
+    pub fn renew_session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).renew(token, now_ms)
     }
 
     /// Ends a session and returns the name of its admin.
     pub fn logout(&self, token: &str) -> Option<Arc<str>> {
-        lock(&self.0.sessions).end(token)
+        lock(&self.0.sessions).end_session(token)
     }
 
-    async fn hash(&self, password: &str) -> Result<String, AccountError> {
-        if !STRONG_PASSWORD_BYTES.contains(&password.len()) {
-            return invalid("an admin's password", "12 to 1024 bytes long");
+    async fn validate_and_hash_password(&self, password: &str) -> Result<String, AccountError> {
+        if !STRONG_PASSWORD_LENGTH_RANGE.contains(&password.len()) {
+            return invalid_argument_error("an admin's password", "12 to 1024 bytes long");
         }
-        Ok(self.0.passwords.hash(password).await?)
+        Ok(self.0.password_hashing_pool.hash(password).await?)
     }
 
     /// Looks up an admin. An invalid name is treated as not found.
-    async fn account(&self, name: &str) -> Result<Option<User>, StoreError> {
+    async fn find_account(&self, name: &str) -> Result<Option<User>, StoreError> {
         if is_valid_user_id(name) {
-            self.0.store.admin(name).await
+            self.0.store.get_admin(name).await
         } else {
             Ok(None)
         }

@@ -6,13 +6,13 @@
 
 use super::{
     accounts::{is_valid_session_id, is_valid_user_id},
-    cookie::Keyring,
+    cookie::CookieKeyring,
     mongo_sessions::MongoSessionCache,
 };
 use crate::{
     cookies,
-    ids::ANONYMOUS,
-    relay::{Relay, SessionLookupError},
+    ids::ANONYMOUS_USER_NAME,
+    relay::{ClusterRelay, SessionLookupError},
     reloadable::Reloadable,
 };
 use serde_json::value::RawValue;
@@ -22,23 +22,23 @@ use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
 /// Credentials presented by a client.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    /// `auth.sessionID`.
+    /// Session id from `auth.sessionID` in the CONNECT packet.
     pub session_id: Option<String>,
-    /// `auth.userId`.
+    /// User id from `auth.userId` in the CONNECT packet.
     pub user_id: Option<String>,
     /// Raw `Cookie` header of the handshake.
-    pub cookie: Option<String>,
+    pub cookie_header: Option<String>,
 }
 
 /// The authenticated user and session of a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Session id. Empty if authentication is disabled.
-    pub session: Arc<str>,
+    pub session_id: Arc<str>,
     /// User id.
-    pub user: Arc<str>,
-    /// Session expiry in Unix milliseconds, or `u64::MAX_HELLO_BYTES` without a session.
-    pub expires_ms: u64,
+    pub user_id: Arc<str>,
+    /// Session expiry in Unix milliseconds, or `u64::MAX` without a session.
+    pub session_expires_at_ms: u64,
 }
 
 /// Error from authenticating a client.
@@ -54,7 +54,7 @@ pub enum AuthError {
     },
     /// The session lookup failed. The transport is closed, so that the client reconnects.
     #[error("sessions cannot be checked: {0}")]
-    Unavailable(SessionLookupError),
+    SessionLookupFailed(SessionLookupError),
 }
 
 /// Reason for a permanent rejection.
@@ -72,49 +72,51 @@ pub enum RejectionCode {
 
 /// Verifies client credentials. Cheap to clone.
 #[derive(Clone)]
-pub struct Authenticator(Arc<Mode>);
+pub struct Authenticator(Arc<AuthenticatorMode>);
 
-enum Mode {
+enum AuthenticatorMode {
     /// No authentication: the claimed user id is trusted.
-    Open,
+    TrustClaimedUser,
     /// A valid session is required.
-    Sessions(SessionSources),
+    RequireSession(SessionSources),
 }
 
 /// Stores in which sessions are looked up.
 struct SessionSources {
     store: Store,
     cookie_name: String,
-    keyring: Reloadable<Keyring>,
+    cookie_keyring: Reloadable<CookieKeyring>,
     /// Looks up sessions on other nodes.
-    relay: Option<Arc<Relay>>,
+    cluster_relay: Option<Arc<ClusterRelay>>,
     /// Looks up the application's sessions in MongoDB.
     mongo_sessions: Option<MongoSessionCache>,
 }
 
 impl Authenticator {
-    /// Creates an authenticator that requires a session in `store`, on another node (if `relay` is
+    /// Creates an authenticator that requires a session in `store`, on another node (if `cluster_relay` is
     /// given) or in MongoDB (if `mongo_sessions` is given). `cookie` is the name of the session
     /// cookie.
-    pub fn with_sessions(
+    pub fn requiring_sessions(
         store: Store,
         cookie: impl Into<String>,
-        keyring: Reloadable<Keyring>,
-        relay: Option<Arc<Relay>>,
+        cookie_keyring: Reloadable<CookieKeyring>,
+        cluster_relay: Option<Arc<ClusterRelay>>,
         mongo_sessions: Option<MongoSessionCache>,
     ) -> Self {
-        Self(Arc::new(Mode::Sessions(SessionSources {
-            store,
-            cookie_name: cookie.into(),
-            keyring,
-            relay,
-            mongo_sessions,
-        })))
+        Self(Arc::new(AuthenticatorMode::RequireSession(
+            SessionSources {
+                store,
+                cookie_name: cookie.into(),
+                cookie_keyring,
+                cluster_relay,
+                mongo_sessions,
+            },
+        )))
     }
 
     /// Creates an authenticator that trusts the claimed user id (`auth.mode = "none"`).
     pub fn allow_all() -> Self {
-        Self(Arc::new(Mode::Open))
+        Self(Arc::new(AuthenticatorMode::TrustClaimedUser))
     }
 
     /// Authenticates a CONNECT from its raw JSON `auth` object and the handshake's `Cookie` header.
@@ -126,25 +128,29 @@ impl Authenticator {
     ) -> Result<Identity, AuthError> {
         let credentials = Credentials::parse(auth, cookie);
         match &*self.0 {
-            Mode::Open => Ok(unverified_identity(&credentials.unwrap_or_default())),
-            Mode::Sessions(_) => self.check(&credentials?, now_ms).await,
+            AuthenticatorMode::TrustClaimedUser => {
+                Ok(unverified_identity(&credentials.unwrap_or_default()))
+            }
+            AuthenticatorMode::RequireSession(_) => {
+                self.verify_credentials(&credentials?, now_ms).await
+            }
         }
     }
 
     /// Fast path of `authenticate` that uses only cached sessions. Returns `None` if a lookup is
     /// needed.
-    pub fn try_authenticate(
+    pub fn authenticate_from_cache(
         &self,
         auth: Option<&str>,
         cookie: Option<&str>,
         now_ms: u64,
     ) -> Option<Result<Identity, AuthError>> {
         let credentials = Credentials::parse(auth, cookie.map(str::to_owned));
-        let Mode::Sessions(sources) = &*self.0 else {
+        let AuthenticatorMode::RequireSession(sources) = &*self.0 else {
             return Some(Ok(unverified_identity(&credentials.unwrap_or_default())));
         };
         let found = credentials.and_then(|credentials| {
-            let id = sources.session_id(&credentials)?;
+            let id = sources.resolve_session_id(&credentials)?;
             Ok((id, credentials.user_id))
         });
         match found {
@@ -158,7 +164,7 @@ impl Authenticator {
                     return Some(validate_session(Some(session), user.as_deref(), now_ms));
                 };
                 // Another node may have extended the session.
-                let relay = sources.relay.as_ref();
+                let relay = sources.cluster_relay.as_ref();
                 let is_clustered = relay.is_some_and(|it| it.cluster().is_some());
                 // The store may have purged the session by now.
                 let is_gone = session
@@ -170,31 +176,31 @@ impl Authenticator {
                 }
                 Some(validate_session(Some(session), user.as_deref(), now_ms))
             }
-            Err(AuthError::Unavailable(_)) => None,
+            Err(AuthError::SessionLookupFailed(_)) => None,
             Err(error) => Some(Err(error)),
         }
     }
 
     /// Verifies parsed credentials. Also called when a connection recovers.
-    pub async fn check(
+    pub async fn verify_credentials(
         &self,
         credentials: &Credentials,
         now_ms: u64,
     ) -> Result<Identity, AuthError> {
-        let Mode::Sessions(sources) = &*self.0 else {
+        let AuthenticatorMode::RequireSession(sources) = &*self.0 else {
             return Ok(unverified_identity(credentials));
         };
-        let id = sources.session_id(credentials)?;
+        let id = sources.resolve_session_id(credentials)?;
         let session = match &sources.mongo_sessions {
-            None => find_embedded_session(sources, &id).await,
-            Some(mongo_sessions) => match sources.store.session(&id).await {
+            None => find_session_in_embedded_store(sources, &id).await,
+            Some(mongo_sessions) => match sources.store.get_session(&id).await {
                 Ok(Some(own)) if own.expires_ms > now_ms => Ok(Some(own)),
                 _ => match mongo_sessions
-                    .session(&id, credentials.user_id.as_deref())
+                    .get_or_fetch(&id, credentials.user_id.as_deref())
                     .await
                 {
                     Ok(Some(session)) => Ok(Some(session)),
-                    found => match find_embedded_session(sources, &id).await {
+                    found => match find_session_in_embedded_store(sources, &id).await {
                         // If the MongoDB lookup failed, it is unknown whether the session exists.
                         Ok(None) => found.map_err(SessionLookupError::Mongo),
                         session => session,
@@ -202,15 +208,15 @@ impl Authenticator {
                 },
             },
         };
-        let session = session.map_err(AuthError::Unavailable)?;
+        let session = session.map_err(AuthError::SessionLookupFailed)?;
         validate_session(session, credentials.user_id.as_deref(), now_ms)
     }
 }
 
 impl SessionSources {
     /// Returns the id of the session that a client presents.
-    fn session_id(&self, credentials: &Credentials) -> Result<String, AuthError> {
-        let keyring = self.keyring.load();
+    fn resolve_session_id(&self, credentials: &Credentials) -> Result<String, AuthError> {
+        let keyring = self.cookie_keyring.load();
         let id = credentials.presented_session_id(&self.cookie_name, &keyring);
         let is_unsigned = credentials.session_id.is_none()
             && matches!(
@@ -221,24 +227,30 @@ impl SessionSources {
                 })
             );
         // An unreachable node may have generated the secret that signed the cookie.
-        let is_isolated = || self.relay.as_ref().is_some_and(|it| !it.is_authoritative());
-        if is_unsigned && keyring.is_generated() && is_isolated() {
-            return Err(AuthError::Unavailable(SessionLookupError::Isolated));
+        let is_isolated = || {
+            self.cluster_relay
+                .as_ref()
+                .is_some_and(|it| !it.is_row_absence_conclusive())
+        };
+        if is_unsigned && keyring.has_generated_secrets() && is_isolated() {
+            return Err(AuthError::SessionLookupFailed(
+                SessionLookupError::NodeIsolated,
+            ));
         }
         id
     }
 }
 
 /// Looks up a session in the embedded store of this node or another.
-async fn find_embedded_session(
+async fn find_session_in_embedded_store(
     sources: &SessionSources,
     id: &str,
 ) -> Result<Option<Session>, SessionLookupError> {
-    match &sources.relay {
-        Some(relay) => relay.session(id).await,
+    match &sources.cluster_relay {
+        Some(relay) => relay.look_up_session(id).await,
         None => sources
             .store
-            .session(id)
+            .get_session(id)
             .await
             .map_err(SessionLookupError::Store),
     }
@@ -246,59 +258,74 @@ async fn find_embedded_session(
 
 impl Credentials {
     /// Parses the `auth` object of a CONNECT. `null` values are treated as absent.
-    pub fn parse(auth: Option<&str>, cookie: Option<String>) -> Result<Self, AuthError> {
-        let no_object = || invalid_auth_payload("auth must be an object with");
+    pub fn parse(auth: Option<&str>, cookie_header: Option<String>) -> Result<Self, AuthError> {
+        let no_object = || invalid_payload_error("auth must be an object with");
         let [session_id, user_id] = match auth {
             None => [None; 2],
             // Clients may add other fields, which are ignored.
             Some(auth) if auth.trim_ascii_start().starts_with('{') => {
-                json::members(auth, ["sessionID", "userId"]).map_err(|_| no_object())?
+                json::extract_object_members(auth, ["sessionID", "userId"])
+                    .map_err(|_| no_object())?
             }
             Some(_) => return Err(no_object()),
         };
         Ok(Self {
-            session_id: optional_string("sessionID", session_id)?,
-            user_id: optional_string("userId", user_id)?,
-            cookie,
+            session_id: parse_optional_string("sessionID", session_id)?,
+            user_id: parse_optional_string("userId", user_id)?,
+            cookie_header,
         })
     }
 
     /// Returns the session id from `auth` or from the cookie. Does not check that the session
     /// exists.
-    fn presented_session_id(&self, cookie: &str, keyring: &Keyring) -> Result<String, AuthError> {
+    fn presented_session_id(
+        &self,
+        cookie: &str,
+        keyring: &CookieKeyring,
+    ) -> Result<String, AuthError> {
         let id = match &self.session_id {
-            Some(_) if self.user_id.is_none() => return Err(missing_credentials("userId is")),
+            Some(_) if self.user_id.is_none() => {
+                return Err(missing_credentials_error("userId is"));
+            }
             Some(id) => id.clone(),
             None => self.session_id_from_cookie(cookie, keyring)?,
         };
         is_valid_session_id(&id)
             .then_some(id)
-            .ok_or_else(unknown_session)
+            .ok_or_else(unknown_session_error)
     }
 
     /// Returns the session id from the first cookie called `name` that has a valid signature.
-    fn session_id_from_cookie(&self, name: &str, keyring: &Keyring) -> Result<String, AuthError> {
-        let mut values = cookies::values(self.cookie.as_deref().unwrap_or_default(), name);
+    fn session_id_from_cookie(
+        &self,
+        name: &str,
+        keyring: &CookieKeyring,
+    ) -> Result<String, AuthError> {
+        let mut values =
+            cookies::cookie_values_by_name(self.cookie_header.as_deref().unwrap_or_default(), name);
         let first = values.next().ok_or_else(|| match self.user_id {
-            Some(_) => missing_credentials("sessionID is"),
-            None => missing_credentials("sessionID and userId are"),
+            Some(_) => missing_credentials_error("sessionID is"),
+            None => missing_credentials_error("sessionID and userId are"),
         })?;
         let signed = std::iter::once(first)
             .chain(values)
             .find_map(|value| keyring.verify(value));
         signed.ok_or_else(|| {
             let message = format!("the cookie {name} is not signed with a secret of this server");
-            rejected(RejectionCode::InvalidSession, message)
+            rejection_error(RejectionCode::InvalidSession, message)
         })
     }
 }
 
-fn optional_string(name: &str, value: Option<&RawValue>) -> Result<Option<String>, AuthError> {
+fn parse_optional_string(
+    name: &str,
+    value: Option<&RawValue>,
+) -> Result<Option<String>, AuthError> {
     let text = value
         .filter(|value| value.get() != "null")
         .map(|value| tidings_common::id::from_json(value).ok_or(()))
         .transpose();
-    text.map_err(|()| invalid_auth_payload(&format!("{name} is not a string: auth needs")))
+    text.map_err(|()| invalid_payload_error(&format!("{name} is not a string: auth needs")))
 }
 
 fn validate_session(
@@ -306,19 +333,19 @@ fn validate_session(
     user: Option<&str>,
     now_ms: u64,
 ) -> Result<Identity, AuthError> {
-    let session = session.ok_or_else(unknown_session)?;
+    let session = session.ok_or_else(unknown_session_error)?;
     if user.is_some_and(|user| user != session.user) {
         let message = "the session belongs to another user";
-        return Err(rejected(RejectionCode::UserMismatch, message));
+        return Err(rejection_error(RejectionCode::UserMismatch, message));
     }
     if session.expires_ms <= now_ms {
         let message = "the session has expired, log in again";
-        return Err(rejected(RejectionCode::ExpiredSession, message));
+        return Err(rejection_error(RejectionCode::ExpiredSession, message));
     }
     Ok(Identity {
-        session: session.id.into(),
-        user: session.user.into(),
-        expires_ms: session.expires_ms,
+        session_id: session.id.into(),
+        user_id: session.user.into(),
+        session_expires_at_ms: session.expires_ms,
     })
 }
 
@@ -327,31 +354,31 @@ fn unverified_identity(credentials: &Credentials) -> Identity {
         .user_id
         .as_deref()
         .filter(|user| is_valid_user_id(user))
-        .unwrap_or(ANONYMOUS);
+        .unwrap_or(ANONYMOUS_USER_NAME);
     Identity {
-        session: "".into(),
-        user: user.into(),
-        expires_ms: u64::MAX,
+        session_id: "".into(),
+        user_id: user.into(),
+        session_expires_at_ms: u64::MAX,
     }
 }
 
-fn missing_credentials(prefix: &str) -> AuthError {
-    invalid_auth_payload(&format!("{prefix} missing: auth needs"))
+fn missing_credentials_error(prefix: &str) -> AuthError {
+    invalid_payload_error(&format!("{prefix} missing: auth needs"))
 }
 
-fn invalid_auth_payload(prefix: &str) -> AuthError {
+fn invalid_payload_error(prefix: &str) -> AuthError {
     let message = format!("{prefix} the strings sessionID and userId");
-    rejected(RejectionCode::MissingCredentials, message)
+    rejection_error(RejectionCode::MissingCredentials, message)
 }
 
-fn rejected(code: RejectionCode, message: impl Into<String>) -> AuthError {
+fn rejection_error(code: RejectionCode, message: impl Into<String>) -> AuthError {
     let message = message.into();
     AuthError::Rejected { code, message }
 }
 
-fn unknown_session() -> AuthError {
+fn unknown_session_error() -> AuthError {
     let message = "there is no such session, log in again";
-    rejected(RejectionCode::InvalidSession, message)
+    rejection_error(RejectionCode::InvalidSession, message)
 }
 
 impl RejectionCode {

@@ -33,79 +33,83 @@ use std::{
 
 use serde_json::{json, value::RawValue};
 
-use counted::CountedSubscriptions;
+use counted::QuotaSubscriptions;
 pub use linked::LinkedNamespaces;
 use params::EventError;
 use pending::PendingSubscriptions;
 use reply::{error_event, error_reply, to_raw_json};
 pub use snapshot::SnapshotReader;
-use subscribe::Outcome;
+use subscribe::EventOutcome;
 
 use super::auth::{AuthError, Authenticator, Identity};
 use crate::{
     clock::now_ms,
-    config::{Channel, Class},
+    config::{Channel, DeliveryClass},
     event::RoomClass,
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
-        Handshake, NamespaceRules, SocketContext, SocketView,
+        AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
+        Effect, Handshake, NamespaceRules, SocketContext, SocketView,
     },
     hooks::Hooks,
-    ids::{ANONYMOUS, anonymous_user},
-    limits::Limits,
+    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user},
+    limits::RateLimiter,
     protocol::reason::Reason,
     rejection_log::{self, Cause},
     reloadable::Reloadable,
 };
 
-/// The default `Handler`, driven by the configured channels. Cheap to clone.
+/// The default `ApplicationHandler`, driven by the configured channels. Cheap to clone.
 #[derive(Clone)]
-pub struct Channels {
-    /// Replaced on reload, which never changes the guarantees of an existing room.
+pub struct ChannelHandler {
+    /// Configured channels by name. Replaced on reload, which never changes the guarantees of an
+    /// existing room.
     channels: Reloadable<BTreeMap<String, Channel>>,
-    namespaces: Arc<BTreeSet<String>>,
+    configured_namespaces: Arc<BTreeSet<String>>,
     /// Whether recoverable rooms keep a history.
     recovery_enabled: bool,
     authenticator: Authenticator,
-    limits: Limits,
-    counted: CountedSubscriptions,
-    snapshots: Option<SnapshotReader>,
-    linked: LinkedNamespaces,
+    limits: RateLimiter,
+    quota_subscriptions: QuotaSubscriptions,
+    snapshot_reader: Option<SnapshotReader>,
+    linked_namespaces: LinkedNamespaces,
     hooks: Hooks,
-    pending: PendingSubscriptions,
-    /// Source of ids for subscriptions that wait for a snapshot.
-    next_claim_id: Arc<AtomicU64>,
+    pending_subscriptions: PendingSubscriptions,
+    /// Counter that assigns ids to subscription requests that wait for a snapshot.
+    next_snapshot_request_id: Arc<AtomicU64>,
 }
 
-impl Channels {
+impl ChannelHandler {
     /// Creates a handler for `channels`. `recovery` enables the history of recoverable rooms, and
-    /// `snapshots` reads initial data from MongoDB.
+    /// `snapshot_reader` reads initial data from MongoDB.
     pub fn new(
         namespaces: impl IntoIterator<Item = String>,
         channels: Reloadable<BTreeMap<String, Channel>>,
         authenticator: Authenticator,
-        limits: Limits,
+        limits: RateLimiter,
         recovery_enabled: bool,
-        snapshots: Option<SnapshotReader>,
+        snapshot_reader: Option<SnapshotReader>,
     ) -> Self {
         Self {
             channels,
-            namespaces: Arc::new(namespaces.into_iter().collect()),
+            configured_namespaces: Arc::new(namespaces.into_iter().collect()),
             recovery_enabled,
             authenticator,
             limits,
-            counted: CountedSubscriptions::default(),
-            snapshots,
-            linked: LinkedNamespaces::default(),
+            quota_subscriptions: QuotaSubscriptions::default(),
+            snapshot_reader,
+            linked_namespaces: LinkedNamespaces::default(),
             hooks: Hooks::default(),
-            pending: PendingSubscriptions::default(),
-            next_claim_id: Arc::default(),
+            pending_subscriptions: PendingSubscriptions::default(),
+            next_snapshot_request_id: Arc::default(),
         }
     }
 
     /// Sets the namespaces that linked servers handle.
-    pub fn with_linked(self, linked: LinkedNamespaces) -> Self {
-        Self { linked, ..self }
+    pub fn with_linked_namespaces(self, linked_namespaces: LinkedNamespaces) -> Self {
+        Self {
+            linked_namespaces,
+            ..self
+        }
     }
 
     /// Sets the application's hooks.
@@ -115,153 +119,174 @@ impl Channels {
 
     /// Returns whether `channel` is available in `namespace`. The built-in channels are withdrawn
     /// when a linked server takes over their namespace.
-    fn is_offered_in(&self, channel: &Channel, namespace: &str) -> bool {
-        channel.namespace == namespace && !self.linked.is_implicitly_linked(namespace)
+    fn is_channel_in_namespace(&self, channel: &Channel, namespace: &str) -> bool {
+        channel.namespace == namespace && !self.linked_namespaces.is_implicitly_linked(namespace)
     }
 
     /// Returns whether `room` belongs to a channel, and so counts against the subscription limit.
-    fn is_subscription(&self, namespace: &str, room: &str) -> bool {
+    fn is_channel_room(&self, namespace: &str, room: &str) -> bool {
         self.channels
             .load()
             .values()
-            .filter(|channel| self.is_offered_in(channel, namespace))
+            .filter(|channel| self.is_channel_in_namespace(channel, namespace))
             .any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
     /// Counts an event against its user's rate limit. Disconnects the socket on sustained abuse.
     fn check_rate_limit(&self, context: &mut SocketContext<'_>) -> Result<(), EventError> {
-        let user = context.socket.user.map_or(ANONYMOUS, |user| user);
-        let Err(refused) = self.limits.check_event(user, now_ms()) else {
+        let user = context.socket.user.map_or(ANONYMOUS_USER_NAME, |user| user);
+        let Err(refused) = self.limits.try_count_event(user, now_ms()) else {
             return Ok(());
         };
         let seconds = refused.retry_after.seconds();
         if refused.is_abuse {
             let message = "disconnected for repeatedly exceeding the event rate limit";
             let failure = EventError {
-                retry_after: Some(seconds),
+                retry_after_secs: Some(seconds),
                 ..EventError::new("rate_limited", message)
             };
             context.emit(error_event(&failure));
-            context.push_effect(Effect::Disconnect { close: false });
+            context.push_effect(Effect::Disconnect {
+                close_connection: false,
+            });
         }
         let message = format!("too many events, try again in {seconds} s");
         Err(EventError {
-            retry_after: Some(seconds),
+            retry_after_secs: Some(seconds),
             ..EventError::new("rate_limited", message)
         })
     }
 }
 
-impl Handler for Channels {
-    fn namespace(&self, name: &str) -> Option<NamespaceRules> {
+impl ApplicationHandler for ChannelHandler {
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         let is_recoverable = |channel: &Channel| {
-            self.is_offered_in(channel, name) && channel.class == Class::Recoverable
+            self.is_channel_in_namespace(channel, name)
+                && channel.class == DeliveryClass::Recoverable
         };
-        let is_static = self.namespaces.contains(name);
-        let is_known = is_static || self.linked.contains(name);
+        let is_configured_by_name = self.configured_namespaces.contains(name);
+        let is_known = is_configured_by_name || self.linked_namespaces.contains(name);
         is_known.then(|| NamespaceRules {
-            recoverable: self.recovery_enabled && self.channels.load().values().any(is_recoverable),
-            is_static,
+            has_recoverable_rooms: self.recovery_enabled
+                && self.channels.load().values().any(is_recoverable),
+            is_configured_by_name,
         })
     }
 
-    fn class(&self, namespace: &str, room: &str) -> RoomClass {
+    fn room_class(&self, namespace: &str, room: &str) -> RoomClass {
         let channels = self.channels.load();
         for channel in channels
             .values()
-            .filter(|it| self.is_offered_in(it, namespace))
+            .filter(|it| self.is_channel_in_namespace(it, namespace))
         {
             if channel.rooms.iter().any(|template| template.matches(room)) {
                 return match channel.class {
-                    Class::Live => RoomClass::Live,
-                    Class::Conflated => RoomClass::Conflated(channel.interval),
-                    Class::Recoverable => RoomClass::Recoverable,
+                    DeliveryClass::Live => RoomClass::Live,
+                    DeliveryClass::Conflated => RoomClass::Conflated(channel.interval),
+                    DeliveryClass::Recoverable => RoomClass::Recoverable,
                 };
             }
         }
         RoomClass::Live
     }
 
-    fn has_presence(&self, namespace: &str, room: &str) -> bool {
+    fn is_presence_enabled(&self, namespace: &str, room: &str) -> bool {
         let channels = self.channels.load();
         let mut with_presence = channels
             .values()
-            .filter(|channel| channel.presence && self.is_offered_in(channel, namespace));
+            .filter(|channel| channel.presence && self.is_channel_in_namespace(channel, namespace));
         with_presence.any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
-        if let Some(admission) = self.linked.admission(&request.namespace) {
+    fn authorize_connect(
+        &self,
+        request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
+        if let Some(admission) = self
+            .linked_namespaces
+            .anonymous_admission(&request.namespace)
+        {
             return Box::pin(std::future::ready(Ok(admission)));
         }
         let authenticator = self.authenticator.clone();
         Box::pin(async move {
-            let auth = request.auth.as_deref().map(RawValue::get);
+            let auth = request.auth_payload.as_deref().map(RawValue::get);
             let cookie = request.handshake.cookie.clone();
             let login = authenticator
                 .authenticate(auth, cookie, now_ms())
                 .await
-                .map_err(|it| connect_error(it, &request.handshake))?;
-            Ok(admission(login))
+                .map_err(|it| to_connect_error(it, &request.handshake))?;
+            Ok(admission_for_identity(login))
         })
     }
 
-    fn connect_now(&self, request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
-        if let Some(admission) = self.linked.admission(&request.namespace) {
+    fn try_authorize_connect(
+        &self,
+        request: &ConnectRequest,
+    ) -> Option<Result<AdmittedClient, ConnectError>> {
+        if let Some(admission) = self
+            .linked_namespaces
+            .anonymous_admission(&request.namespace)
+        {
             return Some(Ok(admission));
         }
-        let auth = request.auth.as_deref().map(RawValue::get);
+        let auth = request.auth_payload.as_deref().map(RawValue::get);
         let cookie = request.handshake.cookie.as_deref();
         let result = self
             .authenticator
-            .try_authenticate(auth, cookie, now_ms())?;
-        let refused = |it| connect_error(it, &request.handshake);
-        Some(result.map(admission).map_err(refused))
+            .authenticate_from_cache(auth, cookie, now_ms())?;
+        let refused = |it| to_connect_error(it, &request.handshake);
+        Some(result.map(admission_for_identity).map_err(refused))
     }
 
-    fn requires_approval(&self, namespace: &str) -> bool {
+    fn requires_connect_approval(&self, namespace: &str) -> bool {
         self.hooks.has_connect_hook(namespace)
     }
 
-    fn approval_requested(&self, context: &mut SocketContext<'_>) {
+    fn on_connect_approval_requested(&self, context: &mut SocketContext<'_>) {
         self.hooks
-            .request_admission(context, Self::reject_connection);
+            .request_connect_approval(context, Self::reject_connection_effect);
     }
 
-    fn connected(&self, context: &mut SocketContext<'_>) {
+    fn on_connected(&self, context: &mut SocketContext<'_>) {
         self.hooks.on_connect(&context.socket);
         // A recovered socket is already in rooms, which must be counted again for this connection.
         let Some(user) = context.socket.user else {
             return;
         };
         for room in context.rooms {
-            if self.is_subscription(context.socket.namespace, room)
-                && self.counted.add(context.socket.id, room)
-                && self.limits.subscribe(user, room, now_ms()).is_err()
+            if self.is_channel_room(context.socket.namespace, room)
+                && self
+                    .quota_subscriptions
+                    .add_confirmed(context.socket.id, room)
+                && self
+                    .limits
+                    .try_add_subscription(user, room, now_ms())
+                    .is_err()
             {
                 // The limit was lowered: stay in the room without counting it.
-                self.counted.remove(context.socket.id, room);
+                self.quota_subscriptions.remove(context.socket.id, room);
             }
         }
-        if !context.socket.recovered {
-            self.join_at_connect(context);
+        if !context.socket.was_recovered {
+            self.restore_subscriptions_on_connect(context);
         }
     }
 
-    fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
+    fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
         let result = match self.check_rate_limit(context) {
             Ok(()) => match self.is_channel_event(context.socket.namespace, &event.event.name) {
                 true => self.handle_channel_event(context, &event),
                 false => match self.forward_to_hook(context, &event) {
-                    Ok(true) => Ok(Outcome::Deferred),
+                    Ok(true) => Ok(EventOutcome::Deferred),
                     Ok(false) => self.handle_channel_event(context, &event),
                     Err(failure) => Err(failure),
                 },
             },
             Err(failure) => Err(failure),
         };
-        match (result, event.ack) {
-            (Ok(Outcome::Reply(reply)), Some(id)) => context.ack(id, reply),
+        match (result, event.ack_id) {
+            (Ok(EventOutcome::Reply(reply)), Some(id)) => context.ack(id, reply),
             (Ok(_), _) => {}
             (Err(failure), Some(id)) => {
                 context.ack(id, error_reply(&failure));
@@ -270,64 +295,65 @@ impl Handler for Channels {
         }
     }
 
-    fn is_linked(&self, namespace: &str) -> bool {
-        self.linked.contains(namespace)
+    fn is_namespace_linked(&self, namespace: &str) -> bool {
+        self.linked_namespaces.contains(namespace)
     }
 
-    fn handles_event(&self, namespace: &str, event: &str) -> bool {
+    fn intercepts_linked_event(&self, namespace: &str, event: &str) -> bool {
         self.is_channel_event(namespace, event)
     }
 
     fn has_linked_namespaces(&self) -> bool {
-        self.linked.any_linked()
+        self.linked_namespaces.has_linked_namespace()
     }
 
-    fn yield_to_linked_server(&self) -> BoxFuture<bool> {
-        self.linked.yield_to_server(&self.channels.load())
+    fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
+        self.linked_namespaces
+            .hand_over_to_linked_server(&self.channels.load())
     }
 
     fn keeps_handshake(&self) -> bool {
-        self.linked.any_linked()
+        self.linked_namespaces.has_linked_namespace()
     }
 
-    fn server_event(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
+    fn on_event_from_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
         self.hooks.handle_peer_query(event, args)
     }
 
-    fn disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
+    fn on_disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
         self.hooks.on_disconnect(socket, reason);
-        let rooms = self.counted.clear(socket.id);
+        let rooms = self.quota_subscriptions.remove_socket(socket.id);
         if let Some(user) = socket.user {
             rooms
                 .iter()
-                .for_each(|room| self.limits.unsubscribe(user, room));
+                .for_each(|room| self.limits.remove_subscription(user, room));
         }
     }
 }
 
 /// Returns the room that all of a user's sockets join.
-pub fn user_room(user: &str) -> Arc<str> {
+pub fn user_room_name(user: &str) -> Arc<str> {
     format!("user:{user}").into()
 }
 
 /// Builds the admission for an authenticated client.
-fn admission(login: Identity) -> Admission {
-    let has_session = !login.session.is_empty();
-    let user: Arc<str> = match &*login.user {
+fn admission_for_identity(login: Identity) -> AdmittedClient {
+    let has_session = !login.session_id.is_empty();
+    let user: Arc<str> = match &*login.user_id {
         // Give each anonymous client its own id, so that they do not share limits.
-        ANONYMOUS if !has_session => anonymous_user(),
-        _ => login.user,
+        ANONYMOUS_USER_NAME if !has_session => generate_anonymous_user(),
+        _ => login.user_id,
     };
-    Admission {
-        rooms: vec![user_room(&user)],
+    AdmittedClient {
+        initial_rooms: vec![user_room_name(&user)],
         user: Some(user),
-        session: has_session.then_some(login.session),
-        expires_ms: has_session.then_some(login.expires_ms),
+        session_id: has_session.then_some(login.session_id),
+        session_expires_at_ms: has_session.then_some(login.session_expires_at_ms),
     }
 }
 
 /// Converts an authentication error for the protocol. Also logs it, since pages often hide it.
-fn connect_error(error: AuthError, client: &Handshake) -> ConnectError {
+fn to_connect_error(error: AuthError, client: &Handshake) -> ConnectError {
     match error {
         AuthError::Rejected { code, message } => {
             let code = code.as_str();
@@ -339,7 +365,7 @@ fn connect_error(error: AuthError, client: &Handshake) -> ConnectError {
                 data: Some(to_raw_json(&data)),
             }
         }
-        AuthError::Unavailable(error) => {
+        AuthError::SessionLookupFailed(error) => {
             tracing::warn!(%error, "failed to look up a session");
             ConnectError::Transient(Reason::Unavailable)
         }

@@ -7,17 +7,17 @@
 mod machine;
 mod scopes;
 
-use super::accounts::{AccountError, invalid, rfc3339, validate_name};
+use super::accounts::{AccountError, format_rfc3339, invalid_argument_error, validate_name};
 use crate::{
     clock::now_ms,
     limits::{
         RetryAfter,
-        window::{HitResult, SlidingWindow},
+        window::{RateLimitDecision, SlidingWindow},
     },
     locks::lock,
-    passwords::PasswordPool,
+    passwords::PasswordHashingPool,
     random,
-    relay::{Relay, SessionLookupError},
+    relay::{ClusterRelay, SessionLookupError},
     reloadable::Reloadable,
 };
 pub use scopes::{Scope, Scopes};
@@ -29,9 +29,9 @@ use subtle::ConstantTimeEq;
 use tidings_storage::{AccountTable, ApiKey, Store};
 
 const KEY_PREFIX: &str = "tk_";
-/// 59 random bits, enough to rule out collisions.
-const ID_LEN: usize = 10;
-/// 190 random bits.
+/// Length of a key id in base62 characters: 59 random bits, enough to rule out collisions.
+const KEY_ID_LEN: usize = 10;
+/// Length of a key's secret in base62 characters: 190 random bits.
 const SECRET_LEN: usize = 32;
 /// Maximum number of argon2id checks per key and minute.
 const MAX_HASH_CHECKS_PER_MINUTE: u32 = 10;
@@ -40,53 +40,53 @@ const CONFIGURED_KEY_ID: &str = "configured";
 
 /// Creates, verifies and revokes API keys. Cheap to clone.
 #[derive(Clone)]
-pub struct ApiKeys(Arc<Inner>);
+pub struct ApiKeys(Arc<ApiKeysShared>);
 
-struct Inner {
+struct ApiKeysShared {
     store: Store,
-    passwords: PasswordPool,
+    password_hashing_pool: PasswordHashingPool,
     /// Relay for replication. `None` when the CLI opens the store without a node.
-    relay: Option<Arc<Relay>>,
+    cluster_relay: Option<Arc<ClusterRelay>>,
     /// Fingerprint of `auth.api_key`, if that is set.
-    configured: Reloadable<Option<Fingerprint>>,
+    configured_key_fingerprint: Reloadable<Option<SecretFingerprint>>,
     /// Key that is written to the data directory for local linked servers.
-    machine_key: OnceLock<machine::MachineKey>,
+    local_server_key: OnceLock<machine::LocalServerKey>,
     cache: Mutex<KeyCache>,
-    /// Held while a secret is hashed, so that concurrent requests with the same key then hit the
-    /// cache.
-    hash_lock: tokio::sync::Mutex<()>,
+    /// Lock held while a secret is hashed, so that concurrent requests with the same key then hit
+    /// the cache.
+    secret_hashing_lock: tokio::sync::Mutex<()>,
 }
 
 /// Verification cache. Has entries only for stored keys, so its size is bounded by their number.
 #[derive(Default)]
 struct KeyCache {
     /// Successfully verified keys, by id.
-    verified: HashMap<String, (Fingerprint, Caller)>,
+    verified_keys: HashMap<String, (SecretFingerprint, ApiCaller)>,
     /// Recent argon2id checks of keys that are not verified yet, by id.
-    attempts: HashMap<String, SlidingWindow>,
+    hash_attempts_by_key: HashMap<String, SlidingWindow>,
 }
 
 /// SHA-256 of a secret, which has too much entropy to be brute-forced.
-type Fingerprint = [u8; 32];
+type SecretFingerprint = [u8; 32];
 
 /// The authenticated caller of an API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct ApiCaller {
     /// Id of the key. Unlike the key itself, it is safe to log.
-    pub key: Arc<str>,
+    pub key_id: Arc<str>,
     /// Scopes of the key.
     pub scopes: Scopes,
 }
 
 /// Error from authenticating or authorizing an API request.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyError {
+pub enum ApiKeyError {
     /// The key is missing, wrong or revoked.
     #[error("the API key is missing, wrong or revoked")]
     Unauthorized,
     /// The key lacks the required scope.
     #[error("the API key lacks the scope `{0}`")]
-    Forbidden(Scope),
+    MissingScope(Scope),
     /// Too many wrong secrets were tried.
     #[error("too many wrong API keys: {0}")]
     RateLimited(RetryAfter),
@@ -97,7 +97,7 @@ pub enum KeyError {
 
 /// A stored key, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct KeyView {
+pub struct ApiKeyView {
     /// Id by which the key is revoked.
     pub id: String,
     /// Label that describes the key's purpose.
@@ -109,62 +109,65 @@ pub struct KeyView {
 }
 
 /// A newly created key. Its secret cannot be retrieved later.
-pub struct NewKey {
+pub struct CreatedApiKey {
     /// The bearer token: `tk_<id>_<secret>`.
     pub token: String,
     /// Metadata of the key.
-    pub view: KeyView,
+    pub metadata: ApiKeyView,
 }
 
 impl ApiKeys {
     /// Creates a manager for the keys in `store`. The `configured` key, if any, has all scopes.
     pub fn new(
         store: Store,
-        passwords: PasswordPool,
+        password_hashing_pool: PasswordHashingPool,
         configured: Option<&str>,
-        relay: Option<Arc<Relay>>,
+        cluster_relay: Option<Arc<ClusterRelay>>,
     ) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ApiKeysShared {
             store,
-            passwords,
-            relay,
-            configured: Reloadable::new(configured.map(fingerprint)),
-            machine_key: OnceLock::new(),
+            password_hashing_pool,
+            cluster_relay,
+            configured_key_fingerprint: Reloadable::new(configured.map(secret_fingerprint)),
+            local_server_key: OnceLock::new(),
             cache: Mutex::default(),
-            hash_lock: tokio::sync::Mutex::new(()),
+            secret_hashing_lock: tokio::sync::Mutex::new(()),
         }))
     }
 
     /// Verifies a bearer token and returns its caller.
-    pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Caller, KeyError> {
-        if self.is_configured(token) {
-            return Ok(Caller {
-                key: CONFIGURED_KEY_ID.into(),
+    pub async fn verify(&self, token: &str, now_ms: u64) -> Result<ApiCaller, ApiKeyError> {
+        if self.is_configured_key(token) {
+            return Ok(ApiCaller {
+                key_id: CONFIGURED_KEY_ID.into(),
                 scopes: Scopes::ALL,
             });
         }
-        if let Some(caller) = self.verify_machine_key(token) {
+        if let Some(caller) = self.verify_local_server_key(token) {
             return Ok(caller);
         }
-        let (id, secret) = parse_token(token).ok_or(KeyError::Unauthorized)?;
+        let (id, secret) = parse_token(token).ok_or(ApiKeyError::Unauthorized)?;
         if let Some(result) = self.verify_cached(id, secret) {
             return result;
         }
-        let _hash_guard = self.0.hash_lock.lock().await;
+        let _hash_guard = self.0.secret_hashing_lock.lock().await;
         match self.verify_cached(id, secret) {
             Some(result) => result,
-            None => self.verify_hash(id, secret, now_ms).await,
+            None => self.verify_against_stored_hash(id, secret, now_ms).await,
         }
     }
 
     /// Replaces the configured key, invalidating the previous one.
-    pub fn replace_configured(&self, token: Option<&str>) {
-        self.0.configured.replace(token.map(fingerprint));
+    pub fn replace_configured_key(&self, token: Option<&str>) {
+        self.0
+            .configured_key_fingerprint
+            .replace(token.map(secret_fingerprint));
     }
 
-    fn is_configured(&self, token: &str) -> bool {
-        let configured = self.0.configured.load();
-        let matches = |matches: &Fingerprint| constant_time_eq(matches, &fingerprint(token));
+    fn is_configured_key(&self, token: &str) -> bool {
+        let configured = self.0.configured_key_fingerprint.load();
+        let matches =
+            |matches: &SecretFingerprint| constant_time_eq(matches, &secret_fingerprint(token));
         configured.as_ref().as_ref().is_some_and(matches)
     }
 
@@ -174,14 +177,17 @@ impl ApiKeys {
         name: &str,
         scopes: Scopes,
         now_ms: u64,
-    ) -> Result<NewKey, AccountError> {
+    ) -> Result<CreatedApiKey, AccountError> {
         validate_name("the name of a key", name)?;
         if scopes == Scopes::NONE {
-            return invalid_scopes();
+            return invalid_scopes_error();
         }
-        let (id, secret) = (random::base62(ID_LEN), random::base62(SECRET_LEN));
+        let (id, secret) = (
+            random::base62_string(KEY_ID_LEN),
+            random::base62_string(SECRET_LEN),
+        );
         let key = ApiKey {
-            hash: self.0.passwords.hash(&secret).await?,
+            secret_hash: self.0.password_hashing_pool.hash(&secret).await?,
             name: name.to_owned(),
             scopes: scopes
                 .iter()
@@ -191,169 +197,184 @@ impl ApiKeys {
             id,
         };
         let token = format!("{KEY_PREFIX}{}_{secret}", key.id);
-        let view = KeyView::from(&key);
-        self.0.store.put_key(key).await?;
-        self.replicate(&view.id).await;
-        Ok(NewKey { token, view })
+        let metadata = ApiKeyView::from(&key);
+        self.0.store.put_api_key(key).await?;
+        self.replicate_key(&metadata.id).await;
+        Ok(CreatedApiKey { token, metadata })
     }
 
     /// Returns the stored keys, ordered by id.
-    pub async fn list(&self) -> Result<Vec<KeyView>, AccountError> {
-        let keys = self.0.store.keys().await?;
-        Ok(keys.iter().map(KeyView::from).collect())
+    pub async fn list(&self) -> Result<Vec<ApiKeyView>, AccountError> {
+        let keys = self.0.store.list_api_keys().await?;
+        Ok(keys.iter().map(ApiKeyView::from).collect())
     }
 
     /// Revokes a key. It is rejected from the moment this returns.
     pub async fn revoke(&self, id: &str) -> Result<(), AccountError> {
-        let deleted = is_key_id(id) && self.0.store.delete_key(id, now_ms()).await?;
-        self.invalidate(id);
+        let deleted = is_valid_key_id(id) && self.0.store.delete_api_key(id, now_ms()).await?;
+        self.evict_from_cache(id);
         if !deleted {
             return Err(AccountError::NotFound("key"));
         }
-        self.replicate(id).await;
+        self.replicate_key(id).await;
         Ok(())
     }
 
-    async fn replicate(&self, id: &str) {
-        if let Some(relay) = &self.0.relay {
+    async fn replicate_key(&self, id: &str) {
+        if let Some(relay) = &self.0.cluster_relay {
             relay.replicate_account(AccountTable::Keys, id).await;
         }
     }
 
     /// Fast path: checks a secret against the cache. Returns `None` if the key is not cached.
-    fn verify_cached(&self, id: &str, secret: &str) -> Option<Result<Caller, KeyError>> {
+    fn verify_cached(&self, id: &str, secret: &str) -> Option<Result<ApiCaller, ApiKeyError>> {
         let cache = lock(&self.0.cache);
-        let (expected, caller) = cache.verified.get(id)?;
-        let expected = constant_time_eq(expected, &fingerprint(secret));
+        let (expected, caller) = cache.verified_keys.get(id)?;
+        let expected = constant_time_eq(expected, &secret_fingerprint(secret));
         Some(if expected {
             Ok(caller.clone())
         } else {
-            Err(KeyError::Unauthorized)
+            Err(ApiKeyError::Unauthorized)
         })
     }
 
-    async fn verify_hash(&self, id: &str, secret: &str, now_ms: u64) -> Result<Caller, KeyError> {
-        let key = self.stored_key(id).await?;
-        self.count_attempt(id, now_ms)?;
-        let is_valid = self.0.passwords.verify(secret, Some(&key.hash)).await;
-        if !is_valid.map_err(|error| KeyError::Unavailable(error.into()))? {
-            return Err(KeyError::Unauthorized);
+    async fn verify_against_stored_hash(
+        &self,
+        id: &str,
+        secret: &str,
+        now_ms: u64,
+    ) -> Result<ApiCaller, ApiKeyError> {
+        let key = self.load_stored_key(id).await?;
+        self.rate_limit_hash_attempt(id, now_ms)?;
+        let is_valid = self
+            .0
+            .password_hashing_pool
+            .verify(secret, Some(&key.secret_hash))
+            .await;
+        if !is_valid.map_err(|error| ApiKeyError::Unavailable(error.into()))? {
+            return Err(ApiKeyError::Unauthorized);
         }
-        let caller = Caller {
-            key: id.into(),
+        let caller = ApiCaller {
+            key_id: id.into(),
             scopes: Scopes::from_names(&key.scopes),
         };
-        self.cache_verified(id, secret, caller.clone());
+        self.cache_verified_key(id, secret, caller.clone());
         // Recheck: a concurrent revocation may have invalidated the cache just before this insert.
-        self.stored_key(id)
+        self.load_stored_key(id)
             .await
-            .inspect_err(|_| self.invalidate(id))?;
+            .inspect_err(|_| self.evict_from_cache(id))?;
         Ok(caller)
     }
 
-    async fn stored_key(&self, id: &str) -> Result<ApiKey, KeyError> {
-        let is_synchronized = self.0.relay.as_ref().is_none_or(|it| it.is_synchronized());
-        let stored = self.0.store.key(id).await;
-        let stored = stored.map_err(|error| KeyError::Unavailable(error.into()))?;
+    async fn load_stored_key(&self, id: &str) -> Result<ApiKey, ApiKeyError> {
+        let is_synchronized = self
+            .0
+            .cluster_relay
+            .as_ref()
+            .is_none_or(|it| it.is_store_synchronized());
+        let stored = self.0.store.get_api_key(id).await;
+        let stored = stored.map_err(|error| ApiKeyError::Unavailable(error.into()))?;
         stored.ok_or(match is_synchronized {
-            true => KeyError::Unauthorized,
-            false => KeyError::Unavailable(AccountError::Lookup(SessionLookupError::Isolated)),
+            true => ApiKeyError::Unauthorized,
+            false => ApiKeyError::Unavailable(AccountError::PeerSessionLookupFailed(
+                SessionLookupError::NodeIsolated,
+            )),
         })
     }
 
-    fn count_attempt(&self, id: &str, now_ms: u64) -> Result<(), KeyError> {
+    fn rate_limit_hash_attempt(&self, id: &str, now_ms: u64) -> Result<(), ApiKeyError> {
         let mut cache = lock(&self.0.cache);
-        let window = cache.attempts.entry(id.to_owned()).or_default();
-        match window.hit(now_ms, MAX_HASH_CHECKS_PER_MINUTE) {
-            HitResult::Allowed { .. } => Ok(()),
-            HitResult::Rejected { retry_after } => {
-                Err(KeyError::RateLimited(RetryAfter(retry_after)))
+        let window = cache.hash_attempts_by_key.entry(id.to_owned()).or_default();
+        match window.try_record_hit(now_ms, MAX_HASH_CHECKS_PER_MINUTE) {
+            RateLimitDecision::Allowed { .. } => Ok(()),
+            RateLimitDecision::Rejected { retry_after } => {
+                Err(ApiKeyError::RateLimited(RetryAfter(retry_after)))
             }
         }
     }
 
-    fn cache_verified(&self, id: &str, secret: &str, caller: Caller) {
+    fn cache_verified_key(&self, id: &str, secret: &str, caller: ApiCaller) {
         let mut cache = lock(&self.0.cache);
-        cache.attempts.remove(id);
+        cache.hash_attempts_by_key.remove(id);
         cache
-            .verified
-            .insert(id.to_owned(), (fingerprint(secret), caller));
+            .verified_keys
+            .insert(id.to_owned(), (secret_fingerprint(secret), caller));
     }
 
     /// Removes a key from the cache.
-    pub(super) fn invalidate(&self, id: &str) {
+    pub(super) fn evict_from_cache(&self, id: &str) {
         let mut cache = lock(&self.0.cache);
-        cache.attempts.remove(id);
-        cache.verified.remove(id);
+        cache.hash_attempts_by_key.remove(id);
+        cache.verified_keys.remove(id);
     }
 }
 
-impl Caller {
+impl ApiCaller {
     /// Fails unless the caller has `scope`.
-    pub fn require(&self, scope: Scope) -> Result<(), KeyError> {
+    pub fn require_scope(&self, scope: Scope) -> Result<(), ApiKeyError> {
         if self.scopes.contains(scope) {
             Ok(())
         } else {
-            Err(KeyError::Forbidden(scope))
+            Err(ApiKeyError::MissingScope(scope))
         }
     }
 }
 
-impl KeyError {
+impl ApiKeyError {
     /// Returns the error code for an HTTP response.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unauthorized => "unauthorized",
-            Self::Forbidden(_) => "forbidden",
+            Self::MissingScope(_) => "forbidden",
             Self::RateLimited(_) => "rate_limited",
             Self::Unavailable(_) => "unavailable",
         }
     }
 
     /// Returns the HTTP status for this error.
-    pub fn status(&self) -> u16 {
+    pub fn http_status(&self) -> u16 {
         match self {
             Self::Unauthorized => 401,
-            Self::Forbidden(_) => 403,
+            Self::MissingScope(_) => 403,
             Self::RateLimited(_) => 429,
             Self::Unavailable(_) => 503,
         }
     }
 }
 
-impl From<&ApiKey> for KeyView {
+impl From<&ApiKey> for ApiKeyView {
     fn from(key: &ApiKey) -> Self {
         Self {
             id: key.id.clone(),
             name: key.name.clone(),
             scopes: Scopes::from_names(&key.scopes),
-            created: rfc3339(key.created_ms),
+            created: format_rfc3339(key.created_ms),
         }
     }
 }
 
 fn parse_token(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.strip_prefix(KEY_PREFIX)?.split_once('_')?;
-    (is_key_id(id) && secret.len() == SECRET_LEN).then_some((id, secret))
+    (is_valid_key_id(id) && secret.len() == SECRET_LEN).then_some((id, secret))
 }
 
-fn is_key_id(id: &str) -> bool {
-    id.len() == ID_LEN && id.bytes().all(|b| b.is_ascii_alphanumeric())
+fn is_valid_key_id(id: &str) -> bool {
+    id.len() == KEY_ID_LEN && id.bytes().all(|b| b.is_ascii_alphanumeric())
 }
 
 /// Returns the error for an empty or unknown list of scopes.
-pub(super) fn invalid_scopes<T>() -> Result<T, AccountError> {
-    invalid(
+pub(super) fn invalid_scopes_error<T>() -> Result<T, AccountError> {
+    invalid_argument_error(
         "the scopes of a key",
         "one or more of emit, read, admin and backend",
     )
 }
 
-fn fingerprint(secret: &str) -> Fingerprint {
+fn secret_fingerprint(secret: &str) -> SecretFingerprint {
     Sha256::digest(secret).into()
 }
 
-fn constant_time_eq(one: &Fingerprint, other: &Fingerprint) -> bool {
+fn constant_time_eq(one: &SecretFingerprint, other: &SecretFingerprint) -> bool {
     one.ct_eq(other).into()
 }
 

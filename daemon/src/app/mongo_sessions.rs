@@ -9,7 +9,7 @@
 //! | `watch` | detects ended sessions by change stream or by polling |
 //!
 //! Sessions are cached in the store, and recently used ones also in memory. An entry is fresh for
-//! [`CacheTtls::cache`] while a change stream is open, and for [`CacheTtls::recheck`] otherwise. If a
+//! [`CacheTtls::with_change_stream`] while a change stream is open, and for [`CacheTtls::without_change_stream`] otherwise. If a
 //! stale entry cannot be refreshed, it is used until the session itself expires.
 
 mod metrics;
@@ -33,89 +33,93 @@ use tidings_storage::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::accounts::is_valid_user_id;
-use crate::{clock::now_ms, locks::lock, shard::target::EndedSessionOwners};
-pub(crate) use metrics::Metrics;
-pub use metrics::WatchMode;
-use refresh_queue::RefreshQueue;
-use singleflight::{SessionReadError, SingleFlight};
+use crate::{clock::now_ms, locks::lock, shard::target::NewUserByEndedSession};
+pub use metrics::LogoutDetectionMode;
+pub(crate) use metrics::SessionCacheMetrics;
+use refresh_queue::SessionRefreshQueue;
+use singleflight::{ReadCoalescer, SessionReadError};
 
 /// Times for which a cached session is fresh.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheTtls {
     /// TTL while a change stream is open.
-    pub cache: Duration,
+    pub with_change_stream: Duration,
     /// TTL without a change stream. Also the polling interval for connected clients' sessions.
-    pub recheck: Duration,
+    pub without_change_stream: Duration,
 }
 
 /// Read-through cache of the application's MongoDB sessions. Cheap to clone.
 #[derive(Clone)]
-pub struct MongoSessionCache(Arc<Inner>);
+pub struct MongoSessionCache(Arc<SessionCacheShared>);
 
-struct Inner {
-    sessions: MongoSessions,
+struct SessionCacheShared {
+    mongo_sessions: MongoSessions,
     store: Store,
     ttls: CacheTtls,
-    reads: SingleFlight,
-    metrics: Metrics,
+    in_flight_reads: ReadCoalescer,
+    metrics: SessionCacheMetrics,
     /// Time since which the change stream has been open, in Unix milliseconds; 0 if it is not.
-    streaming_since_ms: AtomicU64,
-    watch_mode: Mutex<WatchMode>,
-    /// Recently ended sessions, which the shards refuse to admit.
-    recently_ended: Mutex<HashMap<String, Instant>>,
-    refresh_queue: RefreshQueue,
+    change_stream_opened_at_ms: AtomicU64,
+    watch_mode: Mutex<LogoutDetectionMode>,
+    /// Ids of recently ended sessions, which the shards refuse to admit, with the time each ended.
+    recently_ended_sessions: Mutex<HashMap<String, Instant>>,
+    refresh_queue: SessionRefreshQueue,
     /// Channel of updates for the shards. The watcher takes the receiver.
     ///
     /// It is unbounded because reads must never block on their consumer. Stream changes are limited
-    /// by `change_permits`, and updates from reads by the number of cached sessions.
-    updates: (
+    /// by `pending_change_permits`, and updates from reads by the number of cached sessions.
+    update_channel: (
         mpsc::UnboundedSender<SessionUpdate>,
         Mutex<Option<mpsc::UnboundedReceiver<SessionUpdate>>>,
     ),
-    change_permits: Arc<Semaphore>,
+    pending_change_permits: Arc<Semaphore>,
 }
 
 /// A session change to be applied to the shards.
 enum SessionUpdate {
     /// A change from the change stream. The permit is released once the change is applied.
-    Change(SessionChange, OwnedSemaphorePermit),
-    /// A read found that the session ended for its previous user. Holds the new user, if any.
+    ChangeStreamEvent(SessionChange, OwnedSemaphorePermit),
+    /// A read from MongoDB found that the session no longer belongs to its previous user. Holds the
+    /// session id and the new user, if any.
     Ended(String, Option<String>),
     /// An ended session is valid again, with this expiry.
-    Restored(String, u64),
+    ValidAgain(String, u64),
     /// The session still belongs to the same user and has this expiry.
     ExpiryChanged(String, u64),
 }
 
-/// Time for which an ended session is remembered. Must exceed the shards' own memory of it.
+/// Time for which the cache remembers that a session ended. Must exceed the time for which the
+/// shards refuse to admit an ended session.
 const ENDED_SESSION_TTL: Duration = Duration::from_secs(120);
 
 /// Maximum number of unapplied changes. At this limit, reading the stream pauses (backpressure).
 const MAX_PENDING_CHANGES: usize = 1024;
 
 impl MongoSessionCache {
-    /// Creates a cache of `sessions` that persists its entries in `store`.
-    pub fn new(sessions: MongoSessions, store: Store, ttls: CacheTtls) -> Self {
+    /// Creates a cache of `mongo_sessions` that persists its entries in `store`.
+    pub fn new(mongo_sessions: MongoSessions, store: Store, ttls: CacheTtls) -> Self {
         let (tx, rx) = mpsc::unbounded_channel();
-        Self(Arc::new(Inner {
-            updates: (tx, Mutex::new(Some(rx))),
-            change_permits: Arc::new(Semaphore::new(MAX_PENDING_CHANGES)),
-            refresh_queue: RefreshQueue::default(),
-            sessions,
+        Self(Arc::new(SessionCacheShared {
+            update_channel: (tx, Mutex::new(Some(rx))),
+            pending_change_permits: Arc::new(Semaphore::new(MAX_PENDING_CHANGES)),
+            refresh_queue: SessionRefreshQueue::default(),
+            mongo_sessions,
             store,
             ttls,
-            reads: SingleFlight::default(),
-            metrics: Metrics::default(),
-            streaming_since_ms: AtomicU64::new(0),
+            in_flight_reads: ReadCoalescer::default(),
+            metrics: SessionCacheMetrics::default(),
+            change_stream_opened_at_ms: AtomicU64::new(0),
             watch_mode: Mutex::default(),
-            recently_ended: Mutex::default(),
+            recently_ended_sessions: Mutex::default(),
         }))
     }
 
     /// Returns the session if a fresh copy is in memory. `None` does not mean that it is invalid.
     pub fn get_cached(&self, sid: &str, now_ms: u64) -> Option<Session> {
         let inner = &*self.0;
-        let row = inner.store.cached_mongo_session(&inner.document_id(sid))?;
+        let row = inner
+            .store
+            .cached_mongo_session(&inner.session_document_id(sid))?;
         let row = inner.to_session_if_fresh(row, sid, now_ms)?;
         inner.metrics.cache_hits.fetch_add(1, Relaxed);
         Some(row)
@@ -125,10 +129,14 @@ impl MongoSessionCache {
     ///
     /// A cached copy that belongs to someone other than `user` is read again, because the
     /// application may have reassigned the session.
-    pub async fn session(&self, sid: &str, user: Option<&str>) -> Result<Option<Session>, String> {
+    pub async fn get_or_fetch(
+        &self,
+        sid: &str,
+        user: Option<&str>,
+    ) -> Result<Option<Session>, String> {
         let inner = &self.0;
-        let document = inner.document_id(sid);
-        let cached = inner.lookup_cached(&document, sid).await;
+        let document = inner.session_document_id(sid);
+        let cached = inner.find_cached_session(&document, sid).await;
         let now_ms = now_ms();
         let belongs_to_other_user =
             |row: &CachedMongoSession| user.is_some_and(|user| user != row.user);
@@ -139,15 +147,15 @@ impl MongoSessionCache {
             inner.metrics.cache_hits.fetch_add(1, Relaxed);
             return Ok(Some(session));
         }
-        match self.read(&document, sid, force_refresh).await {
-            Ok(found) => Ok(found.map(|row| session(&row))),
+        match self.fetch_deduplicated(&document, sid, force_refresh).await {
+            Ok(found) => Ok(found.map(|row| session_from_cached(&row))),
             Err(error) => match cached.filter(|row| row.expires_ms > now_ms && !force_refresh) {
                 Some(row) => {
-                    inner.metrics.stale_hits.fetch_add(1, Relaxed);
-                    Ok(Some(session(&row)))
+                    inner.metrics.stale_cache_hits.fetch_add(1, Relaxed);
+                    Ok(Some(session_from_cached(&row)))
                 }
                 None => {
-                    inner.metrics.unavailable.fetch_add(1, Relaxed);
+                    inner.metrics.failed_lookups.fetch_add(1, Relaxed);
                     Err(error.message)
                 }
             },
@@ -155,27 +163,27 @@ impl MongoSessionCache {
     }
 
     /// Returns the cache's counters.
-    pub(crate) fn metrics(&self) -> &Metrics {
+    pub(crate) fn metrics(&self) -> &SessionCacheMetrics {
         &self.0.metrics
     }
 
     /// Returns how ended sessions are currently detected.
-    pub fn watch_mode(&self) -> WatchMode {
+    pub fn watch_mode(&self) -> LogoutDetectionMode {
         lock(&self.0.watch_mode).clone()
     }
 
     /// Reads and caches a session, sharing the read among concurrent callers. Unless
     /// `force_refresh` is set, a fresh cached copy is returned instead.
-    async fn read(
+    async fn fetch_deduplicated(
         &self,
         document: &str,
         sid: &str,
         force_refresh: bool,
     ) -> Result<Option<CachedMongoSession>, SessionReadError> {
         let (cache, sid) = (self.clone(), sid.to_owned());
-        let reads = &self.0.reads;
+        let reads = &self.0.in_flight_reads;
         reads
-            .run(document, move |document, repeated| {
+            .read_coalesced(document, move |document, repeated| {
                 let (inner, sid) = (cache.0.clone(), sid.clone());
                 async move {
                     let cached = inner.store.cached_mongo_session(&document);
@@ -190,19 +198,22 @@ impl MongoSessionCache {
     }
 }
 
-impl Inner {
-    fn document_id(&self, sid: &str) -> String {
-        self.sessions.format().document_id.id_for(sid)
+impl SessionCacheShared {
+    fn session_document_id(&self, sid: &str) -> String {
+        self.mongo_sessions
+            .format()
+            .document_id_template
+            .document_id_for(sid)
     }
 
     /// Returns the cached session, however stale.
-    async fn lookup_cached(&self, document: &str, sid: &str) -> Option<CachedMongoSession> {
+    async fn find_cached_session(&self, document: &str, sid: &str) -> Option<CachedMongoSession> {
         let row = match self.store.cached_mongo_session(document) {
             Some(row) => Some(row),
             // If the store fails, treat it as a miss and ask MongoDB.
-            None => self.store.mongo_session(document).await.ok().flatten(),
+            None => self.store.get_mongo_session(document).await.ok().flatten(),
         };
-        row.filter(|row| row.id == sid)
+        row.filter(|row| row.session_id == sid)
     }
 
     /// Converts a cached row into a session if it is fresh enough to admit a client.
@@ -212,20 +223,21 @@ impl Inner {
         sid: &str,
         now_ms: u64,
     ) -> Option<Session> {
-        self.is_fresh(&row, sid, now_ms).then(|| session(&row))
+        self.is_fresh(&row, sid, now_ms)
+            .then(|| session_from_cached(&row))
     }
 
     fn is_fresh(&self, row: &CachedMongoSession, sid: &str, now_ms: u64) -> bool {
-        let streaming_since_ms = self.streaming_since_ms.load(Relaxed);
+        let streaming_since_ms = self.change_stream_opened_at_ms.load(Relaxed);
         let age = now_ms.saturating_sub(row.read_at_ms);
         let is_streaming = streaming_since_ms > 0 && row.read_at_ms >= streaming_since_ms;
         let limit = match is_streaming {
-            true => self.ttls.cache,
-            false => self.ttls.recheck,
+            true => self.ttls.with_change_stream,
+            false => self.ttls.without_change_stream,
         };
         let is_within_ttl = row.read_at_ms <= now_ms && u128::from(age) < limit.as_millis();
-        let is_good = row.id == sid && row.expires_ms > now_ms && is_within_ttl;
-        is_good && !self.refresh_queue.is_pending(&row.document_id)
+        let is_good = row.session_id == sid && row.expires_ms > now_ms && is_within_ttl;
+        is_good && !self.refresh_queue.is_refresh_pending(&row.document_id)
     }
 
     async fn read_from_mongo(
@@ -235,37 +247,37 @@ impl Inner {
     ) -> Result<Option<CachedMongoSession>, SessionReadError> {
         // Taken before the read, since the result may reflect any moment from now on.
         let read_ms = now_ms();
-        self.metrics.reads.fetch_add(1, Relaxed);
-        let found = self.sessions.read_session(document).await;
+        self.metrics.mongo_reads.fetch_add(1, Relaxed);
+        let found = self.mongo_sessions.read_session(document).await;
         let found = found.map_err(|error| {
             let is_malformed = matches!(error, MongoSessionError::Malformed(_));
             if is_malformed {
-                self.metrics.malformed.fetch_add(1, Relaxed);
+                self.metrics.malformed_documents.fetch_add(1, Relaxed);
             }
             SessionReadError {
                 message: error.to_string(),
                 is_transient: !is_malformed,
             }
         })?;
-        let row = found.and_then(|found| to_row(found, document, sid, read_ms));
+        let row = found.and_then(|found| to_cached_session(found, document, sid, read_ms));
         let before = self
-            .lookup_cached(document, sid)
+            .find_cached_session(document, sid)
             .await
             .map(|before| before.user);
         if before.is_some() && before.as_deref() != row.as_ref().map(|row| &*row.user) {
             // Clients may have been admitted with the old copy, including one from an invalidated
             // read.
             let user = row.as_ref().map(|row| row.user.clone());
-            self.send_update(SessionUpdate::Ended(sid.to_owned(), user));
+            self.send_update_to_shards(SessionUpdate::Ended(sid.to_owned(), user));
         }
         if let Some(row) = &row
-            && lock(&self.recently_ended).remove(sid).is_some()
+            && lock(&self.recently_ended_sessions).remove(sid).is_some()
         {
-            self.send_update(SessionUpdate::Restored(sid.to_owned(), row.expires_ms));
+            self.send_update_to_shards(SessionUpdate::ValidAgain(sid.to_owned(), row.expires_ms));
         }
         let stored = match &row {
             Some(row) => self.store.put_mongo_session(row.clone()).await,
-            None => self.store.forget_mongo_session(document).await,
+            None => self.store.delete_mongo_session(document).await,
         };
         if let Err(error) = stored {
             tracing::warn!(%error, "failed to cache a MongoDB session in the store");
@@ -273,15 +285,15 @@ impl Inner {
         Ok(row)
     }
 
-    fn send_update(&self, update: SessionUpdate) {
+    fn send_update_to_shards(&self, update: SessionUpdate) {
         // Fails only if there is no watcher.
-        let _ = self.updates.0.send(update);
+        let _ = self.update_channel.0.send(update);
     }
 
     /// Remembers the sessions that ended without passing to another user.
-    fn record_ended(&self, sids: &EndedSessionOwners) {
+    fn record_ended_sessions(&self, sids: &NewUserByEndedSession) {
         let now = Instant::now();
-        let mut recently_ended = lock(&self.recently_ended);
+        let mut recently_ended = lock(&self.recently_ended_sessions);
         recently_ended.retain(|_, at| now < *at + ENDED_SESSION_TTL);
         let gone = sids.iter().filter(|(_, user)| user.is_none());
         recently_ended.extend(gone.map(|(sid, _)| (sid.clone(), now)));
@@ -289,7 +301,7 @@ impl Inner {
 }
 
 /// Converts a session document into a cache row. Returns `None` if it has no valid user.
-fn to_row(
+fn to_cached_session(
     found: StoredSession,
     document: &str,
     sid: &str,
@@ -298,7 +310,7 @@ fn to_row(
     let user = found.user.filter(|user| is_valid_user_id(user))?;
     Some(CachedMongoSession {
         document_id: document.to_owned(),
-        id: sid.to_owned(),
+        session_id: sid.to_owned(),
         user,
         expires_ms: found.expires_ms,
         read_at_ms,
@@ -306,9 +318,9 @@ fn to_row(
     })
 }
 
-fn session(row: &CachedMongoSession) -> Session {
+fn session_from_cached(row: &CachedMongoSession) -> Session {
     Session {
-        id: row.id.clone(),
+        id: row.session_id.clone(),
         user: row.user.clone(),
         created_ms: row.read_at_ms,
         expires_ms: row.expires_ms,

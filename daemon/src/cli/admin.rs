@@ -11,13 +11,13 @@ use serde_json::Value;
 
 use super::{
     CliError,
-    args::{self, Key, Session, Target},
-    output::{key_value_lines, table},
+    args::{self, ApiKeyCommand, SessionCommand, TargetNodeArgs},
+    output::{format_key_value_lines, format_table},
     password,
 };
 use crate::{
     app::admin_rpc::{
-        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH, THIS_NODE_ONLY_FIELD,
+        AccountKind, AdminCall, BACKUP_PATH, DETAILED_HEALTH_PATH, NOT_REPLICATED_FIELD_NAME,
     },
     config::{self, Config, ConfigError},
 };
@@ -25,39 +25,39 @@ use crate::{
 mod client;
 mod direct;
 
-use client::Client;
+use client::AdminSocketClient;
 pub(super) use client::ClientError;
-use direct::DirectStore;
-pub(super) use direct::{DirectError, check_data_dir};
+use direct::OfflineStore;
+pub(super) use direct::{OfflineStoreError, check_data_dir};
 
 /// Error from a call to the daemon or the store.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
     /// The daemon was unreachable or rejected the request.
     #[error(transparent)]
-    Client(#[from] ClientError),
+    DaemonRequest(#[from] ClientError),
     /// No daemon is running, and opening the store or performing the call failed.
     #[error(transparent)]
-    Direct(#[from] DirectError),
+    DirectStoreAccess(#[from] OfflineStoreError),
     /// Writing the backup failed.
     #[error("cannot write the backup: {0}")]
-    Write(#[source] std::io::Error),
+    WriteBackup(#[source] std::io::Error),
     /// The settings are invalid, and are needed to open the store or to locate the node.
     #[error("{0}")]
-    Settings(String),
+    InvalidSettings(String),
     /// Starting the async runtime failed.
     #[error("cannot start the async runtime: {0}")]
-    Runtime(#[source] std::io::Error),
+    StartRuntime(#[source] std::io::Error),
 }
 
 impl AdminError {
     /// Returns whether the daemon or the store was unreachable.
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
-            Self::Client(error) => !matches!(error, ClientError::Rejected { .. }),
-            Self::Direct(error) => error.is_unavailable(),
-            Self::Write(_) | Self::Settings(_) => false,
-            Self::Runtime(_) => true,
+            Self::DaemonRequest(error) => !matches!(error, ClientError::Rejected { .. }),
+            Self::DirectStoreAccess(error) => error.is_unavailable(),
+            Self::WriteBackup(_) | Self::InvalidSettings(_) => false,
+            Self::StartRuntime(_) => true,
         }
     }
 }
@@ -73,16 +73,16 @@ pub(super) fn run_account_command(
             password,
             target,
         } => {
-            let password = password::read(password.password_stdin)?;
+            let password = password::read_password(password.password_stdin)?;
             let added = format!("added {name}\n");
-            perform_and_format(
+            run_admin_call_and_format_result(
                 &target,
                 AdminCall::AddAccount {
                     kind,
                     name,
                     password,
                 },
-                |response| added + &legacy_peers_note(response, kind.name()),
+                |response| added + &outdated_peers_note(response, kind.name()),
             )
         }
         args::AccountCommand::Passwd {
@@ -90,60 +90,65 @@ pub(super) fn run_account_command(
             password,
             target,
         } => {
-            let password = password::read(password.password_stdin)?;
+            let password = password::read_password(password.password_stdin)?;
             let changed = format!("changed the password of {name}");
             let call = AdminCall::SetPassword {
                 kind,
                 name,
                 password,
             };
-            perform_and_format(&target, call, |response| {
-                format_revocation(&changed, response, kind)
+            run_admin_call_and_format_result(&target, call, |response| {
+                format_account_change(&changed, response, kind)
             })
         }
         args::AccountCommand::List(target) => {
-            perform_and_format(&target, AdminCall::ListAccounts(kind), |response| {
-                let rows = table_rows(response, kind.name(), ["name", "created"]);
-                table(["NAME", "CREATED"], &rows)
+            run_admin_call_and_format_result(&target, AdminCall::ListAccounts(kind), |response| {
+                let rows = json_list_to_table_rows(response, kind.name(), ["name", "created"]);
+                format_table(["NAME", "CREATED"], &rows)
             })
         }
         args::AccountCommand::Remove { name, target } => {
             let removed = format!("removed {name}");
             let call = AdminCall::RemoveAccount { kind, name };
-            perform_and_format(&target, call, |response| {
-                format_revocation(&removed, response, kind)
+            run_admin_call_and_format_result(&target, call, |response| {
+                format_account_change(&removed, response, kind)
             })
         }
     }
 }
 
 /// Runs a `tidings session` command and returns its output.
-pub(super) fn run_session_command(command: Session) -> Result<String, CliError> {
+pub(super) fn run_session_command(command: SessionCommand) -> Result<String, CliError> {
     match command {
-        Session::Create { user, ttl, target } => {
-            let ttl = ttl.as_ref().map(Duration::as_secs);
-            perform_and_format(
+        SessionCommand::Create { user, ttl, target } => {
+            let ttl_secs = ttl.as_ref().map(Duration::as_secs);
+            run_admin_call_and_format_result(
                 &target,
-                AdminCall::CreateSession { user, ttl },
+                AdminCall::CreateSession { user, ttl_secs },
                 |response| {
                     let fields = ["sessionID", "userId", "expires"];
-                    key_value_lines(&fields.map(|name| (name, field(response, name))))
+                    format_key_value_lines(
+                        &fields.map(|name| (name, json_string_field(response, name))),
+                    )
                 },
             )
         }
-        Session::List { user, target } => perform_and_format(
+        SessionCommand::List { user, target } => run_admin_call_and_format_result(
             &target,
-            AdminCall::ListSessions { user, after: None },
+            AdminCall::ListSessions {
+                user,
+                after_session_id: None,
+            },
             |response| {
                 let columns = ["sessionID", "userId", "expires"];
-                table(
+                format_table(
                     ["SESSION ID", "USER", "EXPIRES"],
-                    &table_rows(response, "sessions", columns),
+                    &json_list_to_table_rows(response, "sessions", columns),
                 )
             },
         ),
-        Session::Revoke { id, target } => {
-            perform_and_format(&target, AdminCall::RevokeSession { id }, |response| {
+        SessionCommand::Revoke { id, target } => {
+            run_admin_call_and_format_result(&target, AdminCall::RevokeSession { id }, |response| {
                 format!("revoked the session{}\n", unreachable_nodes_note(response))
             })
         }
@@ -151,9 +156,9 @@ pub(super) fn run_session_command(command: Session) -> Result<String, CliError> 
 }
 
 /// Runs a `tidings key` command and returns its output.
-pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
+pub(super) fn run_key_command(command: ApiKeyCommand) -> Result<String, CliError> {
     match command {
-        Key::Create {
+        ApiKeyCommand::Create {
             name,
             scopes,
             target,
@@ -162,21 +167,29 @@ pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
                 .iter()
                 .map(|scope| scope.as_str().to_owned())
                 .collect();
-            perform_and_format(&target, AdminCall::CreateKey { name, scopes }, |response| {
-                let key = key_value_lines(&["id", "key"].map(|name| (name, field(response, name))));
-                let note = legacy_peers_note(response, "keys");
-                format!("{key}Save the key now: it cannot be shown again.\n{note}")
+            run_admin_call_and_format_result(
+                &target,
+                AdminCall::CreateApiKey { name, scopes },
+                |response| {
+                    let key = format_key_value_lines(
+                        &["id", "key"].map(|name| (name, json_string_field(response, name))),
+                    );
+                    let note = outdated_peers_note(response, "keys");
+                    format!("{key}Save the key now: it cannot be shown again.\n{note}")
+                },
+            )
+        }
+        ApiKeyCommand::List(target) => {
+            run_admin_call_and_format_result(&target, AdminCall::ListApiKeys, |response| {
+                let columns = ["id", "name", "scopes", "created"];
+                format_table(
+                    ["ID", "NAME", "SCOPES", "CREATED"],
+                    &json_list_to_table_rows(response, "keys", columns),
+                )
             })
         }
-        Key::List(target) => perform_and_format(&target, AdminCall::ListKeys, |response| {
-            let columns = ["id", "name", "scopes", "created"];
-            table(
-                ["ID", "NAME", "SCOPES", "CREATED"],
-                &table_rows(response, "keys", columns),
-            )
-        }),
-        Key::Revoke { id, target } => {
-            perform_and_format(&target, AdminCall::RevokeKey { id }, |_| {
+        ApiKeyCommand::Revoke { id, target } => {
+            run_admin_call_and_format_result(&target, AdminCall::RevokeApiKey { id }, |_| {
                 "revoked the key\n".to_owned()
             })
         }
@@ -184,30 +197,30 @@ pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
 }
 
 /// Sends a request to the running daemon and formats the response as JSON or with `format_text`.
-pub(super) fn query_running_node(
-    target: &Target,
+pub(super) fn query_node_and_format_response(
+    target: &TargetNodeArgs,
     method: &'static str,
     path: &str,
     format_text: impl FnOnce(&Value) -> String,
 ) -> Result<String, CliError> {
     Ok(format_output(
         target,
-        &request_running_node(target, method, path)?,
+        &send_request_to_running_node(target, method, path)?,
         format_text,
     ))
 }
 
-fn request_running_node(
-    target: &Target,
+fn send_request_to_running_node(
+    target: &TargetNodeArgs,
     method: &'static str,
     path: &str,
 ) -> Result<Value, AdminError> {
     let node = TargetNode::resolve(target)?;
     let result = block_on(async {
-        let mut client = Client::connect(&node.socket).await?;
-        Ok::<_, AdminError>(client.request_path(method, path).await?)
+        let mut client = AdminSocketClient::connect(&node.admin_socket_path).await?;
+        Ok::<_, AdminError>(client.request_without_body(method, path).await?)
     });
-    if let Err(AdminError::Client(ClientError::NotRunning(_))) = result {
+    if let Err(AdminError::DaemonRequest(ClientError::DaemonNotRunning(_))) = result {
         // Invalid settings may have pointed to the wrong node, so report them first.
         node.settings()?;
     }
@@ -216,32 +229,34 @@ fn request_running_node(
 
 /// Fetches the detailed health report from an admin socket. Returns `None` if no node is running.
 pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>, ClientError> {
-    /// Short, because the report is built from memory.
+    /// Timeout for the health request. Short, because the daemon builds its report from memory.
     const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
     let result = async {
-        let mut client = Client::connect(socket).await?;
-        client.request_path("GET", DETAILED_HEALTH_PATH).await
+        let mut client = AdminSocketClient::connect(socket).await?;
+        client
+            .request_without_body("GET", DETAILED_HEALTH_PATH)
+            .await
     };
     match tokio::time::timeout(HEALTH_TIMEOUT, result).await {
         Ok(Ok(response)) => Ok(Some(response)),
-        Ok(Err(ClientError::NotRunning(_))) => Ok(None),
+        Ok(Err(ClientError::DaemonNotRunning(_))) => Ok(None),
         Ok(Err(error)) => Err(error),
         Err(_) => Err(ClientError::NoResponse {
-            socket: socket.to_owned(),
+            socket_path: socket.to_owned(),
             reason: format!("timed out after {HEALTH_TIMEOUT:?}"),
         }),
     }
 }
 
 /// Writes a backup to `out`, from the running daemon or else directly from the store.
-pub(super) fn backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError> {
+pub(super) fn write_backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError> {
     block_on(async {
-        match Client::connect(&node.socket).await {
+        match AdminSocketClient::connect(&node.admin_socket_path).await {
             Ok(mut client) => client.download(BACKUP_PATH, out).await,
-            Err(ClientError::NotRunning(_)) => {
+            Err(ClientError::DaemonNotRunning(_)) => {
                 let config = node.settings()?;
-                let direct = DirectStore::open(config).await?;
-                let result = direct.backup(config, out).await;
+                let direct = OfflineStore::open(config).await?;
+                let result = direct.write_backup(config, out).await;
                 direct.close().await?;
                 result
             }
@@ -251,23 +266,23 @@ pub(super) fn backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError
 }
 
 /// Performs `call` on the target node and formats the response as JSON or with `format_text`.
-fn perform_and_format(
-    target: &Target,
+fn run_admin_call_and_format_result(
+    target: &TargetNodeArgs,
     call: AdminCall,
     format_text: impl FnOnce(&Value) -> String,
 ) -> Result<String, CliError> {
     Ok(format_output(
         target,
-        &perform_at(target, call)?,
+        &run_admin_call_on_node(target, call)?,
         format_text,
     ))
 }
 
-fn perform_at(target: &Target, call: AdminCall) -> Result<Value, AdminError> {
+fn run_admin_call_on_node(target: &TargetNodeArgs, call: AdminCall) -> Result<Value, AdminError> {
     let node = TargetNode::resolve(target)?;
     block_on(async {
         let mut connection = AdminConnection::open(&node).await?;
-        let response = perform_all_pages(&mut connection, call).await;
+        let response = execute_paginated_call(&mut connection, call).await;
         connection.close().await?;
         response
     })
@@ -279,19 +294,19 @@ fn perform_at(target: &Target, call: AdminCall) -> Result<Value, AdminError> {
 /// because they are being edited or lack the secrets that systemd passes only to the service.
 pub(super) struct TargetNode {
     /// Path of the node's admin socket.
-    pub(super) socket: PathBuf,
+    pub(super) admin_socket_path: PathBuf,
     settings: Result<Config, ConfigError>,
 }
 
 impl TargetNode {
-    pub(super) fn resolve(target: &Target) -> Result<Self, AdminError> {
+    pub(super) fn resolve(target: &TargetNodeArgs) -> Result<Self, AdminError> {
         let file = target.settings.config.as_deref();
-        let mut settings = Config::load(file, config::environment());
+        let mut settings = Config::load(file, config::process_env_vars());
         let dir = match (&target.data_dir, &settings) {
             (Some(dir), _) => dir.clone(),
             (None, Ok(config)) => config.node.data_dir.clone(),
-            (None, Err(error)) => config::data_dir(file, config::environment())
-                .ok_or_else(|| AdminError::Settings(error.to_string()))?,
+            (None, Err(error)) => config::find_data_dir(file, config::process_env_vars())
+                .ok_or_else(|| AdminError::InvalidSettings(error.to_string()))?,
         };
         let mut node = Config::default().node;
         node.data_dir.clone_from(&dir);
@@ -299,7 +314,7 @@ impl TargetNode {
             config.node.data_dir = dir;
         }
         Ok(Self {
-            socket: node.admin_socket(),
+            admin_socket_path: node.admin_socket_path(),
             settings,
         })
     }
@@ -307,12 +322,12 @@ impl TargetNode {
     /// Returns the full configuration, which is needed when no daemon is running.
     pub(super) fn settings(&self) -> Result<&Config, AdminError> {
         let settings = self.settings.as_ref();
-        settings.map_err(|error| AdminError::Settings(error.to_string()))
+        settings.map_err(|error| AdminError::InvalidSettings(error.to_string()))
     }
 }
 
 pub(super) fn format_output(
-    target: &Target,
+    target: &TargetNodeArgs,
     response: &Value,
     format_text: impl FnOnce(&Value) -> String,
 ) -> String {
@@ -327,58 +342,58 @@ fn block_on<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T, A
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.map_err(AdminError::Runtime)?.block_on(work)
+    runtime.map_err(AdminError::StartRuntime)?.block_on(work)
 }
 
 /// Connection over which admin calls are performed.
 enum AdminConnection {
     /// Admin socket of the running daemon.
-    Socket(Client),
+    DaemonSocket(AdminSocketClient),
     /// Store opened by this process.
-    Direct(DirectStore),
+    DirectStore(OfflineStore),
 }
 
 impl AdminConnection {
     async fn open(node: &TargetNode) -> Result<Self, AdminError> {
-        match Client::connect(&node.socket).await {
-            Ok(client) => Ok(Self::Socket(client)),
-            Err(ClientError::NotRunning(_)) => {
-                let direct = DirectStore::open(node.settings()?).await?;
-                Ok(Self::Direct(direct))
+        match AdminSocketClient::connect(&node.admin_socket_path).await {
+            Ok(client) => Ok(Self::DaemonSocket(client)),
+            Err(ClientError::DaemonNotRunning(_)) => {
+                let direct = OfflineStore::open(node.settings()?).await?;
+                Ok(Self::DirectStore(direct))
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn perform(&mut self, call: &AdminCall) -> Result<Value, AdminError> {
+    async fn execute_admin_call(&mut self, call: &AdminCall) -> Result<Value, AdminError> {
         match self {
-            Self::Socket(client) => Ok(client.perform(call).await?),
-            Self::Direct(direct) => Ok(direct.perform(call).await?),
+            Self::DaemonSocket(client) => Ok(client.send_account_call(call).await?),
+            Self::DirectStore(direct) => Ok(direct.execute_account_call(call).await?),
         }
     }
 
     async fn close(self) -> Result<(), AdminError> {
         match self {
-            Self::Socket(_) => Ok(()),
-            Self::Direct(direct) => Ok(direct.close().await?),
+            Self::DaemonSocket(_) => Ok(()),
+            Self::DirectStore(direct) => Ok(direct.close().await?),
         }
     }
 }
 
 /// Performs `call` and, for a session list, fetches and merges all pages.
-async fn perform_all_pages(
+async fn execute_paginated_call(
     connection: &mut AdminConnection,
     call: AdminCall,
 ) -> Result<Value, AdminError> {
-    let mut response = connection.perform(&call).await?;
+    let mut response = connection.execute_admin_call(&call).await?;
     while let (AdminCall::ListSessions { user, .. }, Some(next)) =
         (&call, response["next"].as_str())
     {
         let call = AdminCall::ListSessions {
             user: user.clone(),
-            after: Some(next.to_owned()),
+            after_session_id: Some(next.to_owned()),
         };
-        let mut page = connection.perform(&call).await?;
+        let mut page = connection.execute_admin_call(&call).await?;
         if let (Some(all), Some(more)) = (
             response["sessions"].as_array_mut(),
             page["sessions"].as_array_mut(),
@@ -393,15 +408,15 @@ async fn perform_all_pages(
     Ok(response)
 }
 
-fn field<'v>(response: &'v Value, name: &str) -> &'v str {
+fn json_string_field<'v>(response: &'v Value, name: &str) -> &'v str {
     response[name].as_str().unwrap_or_default()
 }
 
 /// Formats an account change with the number of sessions that it revoked.
-fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> String {
+fn format_account_change(action: &str, response: &Value, kind: AccountKind) -> String {
     let (unreachable, note) = (
         unreachable_nodes_note(response),
-        legacy_peers_note(response, kind.name()),
+        outdated_peers_note(response, kind.name()),
     );
     match response["sessionsEnded"].as_u64() {
         Some(1) => format!("{action}; 1 session ended{unreachable}\n{note}"),
@@ -413,8 +428,8 @@ fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> Strin
 }
 
 /// Returns a note if peers on an older release did not receive the change.
-fn legacy_peers_note(response: &Value, noun: &str) -> String {
-    match response[THIS_NODE_ONLY_FIELD] == true {
+fn outdated_peers_note(response: &Value, noun: &str) -> String {
+    match response[NOT_REPLICATED_FIELD_NAME] == true {
         true => {
             format!(
                 "Not applied on all nodes: nodes that run an older release keep their own \
@@ -427,7 +442,7 @@ fn legacy_peers_note(response: &Value, noun: &str) -> String {
 
 /// Returns a note listing the nodes that have not applied a revocation yet, if any.
 fn unreachable_nodes_note(response: &Value) -> String {
-    match cell(&response["unreachable"]) {
+    match format_table_cell(&response["unreachable"]) {
         nodes if nodes.is_empty() => nodes,
         nodes => format!(
             "; no response from {nodes}, where the revocation takes effect once they are reachable"
@@ -435,7 +450,7 @@ fn unreachable_nodes_note(response: &Value) -> String {
     }
 }
 
-fn table_rows<const N: usize>(
+fn json_list_to_table_rows<const N: usize>(
     response: &Value,
     list: &str,
     columns: [&str; N],
@@ -446,14 +461,18 @@ fn table_rows<const N: usize>(
         .unwrap_or_default();
     items
         .iter()
-        .map(|item| columns.map(|column| cell(&item[column])))
+        .map(|item| columns.map(|column| format_table_cell(&item[column])))
         .collect()
 }
 
-fn cell(value: &Value) -> String {
+fn format_table_cell(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
+        Value::Array(items) => items
+            .iter()
+            .map(format_table_cell)
+            .collect::<Vec<_>>()
+            .join(","),
         Value::Null => String::new(),
         other => other.to_string(),
     }

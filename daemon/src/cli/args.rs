@@ -7,7 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::app::keys::Scope;
 
-const AFTER_HELP: &str = "Getting started:
+const HELP_FOOTER: &str = "Getting started:
   tidings demo                              run a demo page with live quotes; needs no setup
   tidings config > tidings.toml             write a documented configuration file
   tidings check --config tidings.toml       validate and summarize the configuration
@@ -43,7 +43,7 @@ Exit codes: 0 success, 1 rejected or failed, 64 invalid usage or configuration, 
 
 /// A Socket.IO gateway that delivers live events to browsers and apps.
 #[derive(Debug, Parser)]
-#[command(name = "tidings", version, after_help = AFTER_HELP, subcommand_required = true)]
+#[command(name = "tidings", version, after_help = HELP_FOOTER, subcommand_required = true)]
 #[command(arg_required_else_help = false, disable_help_subcommand = true)]
 pub(super) struct Cli {
     #[command(subcommand)]
@@ -53,69 +53,69 @@ pub(super) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Run a demo with a simulated market and two users at http://127.0.0.1:8080/
-    Demo(Demo),
+    Demo(DemoArgs),
     /// Run a node; SIGTERM or Ctrl-C shuts it down gracefully
-    Serve(Settings),
+    Serve(ConfigFileArgs),
     /// Validate the configuration and print a summary, without starting a node
-    Check(Settings),
+    Check(ConfigFileArgs),
     /// Create the MongoDB indexes that snapshots need; safe to run repeatedly
     Migrate {
         /// List the missing indexes without creating them
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        settings: Settings,
+        settings: ConfigFileArgs,
     },
     /// Print a configuration file with every setting, its default and its documentation
     Config,
     /// Check the health of the local node; exits with an error if it is not serving
-    Health(Target),
+    Health(TargetNodeArgs),
     /// Reload the running node's configuration, like SIGHUP, and print the result
-    Reload(Target),
+    Reload(TargetNodeArgs),
     /// Manage the TLS certificate obtained through ACME
     #[command(subcommand)]
-    Certificate(Certificate),
+    Certificate(CertificateCommand),
     /// Diagnose the node and its host and suggest fixes; exits with an error if there is a problem
-    Doctor(Target),
+    Doctor(TargetNodeArgs),
     /// Manage users who log in with a password
     #[command(subcommand)]
     User(AccountCommand),
     /// Manage the sessions that clients connect with
     #[command(subcommand)]
-    Session(Session),
+    Session(SessionCommand),
     /// Manage the API keys that backends use for the HTTP API
     #[command(subcommand)]
-    Key(Key),
+    Key(ApiKeyCommand),
     /// Manage accounts for the admin page on the private listener
-    #[command(subcommand, mut_subcommands(reword_for_admins))]
+    #[command(subcommand, mut_subcommands(reword_help_for_admins))]
     Admin(AccountCommand),
     /// Create a cluster key and inspect the cluster
     #[command(subcommand)]
-    Cluster(Cluster),
+    Cluster(ClusterCommand),
     /// Back up the node's data to a single file; works whether or not the node is running
     Backup {
         /// Backup file to write; an existing backup is replaced only once the new one is complete
         file: PathBuf,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// Restore a backup into an empty data directory; event history is not restored
-    Restore(Restore),
+    Restore(RestoreArgs),
     /// Prompt for a password and print its hash, for admin_ui.password_hash
-    HashPassword(Password),
+    HashPassword(PasswordArgs),
     /// Generate man pages or shell completions
     #[command(subcommand)]
-    Generate(Generate),
+    Generate(GenerateCommand),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Certificate {
+pub(super) enum CertificateCommand {
     /// Make the running node request a new certificate now, for example after a key was leaked
-    Renew(Target),
+    Renew(TargetNodeArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Generate {
+pub(super) enum GenerateCommand {
     /// Write a man page for each command
     Man {
         /// Output directory; created if it does not exist
@@ -129,7 +129,7 @@ pub(super) enum Generate {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Restore {
+pub(super) struct RestoreArgs {
     /// Backup file to restore
     pub(super) file: PathBuf,
     /// Only verify that the backup is intact, without restoring it
@@ -138,13 +138,13 @@ pub(super) struct Restore {
     /// Whether to restore the backup's sessions, some of which may have been revoked since;
     /// defaults to keep, or to drop in a cluster, where the other nodes have them
     #[arg(long, value_enum, value_name = "CHOICE")]
-    pub(super) sessions: Option<Sessions>,
+    pub(super) sessions: Option<SessionRestorePolicy>,
     #[command(flatten)]
-    pub(super) target: Target,
+    pub(super) target: TargetNodeArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Sessions {
+pub(super) enum SessionRestorePolicy {
     /// Restore the sessions, making them valid again
     Keep,
     /// Discard the sessions, so that users must log in again
@@ -152,28 +152,28 @@ pub(super) enum Sessions {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Cluster {
+pub(super) enum ClusterCommand {
     /// Generate the key that the nodes of a cluster share
     Key {
         /// New file to write, readable only by you; if omitted, the key is printed
         file: Option<PathBuf>,
     },
     /// Show the nodes, their links and their sync state, as seen from the local node
-    Status(Target),
+    Status(TargetNodeArgs),
     /// Show the quorum members and how many slots of recoverable rooms each owns
-    Slots(Target),
+    Slots(TargetNodeArgs),
     /// Remove a node from the quorum immediately; for emergencies, as removal is normally automatic
     Forget {
         /// The node's id of 16 hex digits, as listed by `tidings cluster slots`
         #[arg(value_name = "ID")]
         id: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Demo {
+pub(super) struct DemoArgs {
     /// Delete the data of earlier demo runs
     #[arg(long)]
     pub(super) fresh: bool,
@@ -183,7 +183,7 @@ pub(super) struct Demo {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Settings {
+pub(super) struct ConfigFileArgs {
     /// Configuration file; defaults to TIDINGS_CONFIG, or to the built-in settings if that is unset
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
@@ -191,9 +191,9 @@ pub(super) struct Settings {
 
 /// Options that select the node to operate on.
 #[derive(Debug, Args)]
-pub(super) struct Target {
+pub(super) struct TargetNodeArgs {
     #[command(flatten)]
-    pub(super) settings: Settings,
+    pub(super) settings: ConfigFileArgs,
     /// The node's data directory, overriding node.data_dir
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
@@ -210,39 +210,39 @@ pub(super) enum AccountCommand {
         /// Login name
         name: String,
         #[command(flatten)]
-        password: Password,
+        password: PasswordArgs,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// Change a user's password and revoke the user's sessions
     Passwd {
         /// Login name
         name: String,
         #[command(flatten)]
-        password: Password,
+        password: PasswordArgs,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// List all users
-    List(Target),
+    List(TargetNodeArgs),
     /// Remove a user and revoke the user's sessions
     Remove {
         /// Login name
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Password {
+pub(super) struct PasswordArgs {
     /// Read the password from the first line of standard input instead of prompting
     #[arg(long)]
     pub(super) password_stdin: bool,
 }
 
 /// Rewords the help of the shared account subcommands for `tidings admin`.
-fn reword_for_admins(command: clap::Command) -> clap::Command {
+fn reword_help_for_admins(command: clap::Command) -> clap::Command {
     let about = match command.get_name() {
         "add" => {
             let name = |name: clap::Arg| name.help("Login name");
@@ -257,7 +257,7 @@ fn reword_for_admins(command: clap::Command) -> clap::Command {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Session {
+pub(super) enum SessionCommand {
     /// Create a session that is valid on all nodes and print its id; the user needs no account
     Create {
         /// User id
@@ -266,7 +266,7 @@ pub(super) enum Session {
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// List active sessions; treat their ids as secrets
     List {
@@ -274,7 +274,7 @@ pub(super) enum Session {
         #[arg(long, value_name = "USER")]
         user: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// Revoke a session and disconnect its sockets
     Revoke {
@@ -282,12 +282,12 @@ pub(super) enum Session {
         #[arg(allow_hyphen_values = true)]
         id: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Key {
+pub(super) enum ApiKeyCommand {
     /// Create an API key that is valid on all nodes and print it; it cannot be displayed again
     Create {
         /// Label for the key, such as the name of the backend that uses it
@@ -302,16 +302,16 @@ pub(super) enum Key {
         )]
         scopes: Vec<Scope>,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
     /// List API keys, without their secrets
-    List(Target),
+    List(TargetNodeArgs),
     /// Revoke an API key
     Revoke {
         /// Key id, as listed by `tidings key list`
         id: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetNodeArgs,
     },
 }
 
@@ -331,7 +331,8 @@ mod tests {
         for arguments in [["-EKtLz", "--json"], ["--json", "-EKtLz"]] {
             let cli =
                 Cli::try_parse_from(["tidings", "session", "revoke"].iter().chain(&arguments));
-            let Command::Session(Session::Revoke { id, target }) = cli.unwrap().command else {
+            let Command::Session(SessionCommand::Revoke { id, target }) = cli.unwrap().command
+            else {
                 panic!("expected `session revoke`");
             };
             assert_eq!((id.as_str(), target.json), ("-EKtLz", true));
@@ -342,10 +343,10 @@ mod tests {
 #[cfg(test)]
 mod golden {
     use clap::CommandFactory;
-    use tidings_test_support::golden::{assert_snapshot, list_arguments};
+    use tidings_test_support::golden::{assert_matches_golden_file, list_cli_arguments};
 
     #[test]
-    fn commands_and_flags_are_unchanged() {
-        assert_snapshot("commands", &list_arguments(&super::Cli::command()));
+    fn cli_commands_and_flags_match_snapshot() {
+        assert_matches_golden_file("commands", &list_cli_arguments(&super::Cli::command()));
     }
 }

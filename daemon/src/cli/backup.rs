@@ -8,18 +8,18 @@ use std::{
 
 use serde_json::{Value, json};
 use tidings_storage::{
-    BackupContents, BackupError, BackupInfo, RestoreError, RestoreOptions, RestoreReport,
-    check_backup, restore as refill,
+    BackupError, BackupInfo, BackupSummary, RestoreError, RestoreOptions, RestoreReport,
+    restore as refill, verify_backup,
 };
 
 use super::{
     CliError,
-    admin::{self, AdminError, DirectError},
-    args::{Restore, Sessions, Target},
-    output::key_value_lines,
+    admin::{self, AdminError, OfflineStoreError},
+    args::{RestoreArgs, SessionRestorePolicy, TargetNodeArgs},
+    output::format_key_value_lines,
 };
 use crate::{
-    app::accounts::rfc3339,
+    app::accounts::format_rfc3339,
     backup,
     config::Config,
     files::{self, ignore_not_found},
@@ -33,13 +33,13 @@ const BACKUP_MAGIC: &[u8] = b"tidings-backup ";
 pub(super) enum BackupCommandError {
     /// Neither the daemon nor the store could provide the backup.
     #[error(transparent)]
-    Source(#[from] AdminError),
+    FetchBackup(#[from] AdminError),
     /// Writing failed. An existing backup file is unchanged.
     #[error("cannot write {}: {error}", file.display())]
     Write { file: PathBuf, error: io::Error },
     /// The destination exists and is not a backup.
     #[error("{} exists and is not a backup; refusing to overwrite it", .0.display())]
-    NotABackup(PathBuf),
+    DestinationNotABackup(PathBuf),
     /// The backup is incomplete or corrupt.
     #[error("the backup {} cannot be used: {error}", file.display())]
     Corrupt {
@@ -52,33 +52,39 @@ pub(super) enum BackupCommandError {
     Restore { file: PathBuf, error: RestoreError },
     /// The data directory to restore into is not empty.
     #[error(
-        "{} is not empty (it contains {entry:?}); stop the node, move the directory away and \
+        "{} is not empty (it contains {first_entry_name:?}); stop the node, move the directory away and \
          restore into an empty one",
         dir.display()
     )]
-    NotEmpty {
+    DataDirNotEmpty {
         dir: PathBuf,
         /// Name of one entry in the directory.
-        entry: String,
+        first_entry_name: String,
     },
     /// The caller is root and would create files that the daemon's user cannot read.
     #[error(transparent)]
-    WrongOwner(DirectError),
+    WrongDataDirOwner(OfflineStoreError),
 }
 
 impl BackupCommandError {
     pub(super) fn is_unavailable(&self) -> bool {
-        matches!(self, Self::Source(error) if error.is_unavailable())
+        matches!(self, Self::FetchBackup(error) if error.is_unavailable())
     }
 }
 
 /// Runs `tidings backup` and returns its output.
-pub(super) fn create(file: &Path, target: &Target) -> Result<String, CliError> {
+pub(super) fn create_backup(file: &Path, target: &TargetNodeArgs) -> Result<String, CliError> {
     let (header, contents) = write_backup_file(&admin::TargetNode::resolve(target)?, file)?;
     Ok(admin::format_output(
         target,
-        &summary(file, &header, &contents),
-        |report| format!("wrote {}\n{}", file.display(), format_report(report)),
+        &backup_summary_json(file, &header, &contents),
+        |report| {
+            format!(
+                "wrote {}\n{}",
+                file.display(),
+                format_backup_summary(report)
+            )
+        },
     ))
 }
 
@@ -86,7 +92,7 @@ pub(super) fn create(file: &Path, target: &Target) -> Result<String, CliError> {
 fn write_backup_file(
     node: &admin::TargetNode,
     file: &Path,
-) -> Result<(BackupInfo, BackupContents), BackupCommandError> {
+) -> Result<(BackupInfo, BackupSummary), BackupCommandError> {
     let failed = |error| BackupCommandError::Write {
         file: file.to_owned(),
         error,
@@ -94,13 +100,13 @@ fn write_backup_file(
     check_overwritable(file)?;
     // Create the file exclusively and with a unique name: another backup may be running, and a
     // planted file or symlink must not receive the secrets.
-    let partial = with_suffix(file, &format!(".{}.partial", std::process::id()));
-    let mut out = files::create_private(&partial).map_err(failed)?;
-    let written = admin::backup(node, &mut out)
+    let partial = path_with_suffix(file, &format!(".{}.partial", std::process::id()));
+    let mut out = files::create_private_file(&partial).map_err(failed)?;
+    let written = admin::write_backup(node, &mut out)
         .map_err(BackupCommandError::from)
         .and_then(|()| out.sync_all().map_err(failed))
         .and_then(|()| {
-            check_backup(&partial).map_err(|error| BackupCommandError::Corrupt {
+            verify_backup(&partial).map_err(|error| BackupCommandError::Corrupt {
                 file: file.to_owned(),
                 error,
             })
@@ -124,7 +130,7 @@ fn check_overwritable(file: &Path) -> Result<(), BackupCommandError> {
     }));
     match read {
         Ok(Some(_)) if found != BACKUP_MAGIC => {
-            Err(BackupCommandError::NotABackup(file.to_owned()))
+            Err(BackupCommandError::DestinationNotABackup(file.to_owned()))
         }
         Ok(_) => Ok(()),
         Err(error) => Err(BackupCommandError::Write {
@@ -135,17 +141,21 @@ fn check_overwritable(file: &Path) -> Result<(), BackupCommandError> {
 }
 
 /// Runs `tidings restore`, or only verifies the backup with `--check`, and returns the output.
-pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
+pub(super) fn restore_backup(command: &RestoreArgs) -> Result<String, CliError> {
     let (file, target) = (&command.file, &command.target);
     if command.check {
         let (header, contents) =
-            check_backup(file).map_err(|error| BackupCommandError::Corrupt {
+            verify_backup(file).map_err(|error| BackupCommandError::Corrupt {
                 file: file.clone(),
                 error,
             })?;
-        let report = summary(file, &header, &contents);
+        let report = backup_summary_json(file, &header, &contents);
         return Ok(admin::format_output(target, &report, |report| {
-            format!("{} is intact\n{}", file.display(), format_report(report))
+            format!(
+                "{} is intact\n{}",
+                file.display(),
+                format_backup_summary(report)
+            )
         }));
     }
     let node = admin::TargetNode::resolve(target)?;
@@ -153,13 +163,13 @@ pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
     // In a cluster the peers have the current sessions; a standalone node has only the backup's.
     let in_cluster = config.cluster.key.is_some();
     let sessions = match command.sessions {
-        Some(choice) => choice == Sessions::Keep,
+        Some(choice) => choice == SessionRestorePolicy::Keep,
         None => !in_cluster,
     };
     let restored = restore_into_data_dir(config, file, sessions)?;
-    let mut report = summary(file, &restored.info, &restored.contents);
+    let mut report = backup_summary_json(file, &restored.backup_info, &restored.contents_summary);
     report["sessionsKept"] = json!(sessions);
-    let old = restored.skipped_meta.get(backup::NODE_ID_KEY);
+    let old = restored.skipped_metadata.get(backup::NODE_ID_KEY);
     let old = old.and_then(|id| id.as_slice().try_into().ok());
     report["formerId"] = json!(old.map(|id| format!("{:016x}", u64::from_be_bytes(id))));
     Ok(admin::format_output(target, &report, |report| {
@@ -167,7 +177,7 @@ pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
         format!(
             "restored {} into {dir}\n{}\n{}",
             file.display(),
-            format_report(report),
+            format_backup_summary(report),
             post_restore_notes(report, in_cluster)
         )
     }))
@@ -190,11 +200,11 @@ fn restore_into_data_dir(
     prepare_data_dir(dir)?;
     let choice = RestoreOptions {
         include_sessions,
-        skip_meta_keys: &[backup::NODE_ID_KEY],
+        metadata_keys_to_skip: &[backup::NODE_ID_KEY],
     };
     let restored = refill(file, &config.node.store_dir(), choice).map_err(broken)?;
     // Written last, because these files can be recreated if they are lost.
-    backup::restore_extra_files(dir, &restored.extra_files).map_err(failed)?;
+    backup::restore_acme_files(dir, &restored.extra_files).map_err(failed)?;
     Ok(restored)
 }
 
@@ -207,28 +217,28 @@ fn prepare_data_dir(dir: &Path) -> Result<(), BackupCommandError> {
     files::create_private_dir(dir).map_err(failed)?;
     if let Some(entry) = fs::read_dir(dir).map_err(failed)?.next() {
         let entry = entry.map_err(failed)?.file_name();
-        return Err(BackupCommandError::NotEmpty {
+        return Err(BackupCommandError::DataDirNotEmpty {
             dir: dir.to_owned(),
-            entry: entry.to_string_lossy().into_owned(),
+            first_entry_name: entry.to_string_lossy().into_owned(),
         });
     }
-    admin::check_data_dir(dir).map_err(BackupCommandError::WrongOwner)
+    admin::check_data_dir(dir).map_err(BackupCommandError::WrongDataDirOwner)
 }
 
-fn summary(file: &Path, header: &BackupInfo, contents: &BackupContents) -> Value {
+fn backup_summary_json(file: &Path, header: &BackupInfo, contents: &BackupSummary) -> Value {
     json!({
         "file": file,
-        "node": header.node,
+        "node": header.node_name,
         "version": header.program_version,
-        "taken": rfc3339(header.started_at_ms),
-        "running": header.was_running,
-        "bytes": contents.bytes,
-        "rows": contents.rows,
-        "files": contents.files,
+        "taken": format_rfc3339(header.started_at_ms),
+        "running": header.was_node_running,
+        "bytes": contents.total_bytes,
+        "rows": contents.row_counts_by_table,
+        "files": contents.file_sizes_by_name,
     })
 }
 
-fn format_report(report: &Value) -> String {
+fn format_backup_summary(report: &Value) -> String {
     let text = |name: &str| report[name].as_str().unwrap_or_default().to_owned();
     let rows = |tree: &str| {
         report["rows"][tree]
@@ -240,7 +250,7 @@ fn format_report(report: &Value) -> String {
         true => "running",
         false => "stopped",
     };
-    key_value_lines(&[
+    format_key_value_lines(&[
         ("node", &format!("{} ({state})", text("node"))),
         ("taken", &text("taken")),
         ("version", &text("version")),
@@ -279,7 +289,7 @@ fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
     restore_notes
 }
 
-fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+fn path_with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
@@ -287,5 +297,5 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
 
 /// Appends a chunk of the backup to `out`.
 pub(super) fn write_chunk(out: &mut File, bytes: &[u8]) -> Result<(), AdminError> {
-    out.write_all(bytes).map_err(AdminError::Write)
+    out.write_all(bytes).map_err(AdminError::WriteBackup)
 }

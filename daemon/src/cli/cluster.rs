@@ -8,29 +8,31 @@ use std::{
 use serde_json::Value;
 use tidings_cluster::ClusterKey;
 
-use super::{CliError, admin, args::Cluster, output::table};
+use super::{CliError, admin, args::ClusterCommand, output::format_table};
 use crate::{app::admin_rpc, files};
 
 /// Error from `tidings cluster key`.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ClusterError {
+pub(super) enum ClusterKeyError {
     /// Generating the key failed.
     #[error(transparent)]
-    Key(#[from] tidings_cluster::KeyError),
+    GenerateKey(#[from] tidings_cluster::KeyError),
     /// Writing the key failed. An existing file is never overwritten.
-    #[error("cannot write {}: {error}{}", file.display(), overwrite_hint(error))]
-    Write { file: PathBuf, error: io::Error },
+    #[error("cannot write {}: {error}{}", file.display(), existing_key_file_hint(error))]
+    WriteKeyFile { file: PathBuf, error: io::Error },
 }
 
 /// Runs a `tidings cluster` subcommand and returns its output.
-pub(super) fn run(command: Cluster) -> Result<String, CliError> {
+pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
     match command {
-        Cluster::Key { file: None } => Ok(ClusterKey::generate().map_err(ClusterError::from)?),
-        Cluster::Key { file: Some(file) } => {
-            let text = ClusterKey::generate().map_err(ClusterError::from)?;
+        ClusterCommand::Key { file: None } => {
+            Ok(ClusterKey::generate().map_err(ClusterKeyError::from)?)
+        }
+        ClusterCommand::Key { file: Some(file) } => {
+            let text = ClusterKey::generate().map_err(ClusterKeyError::from)?;
             let written =
-                files::create_private(&file).and_then(|mut it| it.write_all(text.as_bytes()));
-            written.map_err(|error| ClusterError::Write {
+                files::create_private_file(&file).and_then(|mut it| it.write_all(text.as_bytes()));
+            written.map_err(|error| ClusterKeyError::WriteKeyFile {
                 file: file.clone(),
                 error,
             })?;
@@ -40,15 +42,21 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
                 file.display()
             ))
         }
-        Cluster::Status(target) => {
-            admin::query_running_node(&target, "GET", admin_rpc::CLUSTER_PATH, format_status)
-        }
-        Cluster::Slots(target) => {
-            admin::query_running_node(&target, "GET", admin_rpc::SLOTS_PATH, format_slots)
-        }
-        Cluster::Forget { id, target } => {
-            let path = admin_rpc::FORGET_PATH_PREFIX.to_owned() + &id;
-            admin::query_running_node(&target, "POST", &path, |response| {
+        ClusterCommand::Status(target) => admin::query_node_and_format_response(
+            &target,
+            "GET",
+            admin_rpc::CLUSTER_STATUS_PATH,
+            format_status,
+        ),
+        ClusterCommand::Slots(target) => admin::query_node_and_format_response(
+            &target,
+            "GET",
+            admin_rpc::CLUSTER_SLOTS_PATH,
+            format_slot_ownership,
+        ),
+        ClusterCommand::Forget { id, target } => {
+            let path = admin_rpc::FORGET_NODE_PATH_PREFIX.to_owned() + &id;
+            admin::query_node_and_format_response(&target, "POST", &path, |response| {
                 let id = response["forgotten"].as_str().unwrap_or_default();
                 match response["wasCounted"].as_bool() {
                     Some(false) => {
@@ -64,7 +72,7 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
     }
 }
 
-fn overwrite_hint(error: &io::Error) -> &'static str {
+fn existing_key_file_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AlreadyExists => "; refusing to overwrite a key that nodes may be using",
         _ => "",
@@ -72,7 +80,7 @@ fn overwrite_hint(error: &io::Error) -> &'static str {
 }
 
 /// Formats slot ownership as a table with one row per quorum member.
-fn format_slots(response: &Value) -> String {
+fn format_slot_ownership(response: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let owned_by = |id: &Value| {
         let slots = response["slots"].as_array().into_iter().flatten();
@@ -95,7 +103,7 @@ fn format_slots(response: &Value) -> String {
             ]
         })
         .collect();
-    let mut output = table(["ID", "NODE", "STATE", "SLOTS"], &rows);
+    let mut output = format_table(["ID", "NODE", "STATE", "SLOTS"], &rows);
     let unowned = owned_by(&Value::Null);
     if unowned > 0 {
         output += &format!("{unowned} slots have no owner\n");
@@ -171,7 +179,7 @@ fn format_status(response: &Value) -> String {
             text(&peer["waitingBytes"]),
         ]);
     }
-    table(
+    format_table(
         [
             "NODE", "ADDRESS", "VERSION", "STATE", "CLIENTS", "LINK", "ROOMS", "IN STEP", "WAITING",
         ],

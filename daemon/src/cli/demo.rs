@@ -7,25 +7,25 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use super::args::Demo;
+use super::args::DemoArgs;
 use crate::{
-    config::{Config, Node},
+    config::{Config, NodeSettings},
     demo::trader::TraderSetup,
 };
 
 /// Per-IP connection limit, raised so that reloading the demo page repeatedly does not hit it.
-const CONNECTIONS_PER_MINUTE: u32 = 120;
+const CONNECTIONS_PER_MINUTE_PER_IP: u32 = 120;
 
 /// Error from preparing the demo's data directory.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DemoError {
     /// `--fresh` would delete the directory of a running demo.
     #[error("a demo is running in {}; stop it first, or omit --fresh", .0.display())]
-    Running(PathBuf),
+    AlreadyRunning(PathBuf),
     /// The path is not a directory of this user. Anyone can create it in the shared temporary
     /// directory.
     #[error("{} is not a directory that you own; remove it, or set TMPDIR", .0.display())]
-    NotOwned(PathBuf),
+    DirNotOwnedByUser(PathBuf),
     /// Creating, inspecting or emptying the directory failed.
     #[error("cannot {action} {}: {error}", dir.display())]
     Io {
@@ -37,8 +37,8 @@ pub(super) enum DemoError {
 
 /// Prepares the data directory and returns the demo's configuration, plus the trader's setup if
 /// `tidings-trader` is installed.
-pub(super) fn prepare(
-    options: &Demo,
+pub(super) fn prepare_demo(
+    options: &DemoArgs,
     config: Config,
 ) -> Result<(Config, Option<TraderSetup>), DemoError> {
     let mut config = demo_config(
@@ -54,7 +54,7 @@ pub(super) fn prepare(
             .api_key
             .get_or_insert(plan.node_api_key.clone())
             .clone();
-        config.hooks.push(plan.hook());
+        config.hooks.push(plan.order_webhook_config());
     }
     Ok((config, trader))
 }
@@ -66,9 +66,9 @@ fn demo_config(mut config: Config, dir: PathBuf, port: Option<u16>) -> Config {
     config.listen.private = SocketAddr::from((Ipv4Addr::LOCALHOST, api_port(port)));
     config.tls = None;
     config.acme.domains.clear();
-    config.limits.connections_per_minute_per_ip = Some(CONNECTIONS_PER_MINUTE);
+    config.limits.connections_per_minute_per_ip = Some(CONNECTIONS_PER_MINUTE_PER_IP);
     // The demo page needs the built-in channels, so a linked server must not take them over.
-    config.names_namespaces = true;
+    config.has_explicit_namespaces = true;
     config
 }
 
@@ -81,7 +81,7 @@ fn api_port(port: u16) -> u16 {
     }
 }
 
-fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
+fn prepare_data_dir(node: &NodeSettings, fresh: bool) -> Result<(), DemoError> {
     let dir = &node.data_dir;
     let io = |action| {
         move |error| DemoError::Io {
@@ -90,13 +90,13 @@ fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
             error,
         }
     };
-    if fresh && exists_and_is_owned(dir)? {
-        if UnixStream::connect(node.admin_socket()).is_ok() {
-            return Err(DemoError::Running(dir.to_owned()));
+    if fresh && is_existing_user_owned_dir(dir)? {
+        if UnixStream::connect(node.admin_socket_path()).is_ok() {
+            return Err(DemoError::AlreadyRunning(dir.to_owned()));
         }
         fs::remove_dir_all(dir).map_err(io("empty"))?;
     }
-    if !exists_and_is_owned(dir)? {
+    if !is_existing_user_owned_dir(dir)? {
         DirBuilder::new()
             .mode(0o700)
             .create(dir)
@@ -106,12 +106,12 @@ fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
 }
 
 /// Returns whether `dir` exists. Fails if it is not a directory owned by the current user.
-fn exists_and_is_owned(dir: &Path) -> Result<bool, DemoError> {
+fn is_existing_user_owned_dir(dir: &Path) -> Result<bool, DemoError> {
     let uid = rustix::process::geteuid().as_raw();
     // Do not follow a symlink: it could point to any of this user's directories.
     match fs::symlink_metadata(dir) {
         Ok(found) if found.is_dir() && found.uid() == uid => Ok(true),
-        Ok(_) => Err(DemoError::NotOwned(dir.to_owned())),
+        Ok(_) => Err(DemoError::DirNotOwnedByUser(dir.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(DemoError::Io {
             action: "inspect",
@@ -127,17 +127,17 @@ mod tests {
 
     use super::*;
 
-    fn node(temporary: &tempfile::TempDir, dir: &str) -> Node {
-        Node {
+    fn node_settings_in_temp_dir(temporary: &tempfile::TempDir, dir: &str) -> NodeSettings {
+        NodeSettings {
             data_dir: temporary.path().join(dir),
-            ..Node::default()
+            ..NodeSettings::default()
         }
     }
 
     #[test]
-    fn data_dir_is_kept_unless_fresh() {
+    fn data_dir_is_wiped_only_with_fresh_flag() {
         let temporary = tempfile::tempdir().unwrap();
-        let node = node(&temporary, "tidings-demo");
+        let node = node_settings_in_temp_dir(&temporary, "tidings-demo");
         prepare_data_dir(&node, true).unwrap();
         assert_eq!(fs::metadata(&node.data_dir).unwrap().mode() & 0o777, 0o700);
         let data = node.data_dir.join("data");
@@ -149,22 +149,22 @@ mod tests {
     }
 
     #[test]
-    fn fresh_refuses_running_demo_and_symlink() {
+    fn fresh_flag_refuses_to_wipe_in_use_or_symlinked_dir() {
         let temporary = tempfile::tempdir().unwrap();
-        let used = node(&temporary, "tidings-demo");
+        let used = node_settings_in_temp_dir(&temporary, "tidings-demo");
         prepare_data_dir(&used, false).unwrap();
-        let _running = UnixListener::bind(used.admin_socket()).unwrap();
+        let _running = UnixListener::bind(used.admin_socket_path()).unwrap();
         assert!(matches!(
             prepare_data_dir(&used, true),
-            Err(DemoError::Running(_))
+            Err(DemoError::AlreadyRunning(_))
         ));
         prepare_data_dir(&used, false).unwrap();
 
-        let link = node(&temporary, "link");
+        let link = node_settings_in_temp_dir(&temporary, "link");
         std::os::unix::fs::symlink(&used.data_dir, &link.data_dir).unwrap();
         assert!(matches!(
             prepare_data_dir(&link, true),
-            Err(DemoError::NotOwned(_))
+            Err(DemoError::DirNotOwnedByUser(_))
         ));
         assert!(used.data_dir.exists());
     }

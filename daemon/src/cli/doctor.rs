@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::{
     CliError,
     admin::{self, ClientError},
-    args::Target,
+    args::TargetNodeArgs,
 };
 use crate::{clock::now_ms, config::Config};
 
@@ -40,17 +40,17 @@ mod ports;
 use finding::{Finding, Severity};
 
 /// Timeout for a check that accesses the disk.
-const DISK_TIMEOUT: Duration = Duration::from_secs(10);
+const DISK_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Input shared by all checks.
 struct CheckContext {
     config: Config,
-    node: NodeProbe,
-    now: i64,
+    node_probe: NodeProbeResult,
+    now_unix_secs: i64,
 }
 
 /// Result of probing the admin socket in the data directory.
-enum NodeProbe {
+enum NodeProbeResult {
     /// No node is running.
     NotRunning,
     /// The socket is inaccessible, so it is unknown whether a node is running.
@@ -61,12 +61,12 @@ enum NodeProbe {
     Responding(Value),
 }
 
-impl NodeProbe {
+impl NodeProbeResult {
     fn is_running(&self) -> bool {
         matches!(self, Self::Unresponsive | Self::Responding(_))
     }
 
-    fn report(&self) -> Option<&Value> {
+    fn health_report(&self) -> Option<&Value> {
         match self {
             Self::Responding(report) => Some(report),
             Self::NotRunning | Self::Unknown | Self::Unresponsive => None,
@@ -76,7 +76,7 @@ impl NodeProbe {
 
 /// Returns the finding for a check that was skipped because it is unknown whether a node is
 /// running.
-fn skipped(about: &'static str) -> Finding {
+fn skipped_check_finding(about: &'static str) -> Finding {
     Finding::warning(about, "skipped: cannot determine whether a node is running")
         .with_advice("fix the node problem above first")
 }
@@ -85,23 +85,23 @@ fn skipped(about: &'static str) -> Finding {
 type BlockingCheck = fn(&CheckContext) -> Vec<Finding>;
 
 /// Runs all checks. Returns the output, and `true` if no problem was found.
-pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
+pub(super) fn run(target: &TargetNodeArgs) -> Result<(String, bool), CliError> {
     let target_node = admin::TargetNode::resolve(target);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
-    let runtime = runtime.map_err(admin::AdminError::Runtime)?;
+    let runtime = runtime.map_err(admin::AdminError::StartRuntime)?;
     let findings = runtime.block_on(async {
         match &target_node {
             Ok(target_node) => match target_node.settings() {
                 Ok(config) => run_checks(config.clone()).await,
                 Err(error) => vec![
-                    invalid_settings(&error),
-                    probe_node(&target_node.socket).await.1,
+                    invalid_settings_finding(&error),
+                    probe_node(&target_node.admin_socket_path).await.1,
                 ],
             },
-            Err(error) => vec![invalid_settings(error)],
+            Err(error) => vec![invalid_settings_finding(error)],
         }
     });
     // Do not let a hung disk delay the exit.
@@ -122,7 +122,7 @@ pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
 }
 
 /// Returns the finding for an invalid configuration.
-fn invalid_settings(error: &admin::AdminError) -> Finding {
+fn invalid_settings_finding(error: &admin::AdminError) -> Finding {
     Finding::problem("settings", error.to_string()).with_advice(
         "fix the settings; note that secrets which systemd passes only to the service \
          (/etc/credstore) are not visible here; see docs/operations.md, Running",
@@ -130,89 +130,101 @@ fn invalid_settings(error: &admin::AdminError) -> Finding {
 }
 
 async fn run_checks(config: Config) -> Vec<Finding> {
-    let (probe, first) = probe_node(&config.node.admin_socket()).await;
+    let (probe, first) = probe_node(&config.node.admin_socket_path()).await;
     let context = std::sync::Arc::new(CheckContext {
         config,
-        node: probe,
-        now: (now_ms() / 1000) as i64,
+        node_probe: probe,
+        now_unix_secs: (now_ms() / 1000) as i64,
     });
     let mut findings = vec![first];
     let local: [(&str, BlockingCheck); 5] = [
-        ("open files", machine::check_open_files),
+        ("open files", machine::check_open_file_limit),
         ("machine", machine::check_kernel_and_clock),
-        ("data folder", data_dir::check),
-        ("ports", ports::check),
-        ("certificate", certificate::check),
+        ("data folder", data_dir::check_data_dir),
+        ("ports", ports::check_ports),
+        ("certificate", certificate::check_certificate),
     ];
     for (about, check) in local {
         let context = context.clone();
         let task = tokio::task::spawn_blocking(move || check(&context));
-        match tokio::time::timeout(DISK_TIMEOUT, task).await {
+        match tokio::time::timeout(DISK_CHECK_TIMEOUT, task).await {
             Ok(Ok(found)) => findings.extend(found),
             _ => findings.push(
-                Finding::problem(about, format!("check timed out after {DISK_TIMEOUT:?}"))
-                    .with_advice("a disk or network file system is hanging; check dmesg and mount"),
+                Finding::problem(
+                    about,
+                    format!("check timed out after {DISK_CHECK_TIMEOUT:?}"),
+                )
+                .with_advice("a disk or network file system is hanging; check dmesg and mount"),
             ),
         }
     }
-    findings.extend(history::check(&context));
-    findings.extend(link::check(&context));
-    findings.extend(hooks::check(&context).await);
-    let (cluster, mongo) = tokio::join!(cluster::check(&context), mongo::check(&context));
+    findings.extend(history::check_history_memory(&context));
+    findings.extend(link::check_linked_servers(&context));
+    findings.extend(hooks::check_hooks(&context).await);
+    let (cluster, mongo) = tokio::join!(
+        cluster::check_cluster(&context),
+        mongo::check_mongodb(&context)
+    );
     findings.extend(cluster);
     findings.extend(mongo);
     findings
 }
 
 /// Fetches the node's own health report.
-async fn probe_node(socket: &Path) -> (NodeProbe, Finding) {
-    const TOPIC: &str = "node";
+async fn probe_node(socket: &Path) -> (NodeProbeResult, Finding) {
+    const NODE_CHECK_LABEL: &str = "node";
     match admin::fetch_detailed_health(socket).await {
         Ok(Some(report)) => {
-            let status = super::health::summary(&report);
+            let status = super::health::format_health_summary(&report);
             let finding = match report["status"].as_str().unwrap_or_default() {
-                "ok" => Finding::ok(TOPIC, "running and healthy"),
+                "ok" => Finding::ok(NODE_CHECK_LABEL, "running and healthy"),
                 "degraded" => Finding::warning(
-                    TOPIC,
+                    NODE_CHECK_LABEL,
                     format!("running, but a component is failing ({status})"),
                 )
                 .with_advice("see the findings below and the log"),
-                _ => Finding::problem(TOPIC, format!("running, but not serving: {status}"))
-                    .with_advice("see the log and docs/operations.md, Health"),
+                _ => Finding::problem(
+                    NODE_CHECK_LABEL,
+                    format!("running, but not serving: {status}"),
+                )
+                .with_advice("see the log and docs/operations.md, Health"),
             };
-            (NodeProbe::Responding(report), finding)
+            (NodeProbeResult::Responding(report), finding)
         }
         Ok(None) => {
             let dir = socket.parent().unwrap_or(socket);
             let message = format!("no node is running in {}", dir.display());
-            (NodeProbe::NotRunning, Finding::ok(TOPIC, message))
+            (
+                NodeProbeResult::NotRunning,
+                Finding::ok(NODE_CHECK_LABEL, message),
+            )
         }
         Err(error) => {
             let (probe, advice) = classify_client_error(&error);
             (
                 probe,
-                Finding::problem(TOPIC, error.to_string()).with_advice(advice),
+                Finding::problem(NODE_CHECK_LABEL, error.to_string()).with_advice(advice),
             )
         }
     }
 }
 
 /// Maps a failed health request to the node's state and to advice.
-fn classify_client_error(error: &ClientError) -> (NodeProbe, &'static str) {
+fn classify_client_error(error: &ClientError) -> (NodeProbeResult, &'static str) {
     match error {
         ClientError::NoResponse { .. } => (
-            NodeProbe::Unresponsive,
+            NodeProbeResult::Unresponsive,
             "the node is hung or suspended; check its log and its threads (top -H), then run \
              systemctl restart tidings; systemd's watchdog does that after 30 s",
         ),
-        ClientError::Rejected { .. } => (NodeProbe::Unresponsive, "see the node's log"),
+        ClientError::Rejected { .. } => (NodeProbeResult::Unresponsive, "see the node's log"),
         ClientError::Unreachable { error, .. }
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
-            (NodeProbe::Unknown, "run this as the node's user")
+            (NodeProbeResult::Unknown, "run this as the node's user")
         }
-        ClientError::Unreachable { .. } | ClientError::NotRunning(_) => (
-            NodeProbe::Unknown,
+        ClientError::Unreachable { .. } | ClientError::DaemonNotRunning(_) => (
+            NodeProbeResult::Unknown,
             "node.data_dir must be a directory owned by the node's user",
         ),
     }

@@ -4,28 +4,28 @@ use std::{io, path::PathBuf};
 
 use clap::CommandFactory;
 
-use super::args::{Cli, Generate};
+use super::args::{Cli, GenerateCommand};
 
 /// Error from writing man pages. Some of them may have been written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write man pages to {}: {error}", dir.display())]
-pub(super) struct GenerateError {
+pub(super) struct ManPageWriteError {
     dir: PathBuf,
     error: io::Error,
 }
 
 /// Runs a `tidings generate` subcommand and returns its output.
-pub(super) fn run(command: Generate) -> Result<String, GenerateError> {
+pub(super) fn run(command: GenerateCommand) -> Result<String, ManPageWriteError> {
     match command {
-        Generate::Man { folder: dir } => {
+        GenerateCommand::Man { folder: dir } => {
             let written = std::fs::create_dir_all(&dir)
                 .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir));
             match written {
                 Ok(()) => Ok(String::new()),
-                Err(error) => Err(GenerateError { dir, error }),
+                Err(error) => Err(ManPageWriteError { dir, error }),
             }
         }
-        Generate::Completions { shell } => {
+        GenerateCommand::Completions { shell } => {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "tidings", &mut text);
             Ok(String::from_utf8_lossy(&text).into_owned())
@@ -38,30 +38,38 @@ mod tests {
     use super::*;
 
     /// Collects the expected file name and description of each page: `tidings.1`, `tidings-user.1`…
-    fn pages(command: &clap::Command, name: &str, pages: &mut Vec<(String, String)>) {
+    fn collect_expected_man_pages(
+        command: &clap::Command,
+        name: &str,
+        pages: &mut Vec<(String, String)>,
+    ) {
         let about = command
             .get_about()
             .map(ToString::to_string)
             .unwrap_or_default();
         pages.push((format!("{name}.1"), about));
         for inner in command.get_subcommands().filter(|it| !it.is_hide_set()) {
-            subcommand_pages(inner, name, pages);
+            collect_subcommand_man_pages(inner, name, pages);
         }
     }
 
-    fn subcommand_pages(inner: &clap::Command, outer: &str, all: &mut Vec<(String, String)>) {
-        pages(inner, &format!("{outer}-{}", inner.get_name()), all);
+    fn collect_subcommand_man_pages(
+        inner: &clap::Command,
+        outer: &str,
+        all: &mut Vec<(String, String)>,
+    ) {
+        collect_expected_man_pages(inner, &format!("{outer}-{}", inner.get_name()), all);
     }
 
     #[test]
     fn every_command_has_a_man_page() {
         let folder = tempfile::tempdir().unwrap();
-        run(Generate::Man {
+        run(GenerateCommand::Man {
             folder: folder.path().join("man"),
         })
         .unwrap();
         let mut expected = Vec::new();
-        pages(&Cli::command(), "tidings", &mut expected);
+        collect_expected_man_pages(&Cli::command(), "tidings", &mut expected);
         assert!(expected.len() > 15, "{expected:?}");
         for (page, about) in expected {
             let text = std::fs::read_to_string(folder.path().join("man").join(&page));
@@ -78,7 +86,7 @@ mod tests {
             clap_complete::Shell::Zsh,
             clap_complete::Shell::Fish,
         ] {
-            let text = run(Generate::Completions { shell }).unwrap();
+            let text = run(GenerateCommand::Completions { shell }).unwrap();
             for name in ["serve", "reload", "session", "--config"] {
                 let name = name.trim_start_matches('-');
                 assert!(text.contains(name), "{shell} lacks {name}");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tidings_storage::mongo::{Index, LeaseDocument, LeaseUpdate, Mongo, MongoError};
 
 use super::output;
-use crate::config::{Condition, Config};
+use crate::config::{Config, FilterCondition};
 use crate::gateway;
 
 /// Migration version of this program. A database with a later version is left untouched.
@@ -29,7 +29,7 @@ const LEASE_WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) enum MigrateError {
     /// The MongoDB settings are invalid.
     #[error("{0}")]
-    Settings(String),
+    InvalidSettings(String),
     /// A MongoDB operation failed. Indexes that were already created remain.
     #[error("MongoDB: {0}")]
     Mongo(#[from] MongoError),
@@ -38,19 +38,19 @@ pub(super) enum MigrateError {
         "the database is at migration version {0}, but this program supports only version \
          {SCHEMA_VERSION}"
     )]
-    TooNew(i64),
+    SchemaTooNew(i64),
     /// Another migration holds the lease.
     #[error(
         "another migration has been running for {LEASE_WAIT_TIMEOUT:?}; try again when it has \
          finished"
     )]
-    Busy,
+    AlreadyRunning,
     /// Another migration took over the lease. Indexes that were already created remain.
     #[error("lost the migration lease to another migration; try again when it has finished")]
     LeaseLost,
     /// Starting the async runtime failed.
     #[error("cannot start the async runtime: {0}")]
-    Runtime(#[from] std::io::Error),
+    StartRuntime(#[from] std::io::Error),
 }
 
 impl MigrateError {
@@ -58,7 +58,7 @@ impl MigrateError {
         matches!(
             self,
             Self::Mongo(MongoError::Timeout(_) | MongoError::Unreachable(_))
-                | Self::Busy
+                | Self::AlreadyRunning
                 | Self::LeaseLost
         )
     }
@@ -69,14 +69,14 @@ struct RequiredIndex {
     collection: String,
     index: Index,
     /// Number of leading fields that the query compares for equality.
-    equality_fields: usize,
+    equality_prefix_len: usize,
     purpose: String,
 }
 
 /// Creates the missing indexes, or only lists them if `dry_run` is set.
 pub(super) fn run(config: &Config, dry_run: bool) -> Result<String, MigrateError> {
     let opened = gateway::open_mongo(config);
-    let opened = opened.map_err(|error| MigrateError::Settings(error.to_string()))?;
+    let opened = opened.map_err(|error| MigrateError::InvalidSettings(error.to_string()))?;
     let Some(mongo) = opened else {
         // Not an error: deploy scripts run this command regardless of the configuration.
         return Ok("no MongoDB is configured: there is nothing to migrate\n".to_owned());
@@ -85,21 +85,21 @@ pub(super) fn run(config: &Config, dry_run: bool) -> Result<String, MigrateError
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let result = run_exclusively(config, &mongo, dry_run).await;
+        let result = migrate_while_holding_lease(config, &mongo, dry_run).await;
         mongo.close().await;
         result
     })
 }
 
 /// Migrates while holding the lease.
-async fn run_exclusively(
+async fn migrate_while_holding_lease(
     config: &Config,
     mongo: &Mongo,
     dry_run: bool,
 ) -> Result<String, MigrateError> {
     let before = mongo.schema_version().await?;
     if before > SCHEMA_VERSION {
-        return Err(MigrateError::TooNew(before));
+        return Err(MigrateError::SchemaTooNew(before));
     }
     if dry_run {
         return ensure_indexes(config, mongo, true).await;
@@ -108,7 +108,7 @@ async fn run_exclusively(
     // Renew the lease until the migration finishes.
     let result = tokio::select! {
         result = migrate(config, mongo) => result,
-        error = lease.keep_alive(mongo) => Err(error),
+        error = lease.renew_until_lost(mongo) => Err(error),
     };
     lease.release(mongo).await;
     result
@@ -130,10 +130,10 @@ async fn ensure_indexes(
 ) -> Result<String, MigrateError> {
     let mut rows = Vec::new();
     for required in required_indexes(config) {
-        let existing = mongo.indexes(&required.collection).await?;
+        let existing = mongo.list_indexes(&required.collection).await?;
         let found = existing
             .iter()
-            .find(|it| it.satisfies(&required.index, required.equality_fields));
+            .find(|it| it.satisfies_required_index(&required.index, required.equality_prefix_len));
         let state = match found {
             Some(found) => format!("exists: {}", found.name),
             None if dry_run => "would be created".to_owned(),
@@ -149,7 +149,7 @@ async fn ensure_indexes(
     }
     let mut report = match rows.is_empty() {
         true => "no channel needs an index\n".to_owned(),
-        false => output::table(["COLLECTION", "INDEX", "FOR", "STATE"], &rows),
+        false => output::format_table(["COLLECTION", "INDEX", "FOR", "STATE"], &rows),
     };
     if let Some(warning) = check_session_ttl_index(config, mongo).await? {
         let _ = writeln!(report, "{warning}");
@@ -167,7 +167,7 @@ async fn check_session_ttl_index(
     if sessions.is_empty() {
         return Ok(None);
     }
-    let existing = match mongo.indexes(sessions).await {
+    let existing = match mongo.list_indexes(sessions).await {
         // Not fatal: only this check needs the privilege.
         Err(error @ MongoError::AccessDenied(_)) => {
             return Ok(Some(format!(
@@ -178,7 +178,7 @@ async fn check_session_ttl_index(
     };
     let is_ttl_index = |index: &Index| {
         let mut fields = index.keys.iter();
-        index.expires && fields.next().is_some_and(|(field, _)| field == "expires")
+        index.is_ttl_index && fields.next().is_some_and(|(field, _)| field == "expires")
     };
     Ok((!existing.iter().any(is_ttl_index)).then(|| {
         format!(
@@ -191,7 +191,7 @@ async fn check_session_ttl_index(
 }
 
 fn required_indexes(config: &Config) -> Vec<RequiredIndex> {
-    let compared = |filter: &[Condition]| -> Vec<(String, bool)> {
+    let compared = |filter: &[FilterCondition]| -> Vec<(String, bool)> {
         let fields = filter.iter().map(|condition| condition.field.clone());
         fields.map(|field| (field, false)).collect()
     };
@@ -201,30 +201,30 @@ fn required_indexes(config: &Config) -> Vec<RequiredIndex> {
         let keys = compared(&stored.filter);
         Some(RequiredIndex {
             collection: stored.collection.clone(),
-            equality_fields: keys.len(),
-            index: Index::required(keys),
+            equality_prefix_len: keys.len(),
+            index: Index::required_on_keys(keys),
             purpose: format!("channels.{name}.stored"),
         })
     });
     let snapshots = channels.filter_map(|(name, channel)| {
         let snapshot = channel.snapshot.as_ref()?;
         let mut keys = compared(&snapshot.filter);
-        let equality_fields = keys.len();
+        let equality_prefix_len = keys.len();
         for order in &snapshot.sort {
             if !keys.iter().any(|(field, _)| *field == order.field) {
-                keys.push((order.field.clone(), order.descending));
+                keys.push((order.field.clone(), order.is_descending));
             }
         }
         Some(RequiredIndex {
             collection: snapshot.collection.clone(),
-            index: Index::required(keys),
-            equality_fields,
+            index: Index::required_on_keys(keys),
+            equality_prefix_len,
             purpose: format!("channels.{name}.snapshot"),
         })
     });
     snapshots
         .chain(lists)
-        .filter(|required| required.equality_fields > 0)
+        .filter(|required| required.equality_prefix_len > 0)
         .collect()
 }
 
@@ -238,7 +238,7 @@ fn format_index(index: &Index) -> String {
 
 /// Lease that grants exclusive permission to migrate.
 struct MigrationLease {
-    fence: i64,
+    fencing_token: i64,
 }
 
 impl MigrationLease {
@@ -249,27 +249,33 @@ impl MigrationLease {
         let mut last_seen: Option<(LeaseDocument, Instant)> = None;
         while started_at.elapsed() < LEASE_WAIT_TIMEOUT {
             let row = mongo.read_lease(LEASE_NAME).await?;
-            let version = (row.fence, row.renewals);
+            let version = (row.fencing_token, row.renewal_count);
             let since = match &last_seen {
-                Some((before, since)) if (before.fence, before.renewals) == version => *since,
+                Some((before, since))
+                    if (before.fencing_token, before.renewal_count) == version =>
+                {
+                    *since
+                }
                 _ => Instant::now(),
             };
-            let is_free = row.free || since.elapsed() >= LEASE_DURATION;
+            let is_free = row.is_released || since.elapsed() >= LEASE_DURATION;
             last_seen = Some((row, since));
             if is_free && let Some(taken) = mongo.claim_lease(LEASE_NAME, version, &holder).await? {
-                return Ok(Self { fence: taken.fence });
+                return Ok(Self {
+                    fencing_token: taken.fencing_token,
+                });
             }
             tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
         }
-        Err(MigrateError::Busy)
+        Err(MigrateError::AlreadyRunning)
     }
 
     /// Renews the lease periodically. Returns only if it is lost.
-    async fn keep_alive(&self, mongo: &Mongo) -> MigrateError {
+    async fn renew_until_lost(&self, mongo: &Mongo) -> MigrateError {
         loop {
             tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
             match mongo
-                .renew_lease(LEASE_NAME, self.lease_update(false))
+                .renew_lease(LEASE_NAME, self.build_lease_update(false))
                 .await
             {
                 Ok(true) => {}
@@ -282,16 +288,18 @@ impl MigrationLease {
 
     async fn release(&self, mongo: &Mongo) {
         // If this fails, others wait for the lease to expire.
-        let _ = mongo.renew_lease(LEASE_NAME, self.lease_update(true)).await;
+        let _ = mongo
+            .renew_lease(LEASE_NAME, self.build_lease_update(true))
+            .await;
     }
 
-    fn lease_update(&self, release: bool) -> LeaseUpdate {
+    fn build_lease_update(&self, release: bool) -> LeaseUpdate {
         LeaseUpdate {
-            fence: self.fence,
-            done: 0,
-            lost: 0,
-            free: release,
-            token: None,
+            fencing_token: self.fencing_token,
+            processed_change_count: 0,
+            new_history_loss_count: 0,
+            should_release: release,
+            resume_point: None,
         }
     }
 }

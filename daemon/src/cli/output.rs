@@ -10,7 +10,7 @@ pub(super) fn escape_lines(text: &str) -> String {
 }
 
 /// Formats a table in which each column is as wide as its widest cell.
-pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
+pub(super) fn format_table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
     let escaped = |row: &[String; N]| row.each_ref().map(|cell| escape(cell).into_owned());
     let rows: Vec<[String; N]> = rows.iter().map(escaped).collect();
     let width = |column: usize| {
@@ -34,7 +34,7 @@ pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
 }
 
 /// Formats aligned key-value pairs, one per line.
-pub(super) fn key_value_lines(pairs: &[(&str, &str)]) -> String {
+pub(super) fn format_key_value_lines(pairs: &[(&str, &str)]) -> String {
     let width = pairs
         .iter()
         .map(|(name, _)| name.len())
@@ -57,18 +57,21 @@ mod tests {
             ["ö".to_owned(), String::new()],
         ];
         assert_eq!(
-            table(["NAME", "SINCE"], &rows),
+            format_table(["NAME", "SINCE"], &rows),
             "NAME   SINCE\nalice  now\nö\n"
         );
-        assert_eq!(table(["NAME"], &[]), "NAME\n");
+        assert_eq!(format_table(["NAME"], &[]), "NAME\n");
         let bidi_override = "a\u{202e}b";
         assert_eq!(
-            table(["N"], &[[bidi_override.to_owned()]]),
+            format_table(["N"], &[[bidi_override.to_owned()]]),
             "N\na\\u202eb\n"
         );
-        assert_eq!(key_value_lines(&[("n", bidi_override)]), "n  a\\u202eb\n");
         assert_eq!(
-            key_value_lines(&[("id", "1"), ("key", "2")]),
+            format_key_value_lines(&[("n", bidi_override)]),
+            "n  a\\u202eb\n"
+        );
+        assert_eq!(
+            format_key_value_lines(&[("id", "1"), ("key", "2")]),
             "id   1\nkey  2\n"
         );
     }

@@ -12,14 +12,14 @@ use rustix::termios::{
 const MAX_PASSWORD_BYTES: u64 = 4096;
 
 /// Byte that Ctrl-C produces while terminal signals are disabled.
-const CTRL_C: u8 = 3;
+const CTRL_C_BYTE: u8 = 3;
 
 /// Error from reading a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PasswordError {
     /// The input was empty.
     #[error("no password was given")]
-    Missing,
+    EmptyInput,
     /// The input exceeds `MAX_PASSWORD_BYTES`.
     #[error("the password must not exceed {MAX_PASSWORD_BYTES} bytes")]
     TooLong,
@@ -28,7 +28,7 @@ pub(super) enum PasswordError {
     NotUtf8,
     /// The confirmation differs from the first entry.
     #[error("the passwords do not match")]
-    Mismatch,
+    ConfirmationMismatch,
     /// The user pressed Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -41,10 +41,10 @@ pub(super) enum PasswordError {
 }
 
 /// Prompts twice on the terminal, or reads the first line of standard input if `from_stdin` is set.
-pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
+pub(super) fn read_password(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
         let password = read_line(io::stdin().lock())?;
-        if let Some(warning) = tidings_common::secret::warning(&password) {
+        if let Some(warning) = tidings_common::secret::copy_paste_mistake_warning(&password) {
             let _ = writeln!(io::stderr(), "tidings: warning: the password: {warning}");
         }
         return Ok(password);
@@ -53,15 +53,15 @@ pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
         return Err(PasswordError::NoTerminal);
     }
     let terminal = File::options().read(true).write(true).open("/dev/tty")?;
-    let password = prompt_hidden(&terminal, "Password: ")?;
-    if prompt_hidden(&terminal, "Again: ")? == password {
+    let password = prompt_without_echo(&terminal, "Password: ")?;
+    if prompt_without_echo(&terminal, "Again: ")? == password {
         Ok(password)
     } else {
-        Err(PasswordError::Mismatch)
+        Err(PasswordError::ConfirmationMismatch)
     }
 }
 
-fn prompt_hidden(mut terminal: &File, prompt: &str) -> Result<String, PasswordError> {
+fn prompt_without_echo(mut terminal: &File, prompt: &str) -> Result<String, PasswordError> {
     let _echo_guard = NoEchoGuard::new(terminal)?;
     terminal.write_all(prompt.as_bytes())?;
     let password = read_line(io::BufReader::new(terminal));
@@ -79,7 +79,7 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
         if input.read(&mut byte)? == 0 || byte[0] == b'\n' {
             break;
         }
-        if byte[0] == CTRL_C {
+        if byte[0] == CTRL_C_BYTE {
             return Err(PasswordError::Interrupted);
         }
         bytes.push(byte[0]);
@@ -97,7 +97,7 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
         _ if bytes.strip_suffix(b"\r").unwrap_or(&bytes).len() as u64 > MAX_PASSWORD_BYTES => {
             Err(PasswordError::TooLong)
         }
-        Ok("") => Err(PasswordError::Missing),
+        Ok("") => Err(PasswordError::EmptyInput),
         Ok(password) => Ok(password.to_owned()),
         Err(_) => Err(PasswordError::NotUtf8),
     }
@@ -109,19 +109,22 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
 /// remapped to end the line, and reported as `PasswordError::Interrupted`.
 struct NoEchoGuard<'t> {
     terminal: &'t File,
-    original: Termios,
+    original_termios: Termios,
 }
 
 impl<'t> NoEchoGuard<'t> {
     fn new(terminal: &'t File) -> io::Result<Self> {
-        let original = tcgetattr(terminal.as_fd())?;
-        let mut silent = original.clone();
+        let original_termios = tcgetattr(terminal.as_fd())?;
+        let mut silent = original_termios.clone();
         silent
             .local_modes
             .remove(LocalModes::ECHO | LocalModes::ISIG);
-        silent.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
+        silent.special_codes[SpecialCodeIndex::VEOL] = CTRL_C_BYTE;
         tcsetattr(terminal.as_fd(), OptionalActions::Flush, &silent)?;
-        Ok(Self { terminal, original })
+        Ok(Self {
+            terminal,
+            original_termios,
+        })
     }
 }
 
@@ -131,7 +134,7 @@ impl Drop for NoEchoGuard<'_> {
         let _ = tcsetattr(
             self.terminal.as_fd(),
             OptionalActions::Flush,
-            &self.original,
+            &self.original_termios,
         );
     }
 }
@@ -156,8 +159,14 @@ mod tests {
 
     #[test]
     fn invalid_input_yields_specific_errors() {
-        assert!(matches!(read_line(&b"\n"[..]), Err(PasswordError::Missing)));
-        assert!(matches!(read_line(&b""[..]), Err(PasswordError::Missing)));
+        assert!(matches!(
+            read_line(&b"\n"[..]),
+            Err(PasswordError::EmptyInput)
+        ));
+        assert!(matches!(
+            read_line(&b""[..]),
+            Err(PasswordError::EmptyInput)
+        ));
         assert!(matches!(
             read_line(&b"\xff\n"[..]),
             Err(PasswordError::NotUtf8)
@@ -184,7 +193,7 @@ mod tests {
         }
         assert!(matches!(
             read_line(&b"\xef\xbb\xbf\n"[..]),
-            Err(PasswordError::Missing)
+            Err(PasswordError::EmptyInput)
         ));
     }
 }

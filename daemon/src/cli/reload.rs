@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
-use super::{CliError, admin, args::Target};
+use super::{CliError, admin, args::TargetNodeArgs};
 use crate::app::admin_rpc;
 
 /// Requests a reload and returns the formatted result.
-pub(super) fn run(target: &Target) -> Result<String, CliError> {
-    admin::query_running_node(target, "POST", admin_rpc::RELOAD_PATH, format_result)
+pub(super) fn run(target: &TargetNodeArgs) -> Result<String, CliError> {
+    admin::query_node_and_format_response(target, "POST", admin_rpc::RELOAD_PATH, format_result)
 }
 
 fn format_result(response: &Value) -> String {
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_applied_and_restart_only_settings() {
+    fn output_lists_applied_settings_and_those_needing_restart() {
         let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
         assert_eq!(
             format_result(&response),

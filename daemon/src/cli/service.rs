@@ -16,16 +16,16 @@ use clap::ArgMatches;
 
 use crate::config;
 
-const SERVICE_UNIT: &str = "tidings.service";
+const SYSTEMD_UNIT_NAME: &str = "tidings.service";
 
 /// Path of the service's configuration file, as installed by the package.
 const SERVICE_CONFIG_PATH: &str = "/etc/tidings/tidings.toml";
 
 /// Paths that exist when systemd is running and reachable over D-Bus.
-const SYSTEMD_PATHS: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
+const SYSTEMD_MARKER_PATHS: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
 
 /// Unit properties that the re-executed command inherits.
-const INHERITED_PROPERTIES: [&str; 5] = [
+const INHERITED_UNIT_PROPERTIES: [&str; 5] = [
     "User",
     "Environment",
     "EnvironmentFile",
@@ -33,38 +33,51 @@ const INHERITED_PROPERTIES: [&str; 5] = [
     "LoadCredentialEncrypted",
 ];
 
-/// Replaces this process with one that runs as the service, if applicable. Otherwise returns.
-pub(super) fn exec_as_service_if_root(matches: &ArgMatches, args: &[OsString]) {
+/// Replaces this process with one that runs as the `tidings` service, if root runs a node command
+/// without selecting a node. Otherwise returns.
+pub(super) fn reexec_as_service_user_if_root(matches: &ArgMatches, args: &[OsString]) {
     let mut names = std::env::vars_os().map(|(name, _)| name);
     let has_tidings_env = names.any(|name| name.as_encoded_bytes().starts_with(b"TIDINGS_"));
     let is_root = rustix::process::geteuid().is_root();
     let owner = data_dir_metadata();
     let user = owner.as_ref().map(MetadataExt::uid);
-    if !is_root || has_tidings_env || !targets_service(matches, user) {
+    if !is_root || has_tidings_env || !should_run_as_service_user(matches, user) {
         return;
     }
     let Ok(program) = std::env::current_exe() else {
         return;
     };
-    let run = systemd_run_command(&program, &args[1..]);
-    let run = run.or_else(|| Some(command_as_owner(&program, &args[1..], &owner?)));
+    let run = build_systemd_run_command(&program, &args[1..]);
+    let run = run.or_else(|| {
+        Some(build_command_as_data_dir_owner(
+            &program,
+            &args[1..],
+            &owner?,
+        ))
+    });
     // If `exec` fails, continue as root.
     let _ = run.map(|mut run| run.exec());
 }
 
 /// Returns the metadata of the service's data directory, unless root owns it.
 fn data_dir_metadata() -> Option<Metadata> {
-    fs::metadata(config::data_dir(Some(Path::new(SERVICE_CONFIG_PATH)), [])?)
-        .ok()
-        .filter(|dir| dir.uid() != 0)
+    fs::metadata(config::find_data_dir(
+        Some(Path::new(SERVICE_CONFIG_PATH)),
+        [],
+    )?)
+    .ok()
+    .filter(|dir| dir.uid() != 0)
 }
 
-fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
-    if !SYSTEMD_PATHS.iter().all(|path| Path::new(path).exists()) {
+fn build_systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
+    if !SYSTEMD_MARKER_PATHS
+        .iter()
+        .all(|path| Path::new(path).exists())
+    {
         return None;
     }
     let unit = Command::new("systemctl")
-        .args(["cat", SERVICE_UNIT])
+        .args(["cat", SYSTEMD_UNIT_NAME])
         .output();
     let unit = String::from_utf8_lossy(&unit.ok()?.stdout).replace("\\\n", " ");
     let mut run = Command::new("systemd-run");
@@ -73,7 +86,7 @@ fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
     run.args(["--quiet", "--wait", "--collect", "--pipe", "--pty"]);
     run.arg("--description=tidings command run by root");
     run.args(
-        inherited_properties(&unit)?
+        inherited_unit_properties(&unit)?
             .iter()
             .map(|it| format!("--property={it}")),
     );
@@ -90,7 +103,7 @@ fn escape_dollars(arg: &OsString) -> OsString {
     OsString::from_vec(doubled.collect())
 }
 
-fn command_as_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Command {
+fn build_command_as_data_dir_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Command {
     let mut run = Command::new(program);
     run.args(args)
         .env(config::CONFIG_FILE_VAR, SERVICE_CONFIG_PATH);
@@ -98,9 +111,9 @@ fn command_as_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Comm
     run
 }
 
-/// Returns whether the command operates on a node without selecting one. `user` is the service's
-/// uid.
-fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
+/// Returns whether the command should run as the service: it operates on a node without selecting
+/// one, and any file it names belongs to the service. `user` is the service's uid.
+fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
     let (mut leaf, mut name) = (matches, "");
     while let Some((next, next_matches)) = leaf.subcommand() {
         (leaf, name) = (next_matches, next);
@@ -122,12 +135,12 @@ fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
     has_no_target && name != "serve" && path("file").flatten().is_none_or(is_owned_by_service)
 }
 
-/// Returns the unit's lines that set `INHERITED_PROPERTIES`, or `None` if it runs as root.
-fn inherited_properties(unit: &str) -> Option<Vec<&str>> {
+/// Returns the unit's lines that set `INHERITED_UNIT_PROPERTIES`, or `None` if it runs as root.
+fn inherited_unit_properties(unit: &str) -> Option<Vec<&str>> {
     let lines = unit.lines().map(str::trim);
     let named = lines.filter(|line| {
         let name = line.split_once('=').map(|(name, _)| name);
-        name.is_some_and(|name| INHERITED_PROPERTIES.contains(&name))
+        name.is_some_and(|name| INHERITED_UNIT_PROPERTIES.contains(&name))
     });
     let named: Vec<_> = named.collect();
     let user = named
@@ -145,16 +158,16 @@ mod tests {
     use super::*;
     use crate::cli::args::Cli;
 
-    const USER: u32 = 12_345;
+    const SERVICE_UID: u32 = 12_345;
 
-    fn line_targets_service(line: &str) -> bool {
+    fn would_run_as_service_user(line: &str) -> bool {
         let args = std::iter::once("tidings").chain(line.split(' '));
         let matches = Cli::command().try_get_matches_from(args).unwrap();
-        targets_service(&matches, Some(USER))
+        should_run_as_service_user(&matches, Some(SERVICE_UID))
     }
 
     #[test]
-    fn commands_without_explicit_target_run_as_service() {
+    fn commands_naming_no_node_run_as_service_user() {
         for line in [
             "check",
             "doctor",
@@ -162,7 +175,7 @@ mod tests {
             "cluster status",
             "health",
         ] {
-            assert!(line_targets_service(line), "{line}");
+            assert!(would_run_as_service_user(line), "{line}");
         }
         for line in [
             "serve",
@@ -175,26 +188,30 @@ mod tests {
             "backup today.backup",
             "backup /today.backup",
         ] {
-            assert!(!line_targets_service(line), "{line}");
+            assert!(!would_run_as_service_user(line), "{line}");
         }
     }
 
     #[test]
-    fn file_commands_run_as_service_only_for_its_files() {
+    fn commands_run_as_service_user_only_if_it_owns_named_files() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("today");
         let line = |command: &str| format!("{command} {}", file.display());
         fs::write(&file, "").unwrap();
-        assert!(!line_targets_service(&line("backup")) && !line_targets_service(&line("restore")));
+        assert!(
+            !would_run_as_service_user(&line("backup"))
+                && !would_run_as_service_user(&line("restore"))
+        );
         let chown_to_service =
-            |path: &Path| std::os::unix::fs::chown(path, Some(USER), None).is_ok();
+            |path: &Path| std::os::unix::fs::chown(path, Some(SERVICE_UID), None).is_ok();
         if chown_to_service(&file) {
             assert!(
-                !line_targets_service(&line("backup")) && line_targets_service(&line("restore"))
+                !would_run_as_service_user(&line("backup"))
+                    && would_run_as_service_user(&line("restore"))
             );
         }
         if chown_to_service(dir.path()) {
-            assert!(line_targets_service(&line("backup")));
+            assert!(would_run_as_service_user(&line("backup")));
         }
     }
 
@@ -206,7 +223,7 @@ mod tests {
     #[test]
     fn unit_properties_are_inherited() {
         let unit = include_str!("../../../systemd/tidings.service");
-        let inherited = inherited_properties(unit).unwrap();
+        let inherited = inherited_unit_properties(unit).unwrap();
         assert!(inherited.contains(&"User=tidings"));
         assert!(inherited.contains(&"Environment=TIDINGS_CONFIG=/etc/tidings/tidings.toml"));
         assert!(inherited.contains(&"EnvironmentFile=-/etc/tidings/environment"));
@@ -214,6 +231,6 @@ mod tests {
         assert!(inherited.iter().all(|line| !line.starts_with("Exec")));
         // A unit that runs as root would re-execute forever.
         let root_unit = format!("{unit}\n[Service]\nUser=root\n");
-        assert_eq!(inherited_properties(&root_unit), None);
+        assert_eq!(inherited_unit_properties(&root_unit), None);
     }
 }

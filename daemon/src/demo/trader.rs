@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{Hook, Secret, Url},
+    config::{Hook, RedactedUrl, Secret},
     http_client::{PoolConfig, PooledClient},
     random::session_id,
 };
@@ -39,11 +39,11 @@ const STARTING_CASH: &str = "1000000";
 /// Paths, address and secrets that connect the node and the trader, chosen before either starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraderSetup {
-    program: PathBuf,
-    dir: PathBuf,
-    listen: SocketAddr,
-    api_key: String,
-    hook_secret: String,
+    program_path: PathBuf,
+    data_dir: PathBuf,
+    listen_address: SocketAddr,
+    trader_api_key: String,
+    webhook_secret: String,
     /// API key with which the trader calls the node.
     pub node_api_key: Secret,
 }
@@ -54,26 +54,26 @@ impl TraderSetup {
         let beside = std::env::current_exe().ok()?.with_file_name(TRADER_PROGRAM);
         let path = std::env::var_os("PATH").unwrap_or_default();
         let others = std::env::split_paths(&path).map(|dir| dir.join(TRADER_PROGRAM));
-        let program = [beside].into_iter().chain(others).find(|it| it.is_file())?;
+        let program_path = [beside].into_iter().chain(others).find(|it| it.is_file())?;
         // Pick a free port. Another process is unlikely to take it before the trader binds it.
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;
         Some(Self {
-            program,
-            dir: data.join(TRADER_DIR),
-            listen: free.local_addr().ok()?,
-            api_key: session_id(),
-            hook_secret: session_id(),
+            program_path,
+            data_dir: data.join(TRADER_DIR),
+            listen_address: free.local_addr().ok()?,
+            trader_api_key: session_id(),
+            webhook_secret: session_id(),
             node_api_key: Secret::new(session_id()),
         })
     }
 
-    /// Returns the hook that forwards the page's orders to the trader. Its timeout outlasts a
-    /// restart.
-    pub fn hook(&self) -> Hook {
+    /// Returns the hook that forwards the demo page's orders to the trader. Its timeout is long
+    /// enough to outlast a restart of the trader.
+    pub fn order_webhook_config(&self) -> Hook {
         Hook {
-            url: Url::new(format!("http://{}/hook", self.listen)),
+            url: RedactedUrl::new(format!("http://{}/hook", self.listen_address)),
             events: vec!["order:*".into()],
-            secret: Some(Secret::new(&*self.hook_secret)),
+            secret: Some(Secret::new(&*self.webhook_secret)),
             timeout: Duration::from_secs(10),
             ..Hook::default()
         }
@@ -81,11 +81,11 @@ impl TraderSetup {
 
     /// Returns the path of the trader's pid file.
     pub(super) fn pid_file(&self) -> PathBuf {
-        self.dir.join("pid")
+        self.data_dir.join("pid")
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.program);
+    fn build_command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program_path);
         command.args(arguments).arg("--with-parent");
         command.stdin(Stdio::null()).kill_on_drop(true);
         command
@@ -95,10 +95,10 @@ impl TraderSetup {
         let head = format!(
             "listen = \"{}\"\ndata_dir = {:?}\napi_key = \"{}\"\nhook_secret = \"{}\"\n\
              gateway = {{ url = \"http://{node}\", api_key = {:?} }}\n",
-            self.listen,
-            self.dir,
-            self.api_key,
-            self.hook_secret,
+            self.listen_address,
+            self.data_dir,
+            self.trader_api_key,
+            self.webhook_secret,
             self.node_api_key.expose(),
         );
         let account = |user: &&str| {
@@ -112,9 +112,9 @@ impl TraderSetup {
 }
 
 /// Deletes the pid file on drop, because the pid may be reused later.
-struct PidFile(PathBuf);
+struct PidFileGuard(PathBuf);
 
-impl Drop for PidFile {
+impl Drop for PidFileGuard {
     fn drop(&mut self) {
         // The file may not exist yet.
         let _ = fs::remove_file(&self.0);
@@ -123,8 +123,8 @@ impl Drop for PidFile {
 
 /// Handle through which the simulated market drives the exchange and the trader.
 pub(super) struct DemoTrader {
-    setup: TraderSetup,
-    client: PooledClient,
+    trader_setup: TraderSetup,
+    http_client: PooledClient,
     exchange_url: String,
     _exchange_process: Child,
 }
@@ -137,13 +137,13 @@ impl DemoTrader {
         node: SocketAddr,
         users: &[&str],
     ) -> io::Result<Self> {
-        if setup.dir.exists() {
-            fs::remove_dir_all(&setup.dir)?;
+        if setup.data_dir.exists() {
+            fs::remove_dir_all(&setup.data_dir)?;
         }
-        fs::create_dir(&setup.dir)?;
+        fs::create_dir(&setup.data_dir)?;
         let exchange_args = ["exchange", "--listen", "127.0.0.1:0", "--rate", "0"];
         let mut exchange_url =
-            setup.command(&[&exchange_args[..], &["--cash", STARTING_CASH]].concat());
+            setup.build_command(&[&exchange_args[..], &["--cash", STARTING_CASH]].concat());
         let mut process = exchange_url.stdout(Stdio::piped()).spawn()?;
         let mut first_line = String::new();
         if let Some(output) = process.stdout.take() {
@@ -155,28 +155,28 @@ impl DemoTrader {
         }
         // The file contains secrets, but only this user can access the data directory.
         let settings = setup.config_toml(node, address, users);
-        fs::write(setup.dir.join("trader.toml"), settings)?;
+        fs::write(setup.data_dir.join("trader.toml"), settings)?;
         let client = PooledClient::new(PoolConfig {
             // Both child processes serve plain HTTP.
-            roots: RootCertStore::empty(),
+            trusted_root_certs: RootCertStore::empty(),
             connect_timeout: REQUEST_TIMEOUT,
-            retry_canceled: true,
+            retry_unsent_requests: true,
         });
         Ok(Self {
-            setup: setup.clone(),
-            client: client.map_err(io::Error::other)?,
+            trader_setup: setup.clone(),
+            http_client: client.map_err(io::Error::other)?,
             exchange_url: address.to_owned(),
             _exchange_process: process,
         })
     }
 
     /// Runs the trader and restarts it whenever it exits, as systemd would.
-    pub(super) async fn supervise(setup: TraderSetup) {
-        let pid_file = PidFile(setup.pid_file());
+    pub(super) async fn supervise_trader_process(setup: TraderSetup) {
+        let pid_file = PidFileGuard(setup.pid_file());
         loop {
-            let settings = setup.dir.join("trader.toml");
+            let settings = setup.data_dir.join("trader.toml");
             let settings = settings.to_string_lossy();
-            let mut command = setup.command(&["serve", "--config", &settings]);
+            let mut command = setup.build_command(&["serve", "--config", &settings]);
             match command.stdout(Stdio::null()).spawn() {
                 Ok(mut process) => {
                     let pid = process.id().unwrap_or_default();
@@ -193,15 +193,18 @@ impl DemoTrader {
 
     /// Waits until the trader accepts connections.
     pub(super) async fn wait_until_ready(&self) {
-        while TcpStream::connect(self.setup.listen).await.is_err() {
+        while TcpStream::connect(self.trader_setup.listen_address)
+            .await
+            .is_err()
+        {
             sleep(REQUEST_TIMEOUT / 20).await;
         }
     }
 
     /// Sets the price of `symbol` at the exchange.
-    pub(super) async fn new_price(&self, symbol: &str, price: &Value) {
+    pub(super) async fn set_exchange_price(&self, symbol: &str, price: &Value) {
         let url = format!("{}/exchange/prices/{symbol}", self.exchange_url);
-        self.send(Method::PUT, url, &json!({ "price": price }))
+        self.send_ignoring_errors(Method::PUT, url, &json!({ "price": price }))
             .await;
     }
 
@@ -214,21 +217,27 @@ impl DemoTrader {
             "type": "market",
             "quantity": order["quantity"],
         });
-        let url = format!("http://{}/api/v1/accounts/{user}/orders", self.setup.listen);
-        self.send(Method::POST, url, &request).await;
+        let url = format!(
+            "http://{}/api/v1/accounts/{user}/orders",
+            self.trader_setup.listen_address
+        );
+        self.send_ignoring_errors(Method::POST, url, &request).await;
     }
 
     /// Sends a request, ignoring failures: a lost update does not matter in a simulation.
-    async fn send(&self, method: Method, url: String, body: &Value) {
+    async fn send_ignoring_errors(&self, method: Method, url: String, body: &Value) {
         let request = Request::builder()
             .method(method)
             .uri(url)
-            .header(AUTHORIZATION, format!("Bearer {}", self.setup.api_key))
+            .header(
+                AUTHORIZATION,
+                format!("Bearer {}", self.trader_setup.trader_api_key),
+            )
             .body(Full::new(Bytes::from(body.to_string())));
         let Ok(request) = request else { return };
         // Responses come from child processes, so they need no size limit.
         let _ = self
-            .client
+            .http_client
             .fetch(request, REQUEST_TIMEOUT, usize::MAX)
             .await;
     }

@@ -25,24 +25,24 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::client_fd_limit;
 use crate::{
     node::Node,
-    shard::command::{Command, Ingress, ShardHandle},
+    shard::command::{Command, ListenerKind, ShardHandle},
 };
 
 /// Delay before retrying a shard whose mailbox was full.
-const MAILBOX_RETRY_DELAY: Duration = Duration::from_millis(1);
+const FULL_MAILBOX_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Pause after accepting several clients at once, so that the next ones arrive as a batch. Waking
 /// this thread and a shard for each client costs more than accepting it. A single client is not
 /// delayed.
-const BATCH_DELAY: Duration = Duration::from_millis(1);
+const ACCEPT_BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// Backoff after `accept` fails.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Number of extra clients that a shard may have if its thread serves a link. On that shard, a
-/// linked server's reply needs no cross-thread wakeup, which would cost more than all other
+/// Number of extra clients that a shard may be given if its thread serves a linked server. On that
+/// shard, the server's replies need no cross-thread wakeup, which would cost more than all other
 /// processing.
-const LINK_AFFINITY_BONUS: isize = 64;
+const LINKED_SERVER_SHARD_LOAD_BIAS: isize = 64;
 
 /// Maximum number of streams accepted before they are dispatched to shards.
 const MAX_ACCEPT_BATCH: usize = 256;
@@ -52,15 +52,15 @@ struct Acceptor {
     node: Arc<Node>,
     listener: TcpListener,
     /// An eventfd that becomes readable when the node shuts down.
-    closed: OwnedFd,
+    shutdown_eventfd: OwnedFd,
     /// Maximum number of open streams on the node.
-    limit: usize,
-    /// Accepted streams that have not been handed to a shard yet. Bounded by `limit`.
-    pending: VecDeque<(TcpStream, SocketAddr)>,
+    max_open_streams: usize,
+    /// Accepted streams that have not been handed to a shard yet. Bounded by `max_open_streams`.
+    undispatched_streams: VecDeque<(TcpStream, SocketAddr)>,
 }
 
 /// Starts the acceptor thread, and adds a task to `tasks` that stops it when `stop` is cancelled.
-pub(super) fn start(
+pub(super) fn spawn_acceptor_thread(
     node: Arc<Node>,
     listener: TcpListener,
     tasks: &TaskTracker,
@@ -69,16 +69,16 @@ pub(super) fn start(
     listener.set_nonblocking(true)?;
     // On Linux, accepted streams inherit this option.
     socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
-    let limit = client_fd_limit();
-    preallocate_fd_table(&listener, limit);
-    let closed = eventfd(0, EventfdFlags::CLOEXEC)?;
-    let close = closed.try_clone()?;
+    let max_open_streams = client_fd_limit();
+    preallocate_fd_table(&listener, max_open_streams);
+    let shutdown_eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
+    let close = shutdown_eventfd.try_clone()?;
     let acceptor = Acceptor {
         node,
         listener,
-        closed,
-        limit,
-        pending: VecDeque::new(),
+        shutdown_eventfd,
+        max_open_streams,
+        undispatched_streams: VecDeque::new(),
     };
     std::thread::Builder::new()
         .name("acceptor".to_owned())
@@ -106,11 +106,11 @@ fn preallocate_fd_table(listener: &TcpListener, limit: usize) {
 
 impl Acceptor {
     fn run(mut self) {
-        while self.wait() {
+        while self.wait_for_connection() {
             let accepted_count = self.accept_batch();
-            self.dispatch();
+            self.dispatch_to_shards();
             if (2..MAX_ACCEPT_BATCH).contains(&accepted_count) {
-                std::thread::sleep(BATCH_DELAY);
+                std::thread::sleep(ACCEPT_BATCH_DELAY);
             }
         }
     }
@@ -118,8 +118,8 @@ impl Acceptor {
     /// Accepts up to `MAX_ACCEPT_BATCH` pending connections and returns their number.
     fn accept_batch(&mut self) -> usize {
         for accepted_count in 0..MAX_ACCEPT_BATCH {
-            match accept(&self.listener) {
-                Ok(accepted) => self.enqueue(accepted),
+            match accept_nonblocking(&self.listener) {
+                Ok(accepted) => self.enqueue_stream(accepted),
                 Err(Errno::AGAIN) => return accepted_count,
                 // The peer disconnected before it was accepted, or the call was interrupted.
                 Err(Errno::CONNABORTED | Errno::INTR) => {}
@@ -135,41 +135,52 @@ impl Acceptor {
 
     /// Waits for a new connection, or until it is time to retry a full mailbox. Returns `false` on
     /// shutdown.
-    fn wait(&self) -> bool {
+    fn wait_for_connection(&self) -> bool {
         let mut fds = [
             PollFd::new(&self.listener, PollFlags::IN),
-            PollFd::new(&self.closed, PollFlags::IN),
+            PollFd::new(&self.shutdown_eventfd, PollFlags::IN),
         ];
-        let retry_delay = Timespec::try_from(MAILBOX_RETRY_DELAY).ok();
-        let timeout = retry_delay.filter(|_| !self.pending.is_empty());
+        let retry_delay = Timespec::try_from(FULL_MAILBOX_RETRY_DELAY).ok();
+        let timeout = retry_delay.filter(|_| !self.undispatched_streams.is_empty());
         let polled = poll(&mut fds, timeout.as_ref());
         polled.is_err() || fds[1].revents().is_empty()
     }
 
     /// Queues a stream for dispatch. At the descriptor limit the node could not even send an error,
     /// so the stream is closed.
-    fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
-        let open: usize = self.node.shards.iter().map(ShardHandle::open_streams).sum();
-        if open + self.pending.len() < self.limit {
-            self.pending.push_back(accepted);
+    fn enqueue_stream(&mut self, accepted: (TcpStream, SocketAddr)) {
+        let open: usize = self
+            .node
+            .shards
+            .iter()
+            .map(ShardHandle::open_stream_count)
+            .sum();
+        if open + self.undispatched_streams.len() < self.max_open_streams {
+            self.undispatched_streams.push_back(accepted);
         }
     }
 
-    fn dispatch(&mut self) {
-        while let Some((stream, peer)) = self.pending.pop_front() {
+    fn dispatch_to_shards(&mut self) {
+        while let Some((stream, peer)) = self.undispatched_streams.pop_front() {
             let shards = &self.node.shards;
-            let Some(shard) = shards.iter().min_by_key(|shard| load_score(shard)) else {
+            let Some(shard) = shards.iter().min_by_key(|shard| shard_load_score(shard)) else {
                 return;
             };
             // Count the stream here, because a whole burst is dispatched before the shard sees any
             // of it.
-            shard.metrics.streams.fetch_add(1, Ordering::Relaxed);
-            let accept = Command::Accept(stream, peer, Ingress::Tcp);
+            shard
+                .metrics
+                .open_stream_count
+                .fetch_add(1, Ordering::Relaxed);
+            let accept = Command::ServeAcceptedStream(stream, peer, ListenerKind::Tcp);
             let sent = shard.mailbox.try_send(accept);
             if let Err(error) = sent {
-                shard.metrics.streams.fetch_sub(1, Ordering::Relaxed);
-                if let TrySendError::Full(Command::Accept(stream, peer, _)) = error {
-                    return self.pending.push_front((stream, peer));
+                shard
+                    .metrics
+                    .open_stream_count
+                    .fetch_sub(1, Ordering::Relaxed);
+                if let TrySendError::Full(Command::ServeAcceptedStream(stream, peer, _)) = error {
+                    return self.undispatched_streams.push_front((stream, peer));
                 }
             }
         }
@@ -177,16 +188,16 @@ impl Acceptor {
 }
 
 /// Returns a shard's load for balancing. The next client goes to the shard with the lowest score.
-fn load_score(shard: &ShardHandle) -> isize {
-    let bonus = match shard.metrics.links.load(Ordering::Relaxed) {
+fn shard_load_score(shard: &ShardHandle) -> isize {
+    let bonus = match shard.metrics.server_link_count.load(Ordering::Relaxed) {
         0 => 0,
-        _ => LINK_AFFINITY_BONUS,
+        _ => LINKED_SERVER_SHARD_LOAD_BIAS,
     };
-    shard.open_streams().cast_signed() - bonus
+    shard.open_stream_count().cast_signed() - bonus
 }
 
 /// Accepts one connection as a non-blocking stream.
-fn accept(listener: &TcpListener) -> Result<(TcpStream, SocketAddr), Errno> {
+fn accept_nonblocking(listener: &TcpListener) -> Result<(TcpStream, SocketAddr), Errno> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let (stream, peer) = acceptfrom_with(listener, flags)?;
     let peer = peer.and_then(|peer| SocketAddr::try_from(peer).ok());

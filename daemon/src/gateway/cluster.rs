@@ -10,63 +10,63 @@ use super::StartError;
 use crate::{clock::now_ms, config::Config};
 
 /// Builds the cluster configuration. Returns `None` for a standalone node.
-pub(super) async fn settings(
+pub(super) async fn build_cluster_config(
     config: &Config,
     store: &Store,
-    generation: u64,
+    node_generation: u64,
 ) -> Result<Option<ClusterConfig>, StartError> {
     let settings = &config.cluster;
     let Some(key) = &settings.key else {
         return Ok(None);
     };
-    let unusable = |reason| StartError::Application(format!("cluster.key = {key}: {reason}"));
-    let key = key.read().map_err(unusable)?;
-    let advertise = advertised_address(
-        settings.advertised().as_ref(),
+    let unusable = |reason| StartError::ApplicationSetup(format!("cluster.key = {key}: {reason}"));
+    let cluster_key = key.load_key().map_err(unusable)?;
+    let advertised_address = advertised_address(
+        settings.advertised_host().as_ref(),
         settings.listen,
         &settings.seeds,
     )
     .await
-    .map_err(|error| StartError::Application(error.to_string()))?;
+    .map_err(|error| StartError::ApplicationSetup(error.to_string()))?;
     Ok(Some(ClusterConfig {
-        cluster: settings.name.clone(),
-        node: config.node.name.as_str().into(),
-        generation,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        listen: settings.listen,
-        advertise,
-        key,
+        cluster_name: settings.name.clone(),
+        node_name: config.node.name.as_str().into(),
+        node_generation,
+        program_version: env!("CARGO_PKG_VERSION").to_owned(),
+        listen_address: settings.listen,
+        advertised_address,
+        cluster_key,
         seeds: settings.seeds.clone(),
-        size: settings.size,
-        has_had_peers: has_had_peers(store).await,
-        room_linger: INTEREST_LINGER,
-        queue_bytes: settings.queue,
+        expected_node_count: settings.size,
+        was_cluster_member: has_had_peers(store).await,
+        empty_room_retention: EMPTY_ROOM_GRACE_PERIOD,
+        max_peer_queue_bytes: settings.queue,
     }))
 }
 
-/// Returns whether the stored roster lists, or ever listed, another node. An unreadable roster
-/// counts as `false`, so the node starts as a new one.
+/// Returns whether the stored list of cluster members includes, or ever included, another node. An
+/// unreadable list counts as `false`, so the node starts as a new one.
 async fn has_had_peers(store: &Store) -> bool {
-    let stored = store.roster().await.ok().flatten();
+    let stored = store.get_node_roster().await.ok().flatten();
     let membership = stored.and_then(|bytes| rows::decode_membership(&bytes).ok());
     membership.is_some_and(|membership| membership.has_had_peers())
 }
 
 /// Time for which peers keep forwarding a room after its last local member leaves, so that a quick
 /// reconnect costs them nothing.
-const INTEREST_LINGER: Duration = Duration::from_secs(10);
+const EMPTY_ROOM_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Store key of the last boot's generation.
-const GENERATION_KEY: &str = "generation";
+/// Store key that holds the generation number of the node's most recent start.
+const BOOT_GENERATION_STORE_KEY: &str = "generation";
 
-/// Persists and returns a generation for this boot. It is higher than all earlier ones, even if the
-/// clock went backwards.
-pub(super) async fn next_generation(store: &Store) -> Result<u64, StoreError> {
-    let last = store.meta(GENERATION_KEY).await?;
+/// Persists and returns a generation number that identifies this start of the node. It is higher
+/// than all earlier ones, even if the clock went backwards.
+pub(super) async fn allocate_boot_generation(store: &Store) -> Result<u64, StoreError> {
+    let last = store.get_metadata(BOOT_GENERATION_STORE_KEY).await?;
     let last = last.and_then(|bytes| bytes.try_into().ok());
     let generation = now_ms().max(last.map_or(0, u64::from_be_bytes) + 1);
     store
-        .put_meta(GENERATION_KEY, generation.to_be_bytes().to_vec())
+        .put_metadata(BOOT_GENERATION_STORE_KEY, generation.to_be_bytes().to_vec())
         .await?;
     Ok(generation)
 }

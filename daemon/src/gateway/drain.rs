@@ -14,32 +14,33 @@ use super::Gateway;
 use crate::{
     clock::now_ms,
     node::Node,
-    shard::{command::Command, context::Phase},
+    shard::{command::Command, context::NodePhase},
 };
 
 /// The steps of a drain that completed before the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DrainReport {
     /// All clients were told to reconnect elsewhere.
-    pub clients_moved: bool,
+    pub all_clients_told_to_reconnect: bool,
     /// All accepted work was finished.
-    pub tasks_finished: bool,
+    pub all_tasks_finished: bool,
     /// The history of recoverable rooms was handed over and persisted.
-    pub history_handed_over: bool,
-    /// A peer has this node's sessions, users and keys, or there was none to wait for.
-    pub state_replicated: bool,
+    pub is_history_handed_over: bool,
+    /// Whether a peer has a copy of this node's sessions, users and API keys, or there was no peer
+    /// to wait for.
+    pub is_state_replicated: bool,
     /// The store was closed cleanly.
-    pub store_closed: bool,
+    pub is_store_closed: bool,
 }
 
 impl DrainReport {
     /// Returns whether every step completed.
     pub fn is_clean(self) -> bool {
-        self.clients_moved
-            && self.tasks_finished
-            && self.history_handed_over
-            && self.state_replicated
-            && self.store_closed
+        self.all_clients_told_to_reconnect
+            && self.all_tasks_finished
+            && self.is_history_handed_over
+            && self.is_state_replicated
+            && self.is_store_closed
     }
 }
 
@@ -51,48 +52,53 @@ impl Gateway {
     pub async fn drain(self) -> DrainReport {
         let Self {
             node,
-            limits,
+            rate_limits,
             store,
-            shards,
+            shard_threads,
             tasks,
-            feed,
-            stop,
+            history_delivery_task,
+            shutdown_token,
             drain,
             channels: _,
-            access: _,
+            access_policy: _,
         } = self;
         let drain_timeout = match store.wait_until_restart_needed().now_or_never() {
-            Some(()) => drain.deadline.min(drain.spread + STORE_LOST_DRAIN_TIMEOUT),
+            Some(()) => drain
+                .deadline
+                .min(drain.spread + FAILED_STORE_DRAIN_TIMEOUT),
             None => drain.deadline,
         };
         let deadline = Instant::now() + drain_timeout;
-        node.advance_phase(Phase::Draining);
+        node.advance_phase(NodePhase::Draining);
         let cluster = node.relay.cluster().cloned();
         if let Some(cluster) = &cluster {
-            cluster.drain();
-            let history = node.recovery.history();
-            history.start_handover(handover_timeout(deadline));
+            cluster.start_draining();
+            let history = node.recovery_service.event_log();
+            history.start_slot_handover(history_handover_timeout(deadline));
         }
-        let moved = timeout_at(deadline, move_clients(&node, drain.spread)).await;
+        let moved = timeout_at(deadline, drain_clients_from_shards(&node, drain.spread)).await;
         let _ = timeout_at(
             deadline,
-            timeout(HOOK_DRAIN_TIMEOUT, node.hooks.wait_idle()),
+            timeout(HOOK_DRAIN_TIMEOUT, node.webhooks.wait_idle()),
         )
         .await;
         // New emits are rejected from here on. Accepted ones are still committed and delivered.
-        node.advance_phase(Phase::Closed);
-        stop.cancel();
+        node.advance_phase(NodePhase::Closed);
+        shutdown_token.cancel();
         tasks.close();
         let finished = timeout_at(deadline, tasks.wait()).await;
         let relay = node.relay.clone();
-        let state = tokio::spawn(async move { relay.hand_over_state(deadline).await });
-        if let Err(error) = limits.save(&store, now_ms()).await {
+        let state = tokio::spawn(async move { relay.hand_over_replicated_state(deadline).await });
+        if let Err(error) = rate_limits.save_changed_windows(&store, now_ms()).await {
             tracing::warn!(%error, "failed to persist rate limit counters");
         }
-        let history_closed =
-            timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
+        let history_closed = timeout_at(
+            deadline,
+            close_history(&node, &store, history_delivery_task, deadline),
+        )
+        .await;
         // Peers have had until now to pull any state that they lack.
-        let state_replicated = state.await.unwrap_or(false);
+        let is_state_replicated = state.await.unwrap_or(false);
         if let Some(cluster) = &cluster {
             cluster.stop().await;
         }
@@ -103,13 +109,13 @@ impl Gateway {
         drop(node);
         // A shard stops when the last handle to its mailbox is dropped, which happens at process
         // exit.
-        drop(shards);
+        drop(shard_threads);
         DrainReport {
-            clients_moved: moved.is_ok(),
-            tasks_finished: finished.is_ok(),
-            history_handed_over: history_closed.unwrap_or(false),
-            state_replicated,
-            store_closed: closed.is_ok(),
+            all_clients_told_to_reconnect: moved.is_ok(),
+            all_tasks_finished: finished.is_ok(),
+            is_history_handed_over: history_closed.unwrap_or(false),
+            is_state_replicated,
+            is_store_closed: closed.is_ok(),
         }
     }
 }
@@ -119,18 +125,22 @@ const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time allowed for shutdown, after clients were told to move, when the store has failed. It is
 /// short because nothing can be written, and no client can connect until the restart.
-const STORE_LOST_DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
+const FAILED_STORE_DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Hands the slots over to other nodes, then persists and delivers the events appended here.
-/// Returns whether the remaining nodes lose nothing if this one never comes back.
+/// Hands this node's history slots over to other nodes, then persists and delivers the events
+/// appended here. Returns whether the remaining nodes lose nothing if this one never comes back.
 async fn close_history(
     node: &Node,
     store: &Store,
     feed: tokio::task::JoinHandle<()>,
     deadline: Instant,
 ) -> bool {
-    let history = node.recovery.history();
-    let is_handed_over = log_handover(&history.hand_over(handover_timeout(deadline)).await);
+    let history = node.recovery_service.event_log();
+    let is_handed_over = check_history_handover(
+        &history
+            .hand_over_slots(history_handover_timeout(deadline))
+            .await,
+    );
     tokio::select! {
         () = history.close() => {}
         // With an unresponsive store, closing would retry forever.
@@ -141,21 +151,22 @@ async fn close_history(
     is_handed_over
 }
 
-/// The part of the deadline that is left for closing the history after the hand-over.
-const CLOSE_RESERVE: Duration = Duration::from_secs(1);
+/// Time reserved before the drain deadline for closing the history after its slots are handed over.
+const TIME_RESERVED_TO_CLOSE_HISTORY: Duration = Duration::from_secs(1);
 
-fn handover_timeout(deadline: Instant) -> Duration {
+fn history_handover_timeout(deadline: Instant) -> Duration {
     let remaining = deadline.saturating_duration_since(Instant::now());
-    remaining - CLOSE_RESERVE.min(remaining / 2)
+    remaining - TIME_RESERVED_TO_CLOSE_HISTORY.min(remaining / 2)
 }
 
-/// Logs what a hand-over has left undone. Returns whether the remaining nodes have everything.
-fn log_handover(progress: &HandoverProgress) -> bool {
-    let (slots, rooms) = (&progress.slots, progress.unconfirmed_rooms);
-    if progress.events > 0 {
+/// Logs what the hand-over of history slots has left undone. Returns whether the remaining nodes
+/// have all of this node's recoverable events.
+fn check_history_handover(progress: &HandoverProgress) -> bool {
+    let (slots, rooms) = (&progress.pending_slots, progress.unconfirmed_room_count);
+    if progress.pending_event_count > 0 {
         tracing::error!(
             slots = slots.len(),
-            events = progress.events,
+            events = progress.pending_event_count,
             "hand-over incomplete: the recoverable events of these slots may be lost unless this \
              node starts again with its data; raise drain.deadline or stop fewer nodes at once"
         );
@@ -168,19 +179,22 @@ fn log_handover(progress: &HandoverProgress) -> bool {
              of the loss"
         );
     }
-    if progress.awaits_removal {
+    if progress.awaits_roster_removal {
         tracing::warn!("this node could not be removed from the roster before it stopped");
     }
-    progress.events == 0 && (progress.is_finished || rooms == 0)
+    progress.pending_event_count == 0 && (progress.is_finished || rooms == 0)
 }
 
-async fn move_clients(node: &Node, spread: Duration) {
+async fn drain_clients_from_shards(node: &Node, spread_duration: Duration) {
     let mut waiting = Vec::new();
     for shard in node.shards.iter() {
-        let (done, done_rx) = oneshot::channel();
+        let (done_tx, done_rx) = oneshot::channel();
         if shard
             .mailbox
-            .send(Command::Drain { spread, done })
+            .send(Command::DrainConnections {
+                spread_duration,
+                done_tx,
+            })
             .await
             .is_ok()
         {

@@ -6,16 +6,16 @@ use std::{
 
 use tidings_cluster::Cluster;
 use tidings_history::{
-    History, HistoryConfig, HistoryEvent, slot_by_name,
+    History, HistoryConfig, HistoryEvent, default_room_to_slot_fn,
     slots::{LogLimits, RoomLimits, RoomLimitsFn},
 };
 use tidings_storage::{OpenReport, Store, StoreError};
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
-    config::{Channel, Config, Retention},
+    config::{Channel, Config, RetentionLimits},
     cursor::room,
-    recovery::store_adapter::{StoreAdapter, StoredHistory, load},
+    recovery::store_adapter::{HistoryStoreAdapter, StoredHistory, load_history},
     reloadable::Reloadable,
 };
 
@@ -23,7 +23,7 @@ use crate::{
 pub(super) struct RunningHistory {
     pub(super) history: History,
     /// Events to feed to the shards.
-    pub(super) events: mpsc::Receiver<HistoryEvent>,
+    pub(super) event_rx: mpsc::Receiver<HistoryEvent>,
 }
 
 /// Starts the history from the stored state, standalone or as part of `cluster`.
@@ -32,52 +32,62 @@ pub(super) async fn start(
     channels: Reloadable<BTreeMap<String, Channel>>,
     store: &Store,
     report: &OpenReport,
-    boot: u64,
+    boot_number: u64,
     cluster: Option<Cluster>,
 ) -> Result<RunningHistory, StoreError> {
     let StoredHistory {
-        node,
+        node_id,
         slots,
-        membership,
-        unclean,
-    } = load(store, report).await?;
-    let previous_boot = swap_meta(store, BOOT_KEY, boot).await?;
+        cluster_membership,
+        had_unclean_shutdown,
+    } = load_history(store, report).await?;
+    let previous_boot_number =
+        swap_stored_number(store, PREVIOUS_BOOT_GENERATION_KEY, boot_number).await?;
     // A copy of a store that was in use lacks its latest writes, just like a store after a power
     // failure.
-    let is_copy = detect_copy(store, &config.node.store_dir()).await?;
-    let unclean_shutdown = unclean || (is_copy && !report.clean_stop);
-    let disk = StoreAdapter::new(store.clone(), unclean_shutdown);
+    let is_copy = detect_copied_store_dir(store, &config.node.store_dir()).await?;
+    let had_unclean_shutdown = had_unclean_shutdown || (is_copy && !report.was_closed_cleanly);
+    let disk = HistoryStoreAdapter::new(store.clone(), had_unclean_shutdown);
     let settings = HistoryConfig {
-        node,
-        boot,
-        previous_boot,
+        node_id,
+        boot_number,
+        previous_boot_number,
         cluster_size: config.cluster.size as u64,
-        remove_after: config.cluster.remove_after,
+        remove_dead_node_after: config.cluster.remove_after,
         requires_quorum: config.cluster.require_quorum,
         recovery_window: config.recovery.window,
-        limits: LogLimits {
-            id_ttl_ms: crate::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
-            max_watermarks: MAX_TRIM_MARKS,
+        log_limits: LogLimits {
+            emit_id_ttl_ms: crate::event::IDEMPOTENCY_WINDOW.as_millis() as u64,
+            max_trim_watermarks: MAX_TRIMMED_ROOMS_PER_SLOT,
             max_memory_bytes: config.recovery.memory as u64,
         },
-        room_limits: room_limits(config, channels),
+        room_limits: build_room_limits_lookup(config, channels),
         stored_slots: slots,
-        membership,
-        unclean_shutdown,
-        seed: super::random_u64(),
-        slot_of: slot_by_name(),
+        membership: cluster_membership,
+        had_unclean_shutdown,
+        rng_seed: super::random_u64(),
+        room_to_slot: default_room_to_slot_fn(),
     };
-    let (history, events) = History::start(settings, disk.clone(), cluster);
-    tokio::spawn(clear_unclean_flag(history.clone(), disk));
-    let id = format!("{:016x}", node.0);
-    tracing::info!(node = node.0, id, unclean_shutdown, "history open");
-    Ok(RunningHistory { history, events })
+    let (history, event_rx) = History::start(settings, disk.clone(), cluster);
+    tokio::spawn(clear_unclean_shutdown_flag(history.clone(), disk));
+    let id = format!("{:016x}", node_id.0);
+    tracing::info!(
+        node = node_id.0,
+        id,
+        unclean = had_unclean_shutdown,
+        "history open"
+    );
+    Ok(RunningHistory { history, event_rx })
 }
 
-/// Waits until the node is a voter, if it is about to become one. An orchestrator stops the next
-/// old node as soon as this one is ready, and must not outrun the roster.
-pub(super) async fn await_promotion(history: &History) {
-    if timeout(PROMOTION_TIMEOUT, history.joined()).await.is_err() {
+/// Waits until the node counts towards the cluster's quorum, if it is about to. In a rolling
+/// update, the next old node is stopped as soon as this one is ready, so readiness must wait for
+/// the membership change.
+pub(super) async fn wait_until_quorum_member(history: &History) {
+    if timeout(VOTER_PROMOTION_TIMEOUT, history.wait_until_voter())
+        .await
+        .is_err()
+    {
         tracing::warn!(
             "timed out waiting to become a voter; this node serves clients before it counts \
              towards the quorum"
@@ -85,54 +95,61 @@ pub(super) async fn await_promotion(history: &History) {
     }
 }
 
-/// Longest wait for a promotion. It normally takes about a second.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time to wait for this node to become a voting member of the cluster. It normally takes
+/// about a second.
+const VOTER_PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Store keys of the previous boot, and of the inode that the store's directory had then.
-const BOOT_KEY: &str = "history_boot";
-const INODE_KEY: &str = "history_inode";
+/// Store key that holds the generation number of the node's previous start.
+const PREVIOUS_BOOT_GENERATION_KEY: &str = "history_boot";
+const DIRECTORY_INODE_STORE_KEY: &str = "history_inode";
 
 /// Stores a number under `key` and returns the previous value.
-async fn swap_meta(
+async fn swap_stored_number(
     store: &Store,
     key: &'static str,
     value: u64,
 ) -> Result<Option<u64>, StoreError> {
-    let last = store.meta(key).await?;
-    store.put_meta(key, value.to_be_bytes().to_vec()).await?;
+    let last = store.get_metadata(key).await?;
+    store
+        .put_metadata(key, value.to_be_bytes().to_vec())
+        .await?;
     Ok(last.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
 }
 
 /// Records the inode of the store's directory, and returns whether it differs from the one
 /// recorded at the last start.
-async fn detect_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
+async fn detect_copied_store_dir(store: &Store, dir: &Path) -> Result<bool, StoreError> {
     let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
         return Ok(false);
     };
-    let last = swap_meta(store, INODE_KEY, inode).await?;
+    let last = swap_stored_number(store, DIRECTORY_INODE_STORE_KEY, inode).await?;
     Ok(last.is_some_and(|last| last != inode))
 }
 
-/// Clears the store's unclean flag once the history has recorded which events may be missing.
-async fn clear_unclean_flag(history: History, disk: Arc<StoreAdapter>) {
-    history.startup_flushed().await;
-    disk.set_suspect_marked();
+/// Clears the store's unclean-shutdown flag once the history has recorded which events may be
+/// missing.
+async fn clear_unclean_shutdown_flag(history: History, disk: Arc<HistoryStoreAdapter>) {
+    history.wait_for_startup_flush().await;
+    disk.on_unclean_shutdown_recorded();
 }
 
 /// Returns a lookup of each room's retention limits: those of its channel, or else the global
 /// defaults.
-fn room_limits(config: &Config, channels: Reloadable<BTreeMap<String, Channel>>) -> RoomLimitsFn {
+fn build_room_limits_lookup(
+    config: &Config,
+    channels: Reloadable<BTreeMap<String, Channel>>,
+) -> RoomLimitsFn {
     // A vanished client is only detected after a ping interval plus the ping timeout.
     let detection_delay = config.engine.ping_interval + config.engine.ping_timeout;
     let recovery = config.recovery.clone();
-    let limits_for = move |retention: Retention| RoomLimits {
+    let limits_for = move |retention: RetentionLimits| RoomLimits {
         max_entries: retention.max_entries.unwrap_or(recovery.entries_per_room),
         max_bytes: retention.max_bytes.unwrap_or(recovery.memory) as u64,
         retention_ms: (retention.window.unwrap_or(recovery.window) + detection_delay).as_millis()
             as u64,
     };
     RoomLimitsFn::new(move |key| {
-        let named = room::parse(key);
+        let named = room::split_room_log_key(key);
         let owns_room = |channel: &&Channel| {
             named.is_some_and(|(namespace, name)| {
                 let rooms = &channel.rooms;
@@ -141,9 +158,10 @@ fn room_limits(config: &Config, channels: Reloadable<BTreeMap<String, Channel>>)
         };
         let channels = channels.load();
         let channel = channels.values().find(owns_room);
-        limits_for(channel.map_or_else(Retention::default, |channel| channel.retention))
+        limits_for(channel.map_or_else(RetentionLimits::default, |channel| channel.retention))
     })
 }
 
-/// Maximum number of rooms per slot whose trim positions are tracked individually.
-const MAX_TRIM_MARKS: usize = 10_000;
+/// Maximum number of rooms per history slot for which the position of the last trimmed event is
+/// tracked individually.
+const MAX_TRIMMED_ROOMS_PER_SLOT: usize = 10_000;

@@ -11,10 +11,13 @@ use crate::files::ignore_not_found;
 /// Size of the kernel's accept queue. Large enough to absorb a reconnect storm.
 pub(crate) const LISTEN_BACKLOG: u32 = 4096;
 
-/// Binds a TCP listener. `key` is the setting to name in errors.
-pub async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    let error = |source| StartError::Bind {
-        key,
+/// Binds a TCP listener. `setting_name` is the setting to name in errors.
+pub async fn bind(
+    setting_name: &'static str,
+    address: SocketAddr,
+) -> Result<TcpListener, StartError> {
+    let error = |source| StartError::BindListener {
+        setting_name,
         address,
         source,
     };
@@ -50,12 +53,12 @@ pub struct ListenAddresses {
     /// Names of the listeners that came from systemd socket activation, overriding the settings.
     #[serde(default)]
     #[serde(rename = "handed")]
-    pub socket_activated: Vec<String>,
+    pub socket_activated_listeners: Vec<String>,
 }
 
 impl ListenAddresses {
     /// Writes the addresses to the data directory atomically.
-    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub fn write_file(&self, data_dir: &Path) -> io::Result<()> {
         let partial = data_dir.join(format!("{ADDRESSES_FILE}.new"));
         fs::write(&partial, serde_json::to_string(self)?)?;
         fs::rename(partial, data_dir.join(ADDRESSES_FILE))
@@ -63,25 +66,25 @@ impl ListenAddresses {
 
     /// Reads the addresses that a running node has written. Returns `None` if it is not listening
     /// yet.
-    pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
+    pub fn read_file(data_dir: &Path) -> io::Result<Option<Self>> {
         let text = ignore_not_found(fs::read(data_dir.join(ADDRESSES_FILE)))?;
         Ok(text.map(|it| serde_json::from_slice(&it)).transpose()?)
     }
 
     /// Removes the file left by an earlier run.
-    pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
+    pub(crate) fn remove_file(data_dir: &Path) -> io::Result<()> {
         ignore_not_found(fs::remove_file(data_dir.join(ADDRESSES_FILE))).map(drop)
     }
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
-    fn stored_format_is_unchanged() {
-        Samples::load("node", "listening").assert_round_trip::<ListenAddresses>();
+    fn addresses_file_format_is_stable() {
+        GoldenSamples::load("node", "listening").assert_round_trip::<ListenAddresses>();
     }
 }

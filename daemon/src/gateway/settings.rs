@@ -24,20 +24,22 @@ use crate::{
     linked_servers,
     shard::{
         command::{Command, MAILBOX_CAPACITY, ShardHandle},
-        connections::state_machine::Timing,
+        connections::state_machine::ConnectionTimeouts,
         context::ShardSettings,
         metrics::ShardMetrics,
     },
 };
 
 /// Number of file descriptors reserved for everything other than clients.
-pub(crate) const RESERVED_FILES: u64 = 256;
+pub(crate) const RESERVED_FILE_DESCRIPTORS: u64 = 256;
 
 /// Maximum number of shards. The room registry stores them as a 64-bit mask.
 const MAX_SHARDS: usize = 64;
 
 /// Creates a handle for each shard, and the receiving end of its mailbox.
-pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver<Command>>) {
+pub(super) fn create_shard_handles(
+    config: &Config,
+) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver<Command>>) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let count = if config.node.shards == 0 {
         cores
@@ -50,8 +52,8 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
             (
                 ShardHandle {
                     mailbox,
-                    wake: Arc::default(),
-                    parked_state: Arc::default(),
+                    loop_waker: Arc::default(),
+                    state_while_parked: Arc::default(),
                     metrics: Arc::new(ShardMetrics::default()),
                 },
                 receiver,
@@ -64,21 +66,21 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
 /// Returns the settings that all shards share.
 pub(super) fn shard_settings(config: &Config) -> ShardSettings {
     ShardSettings {
-        name: config.node.name.clone(),
-        timing: Timing {
+        node_name: config.node.name.clone(),
+        timeouts: ConnectionTimeouts {
             ping_interval: config.engine.ping_interval,
             ping_timeout: config.engine.ping_timeout,
             upgrade_timeout: config.engine.upgrade_timeout,
             connect_timeout: config.auth.connect_timeout,
         },
-        upgrades: upgrades(config),
+        upgrade_transports: allowed_upgrade_transports(config),
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
     }
 }
 
 /// Returns the transports that polling clients may upgrade to.
-fn upgrades(config: &Config) -> Vec<&'static str> {
+fn allowed_upgrade_transports(config: &Config) -> Vec<&'static str> {
     let offered = [
         ("websocket", config.engine.transports.websocket),
         ("webtransport", config.listen.quic.is_some()),
@@ -88,14 +90,14 @@ fn upgrades(config: &Config) -> Vec<&'static str> {
 }
 
 /// Returns the settings of the public listener.
-pub(super) fn public_settings(
+pub(super) fn public_listener_settings(
     config: &Config,
     test_options: TestOptions,
-) -> public_state::PublicSettings {
-    public_state::PublicSettings {
+) -> public_state::PublicListenerSettings {
+    public_state::PublicListenerSettings {
         transports: config.engine.transports,
-        path: config.listen.path.clone(),
-        raw_path: test_options.raw_path,
+        socket_io_path: config.listen.path.clone(),
+        raw_engine_io_path: test_options.raw_engine_io_path,
         max_header_bytes: config.limits.header,
     }
 }
@@ -114,47 +116,47 @@ pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
     };
     AccessPolicy {
         max_connections,
-        skip_ip_limit_if_linked: config.limits.connections_per_minute_per_ip.is_none(),
+        linked_servers_disable_ip_limit: config.limits.connections_per_minute_per_ip.is_none(),
         trusted_proxies: TrustedProxies {
-            proxies: config.http.trusted_proxies.clone(),
-            header: config.http.client_ip_header.clone(),
+            networks: config.http.trusted_proxies.clone(),
+            client_ip_header: config.http.client_ip_header.clone(),
         },
-        proxy_protocol: config.http.proxy_protocol,
-        origins: OriginPolicy::new(origins),
+        expects_proxy_protocol: config.http.proxy_protocol,
+        origin_policy: OriginPolicy::new(origins),
     }
 }
 
 /// Returns the rate limit rules from the `[limits]` section.
-pub(crate) fn limit_rules(config: &Config) -> LimitRules {
+pub(crate) fn rate_limit_rules(config: &Config) -> LimitRules {
     let limits = &config.limits;
     LimitRules {
         events_per_user: limits.events_per_minute_per_user,
-        connections_per_ip: limits.connections_per_ip(),
+        connections_per_ip: limits.effective_connections_per_ip(),
         subscriptions_per_user: limits.subscriptions_per_user,
         logins_per_ip: limits.logins_per_minute_per_ip,
         logins_per_user: limits.logins_per_minute_per_user,
-        abuse_windows: limits.abuse_windows,
+        abuse_threshold_multiplier: limits.abuse_windows,
     }
 }
 
 /// Returns the limits for clients of linked servers.
-pub(super) fn linked_server_rules(config: &Config) -> linked_servers::LinkSettings {
+pub(super) fn linked_server_settings(config: &Config) -> linked_servers::LinkSettings {
     linked_servers::LinkSettings {
-        wait_timeout: config.link.patience,
+        wait_for_server_timeout: config.link.patience,
         max_queue_bytes: config.link.queue,
-        events_per_second: config.limits.events_per_second_per_socket,
+        max_events_per_second: config.limits.events_per_second_per_socket,
     }
 }
 
 /// Returns the process's limit on open files.
-pub fn file_limit() -> u64 {
+pub fn open_file_limit() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current.unwrap_or(u64::MAX)
 }
 
 /// Returns the number of file descriptors available for clients.
 pub(crate) fn client_fd_limit() -> usize {
-    file_limit().saturating_sub(RESERVED_FILES) as usize
+    open_file_limit().saturating_sub(RESERVED_FILE_DESCRIPTORS) as usize
 }
 
 /// Creates the MongoDB client, if one is configured. Does not wait for a connection.
@@ -168,12 +170,12 @@ pub fn open_mongo(config: &Config) -> Result<Option<Mongo>, StartError> {
         })
     };
     let opened = mongodb.uri.as_ref().map(open).transpose();
-    opened.map_err(|error| StartError::Application(format!("mongodb.uri: {error}")))
+    opened.map_err(|error| StartError::ApplicationSetup(format!("mongodb.uri: {error}")))
 }
 
 /// Creates the cache of sessions stored in MongoDB, if they are configured and authentication is
 /// enabled.
-pub(super) fn mongo_sessions(
+pub(super) fn create_mongo_session_cache(
     config: &Config,
     mongo: Option<&Mongo>,
     store: &Store,
@@ -183,14 +185,14 @@ pub(super) fn mongo_sessions(
         return None;
     }
     let format = SessionFormat {
-        user_field: session.user_field.clone(),
-        document_id: session.document_id.clone(),
+        user_field_path: session.user_field.clone(),
+        document_id_template: session.document_id.clone(),
         cipher: session.secret.as_ref().map(|it| Cipher::new(it.expose())),
     };
     let sessions = MongoSessions::new(mongo?.clone(), &mongodb.sessions, format);
     let ages = CacheTtls {
-        cache: session.cache,
-        recheck: session.recheck,
+        with_change_stream: session.cache,
+        without_change_stream: session.recheck,
     };
     Some(MongoSessionCache::new(sessions, store.clone(), ages))
 }

@@ -14,9 +14,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     clock::now_ms,
     event::EmitRequest,
-    limits::{Limits, SYNC_INTERVAL},
+    limits::{RateLimiter, SYNC_INTERVAL},
     node::Node,
-    recovery::reconnect_allowance::ReconnectAllowance,
+    recovery::reconnect_allowance::ReconnectLimitExemptions,
     rejection_log,
     shard::jobs::Job,
 };
@@ -25,30 +25,30 @@ use crate::{
 const MAX_CONCURRENT_JOBS: usize = 1024;
 
 /// Interval at which changed rate limit counters are persisted.
-const COUNTER_SAVE_INTERVAL: Duration = Duration::from_millis(500);
+const RATE_COUNTER_SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval at which the connection count is published to peers.
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval at which the store is updated, while there are clients, so that the next run expects
-/// them to reconnect.
-const RECONNECT_ALLOWANCE_SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which a node with clients persists the deadline until which they may exceed the
+/// connection rate limit to reconnect after a restart.
+const RECONNECT_GRACE_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval at which unchanged counters are checked for being due to be resent to peers.
-const COUNTER_RESEND_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks for unchanged rate limit counters that are due to be resent to peers.
+const RATE_COUNTER_RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between sweeps for expired rows.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+const EXPIRY_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum duration of one sweep, during which other housekeeping waits.
 const MAX_SWEEP_DURATION: Duration = Duration::from_secs(1);
 
 /// Maximum number of rows removed per storage call, which delays other calls by about a
 /// millisecond.
-const SWEEP_BATCH_ROWS: usize = 500;
+const MAX_ROWS_PER_SWEEP_BATCH: usize = 500;
 
 /// Runs the jobs that shards send to the control plane.
-pub(super) async fn run_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
+pub(super) async fn run_shard_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
     let jobs = TaskTracker::new();
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_CONCURRENT_JOBS));
     loop {
@@ -72,7 +72,7 @@ pub(super) async fn run_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationT
 }
 
 /// Publishes the emits of handlers, in order.
-pub(super) async fn run_emits(
+pub(super) async fn publish_emits_from_handlers(
     node: Arc<Node>,
     mut queue: mpsc::Receiver<EmitRequest>,
     stop: CancellationToken,
@@ -94,12 +94,12 @@ pub(super) async fn run_emits(
 /// Periodically persists counters, reports load, and removes expired rows.
 pub(super) async fn run_housekeeping(
     node: Arc<Node>,
-    limits: Limits,
+    limits: RateLimiter,
     store: Store,
     stop: CancellationToken,
 ) {
-    let mut counters = aligned_timer::aligned_interval(COUNTER_SAVE_INTERVAL);
-    let mut sweep = aligned_timer::aligned_interval(SWEEP_INTERVAL);
+    let mut counters = aligned_timer::aligned_interval(RATE_COUNTER_SAVE_INTERVAL);
+    let mut sweep = aligned_timer::aligned_interval(EXPIRY_SWEEP_INTERVAL);
     let mut load = aligned_timer::aligned_interval(LOAD_REPORT_INTERVAL);
     let mut allowance_saved_at: Option<Instant> = None;
     loop {
@@ -107,27 +107,27 @@ pub(super) async fn run_housekeeping(
         tokio::select! {
             () = stop.cancelled() => return,
             _ = counters.tick() => {
-                if let Err(error) = limits.save(&store, now_ms()).await {
+                if let Err(error) = limits.save_changed_windows(&store, now_ms()).await {
                     tracing::warn!(%error, "failed to persist rate limit counters");
                 }
             }
             _ = load.tick() => {
-                rejection_log::flush();
-                let connections = node.connections();
+                rejection_log::log_suppressed_rejections();
+                let connections = node.connection_count();
                 if let Some(cluster) = node.relay.cluster() {
-                    cluster.set_load(connections);
+                    cluster.set_client_count(connections);
                 }
-                if connections > 0 && allowance_saved_at.is_none_or(|at| at.elapsed() >= RECONNECT_ALLOWANCE_SAVE_INTERVAL) {
+                if connections > 0 && allowance_saved_at.is_none_or(|at| at.elapsed() >= RECONNECT_GRACE_SAVE_INTERVAL) {
                     allowance_saved_at = Some(Instant::now());
-                    if let Err(error) = ReconnectAllowance::persist_deadline(&store, node.recovery.window()).await {
+                    if let Err(error) = ReconnectLimitExemptions::persist_reconnect_deadline(&store, node.recovery_service.recovery_window()).await {
                         tracing::warn!(%error, "failed to persist the reconnect allowance; after a restart, this \
                              node's clients may be rate limited");
                     }
                 }
             }
             _ = sweep.tick() => {
-                node.recovery.reconnect_allowance().sweep();
-                if let Err(error) = remove_expired(&store, &stop).await {
+                node.recovery_service.reconnect_limit_exemptions().remove_expired();
+                if let Err(error) = remove_expired_rows(&store, &stop).await {
                     tracing::warn!(%error, "failed to remove expired rows");
                 }
             }
@@ -136,9 +136,13 @@ pub(super) async fn run_housekeeping(
 }
 
 /// Removes expired rows in small batches, so that other storage calls can run in between.
-async fn remove_expired(store: &Store, stop: &CancellationToken) -> Result<(), StoreError> {
+async fn remove_expired_rows(store: &Store, stop: &CancellationToken) -> Result<(), StoreError> {
     let started = Instant::now();
-    while store.sweep(now_ms(), SWEEP_BATCH_ROWS).await?.has_more {
+    while store
+        .sweep_expired_rows(now_ms(), MAX_ROWS_PER_SWEEP_BATCH)
+        .await?
+        .has_more_expired_rows
+    {
         if stop.is_cancelled() || started.elapsed() >= MAX_SWEEP_DURATION {
             break;
         }
@@ -146,26 +150,30 @@ async fn remove_expired(store: &Store, stop: &CancellationToken) -> Result<(), S
     Ok(())
 }
 
-/// Periodically retries updates of recovery records that did not reach their owners. Runs as its
-/// own task, since a retry can take seconds.
-pub(super) async fn retry_record_updates(node: Arc<Node>) {
+/// Periodically retries updates of connection recovery records that did not reach the nodes that
+/// own them. Runs as its own task, since a retry can take seconds.
+pub(super) async fn retry_recovery_record_updates(node: Arc<Node>) {
     loop {
-        tokio::time::sleep(SWEEP_INTERVAL).await;
-        node.recovery.retry_releases().await;
+        tokio::time::sleep(EXPIRY_SWEEP_INTERVAL).await;
+        node.recovery_service.retry_record_releases().await;
     }
 }
 
 /// Sends this node's rate limit counts to its peers. Sleeps while no count changes.
-pub(super) async fn sync_limit_counters(limits: Limits, cluster: Cluster, stop: CancellationToken) {
-    limits.enable_sync();
-    let mut resend = aligned_timer::aligned_interval(COUNTER_RESEND_INTERVAL);
+pub(super) async fn sync_rate_limit_counters(
+    limits: RateLimiter,
+    cluster: Cluster,
+    stop: CancellationToken,
+) {
+    limits.enable_peer_sync();
+    let mut resend = aligned_timer::aligned_interval(RATE_COUNTER_RESEND_INTERVAL);
     loop {
-        for (key, parts) in limits.take_unsynced(now_ms()) {
-            cluster.set_count(key.into(), parts);
+        for (key, parts) in limits.take_unsynced_counts(now_ms()) {
+            cluster.set_local_counter_share(key.into(), parts);
         }
         let next = tokio::time::Instant::now() + SYNC_INTERVAL;
         let due = async {
-            limits.wait_for_unsynced().await;
+            limits.wait_for_changes_to_sync().await;
             tokio::time::sleep_until(next).await;
         };
         // If `due` is cancelled, unsent counts still go out at the top of the loop.

@@ -12,11 +12,11 @@ use super::{
 use crate::{
     event::{EmitRequest, Event},
     handler::{Effect, EffectSender},
-    hub::{LocalNode, order::EmitOrder},
+    hub::{LocalNode, order::EmitOrderTracker},
 };
 
 /// Maximum time to wait for a client's room joins to take effect.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+const ROOM_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs hook actions on the local node.
 #[derive(Clone)]
@@ -31,23 +31,27 @@ impl ActionRunner {
         sender: Option<&EffectSender>,
         actions: Vec<HookAction>,
     ) {
-        let mut order = EmitOrder::default();
+        let mut order = EmitOrderTracker::default();
         for (nth, action) in actions.into_iter().enumerate() {
             match (action, sender) {
                 (HookAction::Emit(emit), _) => {
                     let id = format!("{}:{nth}", payload.id);
                     let emitted = self.emit(&mut order, &payload.namespace, *emit, id).await;
                     let error = emitted.err();
-                    hook.metrics.record_emit(hook.name(), error);
+                    hook.metrics.record_emit_action_result(hook.name(), error);
                 }
-                (HookAction::Join(rooms), Some(sender)) => join(sender, rooms).await,
-                (HookAction::Leave(rooms), Some(sender)) => {
+                (HookAction::JoinRooms(rooms), Some(sender)) => {
+                    join_rooms_and_wait(sender, rooms).await
+                }
+                (HookAction::LeaveRooms(rooms), Some(sender)) => {
                     let rooms = rooms.into_iter();
-                    let leave = rooms.map(|room| Effect::Leave(room.into()));
+                    let leave = rooms.map(|room| Effect::LeaveRoom(room.into()));
                     sender.send(leave.collect()).await;
                 }
-                (HookAction::Disconnect(close), Some(sender)) => {
-                    sender.send(vec![Effect::Disconnect { close }]).await;
+                (HookAction::Disconnect(close_connection), Some(sender)) => {
+                    sender
+                        .send(vec![Effect::Disconnect { close_connection }])
+                        .await;
                 }
                 // The client has disconnected.
                 (_, None) => {}
@@ -57,12 +61,12 @@ impl ActionRunner {
 
     async fn emit(
         &self,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         namespace: &str,
         emit: EmitAction,
         id: String,
     ) -> Result<(), String> {
-        if emit.rooms.is_empty() != emit.broadcast {
+        if emit.rooms.is_empty() != emit.is_broadcast {
             return Err(
                 "an emit must target either rooms and users, or everyone with broadcast".into(),
             );
@@ -70,19 +74,19 @@ impl ActionRunner {
         let request = EmitRequest {
             namespace: emit.namespace.unwrap_or_else(|| namespace.to_owned()),
             rooms: emit.rooms,
-            except: emit.except,
+            excluded_rooms: emit.excluded_rooms,
             event: Event {
-                name: emit.event,
+                name: emit.event_name,
                 args: emit.args,
                 attachments: Vec::new(),
             },
             volatile: emit.volatile,
-            id: Some(id),
-            local: false,
+            idempotency_key: Some(id),
+            local_only: false,
         };
         let pending = self.0.hub.publish_ordered(&self.0, order, request).await;
         let sent = match pending {
-            Ok(pending) => pending.committed().await,
+            Ok(pending) => pending.wait_for_commit().await,
             Err(error) => Err(error),
         };
         sent.map(drop).map_err(|error| error.to_string())
@@ -90,17 +94,17 @@ impl ActionRunner {
 }
 
 /// Joins `rooms`, and waits until the client receives their events.
-async fn join(sender: &EffectSender, rooms: Vec<String>) {
+async fn join_rooms_and_wait(sender: &EffectSender, rooms: Vec<String>) {
     let (done_tx, done_rx) = oneshot::channel();
     let rooms = rooms.into_iter();
-    let mut effects: Vec<_> = rooms.map(|room| Effect::Join(room.into())).collect();
-    effects.push(Effect::Snapshot {
-        rooms: Vec::new(),
-        work: Box::pin(async move {
+    let mut effects: Vec<_> = rooms.map(|room| Effect::JoinRoom(room.into())).collect();
+    effects.push(Effect::ReadAndSendSnapshot {
+        buffered_rooms: Vec::new(),
+        read_snapshot: Box::pin(async move {
             let _ = done_tx.send(());
             Vec::new()
         }),
     });
     sender.send(effects).await;
-    let _ = timeout(JOIN_TIMEOUT, done_rx).await;
+    let _ = timeout(ROOM_JOIN_TIMEOUT, done_rx).await;
 }

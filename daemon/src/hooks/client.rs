@@ -11,13 +11,13 @@ use hyper::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    response::{self, ResponseError, ResponsesById},
+    response::{self, ResponseParseError, ResponsesById},
     wire,
 };
 use crate::{
     clock::now_ms,
     config::{self, Secret},
-    http_client::{HttpError, PoolConfig, PooledClient, error_chain, read_body},
+    http_client::{HttpError, PoolConfig, PooledClient, format_error_chain, read_body},
     tls,
 };
 
@@ -46,14 +46,14 @@ pub(crate) enum HookError {
     },
     #[error("the hook returned {0}; redirects are not followed")]
     Redirect(StatusCode),
-    #[error("the hook returned {0}{hint}", hint = hint(.0))]
-    Status(StatusCode),
+    #[error("the hook returned {0}{hint}", hint = misconfiguration_hint(.0))]
+    HttpErrorStatus(StatusCode),
     #[error("invalid response (see docs/hooks.md): {0}")]
-    InvalidResponse(ResponseError),
+    InvalidResponse(ResponseParseError),
 }
 
 /// Returns a hint at the likely misconfiguration behind an HTTP status.
-fn hint(status: &StatusCode) -> &'static str {
+fn misconfiguration_hint(status: &StatusCode) -> &'static str {
     match status.as_u16() {
         401 | 403 => ": is the secret the same on both sides?",
         404 | 405 => ": is the URL's path correct?",
@@ -64,7 +64,7 @@ fn hint(status: &StatusCode) -> &'static str {
 impl HookError {
     /// Returns whether an event in the request may have caused the error.
     pub(super) fn may_be_caused_by_payload(&self) -> bool {
-        matches!(self, Self::Status(_) | Self::InvalidResponse(_)) && !self.is_retryable()
+        matches!(self, Self::HttpErrorStatus(_) | Self::InvalidResponse(_)) && !self.is_retryable()
     }
 
     /// Returns whether the request definitely did not reach the application.
@@ -83,7 +83,7 @@ impl HookError {
     fn is_retryable(&self) -> bool {
         match self {
             Self::Transport { .. } => true,
-            Self::Status(status) => matches!(status.as_u16(), 429 | 502 | 503 | 504),
+            Self::HttpErrorStatus(status) => matches!(status.as_u16(), 429 | 502 | 503 | 504),
             Self::Timeout | Self::QueueFull | Self::Redirect(_) | Self::InvalidResponse(_) => false,
         }
     }
@@ -92,7 +92,7 @@ impl HookError {
 impl From<HttpError> for HookError {
     fn from(error: HttpError) -> Self {
         Self::Transport {
-            reason: error_chain(&error),
+            reason: format_error_chain(&error),
             // Only a failure to connect counts as proof that the application received nothing.
             maybe_delivered: !matches!(error, HttpError::Connect(_)),
         }
@@ -101,29 +101,29 @@ impl From<HttpError> for HookError {
 
 /// HTTP client for one hook URL.
 pub(super) struct HookClient {
-    client: PooledClient,
+    http_client: PooledClient,
     uri: Uri,
-    secret: Secret,
+    signing_secret: Secret,
     timeout: Duration,
 }
 
 impl HookClient {
     pub(super) fn new(hook: &config::Hook) -> Result<Self, String> {
         let client = PooledClient::new(PoolConfig {
-            roots: tls::trusted_roots(hook.ca.as_deref())?,
+            trusted_root_certs: tls::trusted_roots(hook.ca.as_deref())?,
             connect_timeout: hook.timeout,
-            retry_canceled: true,
+            retry_unsent_requests: true,
         });
-        let client = client.map_err(|error| error.to_string())?;
-        let secret = hook.secret.clone().ok_or("no secret is configured")?;
+        let http_client = client.map_err(|error| error.to_string())?;
+        let signing_secret = hook.secret.clone().ok_or("no secret is configured")?;
         Ok(Self {
-            client,
+            http_client,
             uri: hook
                 .url
                 .expose()
                 .parse()
                 .map_err(|_| "the URL is invalid")?,
-            secret,
+            signing_secret,
             timeout: hook.timeout,
         })
     }
@@ -141,16 +141,19 @@ impl HookClient {
         let mut backoff = INITIAL_RETRY_BACKOFF;
         let mut any_delivered = false;
         loop {
-            let mut error =
-                match with_extending_timeout(self.send_once(body), started_at, &request_timeout)
-                    .await
-                {
-                    Ok(response) => {
-                        return response::parse_responses(&response)
-                            .map_err(HookError::InvalidResponse);
-                    }
-                    Err(error) => error,
-                };
+            let mut error = match await_with_extendable_timeout(
+                self.send_once(body),
+                started_at,
+                &request_timeout,
+            )
+            .await
+            {
+                Ok(response) => {
+                    return response::parse_responses(&response)
+                        .map_err(HookError::InvalidResponse);
+                }
+                Err(error) => error,
+            };
             any_delivered |= !error.is_undelivered();
             if let HookError::Transport {
                 maybe_delivered, ..
@@ -167,7 +170,8 @@ impl HookClient {
     }
 
     async fn send_once(&self, body: &Bytes) -> Result<Bytes, HookError> {
-        let signature = wire::signature(self.secret.expose(), now_ms() / 1000, body);
+        let signature =
+            wire::compute_signature_header(self.signing_secret.expose(), now_ms() / 1000, body);
         let request = Request::builder()
             .method(Method::POST)
             .uri(self.uri.clone())
@@ -176,16 +180,16 @@ impl HookClient {
             .header("Tidings-Signature", signature)
             .body(Full::new(body.clone()))
             .map_err(|error| HookError::Transport {
-                reason: error_chain(&error),
+                reason: format_error_chain(&error),
                 maybe_delivered: false,
             })?;
-        let response = self.client.send(request).await?;
+        let response = self.http_client.send(request).await?;
         let status = response.status();
         if status.is_redirection() {
             return Err(HookError::Redirect(status));
         }
         if !status.is_success() {
-            return Err(HookError::Status(status));
+            return Err(HookError::HttpErrorStatus(status));
         }
         Ok(read_body(response, MAX_RESPONSE_BYTES).await?.into_body())
     }
@@ -193,7 +197,7 @@ impl HookClient {
 
 /// Awaits `request` until `request_timeout` has elapsed, re-checking at the deadline whether the
 /// timeout has grown.
-async fn with_extending_timeout(
+async fn await_with_extendable_timeout(
     request: impl Future<Output = Result<Bytes, HookError>>,
     started_at: Instant,
     request_timeout: impl Fn() -> Duration,

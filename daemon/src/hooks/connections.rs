@@ -15,38 +15,39 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use tidings_storage::{ConnectionRecord as Row, RowChange};
+use tidings_storage::{ConnectionRecord as StoredConnection, RowChange};
 use tokio::sync::{Notify, oneshot};
 
 use crate::{clock::now_ms, handler::SocketView, protocol::reason::Reason};
 
 /// Time that a client has to reconnect before its disconnect is reported.
-const RECONNECT_GRACE: Duration = Duration::from_secs(3);
+const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Time that clients have to reconnect after a restart. Longer, since they return over several
 /// seconds.
-const RESTART_RECONNECT_GRACE: Duration = Duration::from_secs(10);
+const POST_RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Delay between attempts to report a disconnect. Usually longer than an attempt takes; a retry has
 /// the same event id.
-const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
+const DISCONNECT_REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Delay before rechecking a disconnect whose user has another connection being admitted.
-const POSTPONE_DELAY: Duration = Duration::from_millis(200);
+const DISCONNECT_RECHECK_DELAY: Duration = Duration::from_millis(200);
 
 /// Maximum number of disconnects waiting to be reported.
 const MAX_PENDING_DISCONNECTS: usize = 100_000;
 
-/// Maximum number of a user's disconnects that a new connection causes to be reported early.
-const MAX_EARLY_DISCONNECTS: usize = 100;
+/// Maximum number of a user's pending disconnects that are reported early when that user connects
+/// again.
+const MAX_EARLY_DISCONNECT_REPORTS: usize = 100;
 
-/// Time for which, and maximum number up to which, reported disconnects are remembered. A restarted
-/// node asks about them within seconds.
-const REPORTED_TTL: Duration = Duration::from_secs(120);
-const MAX_REPORTED: usize = 1000;
+/// Time for which a disconnect is remembered after it was reported to the hook. A restarted node
+/// asks about its former sockets within seconds.
+const REPORTED_DISCONNECT_TTL: Duration = Duration::from_secs(120);
+const MAX_REMEMBERED_DISCONNECTS: usize = 1000;
 
 /// Expiry of a persisted record, longer than any connection lasts.
-const RECORD_TTL_MS: u64 = 400 * 86_400_000;
+const CONNECTION_RECORD_TTL_MS: u64 = 400 * 86_400_000;
 
 /// The user and namespace of a socket. Persisted as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,16 +55,17 @@ pub(super) struct SocketIdentity {
     pub(super) user: Option<Arc<str>>,
     pub(super) namespace: Arc<str>,
     /// Sequence number of the socket's `connect` event.
-    pub(super) seq: u64,
+    #[serde(rename = "seq")]
+    pub(super) connect_event_seq: u64,
 }
 
 /// A namespace and a user id.
-pub(super) type UserKey = (Arc<str>, Arc<str>);
+pub(super) type NamespacedUserId = (Arc<str>, Arc<str>);
 
 /// A disconnect to report to the hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Disconnect {
-    pub(super) socket: Arc<str>,
+pub(super) struct PendingDisconnect {
+    pub(super) socket_id: Arc<str>,
     pub(super) identity: SocketIdentity,
     pub(super) reason: &'static str,
 }
@@ -72,70 +74,71 @@ pub(super) struct Disconnect {
 pub(super) struct ConnectionTracker {
     state: Mutex<TrackerState>,
     /// Notified when there are changes to persist.
-    pub(super) needs_write: Notify,
+    pub(super) pending_writes_notify: Notify,
     /// Notified when a client disconnects or a report completes.
-    pub(super) disconnects_changed: Notify,
+    pub(super) disconnects_changed_notify: Notify,
 }
 
 #[derive(Default)]
 pub(super) struct TrackerState {
-    by_socket: HashMap<Arc<str>, TrackedConnection>,
+    connections_by_socket: HashMap<Arc<str>, TrackedConnection>,
     /// Disconnected sockets, ordered by when their report is due.
-    disconnects_by_due: BTreeSet<(Instant, Arc<str>)>,
-    users: HashMap<UserKey, UserConnections>,
+    disconnects_by_due_time: BTreeSet<(Instant, Arc<str>)>,
+    connections_by_user: HashMap<NamespacedUserId, UserConnections>,
     /// Number of disconnects being reported.
-    reporting: usize,
+    in_flight_disconnect_reports: usize,
     /// Number of disconnects dropped because too many were pending.
-    dropped: u64,
+    dropped_disconnect_count: u64,
     /// Recently reported disconnects, with the sequence numbers of their connects. Another node may
     /// still hold an older record of the same socket.
-    reported: VecDeque<(Instant, Arc<str>, u64)>,
-    pending_writes: Vec<RowChange>,
-    write_waiters: Vec<oneshot::Sender<()>>,
+    recently_reported_disconnects: VecDeque<(Instant, Arc<str>, u64)>,
+    pending_store_writes: Vec<RowChange>,
+    store_write_waiters: Vec<oneshot::Sender<()>>,
 }
 
 /// A client's connection, tracked from its admission until its disconnect has been reported.
 pub(super) struct TrackedConnection {
     pub(super) identity: SocketIdentity,
     /// Id of the Engine.IO connection. `None` if the record was restored after a restart.
-    pub(super) connection: Option<Arc<str>>,
-    /// Whether the application already knows this socket from an earlier connection.
+    pub(super) engine_connection_id: Option<Arc<str>>,
+    /// Whether the application already knows this socket from an earlier connection that it
+    /// recovered.
     pub(super) is_known_to_app: bool,
-    pub(super) phase: Phase,
+    pub(super) phase: ConnectionPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     /// The hook has not yet decided whether the client may connect.
-    Admitting,
+    AwaitingAdmission,
     Connected,
     Disconnected {
         /// Time at which the disconnect is to be reported.
-        due_at: Instant,
+        report_due_at: Instant,
         reason: &'static str,
         /// Whether the socket cannot be recovered.
-        is_final: bool,
+        is_unrecoverable: bool,
         /// Whether a report is in flight.
-        is_reporting: bool,
+        is_report_in_flight: bool,
     },
 }
 
 /// One user's connections, grouped by phase.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct UserConnections {
-    admitting: usize,
-    connected: usize,
-    disconnected: BTreeSet<Arc<str>>,
-    reporting: usize,
+    awaiting_admission_count: usize,
+    connected_count: usize,
+    disconnected_socket_ids: BTreeSet<Arc<str>>,
+    in_flight_disconnect_reports: usize,
 }
 
 /// A connection record decoded from the store.
 pub(super) struct PersistedConnection<'a> {
     /// URL of the hook that the record belongs to.
-    pub(super) url: &'a str,
-    pub(super) socket: &'a str,
+    pub(super) hook_url: &'a str,
+    pub(super) socket_id: &'a str,
     pub(super) identity: SocketIdentity,
-    row: &'a Row,
+    row: &'a StoredConnection,
 }
 
 /// Changes to persist, and the senders to notify once they are written.
@@ -143,7 +146,7 @@ pub(super) type PendingWrites = (Vec<RowChange>, Vec<oneshot::Sender<()>>);
 
 impl SocketIdentity {
     /// Returns the namespace and user, or `None` for an anonymous socket.
-    pub(super) fn user_key(&self) -> Option<UserKey> {
+    pub(super) fn namespaced_user_id(&self) -> Option<NamespacedUserId> {
         Some((self.namespace.clone(), self.user.clone()?))
     }
 }
@@ -153,131 +156,154 @@ impl ConnectionTracker {
     pub(super) fn on_disconnect(&self, view: &SocketView<'_>, reason: Reason) {
         if self
             .state()
-            .mark_disconnected(view.id, view.connection, reason)
+            .mark_disconnected(view.id, view.connection_id, reason)
         {
-            self.disconnects_changed.notify_one();
+            self.disconnects_changed_notify.notify_one();
         }
     }
 
     /// Marks a client as connected after the application admitted it.
     pub(super) fn on_admitted(&self, socket: &str, seq: u64) {
-        self.state().update(socket, |tracked| {
-            if tracked.identity.seq == seq && tracked.phase == Phase::Admitting {
-                tracked.phase = Phase::Connected;
+        self.state().update_connection(socket, |tracked| {
+            if tracked.identity.connect_event_seq == seq
+                && tracked.phase == ConnectionPhase::AwaitingAdmission
+            {
+                tracked.phase = ConnectionPhase::Connected;
             }
         });
         // A disconnect of the same user may have been waiting for this.
-        self.disconnects_changed.notify_one();
+        self.disconnects_changed_notify.notify_one();
     }
 
     /// Stops tracking a client that the application rejected or never heard of, so that no
     /// disconnect is reported. Does nothing if the application knows the socket from an earlier
     /// connection.
-    pub(super) fn forget(&self, url: &str, socket: &Arc<str>, seq: u64) {
+    pub(super) fn untrack_unadmitted_socket(&self, url: &str, socket: &Arc<str>, seq: u64) {
         let mut state = self.state();
-        let tracked = state.by_socket.get(socket);
-        if tracked.is_some_and(|tracked| tracked.identity.seq == seq && !tracked.is_known_to_app) {
-            state.remove(socket);
-            state.pending_writes.push((row_key(url, socket), None));
+        let tracked = state.connections_by_socket.get(socket);
+        if tracked.is_some_and(|tracked| {
+            tracked.identity.connect_event_seq == seq && !tracked.is_known_to_app
+        }) {
+            state.remove_connection(socket);
+            state
+                .pending_store_writes
+                .push((connection_record_key(url, socket), None));
             drop(state);
-            self.needs_write.notify_one();
+            self.pending_writes_notify.notify_one();
         }
     }
 
     /// Restores records from the previous run as disconnected clients. Returns the changes that
     /// re-key records of other URLs under `url`.
-    pub(super) fn restore<'a>(
+    pub(super) fn restore_persisted_connections<'a>(
         &self,
         url: &str,
         persisted: impl Iterator<Item = PersistedConnection<'a>>,
     ) -> Vec<RowChange> {
-        let due_at = Instant::now() + RESTART_RECONNECT_GRACE;
+        let report_due_at = Instant::now() + POST_RESTART_GRACE_PERIOD;
         let mut state = self.state();
         let mut changes = Vec::new();
         for persisted in persisted {
-            let socket: Arc<str> = persisted.socket.into();
-            if state.by_socket.contains_key(&socket) {
+            let socket: Arc<str> = persisted.socket_id.into();
+            if state.connections_by_socket.contains_key(&socket) {
                 continue;
             }
-            if persisted.url != url {
+            if persisted.hook_url != url {
                 let (_, value, expires_ms) = persisted.row;
-                changes.push((row_key(url, &socket), Some((value.clone(), *expires_ms))));
+                changes.push((
+                    connection_record_key(url, &socket),
+                    Some((value.clone(), *expires_ms)),
+                ));
             }
             let tracked = TrackedConnection {
                 identity: persisted.identity,
-                connection: None,
+                engine_connection_id: None,
                 is_known_to_app: true,
-                phase: Phase::Disconnected {
-                    due_at,
+                phase: ConnectionPhase::Disconnected {
+                    report_due_at,
                     reason: Reason::TransportClose.name(),
-                    is_final: false,
-                    is_reporting: false,
+                    is_unrecoverable: false,
+                    is_report_in_flight: false,
                 },
             };
-            state.insert(&socket, tracked);
+            state.insert_connection(&socket, tracked);
         }
         changes
     }
 
     /// Takes the changes that are waiting to be persisted.
-    pub(super) fn take_writes(&self) -> PendingWrites {
+    pub(super) fn take_pending_writes(&self) -> PendingWrites {
         let mut state = self.state();
         let state = &mut *state;
         (
-            std::mem::take(&mut state.pending_writes),
-            std::mem::take(&mut state.write_waiters),
+            std::mem::take(&mut state.pending_store_writes),
+            std::mem::take(&mut state.store_write_waiters),
         )
     }
 
     /// Removes a connection whose disconnect the application has received, or which moved to
     /// another node.
-    pub(super) fn confirm_report(&self, url: &str, disconnect: &Disconnect) {
+    pub(super) fn confirm_disconnect_reported(&self, url: &str, disconnect: &PendingDisconnect) {
         let mut state = self.state();
         // The client may have reconnected meanwhile.
         if state.is_still_disconnected(disconnect) {
-            state.remove(&disconnect.socket);
+            state.remove_connection(&disconnect.socket_id);
             let now = Instant::now();
-            while state.reported.len() >= MAX_REPORTED
+            while state.recently_reported_disconnects.len() >= MAX_REMEMBERED_DISCONNECTS
                 || state
-                    .reported
+                    .recently_reported_disconnects
                     .front()
-                    .is_some_and(|(at, ..)| now > *at + REPORTED_TTL)
+                    .is_some_and(|(at, ..)| now > *at + REPORTED_DISCONNECT_TTL)
             {
-                state.reported.pop_front();
+                state.recently_reported_disconnects.pop_front();
             }
-            let confirmed = (now, disconnect.socket.clone(), disconnect.identity.seq);
-            state.reported.push_back(confirmed);
+            let confirmed = (
+                now,
+                disconnect.socket_id.clone(),
+                disconnect.identity.connect_event_seq,
+            );
+            state.recently_reported_disconnects.push_back(confirmed);
             state
-                .pending_writes
-                .push((row_key(url, &disconnect.socket), None));
+                .pending_store_writes
+                .push((connection_record_key(url, &disconnect.socket_id), None));
             drop(state);
-            self.needs_write.notify_one();
+            self.pending_writes_notify.notify_one();
         }
-        self.disconnects_changed.notify_one();
+        self.disconnects_changed_notify.notify_one();
     }
 
-    /// Marks a report as failed, so that it is retried when next due.
-    pub(super) fn on_report_failed(&self, disconnect: &Disconnect) {
+    /// Records that reporting `disconnect` to the hook failed, so that it is retried when next due.
+    pub(super) fn on_disconnect_report_failed(&self, disconnect: &PendingDisconnect) {
         let mut state = self.state();
         if state.is_still_disconnected(disconnect) {
-            state.update(&disconnect.socket, |tracked| {
-                if let Phase::Disconnected { is_reporting, .. } = &mut tracked.phase {
-                    *is_reporting = false;
+            state.update_connection(&disconnect.socket_id, |tracked| {
+                if let ConnectionPhase::Disconnected {
+                    is_report_in_flight,
+                    ..
+                } = &mut tracked.phase
+                {
+                    *is_report_in_flight = false;
                 }
             });
         }
         drop(state);
-        self.disconnects_changed.notify_one();
+        self.disconnects_changed_notify.notify_one();
     }
 
     /// Returns those of `sockets` that have, or recently had, a newer connection on this node.
-    pub(super) fn superseded<'a>(&self, sockets: &'a [(String, u64)]) -> Vec<&'a String> {
+    pub(super) fn filter_reconnected_sockets<'a>(
+        &self,
+        sockets: &'a [(String, u64)],
+    ) -> Vec<&'a String> {
         let state = self.state();
         let is_superseded = |(socket, seq): &&(String, u64)| {
-            let tracked = state.by_socket.get(socket.as_str());
-            let confirmed = state.reported.iter().find(|(_, it, _)| **it == **socket);
+            let tracked = state.connections_by_socket.get(socket.as_str());
+            let confirmed = state
+                .recently_reported_disconnects
+                .iter()
+                .find(|(_, it, _)| **it == **socket);
             let last = tracked
-                .map(|tracked| tracked.identity.seq)
+                .map(|tracked| tracked.identity.connect_event_seq)
                 .max(confirmed.map(|(_, _, seq)| *seq));
             last.is_some_and(|last| last > *seq)
         };
@@ -286,18 +312,22 @@ impl ConnectionTracker {
     }
 
     /// Returns those of `users` that are connected to this node or being admitted.
-    pub(super) fn connected_users<'a>(&self, users: &'a [UserKey]) -> Vec<&'a UserKey> {
+    pub(super) fn filter_connected_users<'a>(
+        &self,
+        users: &'a [NamespacedUserId],
+    ) -> Vec<&'a NamespacedUserId> {
         let state = self.state();
-        let is_connected = |user_key: &&UserKey| {
-            let counts = state.users.get(*user_key);
-            counts.is_some_and(|counts| counts.connected + counts.admitting > 0)
+        let is_connected = |user_key: &&NamespacedUserId| {
+            let counts = state.connections_by_user.get(*user_key);
+            counts
+                .is_some_and(|counts| counts.connected_count + counts.awaiting_admission_count > 0)
         };
         users.iter().filter(is_connected).collect()
     }
 
     /// Returns the number of disconnects dropped since the last call.
-    pub(super) fn take_dropped(&self) -> u64 {
-        std::mem::take(&mut self.state().dropped)
+    pub(super) fn take_dropped_disconnect_count(&self) -> u64 {
+        std::mem::take(&mut self.state().dropped_disconnect_count)
     }
 
     /// Locks the tracker. Hold the guard while queueing connect and disconnect events, to keep them
@@ -317,10 +347,11 @@ impl TrackerState {
     ) -> oneshot::Receiver<()> {
         let (written_tx, written_rx) = oneshot::channel();
         let value = serde_json::to_vec(&tracked.identity).unwrap_or_default();
-        let row = Some((value, now_ms() + RECORD_TTL_MS));
-        self.pending_writes.push((row_key(url, socket), row));
-        self.write_waiters.push(written_tx);
-        self.insert(socket, tracked);
+        let row = Some((value, now_ms() + CONNECTION_RECORD_TTL_MS));
+        self.pending_store_writes
+            .push((connection_record_key(url, socket), row));
+        self.store_write_waiters.push(written_tx);
+        self.insert_connection(socket, tracked);
         written_rx
     }
 
@@ -330,23 +361,29 @@ impl TrackerState {
     /// Recoverable ones are included only if `include_recoverable` is set, since another node may
     /// have taken them over. Each is returned with whether the user has other connections on this
     /// node.
-    pub(super) fn take_disconnects_before_connect(
+    pub(super) fn take_pending_user_disconnects(
         &mut self,
         identity: &SocketIdentity,
         include_recoverable: bool,
-    ) -> Vec<(Disconnect, bool)> {
+    ) -> Vec<(PendingDisconnect, bool)> {
         let counts = identity
-            .user_key()
-            .and_then(|user_key| self.users.get(&user_key));
-        let disconnected = counts.filter(|counts| counts.admitting == 0);
+            .namespaced_user_id()
+            .and_then(|user_key| self.connections_by_user.get(&user_key));
+        let disconnected = counts.filter(|counts| counts.awaiting_admission_count == 0);
         let disconnected = disconnected
             .into_iter()
-            .flat_map(|counts| &counts.disconnected);
-        let disconnected: Vec<_> = disconnected.take(MAX_EARLY_DISCONNECTS).cloned().collect();
+            .flat_map(|counts| &counts.disconnected_socket_ids);
+        let disconnected: Vec<_> = disconnected
+            .take(MAX_EARLY_DISCONNECT_REPORTS)
+            .cloned()
+            .collect();
         let disconnects = disconnected.into_iter().filter_map(|socket| {
-            let (disconnect, is_final) = self.by_socket.get(&socket)?.disconnect(&socket)?;
-            let others =
-                (is_final || include_recoverable).then(|| self.begin_report(&disconnect))??;
+            let (disconnect, is_final) = self
+                .connections_by_socket
+                .get(&socket)?
+                .pending_disconnect(&socket)?;
+            let others = (is_final || include_recoverable)
+                .then(|| self.begin_disconnect_report(&disconnect))??;
             Some((disconnect, others))
         });
         disconnects.collect()
@@ -357,22 +394,30 @@ impl TrackerState {
     ///
     /// Returns `None` if the client is back, a report is already in flight, or the user has a
     /// connection being admitted.
-    pub(super) fn begin_report(&mut self, disconnect: &Disconnect) -> Option<bool> {
+    pub(super) fn begin_disconnect_report(
+        &mut self,
+        disconnect: &PendingDisconnect,
+    ) -> Option<bool> {
         let counts = disconnect
             .identity
-            .user_key()
-            .and_then(|user_key| self.users.get(&user_key));
-        let (admitting, connected) =
-            counts.map_or((0, 0), |counts| (counts.admitting, counts.connected));
+            .namespaced_user_id()
+            .and_then(|user_key| self.connections_by_user.get(&user_key));
+        let (admitting, connected) = counts.map_or((0, 0), |counts| {
+            (counts.awaiting_admission_count, counts.connected_count)
+        });
         let mut started = false;
         if self.is_still_disconnected(disconnect) {
             if admitting > 0 {
-                self.postpone(disconnect);
+                self.postpone_disconnect_report(disconnect);
                 return None;
             }
-            self.update(&disconnect.socket, |tracked| {
-                if let Phase::Disconnected { is_reporting, .. } = &mut tracked.phase {
-                    started = !std::mem::replace(is_reporting, true);
+            self.update_connection(&disconnect.socket_id, |tracked| {
+                if let ConnectionPhase::Disconnected {
+                    is_report_in_flight,
+                    ..
+                } = &mut tracked.phase
+                {
+                    started = !std::mem::replace(is_report_in_flight, true);
                 }
             });
         }
@@ -380,19 +425,19 @@ impl TrackerState {
     }
 
     /// Returns whether a disconnect of this user is being reported.
-    pub(super) fn is_reporting(&self, identity: &SocketIdentity) -> bool {
+    pub(super) fn is_reporting_user_disconnect(&self, identity: &SocketIdentity) -> bool {
         let counts = identity
-            .user_key()
-            .and_then(|user_key| self.users.get(&user_key));
-        counts.is_some_and(|counts| counts.reporting > 0)
+            .namespaced_user_id()
+            .and_then(|user_key| self.connections_by_user.get(&user_key));
+        counts.is_some_and(|counts| counts.in_flight_disconnect_reports > 0)
     }
 
-    /// Delays the report of a disconnect by `POSTPONE_DELAY`.
-    pub(super) fn postpone(&mut self, disconnect: &Disconnect) {
+    /// Delays reporting a disconnect to the hook by `DISCONNECT_RECHECK_DELAY`.
+    pub(super) fn postpone_disconnect_report(&mut self, disconnect: &PendingDisconnect) {
         if self.is_still_disconnected(disconnect) {
-            self.update(&disconnect.socket, |tracked| {
-                if let Phase::Disconnected { due_at, .. } = &mut tracked.phase {
-                    *due_at = Instant::now() + POSTPONE_DELAY;
+            self.update_connection(&disconnect.socket_id, |tracked| {
+                if let ConnectionPhase::Disconnected { report_due_at, .. } = &mut tracked.phase {
+                    *report_due_at = Instant::now() + DISCONNECT_RECHECK_DELAY;
                 }
             });
         }
@@ -400,41 +445,45 @@ impl TrackerState {
 
     /// Returns when the next disconnect is due, or `None` if there is none or `max` reports are in
     /// flight.
-    pub(super) fn next_due(&self, max: usize) -> Option<Instant> {
+    pub(super) fn next_disconnect_report_at(&self, max: usize) -> Option<Instant> {
         let next_due = self
-            .disconnects_by_due
+            .disconnects_by_due_time
             .first()
-            .filter(|_| self.reporting < max);
+            .filter(|_| self.in_flight_disconnect_reports < max);
         next_due.map(|(at, _)| *at)
     }
 
     /// Returns the disconnects that are due, keeping the number in flight within `max`. Each is
     /// rescheduled in case its report fails.
-    pub(super) fn due(&mut self, now: Instant, max: usize) -> Vec<Disconnect> {
-        let max = max.saturating_sub(self.reporting);
+    pub(super) fn take_due_disconnects(
+        &mut self,
+        now: Instant,
+        max: usize,
+    ) -> Vec<PendingDisconnect> {
+        let max = max.saturating_sub(self.in_flight_disconnect_reports);
         let mut disconnects = Vec::new();
         while disconnects.len() < max
             && self
-                .disconnects_by_due
+                .disconnects_by_due_time
                 .first()
                 .is_some_and(|(at, _)| *at <= now)
-            && let Some((_, socket)) = self.disconnects_by_due.pop_first()
+            && let Some((_, socket)) = self.disconnects_by_due_time.pop_first()
         {
             let disconnect = self
-                .by_socket
+                .connections_by_socket
                 .get(&socket)
-                .and_then(|tracked| tracked.disconnect(&socket));
-            self.update(&socket, |tracked| {
-                if let Phase::Disconnected {
-                    due_at,
-                    is_reporting,
+                .and_then(|tracked| tracked.pending_disconnect(&socket));
+            self.update_connection(&socket, |tracked| {
+                if let ConnectionPhase::Disconnected {
+                    report_due_at,
+                    is_report_in_flight,
                     ..
                 } = &mut tracked.phase
                 {
-                    *due_at = now + REPORT_RETRY_DELAY;
+                    *report_due_at = now + DISCONNECT_REPORT_RETRY_DELAY;
                     disconnects.extend(
                         disconnect
-                            .filter(|_| !*is_reporting)
+                            .filter(|_| !*is_report_in_flight)
                             .map(|(disconnect, _)| disconnect),
                     );
                 }
@@ -451,92 +500,101 @@ impl TrackerState {
         reason: Reason,
     ) -> bool {
         // The socket may already be back on another connection.
-        let tracked = self.by_socket.get(socket);
-        let is_this = |tracked: &TrackedConnection| tracked.connection.as_ref() == Some(connection);
+        let tracked = self.connections_by_socket.get(socket);
+        let is_this =
+            |tracked: &TrackedConnection| tracked.engine_connection_id.as_ref() == Some(connection);
         if !tracked.is_some_and(is_this) {
             return false;
         }
-        if self.disconnects_by_due.len() >= MAX_PENDING_DISCONNECTS {
-            self.dropped += 1;
-            self.remove(socket);
+        if self.disconnects_by_due_time.len() >= MAX_PENDING_DISCONNECTS {
+            self.dropped_disconnect_count += 1;
+            self.remove_connection(socket);
             return false;
         }
-        self.update(socket, |tracked| {
-            tracked.phase = Phase::Disconnected {
-                due_at: Instant::now() + RECONNECT_GRACE,
+        self.update_connection(socket, |tracked| {
+            tracked.phase = ConnectionPhase::Disconnected {
+                report_due_at: Instant::now() + RECONNECT_GRACE_PERIOD,
                 reason: reason.name(),
-                is_final: !reason.is_recoverable(),
-                is_reporting: false,
+                is_unrecoverable: !reason.is_recoverable(),
+                is_report_in_flight: false,
             };
         });
         true
     }
 
     /// Returns whether the socket has not reconnected since `disconnect`.
-    fn is_still_disconnected(&self, disconnect: &Disconnect) -> bool {
-        let tracked = self.by_socket.get(&disconnect.socket);
+    fn is_still_disconnected(&self, disconnect: &PendingDisconnect) -> bool {
+        let tracked = self.connections_by_socket.get(&disconnect.socket_id);
         tracked.is_some_and(|tracked| {
             tracked.identity == disconnect.identity
-                && matches!(tracked.phase, Phase::Disconnected { .. })
+                && matches!(tracked.phase, ConnectionPhase::Disconnected { .. })
         })
     }
 
-    fn update(&mut self, socket: &str, update: impl FnOnce(&mut TrackedConnection)) {
-        if let Some((socket, mut tracked)) = self.remove(socket) {
+    fn update_connection(&mut self, socket: &str, update: impl FnOnce(&mut TrackedConnection)) {
+        if let Some((socket, mut tracked)) = self.remove_connection(socket) {
             update(&mut tracked);
-            self.insert(&socket, tracked);
+            self.insert_connection(&socket, tracked);
         }
     }
 
-    fn insert(&mut self, socket: &Arc<str>, tracked: TrackedConnection) {
-        self.remove(socket);
-        if let Phase::Disconnected {
-            due_at,
-            is_reporting,
+    fn insert_connection(&mut self, socket: &Arc<str>, tracked: TrackedConnection) {
+        self.remove_connection(socket);
+        if let ConnectionPhase::Disconnected {
+            report_due_at,
+            is_report_in_flight,
             ..
         } = tracked.phase
         {
-            self.disconnects_by_due.insert((due_at, socket.clone()));
-            self.reporting += usize::from(is_reporting);
+            self.disconnects_by_due_time
+                .insert((report_due_at, socket.clone()));
+            self.in_flight_disconnect_reports += usize::from(is_report_in_flight);
         }
-        if let Some(user_key) = tracked.identity.user_key() {
-            let counts = self.users.entry(user_key).or_default();
+        if let Some(user_key) = tracked.identity.namespaced_user_id() {
+            let counts = self.connections_by_user.entry(user_key).or_default();
             match tracked.phase {
-                Phase::Admitting => counts.admitting += 1,
-                Phase::Connected => counts.connected += 1,
-                Phase::Disconnected { is_reporting, .. } => {
-                    counts.disconnected.insert(socket.clone());
-                    counts.reporting += usize::from(is_reporting);
+                ConnectionPhase::AwaitingAdmission => counts.awaiting_admission_count += 1,
+                ConnectionPhase::Connected => counts.connected_count += 1,
+                ConnectionPhase::Disconnected {
+                    is_report_in_flight,
+                    ..
+                } => {
+                    counts.disconnected_socket_ids.insert(socket.clone());
+                    counts.in_flight_disconnect_reports += usize::from(is_report_in_flight);
                 }
             }
         }
-        self.by_socket.insert(socket.clone(), tracked);
+        self.connections_by_socket.insert(socket.clone(), tracked);
     }
 
-    fn remove(&mut self, socket: &str) -> Option<(Arc<str>, TrackedConnection)> {
-        let (socket, tracked) = self.by_socket.remove_entry(socket)?;
-        if let Phase::Disconnected {
-            due_at,
-            is_reporting,
+    fn remove_connection(&mut self, socket: &str) -> Option<(Arc<str>, TrackedConnection)> {
+        let (socket, tracked) = self.connections_by_socket.remove_entry(socket)?;
+        if let ConnectionPhase::Disconnected {
+            report_due_at,
+            is_report_in_flight,
             ..
         } = tracked.phase
         {
-            self.disconnects_by_due.remove(&(due_at, socket.clone()));
-            self.reporting -= usize::from(is_reporting);
+            self.disconnects_by_due_time
+                .remove(&(report_due_at, socket.clone()));
+            self.in_flight_disconnect_reports -= usize::from(is_report_in_flight);
         }
-        if let Some(user_key) = tracked.identity.user_key()
-            && let Some(counts) = self.users.get_mut(&user_key)
+        if let Some(user_key) = tracked.identity.namespaced_user_id()
+            && let Some(counts) = self.connections_by_user.get_mut(&user_key)
         {
             match tracked.phase {
-                Phase::Admitting => counts.admitting -= 1,
-                Phase::Connected => counts.connected -= 1,
-                Phase::Disconnected { is_reporting, .. } => {
-                    counts.disconnected.remove(&socket);
-                    counts.reporting -= usize::from(is_reporting);
+                ConnectionPhase::AwaitingAdmission => counts.awaiting_admission_count -= 1,
+                ConnectionPhase::Connected => counts.connected_count -= 1,
+                ConnectionPhase::Disconnected {
+                    is_report_in_flight,
+                    ..
+                } => {
+                    counts.disconnected_socket_ids.remove(&socket);
+                    counts.in_flight_disconnect_reports -= usize::from(is_report_in_flight);
                 }
             }
             if *counts == UserConnections::default() {
-                self.users.remove(&user_key);
+                self.connections_by_user.remove(&user_key);
             }
         }
         Some((socket, tracked))
@@ -546,35 +604,37 @@ impl TrackerState {
 impl TrackedConnection {
     /// Returns the connection's disconnect and whether it is final, or `None` if it is still
     /// connected.
-    fn disconnect(&self, socket: &Arc<str>) -> Option<(Disconnect, bool)> {
-        let Phase::Disconnected {
-            reason, is_final, ..
+    fn pending_disconnect(&self, socket: &Arc<str>) -> Option<(PendingDisconnect, bool)> {
+        let ConnectionPhase::Disconnected {
+            reason,
+            is_unrecoverable,
+            ..
         } = self.phase
         else {
             return None;
         };
-        let disconnect = Disconnect {
-            socket: socket.clone(),
+        let disconnect = PendingDisconnect {
+            socket_id: socket.clone(),
             identity: self.identity.clone(),
             reason,
         };
-        Some((disconnect, is_final))
+        Some((disconnect, is_unrecoverable))
     }
 }
 
 /// Returns the store key of a connection record.
-fn row_key(url: &str, socket: &str) -> Vec<u8> {
+fn connection_record_key(url: &str, socket: &str) -> Vec<u8> {
     format!("{url}\n{socket}").into_bytes()
 }
 
 /// Decodes a connection record from a row of the store.
-pub(super) fn decode_row(row: &Row) -> Option<PersistedConnection<'_>> {
+pub(super) fn decode_connection_record(row: &StoredConnection) -> Option<PersistedConnection<'_>> {
     let (key, value, _) = row;
-    let (url, socket) = std::str::from_utf8(key).ok()?.rsplit_once('\n')?;
+    let (hook_url, socket_id) = std::str::from_utf8(key).ok()?.rsplit_once('\n')?;
     let identity = serde_json::from_slice(value).ok()?;
     Some(PersistedConnection {
-        url,
-        socket,
+        hook_url,
+        socket_id,
         identity,
         row,
     })
@@ -585,12 +645,12 @@ mod tests;
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
-    fn stored_format_is_unchanged() {
-        Samples::load("node", "hook-connection").assert_round_trip::<SocketIdentity>();
+    fn connection_record_format_is_stable() {
+        GoldenSamples::load("node", "hook-connection").assert_round_trip::<SocketIdentity>();
     }
 }

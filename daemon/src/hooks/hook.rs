@@ -15,12 +15,14 @@ use serde_json::{
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    CONNECT_EVENT, DISCONNECT_EVENT,
+    CONNECT_EVENT_NAME, DISCONNECT_EVENT_NAME,
     batching::AdaptiveBatching,
     client::{HookClient, HookError},
-    connections::{ConnectionTracker, Disconnect, Phase, SocketIdentity, TrackedConnection},
+    connections::{
+        ConnectionPhase, ConnectionTracker, PendingDisconnect, SocketIdentity, TrackedConnection,
+    },
     metrics::HookMetrics,
-    queue::{self, Queue, QueueFull},
+    queue::{self, HookEventQueue, QueueFull},
     response::HookResponse,
     wire::HookPayload,
 };
@@ -29,16 +31,16 @@ use crate::{
     config,
     handler::{Effect, EffectSender, SocketContext, SocketView},
     protocol::reason::Reason,
-    relay::Relay,
+    relay::ClusterRelay,
 };
 
 /// Maximum queueing time of a connect or disconnect event while the hook is responsive, in
 /// multiples of the hook's timeout.
-const LIFECYCLE_QUEUE_TIMEOUTS: u32 = 20;
+const LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER: u32 = 20;
 
 /// Maximum queueing time of other events, in multiples of the hook's timeout. Shorter, since the
 /// client may have given up.
-const EVENT_QUEUE_TIMEOUTS: u32 = 3;
+const EVENT_QUEUE_TIMEOUT_MULTIPLIER: u32 = 3;
 
 /// A configured hook URL and its queue of events.
 pub(crate) struct Hook {
@@ -46,16 +48,16 @@ pub(crate) struct Hook {
     /// Unique display name for logs and metrics: the URL without secrets.
     name: String,
     pub(super) client: HookClient,
-    queue: Mutex<Queue<QueuedEvent>>,
+    queue: Mutex<HookEventQueue<QueuedEvent>>,
     /// Controls the batch size and request timeouts.
     batching: Mutex<AdaptiveBatching>,
     /// Notified when the queue may have events ready to send.
-    pub(super) changed: Notify,
-    pub(super) connections: ConnectionTracker,
+    pub(super) queue_changed_notify: Notify,
+    pub(super) connection_tracker: ConnectionTracker,
     /// Relay to other nodes, set when the worker starts.
-    pub(super) relay: OnceLock<Arc<Relay>>,
+    pub(super) cluster_relay: OnceLock<Arc<ClusterRelay>>,
     /// Sequence number of the latest event.
-    last_seq: AtomicU64,
+    last_event_seq: AtomicU64,
     pub(crate) metrics: HookMetrics,
 }
 
@@ -68,35 +70,36 @@ pub(super) type ResponseHandler = Box<dyn FnOnce(HookResult) -> Vec<Effect> + Se
 /// An event that is queued for, or in flight to, a hook.
 pub(super) struct QueuedEvent {
     pub(super) payload: HookPayload,
-    /// Ordering key: the socket, or the user for connects and disconnects.
-    pub(super) lane: Arc<str>,
+    /// Key of the queue lane within which events stay in order: the socket id, or the user for
+    /// connects and disconnects.
+    pub(super) ordering_key: Arc<str>,
     pub(super) queued_at: Instant,
     /// Maximum queueing time while the hook is responsive, in multiples of the hook's timeout.
-    pub(super) max_wait_timeouts: u32,
+    pub(super) queue_timeout_multiplier: u32,
     /// Whether the event has waited too long and will fail without being sent.
     pub(super) is_expired: bool,
     /// Resolves when the connection record is persisted, which must happen before the event is
     /// sent.
-    pub(super) persisted: Option<oneshot::Receiver<()>>,
+    pub(super) connection_persisted_rx: Option<oneshot::Receiver<()>>,
     /// Yields the handle for applying effects to the client's socket, if there is one.
-    pub(super) sender_rx: Option<oneshot::Receiver<EffectSender>>,
+    pub(super) socket_effect_sender_rx: Option<oneshot::Receiver<EffectSender>>,
     pub(super) on_response: ResponseHandler,
 }
 
 /// A client event to send to a hook.
 pub(crate) struct HookRequest {
     /// Event name.
-    pub(crate) event: String,
+    pub(crate) event_name: String,
     /// Event arguments, as raw JSON.
     pub(crate) args: Vec<Box<RawValue>>,
     /// Rooms that the event concerns, if any.
     pub(crate) rooms: Vec<Arc<str>>,
     /// Whether the client expects an acknowledgement.
-    pub(crate) ack: bool,
+    pub(crate) expects_ack: bool,
 }
 
 impl queue::QueueItem for QueuedEvent {
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         /// Estimated memory of an event, excluding its arguments.
         const OVERHEAD_BYTES: usize = 256;
         let args = self.payload.args.iter().map(|arg| arg.get().len());
@@ -105,17 +108,17 @@ impl queue::QueueItem for QueuedEvent {
 }
 
 impl QueuedEvent {
-    /// Creates an event in its socket's lane, with the default wait limit and no handle to the
-    /// socket.
+    /// Creates an event that is ordered with its socket's other events, with the default wait limit
+    /// and no handle for applying effects to the socket.
     pub(super) fn new(payload: HookPayload, on_response: ResponseHandler) -> Self {
         Self {
-            lane: payload.socket.clone(),
+            ordering_key: payload.socket_id.clone(),
             payload,
             queued_at: Instant::now(),
-            max_wait_timeouts: EVENT_QUEUE_TIMEOUTS,
+            queue_timeout_multiplier: EVENT_QUEUE_TIMEOUT_MULTIPLIER,
             is_expired: false,
-            persisted: None,
-            sender_rx: None,
+            connection_persisted_rx: None,
+            socket_effect_sender_rx: None,
             on_response,
         }
     }
@@ -134,12 +137,12 @@ impl Hook {
             settings: settings.clone(),
             name: name.expect("the sequence of names is infinite"),
             client,
-            queue: Mutex::new(Queue::new(settings.ordered)),
+            queue: Mutex::new(HookEventQueue::new(settings.ordered)),
             batching: Mutex::new(AdaptiveBatching::new(settings.timeout, Instant::now())),
-            changed: Notify::new(),
-            connections: ConnectionTracker::default(),
-            relay: OnceLock::new(),
-            last_seq: AtomicU64::new(now_ms() * 1000),
+            queue_changed_notify: Notify::new(),
+            connection_tracker: ConnectionTracker::default(),
+            cluster_relay: OnceLock::new(),
+            last_event_seq: AtomicU64::new(now_ms() * 1000),
             metrics: HookMetrics::default(),
         })
     }
@@ -167,113 +170,117 @@ impl Hook {
         on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
     ) -> Result<(), QueueFull> {
         let payload = self.build_payload(&context.socket, request);
-        self.enqueue_for_socket(
+        self.enqueue_socket_event(
             context,
             QueuedEvent::new(payload, Box::new(on_response)),
             false,
         )
     }
 
-    pub(super) fn handles(&self, namespace: &str, event: &str) -> bool {
+    pub(super) fn handles_event(&self, namespace: &str, event: &str) -> bool {
         self.settings.namespace == namespace && self.settings.matches_event(event)
     }
 
     /// Queues a `connect` event that asks whether a new or recovering client may connect.
-    pub(super) fn request_admission(
+    pub(super) fn request_connect_approval(
         self: &Arc<Self>,
         context: &mut SocketContext<'_>,
         on_response: impl FnOnce(HookResult) -> Vec<Effect> + Send + 'static,
     ) {
         let socket = &context.socket;
-        let is_recovered = socket.recovered;
+        let is_recovered = socket.was_recovered;
         let details = json!({
             "recovered": is_recovered,
             "transport": socket.transport.name(),
             "ip": socket.handshake.ip,
         });
         let request = HookRequest {
-            event: CONNECT_EVENT.to_owned(),
+            event_name: CONNECT_EVENT_NAME.to_owned(),
             args: to_raw_value(&details).into_iter().collect(),
             rooms: Vec::new(),
-            ack: false,
+            expects_ack: false,
         };
         let payload = self.build_payload(socket, request);
-        let (id, seq) = (payload.socket.clone(), payload.seq);
+        let (id, seq) = (payload.socket_id.clone(), payload.seq);
         let queued = |on_response: ResponseHandler| QueuedEvent {
-            max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
+            queue_timeout_multiplier: LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER,
             ..QueuedEvent::new(payload, on_response)
         };
         // These events bypass the queue limits, since their number is bounded by the number of
         // clients.
-        let sent = if self.handles(socket.namespace, DISCONNECT_EVENT) {
+        let sent = if self.handles_event(socket.namespace, DISCONNECT_EVENT_NAME) {
             let hook = self.clone();
             let mut queued = queued(Box::new(move |result| {
-                hook.on_admission_result(&id, seq, &result);
+                hook.on_connect_approval_result(&id, seq, &result);
                 on_response(result)
             }));
             let identity = socket_identity(socket, seq);
-            let mut connections = self.connections.state();
+            let mut connections = self.connection_tracker.state();
             if !is_recovered {
-                let relay = self.relay.get();
+                let relay = self.cluster_relay.get();
                 let is_alone = relay.is_some_and(|relay| relay.cluster().is_none());
                 for (disconnect, has_others) in
-                    connections.take_disconnects_before_connect(&identity, is_alone)
+                    connections.take_pending_user_disconnects(&identity, is_alone)
                 {
                     self.report_disconnect(&disconnect, has_others);
                 }
             }
-            if connections.is_reporting(&identity) {
-                queued.lane = user_lane(&identity, socket.id);
+            if connections.is_reporting_user_disconnect(&identity) {
+                queued.ordering_key = user_ordering_key(&identity, socket.id);
             }
             let connection = TrackedConnection {
                 identity,
-                connection: Some(socket.connection.clone()),
+                engine_connection_id: Some(socket.connection_id.clone()),
                 is_known_to_app: is_recovered,
-                phase: Phase::Admitting,
+                phase: ConnectionPhase::AwaitingAdmission,
             };
-            queued.persisted = Some(connections.on_connect(self.url(), socket.id, connection));
-            let sent = self.enqueue_for_socket(context, queued, true);
+            queued.connection_persisted_rx =
+                Some(connections.on_connect(self.url(), socket.id, connection));
+            let sent = self.enqueue_socket_event(context, queued, true);
             drop(connections);
-            self.connections.needs_write.notify_one();
+            self.connection_tracker.pending_writes_notify.notify_one();
             sent
         } else {
-            self.enqueue_for_socket(context, queued(Box::new(on_response)), true)
+            self.enqueue_socket_event(context, queued(Box::new(on_response)), true)
         };
         if sent.is_err() {
-            context.push_effect(Effect::Defer);
+            context.push_effect(Effect::CloseForRetry);
         }
     }
 
-    /// Starts tracking a client whose admission this hook did not decide.
+    /// Starts tracking a connected client, for a hook that handles `disconnect` but not `connect`.
     pub(super) fn on_connect(&self, socket: &SocketView<'_>) {
         let connection = TrackedConnection {
-            identity: socket_identity(socket, self.next_seq()),
-            connection: Some(socket.connection.clone()),
-            is_known_to_app: socket.recovered,
-            phase: Phase::Connected,
+            identity: socket_identity(socket, self.next_event_seq()),
+            engine_connection_id: Some(socket.connection_id.clone()),
+            is_known_to_app: socket.was_recovered,
+            phase: ConnectionPhase::Connected,
         };
         drop(
-            self.connections
+            self.connection_tracker
                 .state()
                 .on_connect(self.url(), socket.id, connection),
         );
-        self.connections.needs_write.notify_one();
+        self.connection_tracker.pending_writes_notify.notify_one();
     }
 
     /// Records that a client has disconnected. It may still reconnect before this is reported.
     pub(super) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
-        self.connections.on_disconnect(socket, reason);
+        self.connection_tracker.on_disconnect(socket, reason);
     }
 
     /// Updates the tracked connection with the result of its `connect` event.
-    fn on_admission_result(&self, socket: &Arc<str>, seq: u64, result: &HookResult) {
+    fn on_connect_approval_result(&self, socket: &Arc<str>, seq: u64, result: &HookResult) {
         let is_unknown_to_app = match result {
             Ok(result) => result.rejection.is_some(),
             Err(error) => error.is_undelivered(),
         };
         match result {
-            _ if is_unknown_to_app => self.connections.forget(self.url(), socket, seq),
-            Ok(_) => self.connections.on_admitted(socket, seq),
+            _ if is_unknown_to_app => {
+                self.connection_tracker
+                    .untrack_unadmitted_socket(self.url(), socket, seq)
+            }
+            Ok(_) => self.connection_tracker.on_admitted(socket, seq),
             // The application may consider the client connected, so keep it and report its
             // disconnect.
             Err(_) => {}
@@ -284,67 +291,78 @@ impl Hook {
     ///
     /// The caller must hold the connection tracker's lock, so that later events of the user are
     /// queued after this one.
-    pub(super) fn report_disconnect(self: &Arc<Self>, disconnect: &Disconnect, has_others: bool) {
+    pub(super) fn report_disconnect(
+        self: &Arc<Self>,
+        disconnect: &PendingDisconnect,
+        has_others: bool,
+    ) {
         let payload = HookPayload {
-            id: format!("{}:{}:end", disconnect.socket, disconnect.identity.seq),
-            seq: self.next_seq(),
-            event: DISCONNECT_EVENT.to_owned(),
-            socket: disconnect.socket.clone(),
+            id: format!(
+                "{}:{}:end",
+                disconnect.socket_id, disconnect.identity.connect_event_seq
+            ),
+            seq: self.next_event_seq(),
+            event: DISCONNECT_EVENT_NAME.to_owned(),
+            socket_id: disconnect.socket_id.clone(),
             user: disconnect.identity.user.clone(),
             namespace: disconnect.identity.namespace.clone(),
             args: to_raw_value(disconnect.reason).into_iter().collect(),
             rooms: Vec::new(),
-            ack: false,
-            others: Some(has_others),
+            expects_ack: false,
+            has_other_connections: Some(has_others),
         };
-        let lane = user_lane(&disconnect.identity, &disconnect.socket);
+        let ordering_key = user_ordering_key(&disconnect.identity, &disconnect.socket_id);
         let (hook, disconnect) = (self.clone(), disconnect.clone());
         let on_response: ResponseHandler = Box::new(move |result| {
             match result {
-                Ok(_) => hook.connections.confirm_report(hook.url(), &disconnect),
-                Err(_) => hook.connections.on_report_failed(&disconnect),
+                Ok(_) => hook
+                    .connection_tracker
+                    .confirm_disconnect_reported(hook.url(), &disconnect),
+                Err(_) => hook
+                    .connection_tracker
+                    .on_disconnect_report_failed(&disconnect),
             }
             Vec::new()
         });
         let queued = QueuedEvent {
-            lane,
-            max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
+            ordering_key,
+            queue_timeout_multiplier: LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER,
             ..QueuedEvent::new(payload, on_response)
         };
         // A forced push fails only at shutdown, and then the next run reports the disconnect.
-        let _ = self.push(queued, true);
+        let _ = self.push_to_queue(queued, true);
     }
 
     /// Returns whether the socket has queued or in-flight events.
     pub(super) fn has_pending_events(&self, socket: &str) -> bool {
-        self.queue().has_lane(socket)
+        self.queue().has_events_for_key(socket)
     }
 
-    fn enqueue_for_socket(
+    fn enqueue_socket_event(
         &self,
         context: &mut SocketContext<'_>,
         queued: QueuedEvent,
         force: bool,
     ) -> Result<(), QueueFull> {
         let (sender_tx, sender_rx) = oneshot::channel();
-        let sender_rx = Some(sender_rx);
-        self.push(
+        let socket_effect_sender_rx = Some(sender_rx);
+        self.push_to_queue(
             QueuedEvent {
-                sender_rx,
+                socket_effect_sender_rx,
                 ..queued
             },
             force,
         )?;
-        context.push_effect(Effect::WithSender(Box::new(|sender_rx| {
+        context.push_effect(Effect::ProvideEffectSender(Box::new(|sender_rx| {
             drop(sender_tx.send(sender_rx))
         })));
         Ok(())
     }
 
-    pub(super) fn push(&self, queued: QueuedEvent, force: bool) -> Result<(), QueueFull> {
-        let lane = queued.lane.clone();
+    pub(super) fn push_to_queue(&self, queued: QueuedEvent, force: bool) -> Result<(), QueueFull> {
+        let lane = queued.ordering_key.clone();
         self.queue().push(&lane, queued, force)?;
-        self.changed.notify_one();
+        self.queue_changed_notify.notify_one();
         Ok(())
     }
 
@@ -353,27 +371,27 @@ impl Hook {
         socket: &SocketView<'_>,
         request: HookRequest,
     ) -> HookPayload {
-        let seq = self.next_seq();
+        let seq = self.next_event_seq();
         HookPayload {
             id: format!("{}:{seq}", socket.id),
             seq,
-            event: request.event,
-            socket: socket.id.clone(),
+            event: request.event_name,
+            socket_id: socket.id.clone(),
             user: socket.user.cloned(),
             namespace: socket.namespace.clone(),
             args: request.args,
             rooms: request.rooms,
-            ack: request.ack,
-            others: None,
+            expects_ack: request.expects_ack,
+            has_other_connections: None,
         }
     }
 
     /// Allocates the next event sequence number.
-    fn next_seq(&self) -> u64 {
-        self.last_seq.fetch_add(1, Relaxed) + 1
+    fn next_event_seq(&self) -> u64 {
+        self.last_event_seq.fetch_add(1, Relaxed) + 1
     }
 
-    pub(super) fn queue(&self) -> MutexGuard<'_, Queue<QueuedEvent>> {
+    pub(super) fn queue(&self) -> MutexGuard<'_, HookEventQueue<QueuedEvent>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -382,16 +400,17 @@ impl Hook {
     }
 }
 
-fn socket_identity(socket: &SocketView<'_>, seq: u64) -> SocketIdentity {
+fn socket_identity(socket: &SocketView<'_>, connect_event_seq: u64) -> SocketIdentity {
     SocketIdentity {
         user: socket.user.cloned(),
         namespace: socket.namespace.clone(),
-        seq,
+        connect_event_seq,
     }
 }
 
-/// Returns the lane for a user's connects and disconnects. It cannot collide with a socket id.
-fn user_lane(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
+/// Returns the key under which a user's connects and disconnects are kept in order in the queue. It
+/// cannot collide with a socket id.
+fn user_ordering_key(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
     match &identity.user {
         Some(user) => format!("{}\n{user}", identity.namespace).into(),
         None => socket.clone(),

@@ -4,7 +4,7 @@ use std::sync::{Mutex, atomic::AtomicU64};
 
 use super::{
     client::HookError,
-    outage::{Outage, OutageLog},
+    outage::{OutageLogEntry, OutageTracker},
 };
 use crate::histogram::Histogram;
 use crate::locks::lock;
@@ -13,25 +13,25 @@ use crate::locks::lock;
 #[derive(Default)]
 pub(crate) struct HookMetrics {
     /// Number of events that got a response.
-    pub(crate) answered: AtomicU64,
+    pub(crate) answered_event_count: AtomicU64,
     /// Number of events that got no valid response.
-    pub(crate) unanswered: AtomicU64,
+    pub(crate) unanswered_event_count: AtomicU64,
     /// Time from queueing an event until its response was handled.
     pub(crate) latency: Histogram,
     /// Error of the latest request, or `None` if it succeeded.
     last_error: Mutex<Option<HookError>>,
-    outages: Mutex<Outages>,
+    outage_trackers: Mutex<OutageTrackers>,
 }
 
 /// Outage state of each operation whose failures are logged.
 #[derive(Default)]
-struct Outages {
+struct OutageTrackers {
     /// HTTP requests to the hook.
-    requests: Outage,
+    http_requests: OutageTracker,
     /// Emits requested by the hook's responses.
-    emits: Outage,
+    emit_actions: OutageTracker,
     /// Writes of connection records to the store.
-    writes: Outage,
+    store_writes: OutageTracker,
 }
 
 impl HookMetrics {
@@ -44,26 +44,32 @@ impl HookMetrics {
     pub(super) fn record_request(&self, url: &str, error: Option<&HookError>) {
         *lock(&self.last_error) = error.cloned();
         let failure = error.map(ToString::to_string);
-        let line = lock(&self.outages).requests.record(failure);
+        let line = lock(&self.outage_trackers)
+            .http_requests
+            .record_attempt(failure);
         match line {
-            Some(OutageLog::Started(why)) => tracing::warn!(url, %why, "hook request failed"),
-            Some(OutageLog::Recovered) => tracing::info!(url, "hook has recovered"),
-            Some(OutageLog::Summary(..)) | None => {}
+            Some(OutageLogEntry::Started(why)) => tracing::warn!(url, %why, "hook request failed"),
+            Some(OutageLogEntry::Recovered) => tracing::info!(url, "hook has recovered"),
+            Some(OutageLogEntry::FailureSummary(..)) | None => {}
         }
     }
 
     /// Records the result of an emit that a response requested.
-    pub(super) fn record_emit(&self, url: &str, error: Option<String>) {
-        let line = lock(&self.outages).emits.record(error);
-        if let Some(OutageLog::Started(error)) = line {
+    pub(super) fn record_emit_action_result(&self, url: &str, error: Option<String>) {
+        let line = lock(&self.outage_trackers)
+            .emit_actions
+            .record_attempt(error);
+        if let Some(OutageLogEntry::Started(error)) = line {
             tracing::warn!(url, %error, "failed to send an emit that a hook requested");
         }
     }
 
     /// Records the result of persisting connection records.
-    pub(super) fn record_write(&self, url: &str, error: Option<String>) {
-        let line = lock(&self.outages).writes.record(error);
-        if let Some(OutageLog::Started(error)) = line {
+    pub(super) fn record_store_write(&self, url: &str, error: Option<String>) {
+        let line = lock(&self.outage_trackers)
+            .store_writes
+            .record_attempt(error);
+        if let Some(OutageLogEntry::Started(error)) = line {
             tracing::warn!(url, %error, "failed to persist connected clients; after a crash this hook may miss their \
                  disconnects");
         }
@@ -71,22 +77,22 @@ impl HookMetrics {
 
     /// Logs the failure counts of the last minute. `lost` is the number of disconnects that were
     /// dropped unreported.
-    pub(super) fn log_summary(&self, url: &str, lost: u64) {
+    pub(super) fn log_failure_summary(&self, url: &str, lost: u64) {
         let (requests, emits, writes) = {
-            let mut outages = lock(&self.outages);
+            let mut outages = lock(&self.outage_trackers);
             (
-                outages.requests.take_summary(),
-                outages.emits.take_summary(),
-                outages.writes.take_summary(),
+                outages.http_requests.take_summary(),
+                outages.emit_actions.take_summary(),
+                outages.store_writes.take_summary(),
             )
         };
-        if let Some(OutageLog::Summary(failed, of, why)) = requests {
+        if let Some(OutageLogEntry::FailureSummary(failed, of, why)) = requests {
             tracing::warn!(url, failed, of, %why, "hook requests failed in the last minute");
         }
-        if let Some(OutageLog::Summary(failed, of, error)) = emits {
+        if let Some(OutageLogEntry::FailureSummary(failed, of, error)) = emits {
             tracing::warn!(url, failed, of, %error, "emits that a hook requested failed in the last minute");
         }
-        if let Some(OutageLog::Summary(failed, of, error)) = writes {
+        if let Some(OutageLogEntry::FailureSummary(failed, of, error)) = writes {
             tracing::warn!(url, failed, of, %error, "failed to persist connected clients; after a crash this hook may miss their \
                  disconnects");
         }

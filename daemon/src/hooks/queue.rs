@@ -9,14 +9,14 @@ use std::{
 };
 
 /// Limit on the queued and in-flight events of one socket.
-const MAX_PER_SOCKET: QueueSize = QueueSize {
-    events: 100,
+const MAX_QUEUE_SIZE_PER_SOCKET: QueueSize = QueueSize {
+    event_count: 100,
     bytes: 8 << 20,
 };
 
 /// Limit on the queued and in-flight events of all sockets together.
-const MAX_TOTAL: QueueSize = QueueSize {
-    events: 10_000,
+const MAX_TOTAL_QUEUE_SIZE: QueueSize = QueueSize {
+    event_count: 10_000,
     bytes: 64 << 20,
 };
 
@@ -24,7 +24,7 @@ const MAX_TOTAL: QueueSize = QueueSize {
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Maximum number of expired events removed in one batch.
-const MAX_EXPIRED_BATCH: usize = 1000;
+const MAX_EXPIRED_EVENTS_PER_BATCH: usize = 1000;
 
 /// Error returned when the queue is full or closed.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,69 +33,73 @@ pub(crate) struct QueueFull;
 /// An event that can be queued.
 pub(super) trait QueueItem {
     /// Returns the event's size in bytes.
-    fn bytes(&self) -> usize;
+    fn size_bytes(&self) -> usize;
 }
 
 /// A number of events and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct QueueSize {
-    pub(super) events: usize,
+    pub(super) event_count: usize,
     pub(super) bytes: usize,
 }
 
 impl QueueSize {
     /// Returns the combined size of `events`.
-    pub(super) fn of<'a, T: QueueItem + 'a>(events: impl IntoIterator<Item = &'a T>) -> Self {
+    pub(super) fn from_events<'a, T: QueueItem + 'a>(
+        events: impl IntoIterator<Item = &'a T>,
+    ) -> Self {
         let mut size = Self::default();
-        events.into_iter().for_each(|event| size.add(event.bytes()));
+        events
+            .into_iter()
+            .for_each(|event| size.add_event(event.size_bytes()));
         size
     }
 
-    fn add(&mut self, bytes: usize) {
-        self.events += 1;
+    fn add_event(&mut self, bytes: usize) {
+        self.event_count += 1;
         self.bytes += bytes;
     }
 
-    fn remove(&mut self, other: Self) {
-        self.events -= other.events;
+    fn subtract(&mut self, other: Self) {
+        self.event_count -= other.event_count;
         self.bytes -= other.bytes;
     }
 
     fn has_capacity(self, bytes: usize, max: Self) -> bool {
-        self.events < max.events && self.bytes + bytes <= max.bytes
+        self.event_count < max.event_count && self.bytes + bytes <= max.bytes
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Queue<T> {
-    lanes: HashMap<Arc<str>, Lane<T>>,
-    /// Lanes that have events ready to send, longest waiting first.
-    ready: VecDeque<Arc<str>>,
+pub(super) struct HookEventQueue<T> {
+    socket_queues: HashMap<Arc<str>, SocketQueue<T>>,
+    /// Keys of the lanes (per-socket queues) that have events ready to send, longest waiting first.
+    ready_queue_keys: VecDeque<Arc<str>>,
     /// Total of queued and in-flight events.
-    size: QueueSize,
+    total_size: QueueSize,
     /// Number of events that have not been sent yet.
     queued_count: usize,
-    is_ordered: bool,
+    preserves_event_order: bool,
     is_closed: bool,
 }
 
 #[derive(Debug)]
-struct Lane<T> {
+struct SocketQueue<T> {
     events: VecDeque<T>,
     /// Total of this lane's queued and in-flight events.
     size: QueueSize,
     /// Whether queued events must wait for in-flight ones.
-    is_busy: bool,
+    has_batch_in_flight: bool,
 }
 
-impl<T: QueueItem> Queue<T> {
-    pub(super) fn new(is_ordered: bool) -> Self {
+impl<T: QueueItem> HookEventQueue<T> {
+    pub(super) fn new(preserves_event_order: bool) -> Self {
         Self {
-            lanes: HashMap::new(),
-            ready: VecDeque::new(),
-            size: QueueSize::default(),
+            socket_queues: HashMap::new(),
+            ready_queue_keys: VecDeque::new(),
+            total_size: QueueSize::default(),
             queued_count: 0,
-            is_ordered,
+            preserves_event_order,
             is_closed: false,
         }
     }
@@ -108,24 +112,30 @@ impl<T: QueueItem> Queue<T> {
         event: T,
         force: bool,
     ) -> Result<(), QueueFull> {
-        let bytes = event.bytes();
-        let size = self.lanes.get(socket).map(|lane| lane.size);
-        let has_capacity = size.unwrap_or_default().has_capacity(bytes, MAX_PER_SOCKET);
-        let is_accepted = force || has_capacity && self.size.has_capacity(bytes, MAX_TOTAL);
+        let bytes = event.size_bytes();
+        let size = self.socket_queues.get(socket).map(|lane| lane.size);
+        let has_capacity = size
+            .unwrap_or_default()
+            .has_capacity(bytes, MAX_QUEUE_SIZE_PER_SOCKET);
+        let is_accepted =
+            force || has_capacity && self.total_size.has_capacity(bytes, MAX_TOTAL_QUEUE_SIZE);
         if self.is_closed || !is_accepted {
             return Err(QueueFull);
         }
-        let lane = self.lanes.entry(socket.clone()).or_insert_with(|| Lane {
-            events: VecDeque::new(),
-            size: QueueSize::default(),
-            is_busy: false,
-        });
-        if lane.events.is_empty() && !lane.is_busy {
-            self.ready.push_back(socket.clone());
+        let lane = self
+            .socket_queues
+            .entry(socket.clone())
+            .or_insert_with(|| SocketQueue {
+                events: VecDeque::new(),
+                size: QueueSize::default(),
+                has_batch_in_flight: false,
+            });
+        if lane.events.is_empty() && !lane.has_batch_in_flight {
+            self.ready_queue_keys.push_back(socket.clone());
         }
         lane.events.push_back(event);
-        lane.size.add(bytes);
-        self.size.add(bytes);
+        lane.size.add_event(bytes);
+        self.total_size.add_event(bytes);
         self.queued_count += 1;
         Ok(())
     }
@@ -138,69 +148,70 @@ impl<T: QueueItem> Queue<T> {
         let mut batch_expired = None;
         while taken.len() < max
             && bytes < MAX_BATCH_BYTES
-            && let Some(socket) = self.ready.pop_front()
+            && let Some(socket) = self.ready_queue_keys.pop_front()
         {
-            let Some(lane) = self.lanes.get_mut(&socket) else {
+            let Some(lane) = self.socket_queues.get_mut(&socket) else {
                 continue;
             };
             while taken.len() < max
                 && let Some(event) = lane.events.pop_front()
             {
                 let expired = is_expired(&event);
-                let fits = expired || bytes == 0 || bytes + event.bytes() <= MAX_BATCH_BYTES;
+                let fits = expired || bytes == 0 || bytes + event.size_bytes() <= MAX_BATCH_BYTES;
                 if !fits || *batch_expired.get_or_insert(expired) != expired {
                     lane.events.push_front(event);
                     break;
                 }
                 match expired {
-                    true => max = MAX_EXPIRED_BATCH,
-                    false => bytes += event.bytes(),
+                    true => max = MAX_EXPIRED_EVENTS_PER_BATCH,
+                    false => bytes += event.size_bytes(),
                 }
                 taken.push(event);
                 self.queued_count -= 1;
-                lane.is_busy = self.is_ordered;
+                lane.has_batch_in_flight = self.preserves_event_order;
             }
-            if !lane.is_busy && !lane.events.is_empty() {
+            if !lane.has_batch_in_flight && !lane.events.is_empty() {
                 // The batch is full.
-                self.ready.push_front(socket);
+                self.ready_queue_keys.push_front(socket);
                 break;
             }
         }
         taken
     }
 
-    /// Releases the capacity of a lane's completed batch, and lets the lane send again.
-    pub(super) fn release(&mut self, socket: &Arc<str>, completed: QueueSize) {
-        let Some(lane) = self.lanes.get_mut(socket) else {
+    /// Frees the queue capacity that a socket's completed batch occupied, and lets that socket's
+    /// next events be sent.
+    pub(super) fn release_completed_batch(&mut self, socket: &Arc<str>, completed: QueueSize) {
+        let Some(lane) = self.socket_queues.get_mut(socket) else {
             return;
         };
-        lane.size.remove(completed);
-        self.size.remove(completed);
-        if std::mem::take(&mut lane.is_busy) && !lane.events.is_empty() {
-            self.ready.push_back(socket.clone());
+        lane.size.subtract(completed);
+        self.total_size.subtract(completed);
+        if std::mem::take(&mut lane.has_batch_in_flight) && !lane.events.is_empty() {
+            self.ready_queue_keys.push_back(socket.clone());
         }
-        if lane.size.events == 0 {
-            self.lanes.remove(socket);
+        if lane.size.event_count == 0 {
+            self.socket_queues.remove(socket);
         }
     }
 
     /// Closes the queue and returns the events that were never sent.
     pub(super) fn close(&mut self) -> Vec<T> {
         self.is_closed = true;
-        self.ready.clear();
+        self.ready_queue_keys.clear();
         self.queued_count = 0;
-        let lanes = self.lanes.drain();
+        let lanes = self.socket_queues.drain();
         lanes.flat_map(|(_, lane)| lane.events).collect()
     }
 
     /// Returns whether `lane` has queued or in-flight events.
-    pub(super) fn has_lane(&self, lane: &str) -> bool {
-        self.lanes.contains_key(lane)
+    pub(super) fn has_events_for_key(&self, lane: &str) -> bool {
+        self.socket_queues.contains_key(lane)
     }
 
     /// Returns whether any event is ready to send.
-    pub(super) fn is_ready(&self) -> bool {
-        !self.ready.is_empty()
+    pub(super) fn has_sendable_events(&self) -> bool {
+        !self.ready_queue_keys.is_empty()
     }
 
     /// Returns the number of events waiting to be sent.
@@ -210,7 +221,7 @@ impl<T: QueueItem> Queue<T> {
 
     /// Returns whether there are no queued or in-flight events.
     pub(super) fn is_idle(&self) -> bool {
-        self.lanes.is_empty()
+        self.socket_queues.is_empty()
     }
 }
 
@@ -226,20 +237,20 @@ mod tests {
     type TestEvent = (Arc<str>, usize);
 
     impl QueueItem for TestEvent {
-        fn bytes(&self) -> usize {
+        fn size_bytes(&self) -> usize {
             self.1
         }
     }
 
-    fn socket(number: u8) -> Arc<str> {
+    fn test_socket_id(number: u8) -> Arc<str> {
         format!("s{}", number % 3).into()
     }
 
-    fn counts(batch: &[TestEvent]) -> BTreeMap<Arc<str>, QueueSize> {
+    fn queue_sizes_by_socket(batch: &[TestEvent]) -> BTreeMap<Arc<str>, QueueSize> {
         let mut counts = BTreeMap::new();
         for (socket, bytes) in batch {
             let size: &mut QueueSize = counts.entry(socket.clone()).or_default();
-            size.add(*bytes);
+            size.add_event(*bytes);
         }
         counts
     }
@@ -250,17 +261,17 @@ mod tests {
             is_ordered: bool,
             steps in proptest::collection::vec((0u8..4, any::<u8>()), 0..300))
         {
-            let mut queue = Queue::new(is_ordered);
+            let mut queue = HookEventQueue::new(is_ordered);
             let (mut pushed, mut sent) = (Vec::new(), Vec::new());
             let mut in_flight: Vec<Vec<TestEvent>> = Vec::new();
-            let step = |queue: &mut Queue<TestEvent>, in_flight: &mut Vec<Vec<TestEvent>>, nth: usize| {
+            let step = |queue: &mut HookEventQueue<TestEvent>, in_flight: &mut Vec<Vec<TestEvent>>, nth: usize| {
                 let batch = in_flight.remove(nth % in_flight.len());
-                for (socket, count) in counts(&batch) {
-                    queue.release(&socket, count);
+                for (socket, count) in queue_sizes_by_socket(&batch) {
+                    queue.release_completed_batch(&socket, count);
                 }
             };
             for (number, (what, which)) in steps.into_iter().enumerate() {
-                let socket = socket(which);
+                let socket = test_socket_id(which);
                 match what {
                     0 | 1 => {
                         let event = (socket.clone(), number);
@@ -279,13 +290,13 @@ mod tests {
                     _ => step(&mut queue, &mut in_flight, usize::from(which)),
                 }
             }
-            while queue.is_ready() || !in_flight.is_empty() {
+            while queue.has_sendable_events() || !in_flight.is_empty() {
                 let batch = queue.take_batch(7, |_| false);
                 sent.extend(batch.clone());
                 if !batch.is_empty() { in_flight.push(batch); }
                 step(&mut queue, &mut in_flight, 0);
             }
-            prop_assert!(queue.is_idle() && queue.size == QueueSize::default() && queue.queued_count() == 0);
+            prop_assert!(queue.is_idle() && queue.total_size == QueueSize::default() && queue.queued_count() == 0);
             // The stable sort preserves each socket's order.
             pushed.sort();
             sent.sort_by(|a, b| a.0.cmp(&b.0));
@@ -295,37 +306,37 @@ mod tests {
 
     #[test]
     fn enforces_per_socket_and_total_limits() {
-        let mut queue = Queue::new(true);
+        let mut queue = HookEventQueue::new(true);
         let socket = |number: usize| Arc::from(format!("s{number}"));
         let event = |number: usize| (socket(number), 1);
-        for _ in 0..MAX_PER_SOCKET.events {
+        for _ in 0..MAX_QUEUE_SIZE_PER_SOCKET.event_count {
             queue.push(&socket(0), event(0), false).unwrap();
         }
         assert_eq!(queue.push(&socket(0), event(0), false), Err(QueueFull));
         assert_eq!(queue.push(&socket(0), event(0), true), Ok(()));
-        for number in MAX_PER_SOCKET.events + 1..MAX_TOTAL.events {
+        for number in MAX_QUEUE_SIZE_PER_SOCKET.event_count + 1..MAX_TOTAL_QUEUE_SIZE.event_count {
             queue.push(&socket(number), event(number), false).unwrap();
         }
         assert_eq!(queue.push(&socket(1), event(1), false), Err(QueueFull));
-        let taken = queue.take_batch(MAX_PER_SOCKET.events + 1, |_| false);
+        let taken = queue.take_batch(MAX_QUEUE_SIZE_PER_SOCKET.event_count + 1, |_| false);
         let full = queue.push(&socket(1), event(1), false);
         assert_eq!(
             full,
             Err(QueueFull),
             "in-flight events count towards the limit"
         );
-        queue.release(&socket(0), QueueSize::of(&taken));
+        queue.release_completed_batch(&socket(0), QueueSize::from_events(&taken));
         assert_eq!(queue.push(&socket(1), event(1), false), Ok(()));
         assert_eq!(
             queue.close().len(),
-            MAX_TOTAL.events - MAX_PER_SOCKET.events
+            MAX_TOTAL_QUEUE_SIZE.event_count - MAX_QUEUE_SIZE_PER_SOCKET.event_count
         );
         assert_eq!(queue.push(&socket(1), event(1), true), Err(QueueFull));
     }
 
     #[test]
     fn expired_events_do_not_count_towards_batch_size() {
-        let mut queue = Queue::new(true);
+        let mut queue = HookEventQueue::new(true);
         let sockets: [Arc<str>; 2] = ["a".into(), "b".into()];
         for number in 0..50 {
             for socket in &sockets {
@@ -334,15 +345,15 @@ mod tests {
         }
         let taken = queue.take_batch(1, |(_, number)| *number < 49);
         assert_eq!(taken.len(), 98, "all expired events of both lanes");
-        for (socket, size) in counts(&taken) {
-            queue.release(&socket, size);
+        for (socket, size) in queue_sizes_by_socket(&taken) {
+            queue.release_completed_batch(&socket, size);
         }
         assert_eq!(queue.take_batch(1, |_| false).len(), 1);
     }
 
     #[test]
     fn large_events_are_sent_alone() {
-        let mut queue = Queue::new(true);
+        let mut queue = HookEventQueue::new(true);
         let socket: Arc<str> = "s".into();
         let mut push = |bytes| queue.push(&socket, (socket.clone(), bytes), false);
         for bytes in [
@@ -355,10 +366,10 @@ mod tests {
         }
         assert_eq!(push(MAX_BATCH_BYTES), Err(QueueFull));
         let mut sizes = Vec::new();
-        while queue.is_ready() {
+        while queue.has_sendable_events() {
             let taken = queue.take_batch(9, |_| false);
             sizes.push(taken.len());
-            queue.release(&socket, QueueSize::of(&taken));
+            queue.release_completed_batch(&socket, QueueSize::from_events(&taken));
         }
         assert_eq!(sizes, [1, 1, 1, 1]);
     }

@@ -16,7 +16,8 @@ pub(crate) struct HookPayload {
     /// Sequence number, which increases with each event of a client.
     pub(crate) seq: u64,
     pub(crate) event: String,
-    pub(crate) socket: Arc<str>,
+    #[serde(rename = "socket")]
+    pub(crate) socket_id: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) namespace: Arc<str>,
     pub(crate) args: Vec<Box<RawValue>>,
@@ -24,14 +25,16 @@ pub(crate) struct HookPayload {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rooms: Vec<Arc<str>>,
     /// Whether the client expects an acknowledgement.
-    pub(crate) ack: bool,
+    #[serde(rename = "ack")]
+    pub(crate) expects_ack: bool,
     /// For a disconnect: whether the user has other connections.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) others: Option<bool>,
+    #[serde(rename = "others")]
+    pub(crate) has_other_connections: Option<bool>,
 }
 
 /// Encodes the body of a request.
-pub(super) fn request(events: Vec<&HookPayload>) -> Bytes {
+pub(super) fn encode_request_body(events: Vec<&HookPayload>) -> Bytes {
     #[derive(Serialize)]
     struct Request<'a> {
         events: Vec<&'a HookPayload>,
@@ -42,7 +45,7 @@ pub(super) fn request(events: Vec<&HookPayload>) -> Bytes {
 }
 
 /// Returns the `Tidings-Signature` header for a body sent at `timestamp` (Unix seconds).
-pub(super) fn signature(secret: &str, timestamp: u64, body: &[u8]) -> String {
+pub(super) fn compute_signature_header(secret: &str, timestamp: u64, body: &[u8]) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("keys have any length");
     mac.update(format!("{timestamp}.").as_bytes());
     mac.update(body);
@@ -60,6 +63,9 @@ mod tests {
         // printf '1790000000.{}' | openssl dgst -sha256 -hmac secret
         let expected = "t=1790000000,v1=\
                         d0cadd434460d4af55e7ab90d79c1802591d7001a77c9e06471d0e3ec8cc85ae";
-        assert_eq!(signature("secret", 1_790_000_000, b"{}"), expected);
+        assert_eq!(
+            compute_signature_header("secret", 1_790_000_000, b"{}"),
+            expected
+        );
     }
 }

@@ -11,25 +11,26 @@ use tidings_storage::Store;
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use super::{
-    Hook, HookResult, QueuedEvent, actions::ActionRunner, batching::InFlight, client::HookError,
-    disconnects, queue::QueueSize, response, wire,
+    Hook, HookResult, QueuedEvent, actions::ActionRunner, batching::InFlightRequest,
+    client::HookError, disconnects, queue::QueueSize, response, wire,
 };
-use crate::{hub::LocalNode, relay::Relay};
+use crate::{hub::LocalNode, relay::ClusterRelay};
 
 /// Handles to the node that the workers need.
-pub(super) type WorkerDeps = (Arc<LocalNode>, Arc<Relay>);
+pub(super) type WorkerDeps = (Arc<LocalNode>, Arc<ClusterRelay>);
 
 /// Time to wait for more events to batch while other requests are in flight.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 
-/// Maximum number of concurrent requests when a failed batch is retried lane by lane.
-const MAX_SPLIT_REQUESTS: usize = 4;
+/// Maximum number of concurrent requests when a failed batch is retried with one request per
+/// socket.
+const MAX_CONCURRENT_SOCKET_RETRIES: usize = 4;
 
 /// Maximum number of concurrent batches per hook.
 const MAX_IN_FLIGHT_REQUESTS: usize = 32;
 
 /// Interval at which counts of repeated failures are logged.
-const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
+const FAILURE_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The responses to a batch by event id, or the error of the whole request.
 type BatchResult = Result<response::ResponsesById, HookError>;
@@ -53,7 +54,7 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Work
         return;
     }
     let _close_guard = CloseQueuesOnDrop(hooks);
-    let rows = match store.connections().await {
+    let rows = match store.list_connection_records().await {
         Ok(rows) => rows,
         Err(error) => {
             tracing::error!(%error, "failed to load persisted connections; hooks will miss the disconnects from the \
@@ -61,21 +62,21 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Work
             Vec::new()
         }
     };
-    let changes = disconnects::restore(hooks, &rows);
+    let changes = disconnects::restore_persisted_connections(hooks, &rows);
     if !changes.is_empty()
-        && let Err(error) = store.update_connections(changes).await
+        && let Err(error) = store.update_connection_records(changes).await
     {
         tracing::warn!(%error, "failed to migrate the connection records of removed hooks");
     }
     let work = hooks.iter().map(|hook| {
-        let _ = hook.relay.set(relay.clone());
+        let _ = hook.cluster_relay.set(relay.clone());
         let runner = ActionRunner(local.clone());
         async {
             tokio::join!(
                 dispatch_loop(hook, runner),
-                disconnects::persist_loop(hook, store),
-                disconnects::report_loop(hook, &local, &relay),
-                summary_loop(hook)
+                disconnects::persist_connections_loop(hook, store),
+                disconnects::report_disconnects_loop(hook, &local, &relay),
+                log_failure_summary_loop(hook)
             )
         }
     });
@@ -87,8 +88,8 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
     let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT_REQUESTS));
     let mut requests = JoinSet::new();
     loop {
-        hook.changed.notified().await;
-        while hook.queue().is_ready() {
+        hook.queue_changed_notify.notified().await;
+        while hook.queue().has_sendable_events() {
             let has_in_flight = permits.available_permits() < MAX_IN_FLIGHT_REQUESTS;
             if has_in_flight && hook.queued_count() < hook.batching().batch_size(Instant::now()) {
                 tokio::time::sleep(BATCH_DELAY).await;
@@ -99,8 +100,11 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
             let now = Instant::now();
             let batch_size = hook.batching().batch_size(now);
             let is_expired = |event: &QueuedEvent| {
-                hook.batching()
-                    .is_expired(event.queued_at, event.max_wait_timeouts, now)
+                hook.batching().has_exceeded_max_queue_time(
+                    event.queued_at,
+                    event.queue_timeout_multiplier,
+                    now,
+                )
             };
             let mut events = hook.queue().take_batch(batch_size, is_expired);
             for event in &mut events {
@@ -118,7 +122,10 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
 
 /// Sends a batch of events in one request, and applies the responses.
 async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEvent>) {
-    for persisted in events.iter_mut().filter_map(|event| event.persisted.take()) {
+    for persisted in events
+        .iter_mut()
+        .filter_map(|event| event.connection_persisted_rx.take())
+    {
         // Send the event even if persisting its connection failed.
         let _ = persisted.await;
     }
@@ -126,7 +133,9 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
     let mut lanes: Vec<Vec<QueuedEvent>> = Vec::new();
     for event in events {
         match lanes.last_mut() {
-            Some(lane) if lane.iter().any(|it| it.lane == event.lane) => lane.push(event),
+            Some(lane) if lane.iter().any(|it| it.ordering_key == event.ordering_key) => {
+                lane.push(event)
+            }
             _ => lanes.push(vec![event]),
         }
     }
@@ -137,30 +146,34 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
         let split: Vec<_> = lanes.iter().map(encode_batch).collect();
         let split = split.into_iter().map(|body| call_hook(hook, body));
         let split: Vec<_> = stream::iter(split)
-            .buffered(MAX_SPLIT_REQUESTS)
+            .buffered(MAX_CONCURRENT_SOCKET_RETRIES)
             .collect()
             .await;
         let completions = lanes.into_iter().zip(split);
         let completions = completions.map(|(events, mut responses)| {
-            complete_lane(hook, runner, match_responses(events, &mut responses))
+            apply_results_for_socket(
+                hook,
+                runner,
+                pair_events_with_results(events, &mut responses),
+            )
         });
         join_all(completions).await;
         return;
     }
     let completions = lanes.into_iter();
     let completions: Vec<_> = completions
-        .map(|events| match_responses(events, &mut responses))
+        .map(|events| pair_events_with_results(events, &mut responses))
         .collect();
     join_all(
         completions
             .into_iter()
-            .map(|events| complete_lane(hook, runner, events)),
+            .map(|events| apply_results_for_socket(hook, runner, events)),
     )
     .await;
 }
 
-/// Pairs each event of one lane with its result.
-fn match_responses(
+/// Pairs each of one socket's events with its result from the hook's response.
+fn pair_events_with_results(
     events: Vec<QueuedEvent>,
     responses: &mut BatchResult,
 ) -> Vec<(QueuedEvent, HookResult)> {
@@ -180,17 +193,22 @@ fn match_responses(
     events.collect()
 }
 
-/// Applies the results of one lane's events in order, then releases the lane.
-async fn complete_lane(hook: &Hook, runner: &ActionRunner, events: Vec<(QueuedEvent, HookResult)>) {
-    let done = QueueSize::of(events.iter().map(|(event, _)| event));
-    let Some(lane) = events.first().map(|(event, _)| event.lane.clone()) else {
+/// Applies the results of one socket's events in order, then lets the queue send that socket's next
+/// events.
+async fn apply_results_for_socket(
+    hook: &Hook,
+    runner: &ActionRunner,
+    events: Vec<(QueuedEvent, HookResult)>,
+) {
+    let done = QueueSize::from_events(events.iter().map(|(event, _)| event));
+    let Some(lane) = events.first().map(|(event, _)| event.ordering_key.clone()) else {
         return;
     };
     for (event, result) in events {
-        complete_event(hook, runner, event, result).await;
+        apply_event_result(hook, runner, event, result).await;
     }
-    hook.queue().release(&lane, done);
-    hook.changed.notify_one();
+    hook.queue().release_completed_batch(&lane, done);
+    hook.queue_changed_notify.notify_one();
 }
 
 /// Encodes the events that have not expired. Returns the body and their number, or `None` if all
@@ -199,20 +217,26 @@ fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option
     let events = events.into_iter().filter(|event| !event.is_expired);
     let events: Vec<_> = events.map(|event| &event.payload).collect();
     let count = events.len();
-    (count > 0).then(|| (wire::request(events), count))
+    (count > 0).then(|| (wire::encode_request_body(events), count))
 }
 
 /// Sends a request, and records its outcome for batching and metrics.
 async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
-    let Some((body, events)) = body else {
+    let Some((body, event_count)) = body else {
         return Ok(response::ResponsesById::new());
     };
     let sent_at = Instant::now();
     let responses = hook
         .client
-        .send_with_retry(&body, || hook.batching().request_timeout(events))
+        .send_with_retry(&body, || hook.batching().request_timeout(event_count))
         .await;
-    let (request, now) = (InFlight { sent_at, events }, Instant::now());
+    let (request, now) = (
+        InFlightRequest {
+            sent_at,
+            event_count,
+        },
+        Instant::now(),
+    );
     match &responses {
         Ok(_) => hook.batching().on_response(request, now),
         Err(HookError::Timeout) => hook.batching().on_timeout(request, now),
@@ -228,7 +252,7 @@ async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
 }
 
 /// Runs the actions in a response, then replies to the client.
-async fn complete_event(
+async fn apply_event_result(
     hook: &Hook,
     runner: &ActionRunner,
     event: QueuedEvent,
@@ -237,7 +261,7 @@ async fn complete_event(
     let QueuedEvent {
         payload,
         queued_at,
-        sender_rx: sender,
+        socket_effect_sender_rx: sender,
         on_response,
         ..
     } = event;
@@ -251,8 +275,8 @@ async fn complete_event(
     }
     let metrics = &hook.metrics;
     let counter = match result {
-        Ok(_) => &metrics.answered,
-        Err(_) => &metrics.unanswered,
+        Ok(_) => &metrics.answered_event_count,
+        Err(_) => &metrics.unanswered_event_count,
     };
     counter.fetch_add(1, Relaxed);
     let runner = on_response(result);
@@ -263,10 +287,12 @@ async fn complete_event(
 }
 
 /// Logs failure counts once a minute.
-async fn summary_loop(hook: &Hook) {
+async fn log_failure_summary_loop(hook: &Hook) {
     loop {
-        tokio::time::sleep(SUMMARY_INTERVAL).await;
-        hook.metrics
-            .log_summary(hook.name(), hook.connections.take_dropped());
+        tokio::time::sleep(FAILURE_SUMMARY_INTERVAL).await;
+        hook.metrics.log_failure_summary(
+            hook.name(),
+            hook.connection_tracker.take_dropped_disconnect_count(),
+        );
     }
 }

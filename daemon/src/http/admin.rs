@@ -8,39 +8,47 @@ use serde_json::{Value, json};
 
 use super::{
     health,
-    private::{Api, JsonResponse, cluster, slots, status::detailed_json as detailed},
+    private::{JsonResponse, PrivateApi, cluster, slots, status::detailed_health_json as detailed},
 };
 use crate::{
     app::admin_rpc::{
-        AdminCall, BAD_SETTINGS_CODE, CLUSTER_PATH, CallError, DETAILED_HEALTH_PATH,
-        FORGET_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH, RENEW_PATH, SLOTS_PATH, perform,
+        AdminCall, BAD_SETTINGS_ERROR_CODE, CLUSTER_SLOTS_PATH, CLUSTER_STATUS_PATH,
+        CallDecodeError, DETAILED_HEALTH_PATH, FORGET_NODE_PATH_PREFIX, HEALTH_PATH, RELOAD_PATH,
+        RENEW_CERTIFICATE_PATH, perform_admin_call,
     },
     clock::now_ms,
 };
 
-/// Time that a command waits for a joining node to copy the cluster's accounts.
-const COPY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that an admin command waits for this node, while it joins a cluster, to copy the cluster's
+/// users, keys and sessions.
+const ACCOUNT_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// HTTP status, error code and message.
 type AdminError = (u16, &'static str, String);
 
 /// Handles a request on the admin socket. `path` may include a query.
-pub(super) async fn handle(api: &Api, method: &str, path: &str, body: &[u8]) -> JsonResponse {
+pub(super) async fn handle_request(
+    api: &PrivateApi,
+    method: &str,
+    path: &str,
+    body: &[u8],
+) -> JsonResponse {
     let result = match (method, path) {
-        ("GET", CLUSTER_PATH) => Ok(cluster::to_json(&api.node).await),
-        ("GET", SLOTS_PATH) => Ok(slots::to_json(&api.node).await),
-        ("GET", HEALTH_PATH) => Ok(json!(health::report(&api.node))),
+        ("GET", CLUSTER_STATUS_PATH) => Ok(cluster::status_json(&api.node).await),
+        ("GET", CLUSTER_SLOTS_PATH) => Ok(slots::status_json(&api.node).await),
+        ("GET", HEALTH_PATH) => Ok(json!(health::build_report(&api.node))),
         ("GET", DETAILED_HEALTH_PATH) => Ok(detailed(api).await.0),
-        ("POST", RELOAD_PATH) => match api.reload().await {
+        ("POST", RELOAD_PATH) => match api.reload_settings().await {
             Ok(reloaded) => Ok(json!(reloaded)),
-            Err(message) => Err((422, BAD_SETTINGS_CODE, message)),
+            Err(message) => Err((422, BAD_SETTINGS_ERROR_CODE, message)),
         },
-        ("POST", RENEW_PATH) => renew(api),
-        ("POST", path) if path.starts_with(FORGET_PATH_PREFIX) => {
-            let result = slots::forget_node(api, &path[FORGET_PATH_PREFIX.len()..]).await;
+        ("POST", RENEW_CERTIFICATE_PATH) => request_certificate_renewal(api),
+        ("POST", path) if path.starts_with(FORGET_NODE_PATH_PREFIX) => {
+            let result =
+                slots::remove_cluster_member(api, &path[FORGET_NODE_PATH_PREFIX.len()..]).await;
             return result.unwrap_or_else(|error| error.to_json_response());
         }
-        _ => handle_accounts(api, method, path, body).await,
+        _ => handle_account_request(api, method, path, body).await,
     };
     let (status, body) = match result {
         Ok(body) => (200, body),
@@ -53,32 +61,37 @@ pub(super) async fn handle(api: &Api, method: &str, path: &str, body: &[u8]) -> 
     JsonResponse::new(status, body.to_string())
 }
 
-fn renew(api: &Api) -> Result<Value, AdminError> {
-    let Some(acme) = &api.node.acme else {
+fn request_certificate_renewal(api: &PrivateApi) -> Result<Value, AdminError> {
+    let Some(acme) = &api.node.acme_client else {
         let message = "this node does not get its certificate from a CA: [acme] is not configured";
         return Err((409, "conflict", message.to_owned()));
     };
-    acme.renew();
+    acme.renew_now();
     Ok(json!({}))
 }
 
-async fn handle_accounts(
-    api: &Api,
+async fn handle_account_request(
+    api: &PrivateApi,
     method: &str,
     path: &str,
     body: &[u8],
 ) -> Result<Value, AdminError> {
-    let call = AdminCall::from_http(method, path, body).map_err(|error| match error {
-        CallError::NotFound(_) => (404, "not_found", error.to_string()),
-        CallError::InvalidBody(_) => (400, "invalid_params", error.to_string()),
+    let call = AdminCall::from_http_request(method, path, body).map_err(|error| match error {
+        CallDecodeError::UnknownRoute(_) => (404, "not_found", error.to_string()),
+        CallDecodeError::InvalidBody(_) => (400, "invalid_params", error.to_string()),
     })?;
     // Until the copy is complete, a name that exists in the cluster could seem free and be
     // overwritten.
-    if api.node.relay().is_still_copying(COPY_TIMEOUT).await {
+    if api
+        .node
+        .relay()
+        .catch_up_wait_times_out(ACCOUNT_SYNC_TIMEOUT)
+        .await
+    {
         let message = "this node is still copying the cluster's users, keys and sessions; \
                        retry when it is ready";
         return Err((503, "unavailable", message.to_owned()));
     }
-    let result = perform(&api.accounts, call, now_ms()).await;
-    result.map_err(|error| (error.status(), error.code(), error.to_string()))
+    let result = perform_admin_call(&api.accounts, call, now_ms()).await;
+    result.map_err(|error| (error.http_status(), error.code(), error.to_string()))
 }

@@ -7,62 +7,62 @@ use hyper::{
     header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue, TRANSFER_ENCODING},
 };
 
-use super::public_state::PublicContext;
+use super::public_state::PublicConnectionContext;
 use crate::{
-    linked_servers::{message::ConnectionInfo, verdict::Verdict},
+    linked_servers::{message::ConnectionInfo, verdict::ConnectVerdict},
     protocol::poll_response::Rejection,
 };
 
 /// Extra headers that result from admitting a client.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(super) struct AdmissionHeaders {
     /// Headers added to the client's handshake, by which the linked server recognizes it later.
-    pub(super) request_headers: Vec<(String, String)>,
+    pub(super) extra_request_headers: Vec<(String, String)>,
     /// Headers to add to the HTTP response.
-    response_headers: Vec<(String, String)>,
+    extra_response_headers: Vec<(String, String)>,
 }
 
 /// Rejection of a client, either by the node or with a linked server's own response.
 pub(super) enum AdmissionError {
-    Node(Rejection),
-    LinkedServer(Response<Full<Bytes>>),
+    RejectedByNode(Rejection),
+    RejectedByLinkedServer(Response<Full<Bytes>>),
 }
 
-impl Admission {
+impl AdmissionHeaders {
     /// Adds the linked server's headers to a response.
     pub(super) fn add_response_headers(&self, response_headers: &mut HeaderMap) {
-        append_headers(response_headers, &self.response_headers);
+        append_headers(response_headers, &self.extra_response_headers);
     }
 }
 
 /// Asks a linked server whether `client` may connect. Admits the client if no server checks
 /// admission.
-pub(super) async fn admit(
-    ctx: &PublicContext,
+pub(super) async fn request_linked_server_approval(
+    ctx: &PublicConnectionContext,
     client: &ConnectionInfo,
-) -> Result<Admission, AdmissionError> {
-    let servers = &ctx.state.node.local.linked_servers;
-    let response = servers.request_verdict(client).await;
-    let response = response.map_err(|_| AdmissionError::Node(Rejection::Unavailable))?;
+) -> Result<AdmissionHeaders, AdmissionError> {
+    let servers = &ctx.listener_state.node.local_node.linked_servers;
+    let response = servers.request_connect_verdict(client).await;
+    let response = response.map_err(|_| AdmissionError::RejectedByNode(Rejection::Unavailable))?;
     let Some((server, verdict)) = response else {
-        return Ok(Admission::default());
+        return Ok(AdmissionHeaders::default());
     };
-    let Verdict {
-        rejection,
-        headers: response_headers,
-        token,
+    let ConnectVerdict {
+        http_rejection,
+        response_headers: extra_response_headers,
+        client_token,
     } = verdict;
-    let Some((status, body)) = rejection else {
-        let request_headers = server.routing_headers(token);
-        return Ok(Admission {
-            request_headers,
-            response_headers,
+    let Some((status, body)) = http_rejection else {
+        let extra_request_headers = server.routing_headers(client_token);
+        return Ok(AdmissionHeaders {
+            extra_request_headers,
+            extra_response_headers,
         });
     };
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FORBIDDEN);
-    append_headers(response.headers_mut(), &response_headers);
-    Err(AdmissionError::LinkedServer(response))
+    append_headers(response.headers_mut(), &extra_response_headers);
+    Err(AdmissionError::RejectedByLinkedServer(response))
 }
 
 /// Appends `extra` to `headers`, skipping invalid headers and those that control the connection or

@@ -3,10 +3,10 @@
 /// URL path, content type and contents of an embedded file.
 pub(crate) type EmbeddedFile = (&'static str, &'static str, &'static str);
 
-pub(crate) const HTML: &str = "text/html; charset=utf-8";
-pub(crate) const CSS: &str = "text/css; charset=utf-8";
-pub(crate) const SCRIPT: &str = "text/javascript; charset=utf-8";
-pub(crate) const SVG: &str = "image/svg+xml";
+pub(crate) const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
+pub(crate) const CSS_CONTENT_TYPE: &str = "text/css; charset=utf-8";
+pub(crate) const SCRIPT_CONTENT_TYPE: &str = "text/javascript; charset=utf-8";
+pub(crate) const SVG_CONTENT_TYPE: &str = "image/svg+xml";
 
 /// Embeds files from the `page` directory next to the caller. Each entry gives the URL path,
 /// content type and file name.
@@ -19,14 +19,14 @@ macro_rules! files {
 pub(crate) use files;
 
 /// Returns the file served at `path`.
-pub(crate) fn find(files: &[EmbeddedFile], path: &str) -> Option<EmbeddedFile> {
+pub(crate) fn find_embedded_file(files: &[EmbeddedFile], path: &str) -> Option<EmbeddedFile> {
     files.iter().find(|(known, ..)| *known == path).copied()
 }
 
 /// Checks shared by the tests of all embedded pages.
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::{EmbeddedFile, SCRIPT, find};
+    use super::{EmbeddedFile, SCRIPT_CONTENT_TYPE, find_embedded_file};
 
     /// Returns each substring of `text` between `before` and the next `end`.
     pub(crate) fn substrings_between<'t>(text: &'t str, before: &str, end: char) -> Vec<&'t str> {
@@ -36,9 +36,9 @@ pub(crate) mod tests {
 
     /// Asserts that everything the page at `root` references is served, and that it needs no
     /// exception from its content security policy.
-    pub(crate) fn assert_self_contained(files: &[EmbeddedFile], root: &str) {
+    pub(crate) fn assert_page_is_self_contained(files: &[EmbeddedFile], root: &str) {
         let text = |path: &str| {
-            let found = find(files, path);
+            let found = find_embedded_file(files, path);
             found.unwrap_or_else(|| panic!("{path} is not served")).2
         };
         let html = text(root);
@@ -59,7 +59,10 @@ pub(crate) mod tests {
         ] {
             assert!(!html.contains(forbidden), "{forbidden} in the page");
         }
-        for (path, _, script) in files.iter().filter(|(_, kind, _)| *kind == SCRIPT) {
+        for (path, _, script) in files
+            .iter()
+            .filter(|(_, kind, _)| *kind == SCRIPT_CONTENT_TYPE)
+        {
             for module in substrings_between(script, "from './", '\'') {
                 text(&format!("{root}{module}"));
             }

@@ -31,9 +31,9 @@ struct CachedFile {
 
 /// The client bundles by URL path. Empty if no directory is configured.
 #[derive(Debug, Default)]
-pub struct ClientFiles(BTreeMap<String, CachedFile>);
+pub struct ClientBundleFiles(BTreeMap<String, CachedFile>);
 
-impl ClientFiles {
+impl ClientBundleFiles {
     /// Loads the `dist` directory of an installed `socket.io-client`, to be served under `path`.
     pub fn load(dir: &Path, path: &str) -> io::Result<Self> {
         let mut files = BTreeMap::new();
@@ -57,9 +57,9 @@ impl ClientFiles {
     }
 
     /// Responds with the requested file, or with 304 if the client's cached copy is current.
-    pub fn reply(&self, request: &PublicRequest) -> Response<Full<Bytes>> {
+    pub fn serve_file(&self, request: &PublicRequest) -> Response<Full<Bytes>> {
         let Some(file) = self.0.get(&request.path) else {
-            return super::public::not_found();
+            return super::public::not_found_response();
         };
         let is_cached = request.headers.get_all(IF_NONE_MATCH).iter().any(|etag| {
             let etags = etag.to_str().unwrap_or_default().split(',');
@@ -110,14 +110,14 @@ mod tests {
     use super::*;
     use crate::http::public::ClientInfo;
 
-    fn request(path: &str, etag: Option<&str>) -> PublicRequest {
+    fn build_get_request(path: &str, etag: Option<&str>) -> PublicRequest {
         let mut headers = HeaderMap::new();
         if let Some(etag) = etag {
             headers.insert(IF_NONE_MATCH, etag.parse().unwrap());
         }
         let client = ClientInfo {
             ip: [127, 0, 0, 1].into(),
-            secure: false,
+            is_tls: false,
         };
         let (method, path) = (Method::GET, path.to_owned());
         PublicRequest {
@@ -135,30 +135,33 @@ mod tests {
         std::fs::write(dir.path().join("socket.io.min.js"), "client").unwrap();
         std::fs::write(dir.path().join("socket.io.min.js.map"), "{}").unwrap();
         std::fs::write(dir.path().join("secret.txt"), "no").unwrap();
-        let files = ClientFiles::load(dir.path(), "/socket.io/").unwrap();
+        let files = ClientBundleFiles::load(dir.path(), "/socket.io/").unwrap();
         assert!(files.has_path("/socket.io/socket.io.min.js.map"));
         assert!(
             !files.has_path("/socket.io/socket.io.js") && !files.has_path("/socket.io/secret.txt")
         );
 
-        let first = files.reply(&request("/socket.io/socket.io.min.js", None));
+        let first = files.serve_file(&build_get_request("/socket.io/socket.io.min.js", None));
         assert_eq!(first.status(), StatusCode::OK);
         let etag = first.headers()[ETAG].to_str().unwrap().to_owned();
         for if_none_match in [etag.clone(), format!("W/{etag}"), format!("\"x\", {etag}")] {
-            let again = files.reply(&request(
+            let again = files.serve_file(&build_get_request(
                 "/socket.io/socket.io.min.js",
                 Some(&if_none_match),
             ));
             assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{if_none_match}");
         }
-        let other = files.reply(&request("/socket.io/socket.io.min.js", Some("\"x\"")));
+        let other = files.serve_file(&build_get_request(
+            "/socket.io/socket.io.min.js",
+            Some("\"x\""),
+        ));
         assert_eq!(other.status(), StatusCode::OK);
     }
 
     #[test]
     fn rejects_dir_without_bundles() {
         let dir = tempfile::tempdir().unwrap();
-        let error = ClientFiles::load(dir.path(), "/socket.io/").unwrap_err();
+        let error = ClientBundleFiles::load(dir.path(), "/socket.io/").unwrap_err();
         assert!(error.to_string().contains("socket.io.js"), "{error}");
     }
 }

@@ -16,17 +16,17 @@ use hyper::{
 use tokio::sync::oneshot;
 
 use super::{
-    admission::{self, Admission, AdmissionError},
+    admission::{self, AdmissionError, AdmissionHeaders},
     body_budget::BudgetExhausted,
     public::{ClientInfo, json_response},
-    public_state::PublicContext,
+    public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
 };
 use crate::{
     clock::now_ms,
     cookies,
     handler::Handshake,
-    ids::{BootTag, ConnectionLocation},
+    ids::{ConnectionLocation, NodeBootHash},
     limits::LimitKind,
     linked_servers::message::ConnectionInfo,
     protocol::{
@@ -34,14 +34,14 @@ use crate::{
         reason::Transport,
     },
     rejection_log::{self, Cause, log_rejection},
-    shard::{connections::RateLimitClass, polling},
+    shard::{connections::HandshakeLimitStatus, polling},
 };
 
 /// `Retry-After` for clients of a node that is full or draining.
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Time allowed for a request body to arrive.
-const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Builds the HTTP response for a rejection. `upgrade` is set if the request was for a WebSocket.
 fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
@@ -50,10 +50,12 @@ fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Byte
         Rejection::UnknownSid => (1, "Session ID unknown"),
         Rejection::BadMethod => (2, "Bad handshake method"),
         Rejection::BadRequest => (3, "Bad request"),
-        Rejection::Forbidden => (4, "Forbidden"),
-        Rejection::BadVersion => (5, "Unsupported protocol version"),
-        Rejection::Overlap | Rejection::Malformed => return status(StatusCode::BAD_REQUEST),
-        Rejection::TooLarge => return status(StatusCode::PAYLOAD_TOO_LARGE),
+        Rejection::ForbiddenOrigin => (4, "Forbidden"),
+        Rejection::UnsupportedVersion => (5, "Unsupported protocol version"),
+        Rejection::OverlappingPoll | Rejection::MalformedPackets => {
+            return empty_response(StatusCode::BAD_REQUEST);
+        }
+        Rejection::PayloadTooLarge => return empty_response(StatusCode::PAYLOAD_TOO_LARGE),
         Rejection::RateLimited(wait) => {
             let message = "too many connections from this address";
             return retry_later_response(
@@ -75,7 +77,7 @@ fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Byte
         }
     };
     let status = match rejection {
-        Rejection::Forbidden => StatusCode::FORBIDDEN,
+        Rejection::ForbiddenOrigin => StatusCode::FORBIDDEN,
         _ => StatusCode::BAD_REQUEST,
     };
     if !upgrade {
@@ -94,29 +96,29 @@ fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Byte
 
 /// Engine.IO parameters from the query string.
 #[derive(Debug, Default)]
-struct Query {
-    version: Option<String>,
+struct EngineIoQuery {
+    protocol_version: Option<String>,
     transport: Option<String>,
     sid: Option<String>,
-    recovery: bool,
+    wants_state_recovery: bool,
     /// Result of the linked server's admission check, for a handshake.
-    admission: Admission,
+    admission_headers: AdmissionHeaders,
 }
 
-impl Query {
+impl EngineIoQuery {
     fn parse(query: Option<&str>) -> Self {
         let mut parsed = Self {
-            recovery: true,
+            wants_state_recovery: true,
             ..Self::default()
         };
         for pair in query.unwrap_or_default().split('&') {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
             match name {
-                "EIO" => parsed.version = Some(value.into_owned()),
+                "EIO" => parsed.protocol_version = Some(value.into_owned()),
                 "transport" => parsed.transport = Some(value.into_owned()),
                 "sid" => parsed.sid = Some(value.into_owned()),
-                "recovery" => parsed.recovery = value != "0",
+                "recovery" => parsed.wants_state_recovery = value != "0",
                 _ => {}
             }
         }
@@ -126,37 +128,46 @@ impl Query {
 
 /// Handles a request to an Engine.IO path.
 pub(crate) async fn handle_request(
-    ctx: &PublicContext,
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
     raw: bool,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let upgrade = upgrade::is_upgrade(request.headers());
-    let query = match parse_and_admit(ctx, client, &request).await {
+    let upgrade = upgrade::is_websocket_upgrade(request.headers());
+    let query = match parse_query_and_check_admission(ctx, client, &request).await {
         Ok(query) => query,
         Err(error) => return error.into_response(upgrade),
     };
-    match serve(ctx, client, raw, upgrade, query, request).await {
+    match dispatch_request(ctx, client, raw, upgrade, query, request).await {
         Ok(reply) => reply,
         Err(rejection) => rejection_response(rejection, upgrade),
     }
 }
 
 /// Parses the query and, for a handshake, asks the linked server to admit the client.
-async fn parse_and_admit<B>(
-    ctx: &PublicContext,
+async fn parse_query_and_check_admission<B>(
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
     request: &Request<B>,
-) -> Result<Query, AdmissionError> {
-    let mut query = Query::parse(request.uri().query());
-    if query.sid.is_none() && ctx.state.node.local.linked_servers.any_vets_clients() {
-        let transport = offered_transport(ctx, client, &query).map_err(AdmissionError::Node)?;
+) -> Result<EngineIoQuery, AdmissionError> {
+    let mut query = EngineIoQuery::parse(request.uri().query());
+    if query.sid.is_none()
+        && ctx
+            .listener_state
+            .node
+            .local_node
+            .linked_servers
+            .any_requires_connect_verdict()
+    {
+        let transport =
+            parse_enabled_transport(ctx, client, &query).map_err(AdmissionError::RejectedByNode)?;
         let handshake = Arc::new(build_handshake(ctx, client, &query, request));
         let opened = ConnectionInfo {
             handshake,
             transport,
         };
-        query.admission = Box::pin(admission::admit(ctx, &opened)).await?;
+        query.admission_headers =
+            Box::pin(admission::request_linked_server_approval(ctx, &opened)).await?;
     }
     Ok(query)
 }
@@ -164,26 +175,26 @@ async fn parse_and_admit<B>(
 impl AdmissionError {
     fn into_response(self, upgrade: bool) -> Response<Full<Bytes>> {
         match self {
-            Self::Node(rejection) => rejection_response(rejection, upgrade),
-            Self::LinkedServer(response) => response,
+            Self::RejectedByNode(rejection) => rejection_response(rejection, upgrade),
+            Self::RejectedByLinkedServer(response) => response,
         }
     }
 }
 
 /// Handles a WebSocket request. Returns the response and, unless it is a rejection, what to attach
 /// the WebSocket to.
-pub(crate) async fn upgrade<B>(
-    ctx: &PublicContext,
+pub(crate) async fn handle_websocket_request<B>(
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
     raw: bool,
     request: &Request<B>,
 ) -> (Response<Full<Bytes>>, Option<UpgradeTarget>) {
-    let query = match parse_and_admit(ctx, client, request).await {
+    let query = match parse_query_and_check_admission(ctx, client, request).await {
         Ok(query) => query,
         Err(error) => return (error.into_response(true), None),
     };
     let result = async {
-        let transport = offered_transport(ctx, client, &query)?;
+        let transport = parse_enabled_transport(ctx, client, &query)?;
         accept_websocket(ctx, client, raw, transport, query, request).await
     };
     match result.await {
@@ -194,50 +205,55 @@ pub(crate) async fn upgrade<B>(
 
 /// Returns the response for a request from a disallowed origin.
 pub(crate) fn forbidden_response<B>(request: &Request<B>) -> Response<Full<Bytes>> {
-    rejection_response(Rejection::Forbidden, upgrade::is_upgrade(request.headers()))
+    rejection_response(
+        Rejection::ForbiddenOrigin,
+        upgrade::is_websocket_upgrade(request.headers()),
+    )
 }
 
-async fn serve(
-    ctx: &PublicContext,
+async fn dispatch_request(
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
     raw: bool,
     upgrade: bool,
-    query: Query,
+    query: EngineIoQuery,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Rejection> {
-    let transport = offered_transport(ctx, client, &query)?;
+    let transport = parse_enabled_transport(ctx, client, &query)?;
     if upgrade {
         let (response, purpose) =
             accept_websocket(ctx, client, raw, transport, query, &request).await?;
-        upgrade::spawn_upgrade(ctx.shard.clone(), request, purpose);
+        upgrade::spawn_websocket_upgrade(ctx.shard.clone(), request, purpose);
         return Ok(response);
     }
     if let Some(sid) = query.sid {
-        return serve_existing(ctx, client, transport, sid, request).await;
+        return serve_existing_connection(ctx, client, transport, sid, request).await;
     }
     validate_handshake(client, &query, transport, Transport::Polling, &request)?;
-    let rate_limit_class = check_limits(ctx, client)?;
+    let rate_limit_class = check_connection_limits(ctx, client)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
     let (reply_tx, response) = oneshot::channel();
     {
         let mut state = ctx.shard.state.borrow_mut();
-        let key = state.open(Transport::Polling, raw, handshake, rate_limit_class, None);
-        state.poll_connection(key, reply_tx);
+        let key = state.open_connection(Transport::Polling, raw, handshake, rate_limit_class, None);
+        state.register_long_poll(key, reply_tx);
     }
     let response = response.await;
     let mut response =
-        poll_to_http(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)))?;
-    query.admission.add_response_headers(response.headers_mut());
+        poll_response_to_http(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)))?;
+    query
+        .admission_headers
+        .add_response_headers(response.headers_mut());
     Ok(response)
 }
 
 /// Returns the requested transport, or an error if it is unknown or disabled.
-fn offered_transport(
-    ctx: &PublicContext,
+fn parse_enabled_transport(
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
-    query: &Query,
+    query: &EngineIoQuery,
 ) -> Result<Transport, Rejection> {
-    let offered_transport = ctx.state.settings.transports;
+    let offered_transport = ctx.listener_state.settings.transports;
     match query.transport.as_deref() {
         Some("polling") if offered_transport.polling => Ok(Transport::Polling),
         Some("websocket") if offered_transport.websocket => Ok(Transport::WebSocket),
@@ -253,7 +269,7 @@ fn offered_transport(
 /// one that the request arrived on.
 fn validate_handshake<B>(
     client: &ClientInfo,
-    query: &Query,
+    query: &EngineIoQuery,
     transport: Transport,
     actual_transport: Transport,
     request: &Request<B>,
@@ -264,81 +280,94 @@ fn validate_handshake<B>(
     if transport != actual_transport {
         return Err(Rejection::BadRequest);
     }
-    if query.version.as_deref() != Some("4") {
+    if query.protocol_version.as_deref() != Some("4") {
         log_rejection(Cause::Version, || client.ip.to_string());
-        return Err(Rejection::BadVersion);
+        return Err(Rejection::UnsupportedVersion);
     }
     Ok(())
 }
 
 /// Accepts a WebSocket, either for a new connection or as the upgrade of a polling one.
 async fn accept_websocket<B>(
-    ctx: &PublicContext,
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
-    raw: bool,
+    is_raw_engine_io: bool,
     transport: Transport,
-    query: Query,
+    query: EngineIoQuery,
     request: &Request<B>,
 ) -> Result<(Response<Full<Bytes>>, UpgradeTarget), Rejection> {
     if let Some(sid) = query.sid {
-        let location = ctx.shard.plane.location(&sid)?;
+        let location = ctx.shard.data_plane.locate_connection(&sid)?;
         if transport != Transport::WebSocket {
             return Err(Rejection::BadRequest);
         }
-        let response = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
+        let response =
+            upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;
         let purpose = match location {
-            ConnectionLocation::Local(_) => UpgradeTarget::Upgrade { sid },
+            ConnectionLocation::Local(_) => UpgradeTarget::LocalPollingConnection { sid },
             // Boxed because this future is large and rarely needed.
-            ConnectionLocation::Remote(boot) => Box::pin(tunnel(ctx, boot, &sid)).await?,
+            ConnectionLocation::Remote(boot) => {
+                Box::pin(open_tunnel_to_owner_node(ctx, boot, &sid)).await?
+            }
         };
         return Ok((response, purpose));
     }
     validate_handshake(client, &query, transport, Transport::WebSocket, request)?;
-    let mut response = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
-    query.admission.add_response_headers(response.headers_mut());
-    let purpose = UpgradeTarget::Open {
-        raw,
-        rate_limit_class: check_limits(ctx, client)?,
+    let mut response =
+        upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;
+    query
+        .admission_headers
+        .add_response_headers(response.headers_mut());
+    let purpose = UpgradeTarget::NewConnection {
+        is_raw_engine_io,
+        rate_limit_status: check_connection_limits(ctx, client)?,
         handshake: Arc::new(build_handshake(ctx, client, &query, request)),
     };
     Ok((response, purpose))
 }
 
-/// Opens a tunnel for a WebSocket to the peer that owns its connection.
-async fn tunnel(ctx: &PublicContext, boot: BootTag, sid: &str) -> Result<UpgradeTarget, Rejection> {
-    let node = &ctx.state.node;
+/// Opens a tunnel that forwards a WebSocket to the cluster node that owns the connection `sid`.
+async fn open_tunnel_to_owner_node(
+    ctx: &PublicConnectionContext,
+    boot: NodeBootHash,
+    sid: &str,
+) -> Result<UpgradeTarget, Rejection> {
+    let node = &ctx.listener_state.node;
     if node.is_draining() {
         // The client keeps polling, through another node.
         return Err(Rejection::ShuttingDown);
     }
     let tunnel = node.relay.open_tunnel(boot, sid).await?;
-    Ok(UpgradeTarget::Tunnel(Box::new(tunnel)))
+    Ok(UpgradeTarget::TunnelToPeer(Box::new(tunnel)))
 }
 
 /// Handles a poll or POST for an existing connection, which may be on this shard, another shard or
 /// another node.
-async fn serve_existing(
-    ctx: &PublicContext,
+async fn serve_existing_connection(
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
     transport: Transport,
     sid: String,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Rejection> {
-    let node = &ctx.state.node;
-    let location = node.location(&sid)?;
+    let node = &ctx.listener_state.node;
+    let location = node.locate_connection(&sid)?;
     let sid: Arc<str> = sid.into();
     match *request.method() {
         _ if transport != Transport::Polling => Err(Rejection::BadRequest),
-        Method::GET => poll_to_http(match location {
+        Method::GET => poll_response_to_http(match location {
             ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
                 let (reply_tx, response) = oneshot::channel();
-                ctx.shard.state.borrow_mut().poll(&sid, reply_tx);
+                ctx.shard
+                    .state
+                    .borrow_mut()
+                    .handle_long_poll(&sid, reply_tx);
                 node.wait_for_poll_response(owner, sid, response).await
             }
-            ConnectionLocation::Local(owner) => node.poll(owner, sid).await,
+            ConnectionLocation::Local(owner) => node.route_long_poll_to_shard(owner, sid).await,
             ConnectionLocation::Remote(boot) => {
                 let proxied = node.relay.proxy_poll(boot, &sid);
-                let proxied = ctx.shard.run_proxied(proxied).await;
+                let proxied = ctx.shard.run_until_cancelled_by_drain(proxied).await;
                 proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
             }
         }),
@@ -349,27 +378,29 @@ async fn serve_existing(
                 return Err(Rejection::UnknownSid);
             }
             let permit = ctx
-                .state
-                .body_budget
+                .listener_state
+                .body_memory_budget
                 .acquire(request.body(), node.settings.max_payload_bytes)
                 .await;
             let _permit = permit.map_err(|BudgetExhausted| Rejection::Unavailable)?;
-            let body = body(request, node.settings.max_payload_bytes).await;
+            let body = read_body(request, node.settings.max_payload_bytes).await;
             let body = body.inspect_err(|rejection| {
-                if *rejection == Rejection::TooLarge {
+                if *rejection == Rejection::PayloadTooLarge {
                     log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
                 }
             })?;
-            post_to_http(match location {
+            post_response_to_http(match location {
                 ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
                     let (reply_tx, response) = oneshot::channel();
                     let state = &ctx.shard.state;
-                    state
-                        .borrow_mut()
-                        .step(|state| state.post(&sid, body, reply_tx));
+                    state.borrow_mut().run_step_and_flush(|state| {
+                        state.handle_post_request(&sid, body, reply_tx)
+                    });
                     polling::wait_for_post_response(response).await
                 }
-                ConnectionLocation::Local(owner) => node.post(owner, sid, body).await,
+                ConnectionLocation::Local(owner) => {
+                    node.route_post_to_shard(owner, sid, body).await
+                }
                 ConnectionLocation::Remote(boot) => node.relay.proxy_post(boot, &sid, body).await,
             })
         }
@@ -379,26 +410,34 @@ async fn serve_existing(
 
 /// Checks the node's phase, connection limit and per-address rate for a new connection. Returns its
 /// rate limit class.
-fn check_limits(ctx: &PublicContext, client: &ClientInfo) -> Result<RateLimitClass, Rejection> {
-    let node = &ctx.state.node;
+fn check_connection_limits(
+    ctx: &PublicConnectionContext,
+    client: &ClientInfo,
+) -> Result<HandshakeLimitStatus, Rejection> {
+    let node = &ctx.listener_state.node;
     if node.is_draining() {
         return Err(Rejection::ShuttingDown);
     }
-    let access = ctx.state.access.load();
+    let access = ctx.listener_state.access_policy.load();
     let limit = access.max_connections;
-    if limit > 0 && node.connections() >= limit {
+    if limit > 0 && node.connection_count() >= limit {
         node.limits.record_rejection(LimitKind::Connections);
         log_rejection(Cause::ConnectionLimit, || client.ip.to_string());
         return Err(Rejection::Unavailable);
     }
-    if !access.limits_by_ip(&*node.handler) {
-        return Ok(RateLimitClass::Exempt);
+    if !access.applies_ip_rate_limit(&*node.client_handler) {
+        return Ok(HandshakeLimitStatus::Exempt);
     }
-    match node.limits.check_handshake(client.ip, now_ms()) {
-        Ok(()) => Ok(RateLimitClass::Counted),
+    match node.limits.try_count_handshake(client.ip, now_ms()) {
+        Ok(()) => Ok(HandshakeLimitStatus::Counted),
         // Make an exception for a client that lost its connection here and may be recovering it.
-        Err(_) if node.recovery.reconnect_allowance().redeem(client.ip) => {
-            Ok(RateLimitClass::RecoveryOnly)
+        Err(_)
+            if node
+                .recovery_service
+                .reconnect_limit_exemptions()
+                .try_use_exemption(client.ip) =>
+        {
+            Ok(HandshakeLimitStatus::OverLimitUnlessRecovering)
         }
         Err(wait) => {
             rejection_log::log_rate_limited_ip(client.ip);
@@ -408,28 +447,34 @@ fn check_limits(ctx: &PublicContext, client: &ClientInfo) -> Result<RateLimitCla
 }
 
 fn build_handshake<B>(
-    ctx: &PublicContext,
+    ctx: &PublicConnectionContext,
     client: &ClientInfo,
-    query: &Query,
+    query: &EngineIoQuery,
     request: &Request<B>,
 ) -> Handshake {
     let headers = request.headers();
-    let keep_request = ctx.state.node.handler.keeps_handshake();
+    let keep_request = ctx.listener_state.node.client_handler.keeps_handshake();
     let header_pairs = || {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         headers
             .iter()
             .map(|(name, value)| (name.to_string(), text(value)))
-            .chain(query.admission.request_headers.iter().cloned())
+            .chain(
+                query
+                    .admission_headers
+                    .extra_request_headers
+                    .iter()
+                    .cloned(),
+            )
             .collect()
     };
     Handshake {
         ip: client.ip,
-        secure: client.secure,
-        reads_close_frame: reads_close_frame(headers),
-        accepts_unlimited_packets: accepts_unlimited_packets(headers),
-        cookie: cookies::header(headers),
-        recovery: query.recovery,
+        secure: client.is_tls,
+        reconnects_after_close_frame: client_reconnects_on_close_frame(headers),
+        accepts_unlimited_poll_packets: client_accepts_unlimited_packets(headers),
+        cookie: cookies::join_cookie_headers(headers),
+        accepts_recovery: query.wants_state_recovery,
         url: keep_request.then(|| request.uri().to_string()),
         headers: keep_request.then(header_pairs),
     }
@@ -440,7 +485,7 @@ fn build_handshake<B>(
 /// The Java and Android clients (OkHttp) stop reading, and the .NET client ignores the frame, so
 /// both stay away until their heartbeat times out. The .NET client is recognized by its lack of
 /// identifying headers.
-fn reads_close_frame(headers: &HeaderMap) -> bool {
+fn client_reconnects_on_close_frame(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
     let is_named = agent.is_some()
         || headers.contains_key(ORIGIN)
@@ -450,39 +495,44 @@ fn reads_close_frame(headers: &HeaderMap) -> bool {
 
 /// Returns whether the client accepts any number of packets in a poll response. This holds for
 /// browsers, recognized by `Accept-Language`, and for the JavaScript client under Node.js.
-fn accepts_unlimited_packets(headers: &HeaderMap) -> bool {
+fn client_accepts_unlimited_packets(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT);
     headers.contains_key(ACCEPT_LANGUAGE) || agent.is_some_and(|it| it == "node-XMLHttpRequest")
 }
 
 /// Reads a request body of at most `limit` bytes, with a timeout.
-pub(crate) async fn body(request: Request<Incoming>, limit: usize) -> Result<Bytes, Rejection> {
+pub(crate) async fn read_body(
+    request: Request<Incoming>,
+    limit: usize,
+) -> Result<Bytes, Rejection> {
     if request.body().size_hint().lower() > limit as u64 {
-        return Err(Rejection::TooLarge);
+        return Err(Rejection::PayloadTooLarge);
     }
     let body = Limited::new(request.into_body(), limit).collect();
-    match tokio::time::timeout(BODY_TIMEOUT, body).await {
+    match tokio::time::timeout(BODY_READ_TIMEOUT, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Rejection::TooLarge),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Rejection::PayloadTooLarge),
         Ok(Err(_)) | Err(_) => Err(Rejection::BadRequest),
     }
 }
 
-fn poll_to_http(response: PollResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+fn poll_response_to_http(response: PollResponse) -> Result<Response<Full<Bytes>>, Rejection> {
     match response {
-        PollResponse::Packets(body, _) => Ok(uncached_response("text/plain; charset=UTF-8", body)),
+        PollResponse::Packets(body, _) => {
+            Ok(uncacheable_response("text/plain; charset=UTF-8", body))
+        }
         PollResponse::Rejected(rejection) => Err(rejection),
     }
 }
 
-fn post_to_http(response: PostResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+fn post_response_to_http(response: PostResponse) -> Result<Response<Full<Bytes>>, Rejection> {
     match response {
-        PostResponse::Ok(body) => Ok(uncached_response("text/html", body)),
+        PostResponse::Ok(body) => Ok(uncacheable_response("text/html", body)),
         PostResponse::Rejected(rejection) => Err(rejection),
     }
 }
 
-fn uncached_response(content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
+fn uncacheable_response(content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -490,7 +540,7 @@ fn uncached_response(content_type: &'static str, body: Bytes) -> Response<Full<B
     response
 }
 
-fn status(status: StatusCode) -> Response<Full<Bytes>> {
+fn empty_response(status: StatusCode) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::default());
     *response.status_mut() = status;
     response

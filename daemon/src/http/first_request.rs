@@ -20,27 +20,27 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::upgrade::is_upgrade;
+use super::upgrade::is_websocket_upgrade;
 
 /// Maximum number of headers on the fast path. Browsers send about fifteen; a request with more
 /// goes to hyper.
 const MAX_HEADERS: usize = 64;
 
 /// Result of the first read from a connection.
-pub(crate) struct FirstRead {
+pub(crate) struct InitialConnectionData {
     /// The bytes that were read.
     pub(crate) bytes: Bytes,
     /// The request and the length of its head, if the bytes contain a complete WebSocket handshake.
-    pub(crate) websocket: Option<(Box<Request<()>>, usize)>,
+    pub(crate) websocket_request: Option<(Box<Request<()>>, usize)>,
 }
 
-impl FirstRead {
+impl InitialConnectionData {
     /// Parses the first bytes of a connection. The request head must fit in `limit` bytes.
     pub(crate) fn parse(bytes: &[u8], limit: usize) -> Self {
         let head = parse_websocket_request(&bytes[..bytes.len().min(limit)]);
         Self {
             bytes: Bytes::copy_from_slice(bytes),
-            websocket: head.map(|(request, length)| (Box::new(request), length)),
+            websocket_request: head.map(|(request, length)| (Box::new(request), length)),
         }
     }
 }
@@ -65,7 +65,7 @@ fn parse_websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
     }
     let has_body =
         header_map.contains_key(CONTENT_LENGTH) || header_map.contains_key(TRANSFER_ENCODING);
-    (!has_body && is_upgrade(header_map)).then_some((request, length))
+    (!has_body && is_websocket_upgrade(header_map)).then_some((request, length))
 }
 
 /// Encodes the status line and headers of a response without a body.
@@ -85,7 +85,7 @@ pub(crate) fn encode_response_head<B>(response: &Response<B>) -> Bytes {
 
 /// A stream that first yields bytes that were already read from it.
 pub(crate) struct PrefixedStream<S = TcpStream> {
-    pub(crate) bytes: Bytes,
+    pub(crate) prefix: Bytes,
     pub(crate) stream: S,
 }
 
@@ -95,15 +95,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.bytes.is_empty() {
+        if self.prefix.is_empty() {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
-        let len = self.bytes.len().min(buf.remaining());
-        buf.put_slice(&self.bytes[..len]);
-        self.bytes.advance(len);
-        if self.bytes.is_empty() {
+        let len = self.prefix.len().min(buf.remaining());
+        buf.put_slice(&self.prefix[..len]);
+        self.prefix.advance(len);
+        if self.prefix.is_empty() {
             // An empty slice would keep the whole allocation alive.
-            self.bytes = Bytes::new();
+            self.prefix = Bytes::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -142,22 +142,24 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, any, proptest};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
     const UPGRADE_REQUEST: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: a\r\n\
         Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\nX-A: 1\r\nX-A: 2\r\n\r\n";
 
-    fn is_websocket(text: &str) -> bool {
-        FirstRead::parse(text.as_bytes(), 8192).websocket.is_some()
+    fn parses_as_websocket_request(text: &str) -> bool {
+        InitialConnectionData::parse(text.as_bytes(), 8192)
+            .websocket_request
+            .is_some()
     }
 
     #[test]
     fn parses_complete_websocket_request() {
         let text = format!("{UPGRADE_REQUEST}\x01\x02");
-        let first = FirstRead::parse(text.as_bytes(), 8192);
-        let (request, length) = first.websocket.unwrap();
+        let first = InitialConnectionData::parse(text.as_bytes(), 8192);
+        let (request, length) = first.websocket_request.unwrap();
         assert_eq!(request.uri().query(), Some("EIO=4&transport=websocket"));
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
         assert_eq!(&first.bytes[length..], [1, 2]);
@@ -165,7 +167,7 @@ mod tests {
 
     #[test]
     fn other_requests_fall_back_to_hyper() {
-        assert!(is_websocket(UPGRADE_REQUEST));
+        assert!(parses_as_websocket_request(UPGRADE_REQUEST));
         for other in [
             &UPGRADE_REQUEST[..UPGRADE_REQUEST.len() - 1],
             &UPGRADE_REQUEST.replace("GET", "POST"),
@@ -178,7 +180,7 @@ mod tests {
             &UPGRADE_REQUEST.replace("X-A: 1", &format!("X-A: {}", "x".repeat(8192))),
             "",
         ] {
-            assert!(!is_websocket(other), "{other}");
+            assert!(!parses_as_websocket_request(other), "{other}");
         }
     }
 
@@ -197,13 +199,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn memory_is_bounded_for_any_input(bytes in mutated(Just(UPGRADE_REQUEST.into()))) {
-            assert_memory_bound(20, &bytes, || FirstRead::parse(&bytes, 64 << 10).websocket.is_some());
+        fn memory_is_bounded_for_any_input(bytes in with_random_mutations(Just(UPGRADE_REQUEST.into()))) {
+            assert_memory_bound(20, &bytes, || InitialConnectionData::parse(&bytes, 64 << 10).websocket_request.is_some());
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), limit in 0usize..300) {
-            let _ = FirstRead::parse(&bytes, limit);
+            let _ = InitialConnectionData::parse(&bytes, limit);
         }
     }
 }

@@ -11,12 +11,12 @@ use serde::Serialize;
 use tidings_storage::{Health, mongo::MongoHealth};
 
 use super::public::json_response;
-use crate::{node::Node, shard::context::Phase};
+use crate::{node::Node, shard::context::NodePhase};
 pub(crate) use monitor::run as monitor;
 
 /// Minimum duration of a fault before it is reported, since every failover causes some faults
 /// briefly.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
+const FAULT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Overall health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -38,7 +38,7 @@ pub enum Status {
 
 /// The kind of health check, which determines the HTTP status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
+pub(crate) enum HealthCheckKind {
     /// Whether the node should get traffic.
     Readiness,
     /// Whether the node should be left running, as a restart would not help.
@@ -47,42 +47,46 @@ pub(crate) enum Probe {
 
 /// A status with its reasons: the body of all health routes.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
-    pub(crate) status: Status,
+pub(crate) struct HealthReport {
+    #[serde(rename = "status")]
+    pub(crate) current_status: Status,
     /// Reasons why the node is degraded or still starting.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) reasons: Vec<&'static str>,
 }
 
-/// The name of a reason, and a function that checks whether it applies.
-type Reason = (&'static str, fn(&Node) -> bool);
+/// The name of a reason for degraded health, and a function that checks whether it applies to a
+/// node.
+type DegradationCheck = (&'static str, fn(&Node) -> bool);
 
 /// Reason reported while the node is waiting to join its cluster.
-const NOT_JOINED: &str = "not_joined";
+const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 
 /// Reasons why a serving node can be degraded.
-const DEGRADATIONS: [Reason; 7] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 7] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
     ("events_not_kept", |node| {
-        let failing = node.recovery.history().storage_failure();
-        let is_failing = failing.is_some_and(|it| it.since.elapsed() >= GRACE_PERIOD);
-        node.recovery.is_enabled()
-            && (is_failing || node.cluster_health.is_not_committing.load(Relaxed))
+        let failing = node.recovery_service.event_log().storage_failure();
+        let is_failing = failing.is_some_and(|it| it.failing_since.elapsed() >= FAULT_GRACE_PERIOD);
+        node.recovery_service.is_enabled()
+            && (is_failing || node.cluster_health.are_commits_failing.load(Relaxed))
     }),
     ("peer_unreachable", |node| {
-        node.cluster_health.has_unlinked_peer.load(Relaxed)
+        node.cluster_health.has_disconnected_peer.load(Relaxed)
     }),
     ("storage", |node| {
-        matches!(node.recovery.store().health(), Health::Degraded(_))
+        matches!(node.recovery_service.store().health(), Health::Degraded(_))
     }),
     ("mongodb", |node| {
         let health = node.mongo.as_ref().map(|mongo| mongo.health());
         matches!(health, Some(MongoHealth::Degraded { .. }))
     }),
     ("missed_changes", |node| {
-        node.streams.iter().any(|it| it.recent_gap_ms().is_some())
+        node.change_stream_metrics
+            .iter()
+            .any(|it| it.recent_history_loss_at_ms().is_some())
     }),
     ("no_certificate", |node| {
         node.certificate.is_missing_or_invalid()
@@ -90,30 +94,32 @@ const DEGRADATIONS: [Reason; 7] = [
 ];
 
 /// Returns the names of all reasons that a [`Report`] can have.
-pub(crate) fn all_reasons() -> impl Iterator<Item = &'static str> {
-    let names = DEGRADATIONS.into_iter().map(|(name, _)| name);
-    names.chain([NOT_JOINED])
+pub(crate) fn all_health_reason_names() -> impl Iterator<Item = &'static str> {
+    let names = DEGRADATION_CHECKS.into_iter().map(|(name, _)| name);
+    names.chain([CLUSTER_NOT_JOINED_REASON])
 }
 
 /// Returns the node's current status.
-pub fn status(node: &Node) -> Status {
-    report(node).status
+pub fn current_status(node: &Node) -> Status {
+    build_report(node).current_status
 }
 
 /// Returns the node's status, and the reasons for it.
-pub(crate) fn report(node: &Node) -> Report {
+pub(crate) fn build_report(node: &Node) -> HealthReport {
     let mut reasons = Vec::new();
-    let status = match (node.phase(), node.recovery.store().health()) {
-        (Phase::Draining | Phase::Closed, _) => Status::Draining,
-        (Phase::Ready, _) if node.is_stuck() => Status::Stuck,
+    let current_status = match (node.phase(), node.recovery_service.store().health()) {
+        (NodePhase::Draining | NodePhase::Closed, _) => Status::Draining,
+        (NodePhase::Ready, _) if node.is_unresponsive() => Status::Stuck,
         (_, Health::Stalled(_)) => Status::Stuck,
         (_, Health::Failed(_)) => Status::Failed,
-        (Phase::Starting, _) => {
-            reasons.extend(node.relay().cluster().map(|_| NOT_JOINED));
+        (NodePhase::Starting, _) => {
+            reasons.extend(node.relay().cluster().map(|_| CLUSTER_NOT_JOINED_REASON));
             Status::Starting
         }
-        (Phase::Ready, Health::Ok | Health::Degraded(_)) => {
-            let applying = DEGRADATIONS.iter().filter(|(_, applies)| applies(node));
+        (NodePhase::Ready, Health::Ok | Health::Degraded(_)) => {
+            let applying = DEGRADATION_CHECKS
+                .iter()
+                .filter(|(_, applies)| applies(node));
             reasons.extend(applying.map(|(name, _)| *name));
             match reasons.is_empty() {
                 true => Status::Ok,
@@ -121,17 +127,20 @@ pub(crate) fn report(node: &Node) -> Report {
             }
         }
     };
-    Report { status, reasons }
+    HealthReport {
+        current_status,
+        reasons,
+    }
 }
 
 /// Builds the response to a health check.
-pub(crate) fn respond(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
-    let report = report(node);
-    let code = match (report.status, probe) {
+pub(crate) fn respond_to_probe(node: &Node, probe: HealthCheckKind) -> Response<Full<Bytes>> {
+    let report = build_report(node);
+    let code = match (report.current_status, probe) {
         (Status::Ok | Status::Degraded, _)
-        | (Status::Starting | Status::Draining, Probe::Liveness) => StatusCode::OK,
+        | (Status::Starting | Status::Draining, HealthCheckKind::Liveness) => StatusCode::OK,
         (Status::Stuck | Status::Failed, _)
-        | (Status::Starting | Status::Draining, Probe::Readiness) => {
+        | (Status::Starting | Status::Draining, HealthCheckKind::Readiness) => {
             StatusCode::SERVICE_UNAVAILABLE
         }
     };

@@ -13,14 +13,15 @@ use serde::Deserialize;
 use tidings_storage::Session;
 
 use super::public::{
-    ClientInfo, PublicRequest, error_response, json_response, method_not_allowed, not_found,
+    ClientInfo, PublicRequest, error_response, json_response, method_not_allowed_response,
+    not_found_response,
 };
 use crate::{
     app::accounts::{AccountError, Accounts, SessionView},
     clock::now_ms,
     cookies::{self, SameSite, SetCookie},
     handler::BoxFuture,
-    limits::{Limits, RetryAfter},
+    limits::{RateLimiter, RetryAfter},
 };
 
 const LOGIN_PATH: &str = "/auth/login";
@@ -33,7 +34,7 @@ type LoginResponse = Response<Full<Bytes>>;
 pub struct LoginRoutes {
     accounts: Accounts,
     /// Rate limits on login attempts.
-    limits: Limits,
+    rate_limits: RateLimiter,
     cookie_name: Arc<str>,
 }
 
@@ -57,12 +58,12 @@ struct LogoutRequest {
 }
 
 impl LoginRoutes {
-    /// Creates the routes. Attempts count against `limits`, and sessions are stored in the cookie
-    /// `cookie_name`.
-    pub fn new(accounts: Accounts, limits: Limits, cookie_name: String) -> Self {
+    /// Creates the routes. Attempts count against `rate_limits`, and sessions are stored in the
+    /// cookie `cookie_name`.
+    pub fn new(accounts: Accounts, rate_limits: RateLimiter, cookie_name: String) -> Self {
         Self {
             accounts,
-            limits,
+            rate_limits,
             cookie_name: cookie_name.into(),
         }
     }
@@ -73,23 +74,23 @@ impl LoginRoutes {
     }
 
     /// Handles a login or logout request.
-    pub fn reply(&self, request: PublicRequest) -> BoxFuture<LoginResponse> {
+    pub fn handle_request(&self, request: PublicRequest) -> BoxFuture<LoginResponse> {
         let this = self.clone();
         Box::pin(async move {
             if request.method != Method::POST {
-                return method_not_allowed("POST", "this path allows POST only");
+                return method_not_allowed_response("POST", "this path allows POST only");
             }
             match request.path.as_str() {
                 LOGIN_PATH => this.login(&request).await,
                 LOGOUT_PATH => this.logout(&request).await,
-                _ => not_found(),
+                _ => not_found_response(),
             }
         })
     }
 
     async fn login(&self, request: &PublicRequest) -> LoginResponse {
         // Prevents login CSRF: a cross-site form cannot send this content type.
-        if !is_json(&request.headers) {
+        if !has_json_content_type(&request.headers) {
             let message = "the Content-Type must be application/json";
             return error_response(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -102,9 +103,9 @@ impl LoginRoutes {
             return error_response(StatusCode::BAD_REQUEST, "invalid_params", message);
         };
         let now_ms = now_ms();
-        if let Err(after) = self
-            .limits
-            .check_login(request.client.ip, &given.username, now_ms)
+        if let Err(after) =
+            self.rate_limits
+                .try_count_login(request.client.ip, &given.username, now_ms)
         {
             return rate_limited_response(after);
         }
@@ -113,19 +114,19 @@ impl LoginRoutes {
             .login(&given.username, &given.password, now_ms)
             .await
         {
-            Ok(session) => self.session_response(&session, request.client, now_ms),
+            Ok(session) => self.build_login_success_response(&session, request.client, now_ms),
             Err(account_error) => {
                 let response = account_error_response(&account_error);
                 if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                     let (ip, name) = (request.client.ip, &given.username);
-                    self.limits.refund_login(ip, name, now_ms);
+                    self.rate_limits.refund_login(ip, name, now_ms);
                 }
                 response
             }
         }
     }
 
-    fn session_response(
+    fn build_login_success_response(
         &self,
         session: &Session,
         client: ClientInfo,
@@ -133,20 +134,20 @@ impl LoginRoutes {
     ) -> LoginResponse {
         let cookie = SetCookie {
             name: &self.cookie_name,
-            value: &self.accounts.keyring().load().sign(&session.id),
+            value: &self.accounts.cookie_keyring().load().sign(&session.id),
             max_age: Duration::from_millis(session.expires_ms.saturating_sub(now_ms)),
-            secure: client.secure,
+            secure: client.is_tls,
             same_site: SameSite::Lax,
         };
         let body = serde_json::to_string(&SessionView::from(session))
             .expect("a session always serializes");
-        with_cookie(json_response(StatusCode::OK, body), &cookie)
+        with_set_cookie_header(json_response(StatusCode::OK, body), &cookie)
     }
 
     /// Revokes the session in the cookie and the one named in the body. The response does not
     /// reveal whether either existed.
     async fn logout(&self, request: &PublicRequest) -> LoginResponse {
-        let mut sessions = self.cookie_sessions(&request.headers);
+        let mut sessions = self.session_ids_from_cookies(&request.headers);
         if !request.body.is_empty() {
             let message = "the body must be {\"sessionID\", \"userId\"}, both strings, or empty";
             let Ok(logout) = serde_json::from_slice::<LogoutRequest>(&request.body) else {
@@ -162,23 +163,24 @@ impl LoginRoutes {
         }
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::NO_CONTENT;
-        with_cookie(
+        with_set_cookie_header(
             response,
-            &SetCookie::removal(&self.cookie_name, request.client.secure),
+            &SetCookie::for_deletion(&self.cookie_name, request.client.is_tls),
         )
     }
 
     /// Returns the session ids of all correctly signed session cookies.
-    fn cookie_sessions(&self, headers: &HeaderMap) -> Vec<(String, Option<String>)> {
-        let header = cookies::header(headers).unwrap_or_default();
-        let values = cookies::values(&header, &self.cookie_name);
-        let sessions = values.filter_map(|value| self.accounts.keyring().load().verify(value));
+    fn session_ids_from_cookies(&self, headers: &HeaderMap) -> Vec<(String, Option<String>)> {
+        let header = cookies::join_cookie_headers(headers).unwrap_or_default();
+        let values = cookies::cookie_values_by_name(&header, &self.cookie_name);
+        let sessions =
+            values.filter_map(|value| self.accounts.cookie_keyring().load().verify(value));
         sessions.map(|session| (session, None)).collect()
     }
 }
 
 /// Returns whether the request's `Content-Type` is JSON.
-pub(super) fn is_json(headers: &HeaderMap) -> bool {
+pub(super) fn has_json_content_type(headers: &HeaderMap) -> bool {
     let given = headers
         .get(CONTENT_TYPE)
         .and_then(|given| given.to_str().ok());
@@ -198,7 +200,7 @@ fn rate_limited_response(after: RetryAfter) -> LoginResponse {
 }
 
 fn account_error_response(account_error: &AccountError) -> LoginResponse {
-    let status = StatusCode::from_u16(account_error.status())
+    let status = StatusCode::from_u16(account_error.http_status())
         .expect("account errors have valid status codes");
     let mut response = error_response(status, account_error.code(), &account_error.to_string());
     if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -209,7 +211,7 @@ fn account_error_response(account_error: &AccountError) -> LoginResponse {
     response
 }
 
-fn with_cookie(mut response: LoginResponse, cookie: &SetCookie<'_>) -> LoginResponse {
+fn with_set_cookie_header(mut response: LoginResponse, cookie: &SetCookie<'_>) -> LoginResponse {
     let cookie = HeaderValue::from_str(&cookie.to_string());
     let cookie = cookie.expect("the cookie name is a token and its value is escaped");
     response.headers_mut().append(SET_COOKIE, cookie);
@@ -234,7 +236,7 @@ mod tests {
             if let Some(given) = given {
                 headers.insert(CONTENT_TYPE, HeaderValue::from_static(given));
             }
-            assert_eq!(is_json(&headers), expected, "{given:?}");
+            assert_eq!(has_json_content_type(&headers), expected, "{given:?}");
         }
     }
 }

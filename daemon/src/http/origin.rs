@@ -18,7 +18,7 @@ use std::str::FromStr;
 const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 const PREFLIGHT_METHODS: HeaderValue = HeaderValue::from_static("GET, POST, OPTIONS");
 /// Headers allowed when a preflight lists none. Enough for `socket.io-client` and a login form.
-const PREFLIGHT_HEADERS: HeaderValue = HeaderValue::from_static("content-type");
+const DEFAULT_PREFLIGHT_HEADERS: HeaderValue = HeaderValue::from_static("content-type");
 
 /// One entry of `http.origins`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub enum OriginRule {
     /// `*`: any origin, including `null`.
     Any,
     /// `null`: the origin that browsers send for local files and sandboxed frames.
-    Null,
+    NullOrigin,
     /// `file://`: the origin that some programs send for a page loaded from disk.
-    File,
+    FileScheme,
     /// `https://app.example.com`: exactly this origin.
     Exact(WebOrigin),
     /// `https://*.example.com`: all subdomains, but not the domain itself.
@@ -50,7 +50,7 @@ pub struct WebOrigin {
     "`{0}` is not a valid origin: expected `scheme://host` with an optional `:port` and no path, \
      `scheme://*.domain`, `null`, `file://` or `*`"
 )]
-pub struct OriginError(String);
+pub struct InvalidOriginError(String);
 
 /// The set of origins that may access this node.
 #[derive(Clone, Debug, Default)]
@@ -62,9 +62,9 @@ pub struct OriginPolicy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginVerdict {
     /// The request has no `Origin`, or is same-origin.
-    Same,
+    SameOrigin,
     /// An allowed cross-site origin. The response needs [`OriginVerdict::add_cors_headers`].
-    Listed(HeaderValue),
+    AllowedCrossOrigin(HeaderValue),
     /// The origin is not allowed. Respond with 403 and no CORS headers.
     Rejected,
 }
@@ -82,7 +82,7 @@ impl OriginPolicy {
     pub fn check(&self, headers: &HeaderMap, tls: bool) -> OriginVerdict {
         let mut lines = headers.get_all(ORIGIN).iter();
         let Some(line) = lines.next() else {
-            return OriginVerdict::Same;
+            return OriginVerdict::SameOrigin;
         };
         let (None, Ok(text)) = (lines.next(), line.to_str()) else {
             return OriginVerdict::Rejected;
@@ -93,14 +93,14 @@ impl OriginPolicy {
             .as_ref()
             .is_some_and(|origin| origin.matches_host(host, tls))
         {
-            return OriginVerdict::Same;
+            return OriginVerdict::SameOrigin;
         }
         let listed = self
             .rules
             .iter()
             .any(|rule| rule.matches(text, origin.as_ref()));
         if listed {
-            OriginVerdict::Listed(line.clone())
+            OriginVerdict::AllowedCrossOrigin(line.clone())
         } else {
             OriginVerdict::Rejected
         }
@@ -112,9 +112,9 @@ impl OriginPolicy {
 pub struct RejectedOrigin {
     origin: Option<WebOrigin>,
     /// Scheme and host that the request was addressed to, as far as this node knows.
-    host: Option<WebOrigin>,
+    request_host: Option<WebOrigin>,
     /// Whether the request would be same-origin if not for the scheme.
-    pub differs_by_scheme: bool,
+    pub differs_only_by_scheme: bool,
 }
 
 impl RejectedOrigin {
@@ -128,11 +128,11 @@ impl RejectedOrigin {
         let scheme = if tls { "https" } else { "http" };
         let host = text(HOST);
         Self {
-            differs_by_scheme: origin
+            differs_only_by_scheme: origin
                 .as_ref()
                 .is_some_and(|it| it.matches_host(host, !tls)),
             origin,
-            host: host.and_then(|host| format!("{scheme}://{host}").parse().ok()),
+            request_host: host.and_then(|host| format!("{scheme}://{host}").parse().ok()),
         }
     }
 }
@@ -140,12 +140,12 @@ impl RejectedOrigin {
 impl Display for RejectedOrigin {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match &self.origin {
-            Some(origin) => origin.write(f, "")?,
+            Some(origin) => origin.fmt_with_host_prefix(f, "")?,
             None => f.write_str("a page without an origin")?,
         }
-        if let Some(host) = &self.host {
+        if let Some(host) = &self.request_host {
             f.write_str(", requesting ")?;
-            host.write(f, "")?;
+            host.fmt_with_host_prefix(f, "")?;
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl OriginVerdict {
     /// not serve the response to other origins.
     pub fn add_cors_headers(&self, response: &mut HeaderMap) {
         response.append(VARY, HeaderValue::from_static("Origin"));
-        if let Self::Listed(origin) = self {
+        if let Self::AllowedCrossOrigin(origin) = self {
             response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
             response.insert(
                 ACCESS_CONTROL_ALLOW_CREDENTIALS,
@@ -173,12 +173,12 @@ impl OriginVerdict {
     /// Adds the headers of a preflight response, which should be sent with status 204 and no body.
     pub fn add_preflight_headers(&self, request: &HeaderMap, response: &mut HeaderMap) {
         self.add_cors_headers(response);
-        if matches!(self, Self::Listed(_)) {
+        if matches!(self, Self::AllowedCrossOrigin(_)) {
             let requested = request.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
             response.insert(ACCESS_CONTROL_ALLOW_METHODS, PREFLIGHT_METHODS);
             response.insert(
                 ACCESS_CONTROL_ALLOW_HEADERS,
-                requested.unwrap_or(PREFLIGHT_HEADERS),
+                requested.unwrap_or(DEFAULT_PREFLIGHT_HEADERS),
             );
             response.insert(ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE);
             response.append(
@@ -193,8 +193,8 @@ impl OriginRule {
     fn matches(&self, text: &str, origin: Option<&WebOrigin>) -> bool {
         match self {
             Self::Any => true,
-            Self::Null => text == "null",
-            Self::File => text == "file://",
+            Self::NullOrigin => text == "null",
+            Self::FileScheme => text == "file://",
             Self::Exact(listed) => origin == Some(listed),
             Self::Subdomains(listed) => origin.is_some_and(|origin| origin.is_subdomain_of(listed)),
         }
@@ -205,22 +205,22 @@ impl Display for OriginRule {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Any => f.write_str("*"),
-            Self::Null => f.write_str("null"),
-            Self::File => f.write_str("file://"),
-            Self::Exact(origin) => origin.write(f, ""),
-            Self::Subdomains(origin) => origin.write(f, "*."),
+            Self::NullOrigin => f.write_str("null"),
+            Self::FileScheme => f.write_str("file://"),
+            Self::Exact(origin) => origin.fmt_with_host_prefix(f, ""),
+            Self::Subdomains(origin) => origin.fmt_with_host_prefix(f, "*."),
         }
     }
 }
 
 impl FromStr for OriginRule {
-    type Err = OriginError;
+    type Err = InvalidOriginError;
 
-    fn from_str(text: &str) -> Result<Self, OriginError> {
+    fn from_str(text: &str) -> Result<Self, InvalidOriginError> {
         match text {
             "*" => return Ok(Self::Any),
-            "null" => return Ok(Self::Null),
-            "file://" => return Ok(Self::File),
+            "null" => return Ok(Self::NullOrigin),
+            "file://" => return Ok(Self::FileScheme),
             _ => {}
         }
         match text.split_once("://*.") {
@@ -228,7 +228,7 @@ impl FromStr for OriginRule {
                 let parent = WebOrigin::from_str(&format!("{scheme}://{domain}"));
                 parent
                     .map(Self::Subdomains)
-                    .map_err(|_| OriginError(text.to_owned()))
+                    .map_err(|_| InvalidOriginError(text.to_owned()))
             }
             None => text.parse().map(Self::Exact),
         }
@@ -236,22 +236,22 @@ impl FromStr for OriginRule {
 }
 
 impl FromStr for WebOrigin {
-    type Err = OriginError;
+    type Err = InvalidOriginError;
 
-    fn from_str(text: &str) -> Result<Self, OriginError> {
+    fn from_str(text: &str) -> Result<Self, InvalidOriginError> {
         let parsed = || {
             let (scheme, authority) = text
                 .split_once("://")
-                .filter(|(scheme, _)| is_scheme(scheme))?;
+                .filter(|(scheme, _)| is_valid_scheme(scheme))?;
             let scheme = match scheme.to_ascii_lowercase() {
                 scheme if scheme == "ws" => "http".to_owned(),
                 scheme if scheme == "wss" => "https".to_owned(),
                 scheme => scheme,
             };
-            let (host, port) = host_and_port(authority, default_port(&scheme))?;
+            let (host, port) = parse_host_and_port(authority, default_port(&scheme))?;
             Some(Self { scheme, host, port })
         };
-        parsed().ok_or_else(|| OriginError(text.to_owned()))
+        parsed().ok_or_else(|| InvalidOriginError(text.to_owned()))
     }
 }
 
@@ -259,12 +259,12 @@ impl WebOrigin {
     /// Returns whether this origin equals the request's scheme and `Host` header.
     fn matches_host(&self, host: Option<&str>, tls: bool) -> bool {
         let scheme = if tls { "https" } else { "http" };
-        let named = host.and_then(|host| host_and_port(host, default_port(scheme)));
+        let named = host.and_then(|host| parse_host_and_port(host, default_port(scheme)));
         self.scheme == scheme
             && named.is_some_and(|(host, port)| host == self.host && port == self.port)
     }
 
-    fn write(&self, f: &mut Formatter<'_>, before_host: &str) -> fmt::Result {
+    fn fmt_with_host_prefix(&self, f: &mut Formatter<'_>, before_host: &str) -> fmt::Result {
         let Self { scheme, host, port } = self;
         write!(f, "{scheme}://{before_host}{host}")?;
         port.map_or(Ok(()), |port| write!(f, ":{port}"))
@@ -281,7 +281,7 @@ impl WebOrigin {
 }
 
 /// Splits an authority into its lower-case host and its port, omitting the default port.
-fn host_and_port(authority: &str, default: Option<u16>) -> Option<(String, Option<u16>)> {
+fn parse_host_and_port(authority: &str, default: Option<u16>) -> Option<(String, Option<u16>)> {
     let end = authority.rfind(']').map_or(0, |bracket| bracket + 1);
     let (host, port) = match authority[end..].find(':') {
         Some(colon) => {
@@ -292,7 +292,7 @@ fn host_and_port(authority: &str, default: Option<u16>) -> Option<(String, Optio
         }
         None => (authority, None),
     };
-    is_host_name(host).then(|| (host.to_ascii_lowercase(), port.filter(|_| port != default)))
+    is_valid_host(host).then(|| (host.to_ascii_lowercase(), port.filter(|_| port != default)))
 }
 
 fn default_port(scheme: &str) -> Option<u16> {
@@ -303,12 +303,12 @@ fn default_port(scheme: &str) -> Option<u16> {
     }
 }
 
-fn is_scheme(scheme: &str) -> bool {
+fn is_valid_scheme(scheme: &str) -> bool {
     let rest = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
     scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.bytes().all(rest)
 }
 
-fn is_host_name(host: &str) -> bool {
+fn is_valid_host(host: &str) -> bool {
     match host
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'))

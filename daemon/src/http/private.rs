@@ -74,11 +74,11 @@ use hyper::{HeaderMap, Request, body::Incoming, header::AUTHORIZATION, http::req
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{body_budget::BodyBudget, public_state::AccessPolicy};
+use super::{body_budget::BodyMemoryBudget, public_state::AccessPolicy};
 use crate::{
     app::{
         accounts::Accounts,
-        keys::{Caller, KeyError, Scope},
+        keys::{ApiCaller, ApiKeyError, Scope},
     },
     clock::now_ms,
     config::{Channel, Config},
@@ -87,8 +87,8 @@ use crate::{
     prometheus,
     reloadable::Reloadable,
 };
-use authorize::{PeerInfo, Principal};
-use detached::DetachOnDrop;
+use authorize::{CallerConnection, Principal};
+use detached::SpawnOnDropFuture;
 use emit_command::{IDEMPOTENCY_KEY_HEADER, validate_idempotency_key};
 use error::ApiError;
 use idempotency::IdempotencyCache;
@@ -99,68 +99,68 @@ use routes::{Operation, PathParams, Route};
 use status::ApiMetrics;
 
 /// Shared state of the private HTTP API.
-pub(crate) struct Api {
+pub(crate) struct PrivateApi {
     pub(super) node: Arc<Node>,
     pub(super) accounts: Accounts,
     /// Access policy of the public listener.
-    access: Reloadable<AccessPolicy>,
+    access_policy: Reloadable<AccessPolicy>,
     /// Configured channels, which determine the rooms of the trading routes.
     channels: Reloadable<BTreeMap<String, Channel>>,
     /// Data directory, used for backups.
     data_dir: PathBuf,
     /// Maximum size in bytes of a body, or of one line in a stream.
-    body_limit: usize,
+    max_body_bytes: usize,
     /// Maximum size in bytes of a request head.
-    header_limit: usize,
+    max_header_bytes: usize,
     /// Memory budget shared by all request bodies.
-    body_budget: BodyBudget,
+    body_memory_budget: BodyMemoryBudget,
     /// Idempotency cache for emits.
-    idempotency: IdempotencyCache,
+    idempotency_cache: IdempotencyCache,
     /// Request and emit counters.
     metrics: ApiMetrics,
     /// Latest status report of each trader.
-    traders: traders::TraderRegistry,
+    trader_registry: traders::TraderRegistry,
     /// URL path of Socket.IO on the public listener.
     socket_io_path: String,
     /// First domain of the ACME certificate, if ACME is configured.
     acme_domain: Option<String>,
     /// Channel to the task that reloads the settings.
-    reload: Option<mpsc::Sender<reload::ReloadRequest>>,
+    reload_tx: Option<mpsc::Sender<reload::ReloadRequest>>,
 }
 
-impl Api {
+impl PrivateApi {
     /// Creates the API for a node.
     pub(crate) fn new(
         node: Arc<Node>,
         accounts: Accounts,
         channels: Reloadable<BTreeMap<String, Channel>>,
-        access: Reloadable<AccessPolicy>,
+        access_policy: Reloadable<AccessPolicy>,
         config: &Config,
     ) -> Self {
         Self {
             node,
             accounts,
-            access,
+            access_policy,
             channels,
             data_dir: config.node.data_dir.clone(),
-            body_limit: config.limits.api_body,
-            header_limit: config.limits.header,
-            body_budget: BodyBudget::new(config.limits.api_body),
-            idempotency: IdempotencyCache::default(),
+            max_body_bytes: config.limits.api_body,
+            max_header_bytes: config.limits.header,
+            body_memory_budget: BodyMemoryBudget::new(config.limits.api_body),
+            idempotency_cache: IdempotencyCache::default(),
             metrics: ApiMetrics::default(),
-            traders: traders::TraderRegistry::default(),
+            trader_registry: traders::TraderRegistry::default(),
             socket_io_path: config.listen.path.clone(),
             acme_domain: config.acme.domains.first().cloned(),
-            reload: None,
+            reload_tx: None,
         }
     }
 }
 
 /// Handles one request on the private listener.
 async fn serve_request(
-    api: Arc<Api>,
+    api: Arc<PrivateApi>,
     request: Request<Incoming>,
-    peer: PeerInfo,
+    peer: CallerConnection,
     shutdown: CancellationToken,
 ) -> Response {
     let (head, mut body) = request.into_parts();
@@ -168,70 +168,76 @@ async fn serve_request(
         return file;
     }
     let has_no_key = !head.headers.contains_key(AUTHORIZATION);
-    let result = match admit(&api, &head, peer).await {
-        Ok(admitted) => handle(api.clone(), admitted, head, body, shutdown).await,
+    let result = match route_and_authorize(&api, &head, peer).await {
+        Ok(admitted) => {
+            handle_authorized_request(api.clone(), admitted, head, body, shutdown).await
+        }
         Err(error) => {
-            body::discard(&head.headers, &mut body).await;
+            body::drain_unwanted_body(&head.headers, &mut body).await;
             Err(error)
         }
     };
-    let mut response = result.unwrap_or_else(|error| error.http_response());
+    let mut response = result.unwrap_or_else(|error| error.to_http_response());
     if has_no_key && response.status() == hyper::StatusCode::UNAUTHORIZED {
-        link::add_key_file_header(&api, peer, response.headers_mut());
+        link::add_api_key_file_header(&api, peer, response.headers_mut());
     }
     api.metrics.record_response(response.status());
     response
 }
 
 /// A request that has been routed and authorized.
-struct ApiRequest {
+struct AuthorizedRequest {
     route: &'static Route,
-    params: PathParams,
+    path_params: PathParams,
     query: Query,
     principal: Principal,
-    peer: PeerInfo,
+    caller_connection: CallerConnection,
 }
 
 /// Checks the size of the request head, finds the route, and authorizes the caller.
-async fn admit(api: &Api, head: &Parts, peer: PeerInfo) -> Result<ApiRequest, ApiError> {
+async fn route_and_authorize(
+    api: &PrivateApi,
+    head: &Parts,
+    caller_connection: CallerConnection,
+) -> Result<AuthorizedRequest, ApiError> {
     let headers = head
         .headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + 4);
     let target = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
-    if target + headers.sum::<usize>() > api.header_limit {
-        return Err(ApiError::header_too_large(api.header_limit));
+    if target + headers.sum::<usize>() > api.max_header_bytes {
+        return Err(ApiError::header_too_large(api.max_header_bytes));
     }
-    let (route, params) = routes::find(head.method.as_str(), head.uri.path())?;
-    if route.operation.is_login() {
+    let (route, path_params) = routes::find_route(head.method.as_str(), head.uri.path())?;
+    if route.operation.is_admin_session_route() {
         authorize::require_same_origin(head)?;
     }
-    let principal = authorize::authorize_request(api, route, head, peer).await?;
-    Ok(ApiRequest {
+    let principal = authorize::authorize_request(api, route, head, caller_connection).await?;
+    Ok(AuthorizedRequest {
         route,
-        params,
-        query: route.query(head.uri.query())?,
+        path_params,
+        query: route.parse_query(head.uri.query())?,
         principal,
-        peer,
+        caller_connection,
     })
 }
 
-async fn handle(
-    api: Arc<Api>,
-    admitted: ApiRequest,
+async fn handle_authorized_request(
+    api: Arc<PrivateApi>,
+    admitted: AuthorizedRequest,
     head: Parts,
     body: Incoming,
     shutdown: CancellationToken,
 ) -> Result<Response, ApiError> {
-    let ApiRequest {
+    let AuthorizedRequest {
         route,
-        params,
+        path_params,
         query,
         principal,
-        peer,
+        caller_connection,
     } = admitted;
     if route.operation == Operation::Link {
-        return link::accept_link(api, head, shutdown);
+        return link::accept_linked_server_websocket(api, head, shutdown);
     }
     let id = head.headers.get(IDEMPOTENCY_KEY_HEADER);
     let id = id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -239,57 +245,88 @@ async fn handle(
         let id = id
             .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
             .transpose()?;
-        let body = body::open_stream(&head.headers, body).await?;
+        let body = body::open_body_stream(&head.headers, body).await?;
         let (out, lines) = mpsc::channel(stream::MAX_BUFFERED_CHUNKS);
-        tokio::spawn(stream::run(api, head.headers, id, body, out, shutdown));
-        return Ok(response::ndjson_stream(lines));
+        tokio::spawn(stream::serve_emit_stream(
+            api,
+            head.headers,
+            id,
+            body,
+            out,
+            shutdown,
+        ));
+        return Ok(response::ndjson_stream_response(lines));
     }
-    let limit = match route.operation.is_login() {
-        true => login::MAX_BODY_BYTES.min(api.body_limit),
-        false => api.body_limit,
+    let limit = match route.operation.is_admin_session_route() {
+        true => login::MAX_BODY_BYTES.min(api.max_body_bytes),
+        false => api.max_body_bytes,
     };
-    let (body, permit) = body::read(&api.body_budget, &head.headers, body, limit).await?;
-    if route.operation.is_login() {
-        return login::reply(&api, route.operation, &head, peer, &body).await;
+    let (body, permit) = body::read(&api.body_memory_budget, &head.headers, body, limit).await?;
+    if route.operation.is_admin_session_route() {
+        return login::handle_session_request(
+            &api,
+            route.operation,
+            &head,
+            caller_connection,
+            &body,
+        )
+        .await;
     }
     if route.operation == Operation::Backup {
-        return backup::respond(&api).await;
+        return backup::stream_backup_response(&api).await;
     }
     let work = async move {
-        let target = params.first().cloned();
-        let result = dispatch(&api, route.operation, params, &query, id, body).await;
+        let target = path_params.first().cloned();
+        let result = dispatch_operation(&api, route.operation, path_params, &query, id, body).await;
         drop(permit);
-        authorize::log_admin_action(&principal, peer, route, target.as_deref(), &result);
+        authorize::log_admin_action(
+            &principal,
+            caller_connection,
+            route,
+            target.as_deref(),
+            &result,
+        );
         result
     };
     // A panic fails only this request, not the connection.
-    let work = DetachOnDrop::new(AssertUnwindSafe(work).catch_unwind());
+    let work = SpawnOnDropFuture::new(AssertUnwindSafe(work).catch_unwind());
     work.await.unwrap_or_else(|_| Err(ApiError::internal()))
 }
 
 /// Checks that the request's API key has `scope`.
-async fn authorize(api: &Api, scope: Scope, headers: &HeaderMap) -> Result<(), ApiError> {
-    Ok(authenticate(api, headers).await?.require(scope)?)
+async fn require_api_key_scope(
+    api: &PrivateApi,
+    scope: Scope,
+    headers: &HeaderMap,
+) -> Result<(), ApiError> {
+    Ok(authenticate_api_key(api, headers)
+        .await?
+        .require_scope(scope)?)
 }
 
 /// Verifies the request's API key and returns its caller.
-async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Caller, KeyError> {
+async fn authenticate_api_key(
+    api: &PrivateApi,
+    headers: &HeaderMap,
+) -> Result<ApiCaller, ApiKeyError> {
     let header = headers
         .get(AUTHORIZATION)
         .and_then(|header| header.to_str().ok());
-    let token = header.and_then(bearer).ok_or(KeyError::Unauthorized)?;
-    api.accounts.keys().verify(token, now_ms()).await
+    let token = header
+        .and_then(parse_bearer_token)
+        .ok_or(ApiKeyError::Unauthorized)?;
+    api.accounts.api_keys().verify(token, now_ms()).await
 }
 
 /// Extracts the token from `Bearer TOKEN` (RFC 6750). The scheme is case-insensitive.
-fn bearer(header: &str) -> Option<&str> {
+fn parse_bearer_token(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
 /// Calls the handler for `operation`.
-async fn dispatch(
-    api: &Arc<Api>,
+async fn dispatch_operation(
+    api: &Arc<PrivateApi>,
     operation: Operation,
     params: PathParams,
     query: &Query,
@@ -300,25 +337,25 @@ async fn dispatch(
     let response = match operation {
         Operation::Health | Operation::HealthReady | Operation::HealthLive => {
             let probe = match operation {
-                Operation::HealthLive => health::Probe::Liveness,
-                _ => health::Probe::Readiness,
+                Operation::HealthLive => health::HealthCheckKind::Liveness,
+                _ => health::HealthCheckKind::Readiness,
             };
-            return Ok(health::respond(&api.node, probe).map(http_body_util::Either::Left));
+            return Ok(health::respond_to_probe(&api.node, probe).map(http_body_util::Either::Left));
         }
         Operation::Metrics => {
             return Ok(status::get_metrics(api)
                 .await
-                .http_response_as(prometheus::CONTENT_TYPE));
+                .into_response_with_content_type(prometheus::CONTENT_TYPE));
         }
-        Operation::HealthDetailed => status::get_detailed(api).await,
-        Operation::Description => Ok(JsonResponse::ok(&openapi::document())),
-        Operation::Overview => overview::get(api).await,
-        Operation::Executors => traders::list(api),
-        Operation::Report => traders::report(api, param(0), &body),
-        Operation::Flatten => traders::post_flatten(api, param(0), &body),
-        Operation::Cluster => cluster::get(api).await,
-        Operation::Slots => slots::get(api).await,
-        Operation::Forget => slots::forget_node(api, param(0)).await,
+        Operation::HealthDetailed => status::get_detailed_health(api).await,
+        Operation::Description => Ok(JsonResponse::ok(&openapi::build_document())),
+        Operation::Overview => overview::get_overview(api).await,
+        Operation::Executors => traders::list_status_reports(api),
+        Operation::Report => traders::handle_trader_status_report(api, param(0), &body),
+        Operation::Flatten => traders::handle_close_positions_request(api, param(0), &body),
+        Operation::Cluster => cluster::get_cluster_status(api).await,
+        Operation::Slots => slots::get_history_slot_status(api).await,
+        Operation::Forget => slots::remove_cluster_member(api, param(0)).await,
         Operation::EmitStream | Operation::Backup | Operation::Link => {
             unreachable!("streaming routes are handled earlier")
         }
@@ -335,31 +372,31 @@ async fn dispatch(
         | Operation::TradeFailed
         | Operation::Notice
         | Operation::Quote
-        | Operation::UserQuote => dispatch_emit(api, operation, &params, id, &body).await,
+        | Operation::UserQuote => dispatch_emit_request(api, operation, &params, id, &body).await,
         Operation::CreateSession => sessions::create(api, &body).await,
         Operation::Session => sessions::get(api, param(0)).await,
         Operation::DeleteSession => sessions::delete(api, param(0)).await,
-        Operation::DeleteSessions => sessions::delete_all(api, param(0)).await,
-        Operation::Rooms => inspect::rooms(api, query).await,
-        Operation::Room => inspect::room(api, param(0), query).await,
-        Operation::Presence => inspect::presence(api, param(0), query).await,
-        Operation::History => history::get(api, param(0), query).await,
-        Operation::Join => socket_actions::join(api, param(0), &body).await,
-        Operation::Leave => socket_actions::leave(api, param(0), &body).await,
-        Operation::Sockets => inspect::sockets(api, query).await,
-        Operation::Socket => inspect::socket(api, param(0)).await,
+        Operation::DeleteSessions => sessions::delete_user_sessions(api, param(0)).await,
+        Operation::Rooms => inspect::list_rooms(api, query).await,
+        Operation::Room => inspect::list_room_sockets(api, param(0), query).await,
+        Operation::Presence => inspect::list_room_users(api, param(0), query).await,
+        Operation::History => history::get_room_history(api, param(0), query).await,
+        Operation::Join => socket_actions::join_room(api, param(0), &body).await,
+        Operation::Leave => socket_actions::leave_room(api, param(0), &body).await,
+        Operation::Sockets => inspect::list_sockets(api, query).await,
+        Operation::Socket => inspect::get_socket(api, param(0)).await,
         Operation::DisconnectSocket => {
             socket_actions::disconnect_socket(api, param(0), &body).await
         }
-        Operation::User => inspect::user(api, param(0), query).await,
+        Operation::User => inspect::get_user(api, param(0), query).await,
         Operation::DisconnectUser => socket_actions::disconnect_user(api, param(0), &body).await,
     };
-    response.map(JsonResponse::http_response)
+    response.map(JsonResponse::into_http_response)
 }
 
 /// Handles an emit route whose body has been read in full.
-async fn dispatch_emit(
-    api: &Arc<Api>,
+async fn dispatch_emit_request(
+    api: &Arc<PrivateApi>,
     operation: Operation,
     params: &PathParams,
     id: Option<String>,
@@ -369,9 +406,9 @@ async fn dispatch_emit(
         .map(|id| validate_idempotency_key(IDEMPOTENCY_KEY_HEADER, id))
         .transpose()?;
     match operation {
-        Operation::Emit => emit::emit_one(api, id, body).await,
-        Operation::EmitBatch => emit::emit_batch(api, id.as_deref(), body).await,
-        _ => trading_routes::handle(api, operation, params, id, body).await,
+        Operation::Emit => emit::handle_single_emit(api, id, body).await,
+        Operation::EmitBatch => emit::handle_emit_batch(api, id.as_deref(), body).await,
+        _ => trading_routes::handle_request(api, operation, params, id, body).await,
     }
 }
 
@@ -388,7 +425,7 @@ mod tests {
             ("Bearer", None),
             ("tk_a_b", None),
         ] {
-            assert_eq!(bearer(header), token);
+            assert_eq!(parse_bearer_token(header), token);
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::serve::Peer;
+use super::serve::RemoteEndpoint;
 use header::{HeaderError, ProxyHeader, V1_MAX_LEN};
 
 /// Time that a proxy has to send the header.
@@ -33,31 +33,34 @@ pub(super) enum ProxyReadError {
 }
 
 /// Reads exactly the header from a connection of `proxy`, and returns the peer that it describes.
-pub(super) async fn read_peer(
+pub(super) async fn read_client_from_proxy_header(
     stream: &mut (impl AsyncRead + Unpin),
     proxy: SocketAddr,
-) -> Result<Peer, ProxyReadError> {
+) -> Result<RemoteEndpoint, ProxyReadError> {
     let mut head = Vec::with_capacity(V1_MAX_LEN);
     let result = timeout(HEADER_TIMEOUT, read_header(stream, &mut head)).await;
-    let ProxyHeader { client, secure } = match result {
+    let ProxyHeader {
+        client_address,
+        client_used_tls,
+    } = match result {
         Ok(Err(ProxyReadError::Invalid(error))) => return Err(error.into()),
         Ok(Err(_)) | Err(_) if head.is_empty() => return Err(ProxyReadError::NoData),
         Ok(Err(_)) | Err(_) => return Err(ProxyReadError::Truncated),
         Ok(Ok(parsed)) => parsed,
     };
-    Ok(Peer {
-        address: client.unwrap_or(proxy),
-        secure,
+    Ok(RemoteEndpoint {
+        address: client_address.unwrap_or(proxy),
+        is_tls: client_used_tls,
         // HAProxy also passes on clients whose address it cannot report. They must not be able to
         // supply their own.
-        may_forward: client.is_some(),
+        allows_forwarding_headers: client_address.is_some(),
     })
 }
 
 /// Returns whether `bytes` start like a PROXY protocol header.
-pub(super) fn starts_with_header(bytes: &[u8]) -> bool {
+pub(super) fn starts_with_proxy_header(bytes: &[u8]) -> bool {
     const MIN_PREFIX_LEN: usize = 6;
-    bytes.len() >= MIN_PREFIX_LEN && header::is_valid_prefix(bytes)
+    bytes.len() >= MIN_PREFIX_LEN && header::is_valid_header_prefix(bytes)
 }
 
 /// Reads a header into `head`, without ever reading past its end.
@@ -66,7 +69,7 @@ async fn read_header(
     head: &mut Vec<u8>,
 ) -> Result<ProxyHeader, ProxyReadError> {
     loop {
-        let missing = header::bytes_needed(head)?;
+        let missing = header::missing_header_byte_count(head)?;
         if missing == 0 {
             return Ok(header::parse(head)?);
         }

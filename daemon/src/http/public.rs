@@ -13,15 +13,15 @@ use tokio::sync::oneshot;
 
 use super::{
     client_ip, engine,
-    health::Probe,
+    health::HealthCheckKind,
     origin::RejectedOrigin,
-    public_state::{PublicContext, PublicState},
-    serve::Peer,
+    public_state::{PublicConnectionContext, PublicListenerState},
+    serve::RemoteEndpoint,
     upgrade::UpgradeTarget,
 };
 use crate::{
     handler::BoxFuture,
-    node::{Node, Phase},
+    node::{Node, NodePhase},
     rejection_log::{self, Cause},
 };
 
@@ -34,7 +34,7 @@ pub struct ClientInfo {
     /// The client's address.
     pub ip: IpAddr,
     /// Whether the client used TLS.
-    pub secure: bool,
+    pub is_tls: bool,
 }
 
 /// A request to one of the application's routes, with its body already read.
@@ -57,32 +57,40 @@ pub trait AppRoutes: Send + Sync + 'static {
     /// Returns whether the application serves `path`.
     fn has_path(&self, path: &str) -> bool;
 
-    /// Handles a request to one of those paths.
-    fn reply(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>>;
+    /// Handles a request to a path for which `has_path` returns `true`.
+    fn handle_request(
+        &self,
+        node: Arc<Node>,
+        request: PublicRequest,
+    ) -> BoxFuture<Response<Full<Bytes>>>;
 }
 
 /// Handles a request on the public listener.
-pub(crate) async fn reply(
-    ctx: &PublicContext,
-    peer: Peer,
+pub(crate) async fn handle_request(
+    ctx: &PublicConnectionContext,
+    peer: RemoteEndpoint,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let (state, headers) = (&ctx.state, request.headers());
-    let engine = match route(state, request.uri().path()) {
-        Route::Health(probe) => return super::health::respond(&state.node, probe),
-        Route::Starting => {
+    let (state, headers) = (&ctx.listener_state, request.headers());
+    let engine = match route_for_path(state, request.uri().path()) {
+        Route::Health(probe) => return super::health::respond_to_probe(&state.node, probe),
+        Route::NodeStarting => {
             let message = "this node has not joined its cluster yet";
             return error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message);
         }
         Route::NotFound => {
-            log_wrong_path(state, peer, &request);
-            return not_found();
+            log_wrong_socket_io_path(state, peer, &request);
+            return not_found_response();
         }
-        Route::Engine { raw } => Some(raw),
+        Route::EngineIo { is_raw_engine_io } => Some(is_raw_engine_io),
         Route::Application => None,
     };
-    let client = resolve_client(state, peer, headers);
-    let verdict = state.access.load().origins.check(headers, client.secure);
+    let client = resolve_client_info(state, peer, headers);
+    let verdict = state
+        .access_policy
+        .load()
+        .origin_policy
+        .check(headers, client.is_tls);
     if !verdict.is_allowed() {
         log_rejected_origin(&client, headers);
         return match engine {
@@ -111,90 +119,108 @@ pub(crate) async fn reply(
 /// Handles a WebSocket handshake from the fast path. Returns the response and, unless it is a
 /// rejection, what to attach the WebSocket to. Returns `None` if the path is not an Engine.IO
 /// endpoint.
-pub(crate) async fn upgrade(
-    ctx: &PublicContext,
-    peer: Peer,
+pub(crate) async fn handle_websocket_handshake(
+    ctx: &PublicConnectionContext,
+    peer: RemoteEndpoint,
     request: &Request<()>,
 ) -> Option<(Response<Full<Bytes>>, Option<UpgradeTarget>)> {
-    let (state, headers) = (&ctx.state, request.headers());
-    let Route::Engine { raw } = route(state, request.uri().path()) else {
+    let (state, headers) = (&ctx.listener_state, request.headers());
+    let Route::EngineIo { is_raw_engine_io } = route_for_path(state, request.uri().path()) else {
         return None;
     };
-    let client = resolve_client(state, peer, headers);
-    let verdict = state.access.load().origins.check(headers, client.secure);
+    let client = resolve_client_info(state, peer, headers);
+    let verdict = state
+        .access_policy
+        .load()
+        .origin_policy
+        .check(headers, client.is_tls);
     if !verdict.is_allowed() {
         log_rejected_origin(&client, headers);
         return Some((engine::forbidden_response(request), None));
     }
-    let (mut response, purpose) = engine::upgrade(ctx, &client, raw, request).await;
+    let (mut response, purpose) =
+        engine::handle_websocket_request(ctx, &client, is_raw_engine_io, request).await;
     verdict.add_cors_headers(response.headers_mut());
     Some((response, purpose))
 }
 
 /// The handler that a path belongs to.
 enum Route {
-    Health(Probe),
+    Health(HealthCheckKind),
     /// Any path other than a health check, while the node is starting.
-    Starting,
+    NodeStarting,
     /// The Socket.IO endpoint, or the raw Engine.IO one.
-    Engine {
-        raw: bool,
+    EngineIo {
+        is_raw_engine_io: bool,
     },
     /// One of the application's routes.
     Application,
     NotFound,
 }
 
-fn route(state: &PublicState, path: &str) -> Route {
+fn route_for_path(state: &PublicListenerState, path: &str) -> Route {
     let settings = &state.settings;
-    let raw = settings.raw_path.as_deref();
-    let raw = raw.is_some_and(|raw| matches_endpoint(path, raw));
+    let raw = settings.raw_engine_io_path.as_deref();
+    let is_raw_engine_io = raw.is_some_and(|raw| matches_endpoint(path, raw));
     if path == "/health" || path == "/health/ready" {
-        Route::Health(Probe::Readiness)
+        Route::Health(HealthCheckKind::Readiness)
     } else if path == "/health/live" {
-        Route::Health(Probe::Liveness)
-    } else if state.node.phase() == Phase::Starting {
-        Route::Starting
-    } else if raw || matches_endpoint(path, &settings.path) {
-        Route::Engine { raw }
-    } else if state.routes.has_path(path) {
+        Route::Health(HealthCheckKind::Liveness)
+    } else if state.node.phase() == NodePhase::Starting {
+        Route::NodeStarting
+    } else if is_raw_engine_io || matches_endpoint(path, &settings.socket_io_path) {
+        Route::EngineIo { is_raw_engine_io }
+    } else if state.app_routes.has_path(path) {
         Route::Application
-    } else if state.node.local.linked_servers.serves_path(path) {
-        Route::Engine { raw: false }
+    } else if state.node.local_node.linked_servers.is_known_url_path(path) {
+        Route::EngineIo {
+            is_raw_engine_io: false,
+        }
     } else {
         Route::NotFound
     }
 }
 
-fn resolve_client(state: &PublicState, peer: Peer, headers: &HeaderMap) -> ClientInfo {
+fn resolve_client_info(
+    state: &PublicListenerState,
+    peer: RemoteEndpoint,
+    headers: &HeaderMap,
+) -> ClientInfo {
     let ip = peer.address.ip().to_canonical();
     let direct = ClientInfo {
         ip,
-        secure: peer.secure,
+        is_tls: peer.is_tls,
     };
-    if !peer.may_forward {
+    if !peer.allows_forwarding_headers {
         return direct;
     }
-    let access = state.access.load();
+    let access = state.access_policy.load();
     let trust = &access.trusted_proxies;
     let client_ip_result = trust.client_ip(ip, headers);
     if client_ip_result.is_err() {
         rejection_log::log_rejection(Cause::ConflictingClientIp, || {
-            format!("{ip} sent {}", client_ip::header_names(headers))
+            format!(
+                "{ip} sent {}",
+                client_ip::describe_forwarding_headers(headers)
+            )
         });
     }
     ClientInfo {
         ip: client_ip_result.unwrap_or(ip),
-        secure: trust.client_tls(ip, headers).unwrap_or(peer.secure),
+        is_tls: trust.client_used_tls(ip, headers).unwrap_or(peer.is_tls),
     }
 }
 
 /// Logs a Socket.IO client that requested the wrong path.
-fn log_wrong_path<B>(state: &PublicState, peer: Peer, request: &Request<B>) {
+fn log_wrong_socket_io_path<B>(
+    state: &PublicListenerState,
+    peer: RemoteEndpoint,
+    request: &Request<B>,
+) {
     let uri = request.uri();
     if uri.query().is_some_and(|query| query.contains("EIO=")) {
         rejection_log::log_rejection(Cause::Path, || {
-            let client = resolve_client(state, peer, request.headers());
+            let client = resolve_client_info(state, peer, request.headers());
             format!(
                 "{} from {}",
                 rejection_log::redact_path(uri.path()),
@@ -206,8 +232,8 @@ fn log_wrong_path<B>(state: &PublicState, peer: Peer, request: &Request<B>) {
 
 /// Logs a rejected origin, since the browser gives the page no details.
 fn log_rejected_origin(client: &ClientInfo, headers: &HeaderMap) {
-    let origin = RejectedOrigin::from_headers(headers, client.secure);
-    let cause = match origin.differs_by_scheme {
+    let origin = RejectedOrigin::from_headers(headers, client.is_tls);
+    let cause = match origin.differs_only_by_scheme {
         true => Cause::Scheme,
         false => Cause::Origin,
     };
@@ -216,14 +242,14 @@ fn log_rejected_origin(client: &ClientInfo, headers: &HeaderMap) {
 
 /// Reads the body, and runs the application's route on the control plane.
 async fn serve_app_route(
-    ctx: &PublicContext,
+    ctx: &PublicConnectionContext,
     client: ClientInfo,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
-    let node = ctx.state.node.clone();
+    let node = ctx.listener_state.node.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let headers = request.headers().clone();
-    let Ok(body) = engine::body(request, MAX_BODY_BYTES).await else {
+    let Ok(body) = engine::read_body(request, MAX_BODY_BYTES).await else {
         return error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too_large",
@@ -238,16 +264,16 @@ async fn serve_app_route(
         client,
     };
     let (reply_tx, reply_rx) = oneshot::channel();
-    let routes = ctx.state.routes.clone();
+    let routes = ctx.listener_state.app_routes.clone();
     let work = {
         let node = node.clone();
         async move {
-            let _ = reply_tx.send(routes.reply(node, request).await);
+            let _ = reply_tx.send(routes.handle_request(node, request).await);
         }
     };
     let overloaded =
         || error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "overloaded");
-    if node.jobs.try_send(Box::pin(work)).is_err() {
+    if node.control_plane_job_tx.try_send(Box::pin(work)).is_err() {
         return overloaded();
     }
     reply_rx.await.unwrap_or_else(|_| overloaded())
@@ -279,7 +305,10 @@ pub(crate) fn error_response(
 }
 
 /// Builds a 405 response with an `Allow` header.
-pub(super) fn method_not_allowed(allow: &'static str, message: &str) -> Response<Full<Bytes>> {
+pub(super) fn method_not_allowed_response(
+    allow: &'static str,
+    message: &str,
+) -> Response<Full<Bytes>> {
     let mut response = error_response(
         StatusCode::METHOD_NOT_ALLOWED,
         "method_not_allowed",
@@ -291,7 +320,7 @@ pub(super) fn method_not_allowed(allow: &'static str, message: &str) -> Response
 }
 
 /// Builds a 404 response.
-pub(crate) fn not_found() -> Response<Full<Bytes>> {
+pub(crate) fn not_found_response() -> Response<Full<Bytes>> {
     error_response(
         StatusCode::NOT_FOUND,
         "not_found",

@@ -7,25 +7,25 @@ use std::{
 };
 
 use super::{
-    body_budget::BodyBudget, client_ip::TrustedProxies, origin::OriginPolicy, public::AppRoutes,
-    serve,
+    body_budget::BodyMemoryBudget, client_ip::TrustedProxies, origin::OriginPolicy,
+    public::AppRoutes, serve,
 };
 use crate::{
-    config::Transports,
-    handler::Handler,
+    config::EnabledTransports,
+    handler::ApplicationHandler,
     node::Node,
     reloadable::Reloadable,
-    shard::{command::Ingress, thread::Shard},
+    shard::{command::ListenerKind, thread::Shard},
 };
 
 /// Settings of the public listener that only a restart can change.
 #[derive(Clone, Debug)]
-pub(crate) struct PublicSettings {
-    pub(crate) transports: Transports,
+pub(crate) struct PublicListenerSettings {
+    pub(crate) transports: EnabledTransports,
     /// URL path of Socket.IO. Starts and ends with `/`.
-    pub(crate) path: String,
+    pub(crate) socket_io_path: String,
     /// URL path of raw Engine.IO, for conformance tests only.
-    pub(crate) raw_path: Option<String>,
+    pub(crate) raw_engine_io_path: Option<String>,
     /// Maximum size of a request head.
     pub(crate) max_header_bytes: usize,
 }
@@ -36,67 +36,67 @@ pub(crate) struct AccessPolicy {
     /// Maximum number of Engine.IO connections on this node.
     pub(crate) max_connections: usize,
     /// Whether the per-address connection rate limit is off when any namespace is linked.
-    pub(crate) skip_ip_limit_if_linked: bool,
+    pub(crate) linked_servers_disable_ip_limit: bool,
     /// Proxies whose forwarding headers are trusted.
     pub(crate) trusted_proxies: TrustedProxies,
     /// Whether trusted proxies send a PROXY protocol header.
-    pub(crate) proxy_protocol: bool,
+    pub(crate) expects_proxy_protocol: bool,
     /// Cross-site origins that may connect.
-    pub(crate) origins: OriginPolicy,
+    pub(crate) origin_policy: OriginPolicy,
 }
 
 impl AccessPolicy {
     /// Returns whether the per-address connection rate limit applies.
-    pub(crate) fn limits_by_ip(&self, handler: &dyn Handler) -> bool {
-        !self.skip_ip_limit_if_linked || !handler.has_linked_namespaces()
+    pub(crate) fn applies_ip_rate_limit(&self, handler: &dyn ApplicationHandler) -> bool {
+        !self.linked_servers_disable_ip_limit || !handler.has_linked_namespaces()
     }
 }
 
 /// State of the public listener, shared by all shards.
-pub(crate) struct PublicState {
+pub(crate) struct PublicListenerState {
     pub(crate) node: Arc<Node>,
-    pub(crate) settings: PublicSettings,
-    pub(crate) access: Reloadable<AccessPolicy>,
+    pub(crate) settings: PublicListenerSettings,
+    pub(crate) access_policy: Reloadable<AccessPolicy>,
     /// Public routes other than Socket.IO and health checks.
-    pub(crate) routes: Arc<dyn AppRoutes>,
+    pub(crate) app_routes: Arc<dyn AppRoutes>,
     /// Memory budget for the bodies that clients POST.
-    pub(crate) body_budget: BodyBudget,
+    pub(crate) body_memory_budget: BodyMemoryBudget,
 }
 
 /// The public listener's state, together with the shard that is serving a connection.
 #[derive(Clone)]
-pub(crate) struct PublicContext {
-    pub(crate) state: Arc<PublicState>,
+pub(crate) struct PublicConnectionContext {
+    pub(crate) listener_state: Arc<PublicListenerState>,
     pub(crate) shard: Rc<Shard>,
 }
 
-impl PublicState {
+impl PublicListenerState {
     /// Creates the state for a node's public listener.
     pub(crate) fn new(
         node: Arc<Node>,
-        settings: PublicSettings,
-        access: Reloadable<AccessPolicy>,
-        routes: Arc<dyn AppRoutes>,
+        settings: PublicListenerSettings,
+        access_policy: Reloadable<AccessPolicy>,
+        app_routes: Arc<dyn AppRoutes>,
     ) -> Self {
         Self {
-            body_budget: BodyBudget::new(node.settings.max_payload_bytes),
+            body_memory_budget: BodyMemoryBudget::new(node.settings.max_payload_bytes),
             node,
             settings,
-            access,
-            routes,
+            access_policy,
+            app_routes,
         }
     }
 
     /// Spawns a task on `shard` that serves an accepted connection.
-    pub(crate) fn serve(
+    pub(crate) fn spawn_connection_task(
         self: &Arc<Self>,
         shard: &Rc<Shard>,
         stream: TcpStream,
         address: SocketAddr,
-        ingress: Ingress,
+        ingress: ListenerKind,
     ) {
-        let ctx = PublicContext {
-            state: self.clone(),
+        let ctx = PublicConnectionContext {
+            listener_state: self.clone(),
             shard: shard.clone(),
         };
         tokio::task::spawn_local(serve::serve_connection(ctx, stream, address, ingress));

@@ -20,17 +20,17 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    first_request::{self, FirstRead, PrefixedStream},
+    first_request::{self, InitialConnectionData, PrefixedStream},
     proxy_protocol::{self, ProxyReadError},
     public,
-    public_state::PublicContext,
+    public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
 };
 use crate::{
     acme,
     rejection_log::{Cause, log_rejection},
-    shard::{command::Ingress, metrics::OpenStreamGuard, thread::Shard},
-    transport::websocket::{DetachedWebSocket, Stream},
+    shard::{command::ListenerKind, metrics::OpenStreamGuard, thread::Shard},
+    transport::websocket::{DetachedWebSocket, MovableTcpStream},
 };
 
 /// Time allowed for the TLS handshake.
@@ -38,7 +38,7 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time allowed for the head of the first request, counted from when the connection is ready for
 /// HTTP.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
+const FIRST_HEADER_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time allowed for the head of each later request. Longer than the minute for which proxies keep
 /// idle connections, so that the node never closes one just as a request is sent on it.
@@ -46,62 +46,66 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The remote end of a connection, before any forwarding header is considered.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Peer {
+pub(crate) struct RemoteEndpoint {
     /// Remote address of the TCP connection, or the client's address from the PROXY protocol
     /// header.
     pub(crate) address: SocketAddr,
     /// Whether the peer uses TLS to this node, or to the proxy that sent the PROXY header.
-    pub(crate) secure: bool,
+    pub(crate) is_tls: bool,
     /// Whether the peer's forwarding headers may be used, provided that its address is trusted.
-    pub(crate) may_forward: bool,
+    pub(crate) allows_forwarding_headers: bool,
 }
 
 /// Counts a request as in flight until dropped, so that a drain can wait for its response.
-struct RequestGuard<'a>(&'a Shard);
+struct InFlightRequestGuard<'a>(&'a Shard);
 
-impl<'a> RequestGuard<'a> {
+impl<'a> InFlightRequestGuard<'a> {
     fn new(shard: &'a Shard) -> Self {
-        shard.requests.set(shard.requests.get() + 1);
+        shard
+            .in_flight_request_count
+            .set(shard.in_flight_request_count.get() + 1);
         Self(shard)
     }
 }
 
-impl Drop for RequestGuard<'_> {
+impl Drop for InFlightRequestGuard<'_> {
     fn drop(&mut self) {
-        self.0.requests.set(self.0.requests.get() - 1);
+        self.0
+            .in_flight_request_count
+            .set(self.0.in_flight_request_count.get() - 1);
     }
 }
 
 /// Serves an accepted connection until it closes or becomes a WebSocket. `stream` must be
 /// non-blocking.
 pub(crate) async fn serve_connection(
-    ctx: PublicContext,
+    ctx: PublicConnectionContext,
     stream: std::net::TcpStream,
     address: SocketAddr,
-    ingress: Ingress,
+    ingress: ListenerKind,
 ) {
     // Count the stream while HTTP or a tunnel holds it. A WebSocket is counted as a connection
     // instead.
-    let _counted = OpenStreamGuard::already_counted(ctx.shard.state.borrow().metrics.clone());
+    let _counted = OpenStreamGuard::from_already_counted(ctx.shard.state.borrow().metrics.clone());
     let Ok(mut stream) = TcpStream::from_std(stream) else {
         return;
     };
-    let is_quic = ingress == Ingress::Quic;
-    let mut peer = Peer {
+    let is_quic = ingress == ListenerKind::Quic;
+    let mut peer = RemoteEndpoint {
         address,
-        secure: is_quic,
+        is_tls: is_quic,
         // QUIC connections never come through a proxy.
-        may_forward: !is_quic,
+        allows_forwarding_headers: !is_quic,
     };
     if is_quic {
         return serve_plaintext(&ctx, stream, peer).await;
     }
     let is_proxied = {
-        let access = ctx.state.access.load();
-        access.proxy_protocol && access.trusted_proxies.contains(address.ip())
+        let access = ctx.listener_state.access_policy.load();
+        access.expects_proxy_protocol && access.trusted_proxies.contains(address.ip())
     };
     if is_proxied {
-        peer = match proxy_protocol::read_peer(&mut stream, address).await {
+        peer = match proxy_protocol::read_client_from_proxy_header(&mut stream, address).await {
             Ok(client) => client,
             Err(ProxyReadError::NoData) => return,
             Err(error) => {
@@ -111,42 +115,51 @@ pub(crate) async fn serve_connection(
         };
     }
     // Box hyper's future, which is large and which most connections never need.
-    match &ctx.state.node.certificate.current {
+    match &ctx.listener_state.node.certificate.server_cert {
         None => serve_plaintext(&ctx, stream, peer).await,
-        Some(tls) => Box::pin(serve_tls(&ctx, &tls.load_full().acceptor, stream, peer)).await,
+        Some(tls) => Box::pin(serve_tls(&ctx, &tls.load_full().tls_acceptor, stream, peer)).await,
     }
 }
 
 /// Logs a peer that sends a PROXY protocol header when none is expected.
-fn warn_if_proxy_header(first: &[u8], peer: Peer) {
-    if proxy_protocol::starts_with_header(first) {
+fn warn_on_unexpected_proxy_header(first: &[u8], peer: RemoteEndpoint) {
+    if proxy_protocol::starts_with_proxy_header(first) {
         log_rejection(Cause::UnexpectedProxyHeader, || {
             peer.address.ip().to_string()
         });
     }
 }
 
-async fn serve_plaintext(ctx: &PublicContext, mut stream: TcpStream, peer: Peer) {
-    let header_deadline = Instant::now() + HEADER_TIMEOUT;
-    let limit = ctx.state.settings.max_header_bytes;
-    let first = ctx
-        .shard
-        .read_once(&mut stream, |bytes| FirstRead::parse(bytes, limit));
-    let Ok(Some(FirstRead { bytes, websocket })) = timeout_at(header_deadline, first).await else {
+async fn serve_plaintext(
+    ctx: &PublicConnectionContext,
+    mut stream: TcpStream,
+    peer: RemoteEndpoint,
+) {
+    let header_deadline = Instant::now() + FIRST_HEADER_READ_TIMEOUT;
+    let limit = ctx.listener_state.settings.max_header_bytes;
+    let first = ctx.shard.read_and_inspect_bytes(&mut stream, |bytes| {
+        InitialConnectionData::parse(bytes, limit)
+    });
+    let Ok(Some(InitialConnectionData {
+        bytes: prefix,
+        websocket_request,
+    })) = timeout_at(header_deadline, first).await
+    else {
         return;
     };
-    warn_if_proxy_header(&bytes, peer);
+    warn_on_unexpected_proxy_header(&prefix, peer);
     let mut rejection = None;
-    if let Some((request, length)) = websocket
-        && let Some((response, purpose)) = public::upgrade(ctx, peer, &request).await
+    if let Some((request, length)) = websocket_request
+        && let Some((response, purpose)) =
+            public::handle_websocket_handshake(ctx, peer, &request).await
     {
         if let Some(purpose) = purpose {
             let response = first_request::encode_response_head(&response);
             let response = match purpose {
-                UpgradeTarget::Open { .. } => Some(response),
+                UpgradeTarget::NewConnection { .. } => Some(response),
                 // These are the first bytes written to the stream, so a short write means that it
                 // is broken.
-                UpgradeTarget::Upgrade { .. } | UpgradeTarget::Tunnel(_) => {
+                UpgradeTarget::LocalPollingConnection { .. } | UpgradeTarget::TunnelToPeer(_) => {
                     match stream.try_write(&response) {
                         Ok(written) if written == response.len() => None,
                         _ => return,
@@ -154,31 +167,36 @@ async fn serve_plaintext(ctx: &PublicContext, mut stream: TcpStream, peer: Peer)
                 }
             };
             let purpose = match purpose {
-                UpgradeTarget::Tunnel(tunnel) => {
-                    let bytes = bytes.slice(length..);
-                    let join = tunnel.splice(PrefixedStream { bytes, stream });
-                    return Box::pin(ctx.shard.run_tunnel(join)).await;
+                UpgradeTarget::TunnelToPeer(tunnel) => {
+                    let prefix = prefix.slice(length..);
+                    let join = tunnel.copy_bidirectional(PrefixedStream { prefix, stream });
+                    return Box::pin(ctx.shard.run_peer_tunnel(join)).await;
                 }
                 other => other,
             };
             let detached = DetachedWebSocket {
-                stream: Stream::Registered(stream),
+                stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: None,
-                read_ahead: bytes[length..].to_vec(),
+                read_ahead_bytes: prefix[length..].to_vec(),
             };
             return upgrade::attach_websocket(&ctx.shard, purpose, response, detached).await;
         }
         rejection = Some(response);
     }
-    let io = TokioIo::new(PrefixedStream { bytes, stream });
+    let io = TokioIo::new(PrefixedStream { prefix, stream });
     Box::pin(serve_with_hyper(ctx, io, peer, header_deadline, rejection)).await;
 }
 
-async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStream, peer: Peer) {
+async fn serve_tls(
+    ctx: &PublicConnectionContext,
+    acceptor: &TlsAcceptor,
+    stream: TcpStream,
+    peer: RemoteEndpoint,
+) {
     let handshake = async {
         let mut first = [0; 16];
         let len = stream.peek(&mut first).await?;
-        warn_if_proxy_header(&first[..len], peer);
+        warn_on_unexpected_proxy_header(&first[..len], peer);
         acceptor.accept(stream).await
     };
     if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
@@ -186,11 +204,11 @@ async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStrea
         if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
             return;
         }
-        let peer = Peer {
-            secure: true,
+        let peer = RemoteEndpoint {
+            is_tls: true,
             ..peer
         };
-        let header_deadline = Instant::now() + HEADER_TIMEOUT;
+        let header_deadline = Instant::now() + FIRST_HEADER_READ_TIMEOUT;
         serve_with_hyper(ctx, TokioIo::new(stream), peer, header_deadline, None).await;
     }
 }
@@ -198,9 +216,9 @@ async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStrea
 /// Serves HTTP with hyper. The first request head must arrive by `header_deadline`.
 /// `first_response` is the response to that request, if the fast path has already rejected it.
 async fn serve_with_hyper<I>(
-    ctx: &PublicContext,
+    ctx: &PublicConnectionContext,
     io: I,
-    peer: Peer,
+    peer: RemoteEndpoint,
     header_deadline: Instant,
     first_response: Option<Response<Full<Bytes>>>,
 ) where
@@ -211,10 +229,10 @@ async fn serve_with_hyper<I>(
         got_request.set(true);
         let (ctx, first_response) = (ctx.clone(), first_response.take());
         async move {
-            let _request_guard = RequestGuard::new(&ctx.shard);
+            let _request_guard = InFlightRequestGuard::new(&ctx.shard);
             Ok::<_, Infallible>(match first_response {
                 Some(response) => response,
-                None => public::reply(&ctx, peer, request).await,
+                None => public::handle_request(&ctx, peer, request).await,
             })
         }
     });
@@ -222,7 +240,7 @@ async fn serve_with_hyper<I>(
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(ctx.state.settings.max_header_bytes.max(8192))
+            .max_buf_size(ctx.listener_state.settings.max_header_bytes.max(8192))
             .half_close(false)
             .serve_connection(io, service)
             .with_upgrades()

@@ -11,20 +11,20 @@ use hyper::{
 };
 
 use super::{
-    client_files::ClientFiles,
+    client_files::ClientBundleFiles,
     login::LoginRoutes,
-    public::{AppRoutes, PublicRequest, method_not_allowed, not_found},
+    public::{AppRoutes, PublicRequest, method_not_allowed_response, not_found_response},
 };
 use crate::{handler::BoxFuture, node::Node};
 
 /// The daemon's public routes.
-pub struct Site {
+pub struct BuiltinPublicRoutes {
     /// `/auth/login` and `/auth/logout`.
-    pub login: LoginRoutes,
+    pub login_routes: LoginRoutes,
     /// The files of an installed `socket.io-client`.
-    pub client_files: ClientFiles,
+    pub client_files: ClientBundleFiles,
     /// An embedded web page, if any.
-    pub page: Option<Page>,
+    pub web_page: Option<EmbeddedWebPage>,
 }
 
 /// The content type and body of a file.
@@ -32,21 +32,24 @@ pub type Asset = (&'static str, &'static [u8]);
 
 /// A web page whose files are embedded in the binary.
 #[derive(Clone, Copy, Debug)]
-pub struct Page {
+pub struct EmbeddedWebPage {
     /// Looks up a file's content type and body by URL path.
-    pub asset: fn(&str) -> Option<Asset>,
+    pub find_asset: fn(&str) -> Option<Asset>,
     /// Value of the `Content-Security-Policy` header.
-    pub csp: &'static str,
+    pub content_security_policy: &'static str,
 }
 
-impl Page {
-    fn file(self, path: &str) -> Option<Response<Full<Bytes>>> {
-        let (content_type, body) = (self.asset)(path)?;
+impl EmbeddedWebPage {
+    fn serve_file(self, path: &str) -> Option<Response<Full<Bytes>>> {
+        let (content_type, body) = (self.find_asset)(path)?;
         let mut response = Response::new(Full::from(Bytes::from_static(body)));
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-        headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(self.csp));
+        headers.insert(
+            CONTENT_SECURITY_POLICY,
+            HeaderValue::from_static(self.content_security_policy),
+        );
         headers.insert(
             "x-content-type-options",
             HeaderValue::from_static("nosniff"),
@@ -56,24 +59,32 @@ impl Page {
     }
 }
 
-impl AppRoutes for Site {
+impl AppRoutes for BuiltinPublicRoutes {
     fn has_path(&self, path: &str) -> bool {
-        self.login.has_path(path)
+        self.login_routes.has_path(path)
             || self.client_files.has_path(path)
-            || self.page.is_some_and(|page| (page.asset)(path).is_some())
+            || self
+                .web_page
+                .is_some_and(|page| (page.find_asset)(path).is_some())
     }
 
-    fn reply(&self, _: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>> {
-        if self.login.has_path(&request.path) {
-            return self.login.reply(request);
+    fn handle_request(
+        &self,
+        _: Arc<Node>,
+        request: PublicRequest,
+    ) -> BoxFuture<Response<Full<Bytes>>> {
+        if self.login_routes.has_path(&request.path) {
+            return self.login_routes.handle_request(request);
         }
         let response = if request.method != Method::GET && request.method != Method::HEAD {
-            method_not_allowed("GET, HEAD", "only GET and HEAD are allowed")
+            method_not_allowed_response("GET, HEAD", "only GET and HEAD are allowed")
         } else if self.client_files.has_path(&request.path) {
-            self.client_files.reply(&request)
+            self.client_files.serve_file(&request)
         } else {
-            let file = self.page.and_then(|page| page.file(&request.path));
-            file.unwrap_or_else(not_found)
+            let file = self
+                .web_page
+                .and_then(|page| page.serve_file(&request.path));
+            file.unwrap_or_else(not_found_response)
         };
         Box::pin(async move { response })
     }

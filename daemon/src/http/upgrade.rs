@@ -24,27 +24,28 @@ use crate::{
     handler::Handshake,
     ids::ConnectionLocation,
     protocol::reason::Transport,
-    relay::Tunnel,
+    relay::WebSocketTunnel,
     shard::{
-        command::Command, connections::RateLimitClass, metrics::OpenStreamGuard, thread::Shard,
+        command::Command, connections::HandshakeLimitStatus, metrics::OpenStreamGuard,
+        thread::Shard,
     },
-    transport::websocket::{DetachedWebSocket, Stream},
+    transport::websocket::{DetachedWebSocket, MovableTcpStream},
 };
 
 /// Returns whether a request asks for a WebSocket upgrade.
-pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
-    has_token(headers, CONNECTION.as_str(), "upgrade")
-        && has_token(headers, UPGRADE.as_str(), "websocket")
+pub(crate) fn is_websocket_upgrade(headers: &HeaderMap) -> bool {
+    header_has_token(headers, CONNECTION.as_str(), "upgrade")
+        && header_has_token(headers, UPGRADE.as_str(), "websocket")
 }
 
 /// Builds the 101 response to a WebSocket handshake. Returns `None` if the request does not follow
 /// RFC 6455.
-pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
+pub(crate) fn build_handshake_response(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
     /// Length of 16 bytes in base64.
-    const KEY_LEN: usize = 24;
+    const WEBSOCKET_KEY_LEN: usize = 24;
     let key = headers
         .get(SEC_WEBSOCKET_KEY)
-        .filter(|key| key.len() == KEY_LEN)?;
+        .filter(|key| key.len() == WEBSOCKET_KEY_LEN)?;
     let version = headers.get(SEC_WEBSOCKET_VERSION)?;
     if version != "13" {
         return None;
@@ -55,7 +56,7 @@ pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
         .header(UPGRADE, "websocket")
         .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
     // A browser that offered subprotocols closes the connection unless one is selected.
-    if let Some(protocol) = tokens(headers, SEC_WEBSOCKET_PROTOCOL.as_str()).next() {
+    if let Some(protocol) = header_tokens(headers, SEC_WEBSOCKET_PROTOCOL.as_str()).next() {
         response = response.header(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     response.body(Full::default()).ok()
@@ -64,30 +65,34 @@ pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
 /// The connection that a new WebSocket is to be attached to.
 pub(crate) enum UpgradeTarget {
     /// A new connection.
-    Open {
-        raw: bool,
+    NewConnection {
+        is_raw_engine_io: bool,
         handshake: Arc<Handshake>,
         /// How the connection counts against its address's rate limit.
-        rate_limit_class: RateLimitClass,
+        rate_limit_status: HandshakeLimitStatus,
     },
     /// An existing polling connection on this node.
-    Upgrade { sid: String },
+    LocalPollingConnection { sid: String },
     /// An existing polling connection on a peer, reached through a tunnel.
-    Tunnel(Box<Tunnel>),
+    TunnelToPeer(Box<WebSocketTunnel>),
 }
 
 /// Spawns a task that takes the stream over from hyper once the response has been written.
-pub(crate) fn spawn_upgrade(shard: Rc<Shard>, request: Request<Incoming>, target: UpgradeTarget) {
+pub(crate) fn spawn_websocket_upgrade(
+    shard: Rc<Shard>,
+    request: Request<Incoming>,
+    target: UpgradeTarget,
+) {
     tokio::task::spawn_local(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else {
             return;
         };
-        if let UpgradeTarget::Tunnel(tunnel) = target {
+        if let UpgradeTarget::TunnelToPeer(tunnel) = target {
             let _counted = OpenStreamGuard::new(shard.state.borrow().metrics.clone());
-            let join = tunnel.splice(TokioIo::new(upgraded));
-            return shard.run_tunnel(join).await;
+            let join = tunnel.copy_bidirectional(TokioIo::new(upgraded));
+            return shard.run_peer_tunnel(join).await;
         }
-        if let Some(detached) = detach(upgraded) {
+        if let Some(detached) = detach_from_hyper(upgraded) {
             attach_websocket(&shard, target, None, detached).await;
         }
     });
@@ -102,80 +107,84 @@ pub(crate) async fn attach_websocket(
     detached: DetachedWebSocket,
 ) {
     match target {
-        UpgradeTarget::Open {
-            raw,
+        UpgradeTarget::NewConnection {
+            is_raw_engine_io,
             handshake,
-            rate_limit_class,
+            rate_limit_status,
         } => {
             let opened = {
                 let mut state = shard.state.borrow_mut();
-                let key = state.open(
+                let key = state.open_connection(
                     Transport::WebSocket,
-                    raw,
+                    is_raw_engine_io,
                     handshake,
-                    rate_limit_class,
+                    rate_limit_status,
                     response,
                 );
-                state.attach(key, detached).map(|id| (key, id))
+                state.attach_websocket(key, detached).map(|id| (key, id))
             };
             if let Some((key, id)) = opened {
-                shard.spawn_reader(key, id);
+                shard.spawn_websocket_reader(key, id);
             }
         }
-        UpgradeTarget::Upgrade { sid } => move_to_owner_shard(shard, &sid, detached).await,
+        UpgradeTarget::LocalPollingConnection { sid } => {
+            move_websocket_to_owner_shard(shard, &sid, detached).await
+        }
         // Callers handle tunnels themselves.
-        UpgradeTarget::Tunnel(_) => {}
+        UpgradeTarget::TunnelToPeer(_) => {}
     }
 }
 
 /// Hands a WebSocket to the shard that owns the connection `sid`.
-async fn move_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWebSocket) {
-    match shard.plane.location(sid) {
-        Ok(ConnectionLocation::Local(owner)) if owner == shard.index => shard.adopt(sid, detached),
+async fn move_websocket_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWebSocket) {
+    match shard.data_plane.locate_connection(sid) {
+        Ok(ConnectionLocation::Local(owner)) if owner == shard.index => {
+            shard.attach_upgrade_websocket(sid, detached)
+        }
         Ok(ConnectionLocation::Local(owner)) => {
-            let Ok(detached) = detached.deregister() else {
+            let Ok(detached) = detached.deregister_from_runtime() else {
                 return;
             };
-            let adopt = Command::Adopt {
+            let adopt = Command::AttachUpgradeWebSocket {
                 sid: sid.into(),
                 websocket: Box::new(detached),
             };
-            let _ = shard.plane.shards[owner].mailbox.send(adopt).await;
+            let _ = shard.data_plane.shards[owner].mailbox.send(adopt).await;
         }
         Ok(ConnectionLocation::Remote(_)) | Err(_) => {}
     }
 }
 
 /// Takes the stream and any TLS state back from hyper.
-fn detach(upgraded: Upgraded) -> Option<DetachedWebSocket> {
+fn detach_from_hyper(upgraded: Upgraded) -> Option<DetachedWebSocket> {
     match upgraded.downcast::<TokioIo<PrefixedStream>>() {
         Ok(parts) => {
-            let PrefixedStream { bytes, stream } = parts.io.into_inner();
-            let read_ahead = [&parts.read_buf[..], &bytes].concat();
+            let PrefixedStream { prefix, stream } = parts.io.into_inner();
+            let read_ahead_bytes = [&parts.read_buf[..], &prefix].concat();
             Some(DetachedWebSocket {
-                stream: Stream::Registered(stream),
+                stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: None,
-                read_ahead,
+                read_ahead_bytes,
             })
         }
         Err(upgraded) => {
             let parts = upgraded.downcast::<TokioIo<TlsStream<TcpStream>>>().ok()?;
             let (stream, tls) = parts.io.into_inner().into_inner();
             Some(DetachedWebSocket {
-                stream: Stream::Registered(stream),
+                stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: Some(Box::new(tls)),
-                read_ahead: parts.read_buf.into(),
+                read_ahead_bytes: parts.read_buf.into(),
             })
         }
     }
 }
 
-fn has_token(headers: &HeaderMap, name: &str, token: &str) -> bool {
-    tokens(headers, name).any(|part| part.eq_ignore_ascii_case(token))
+fn header_has_token(headers: &HeaderMap, name: &str, token: &str) -> bool {
+    header_tokens(headers, name).any(|part| part.eq_ignore_ascii_case(token))
 }
 
 /// Iterates over the comma-separated tokens in all lines of a header.
-fn tokens<'h>(headers: &'h HeaderMap, name: &str) -> impl Iterator<Item = &'h str> {
+fn header_tokens<'h>(headers: &'h HeaderMap, name: &str) -> impl Iterator<Item = &'h str> {
     let lines = headers.get_all(name).iter();
     let texts = lines.filter_map(|value| value.to_str().ok());
     let tokens = texts.flat_map(|value| value.split(',')).map(str::trim);

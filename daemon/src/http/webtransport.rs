@@ -44,11 +44,11 @@ use crate::{
     node::Node,
     random,
     shard::{
-        command::{Command, Ingress, ShardHandle},
+        command::{Command, ListenerKind, ShardHandle},
         metrics::OpenStreamGuard,
     },
     tls::ServerCert,
-    transport::websocket::pair,
+    transport::websocket::create_socket_pair,
 };
 use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
 
@@ -63,7 +63,7 @@ const MAX_PENDING_HANDSHAKES: usize = 1024;
 const ADDRESS_VALIDATION_THRESHOLD: usize = 64;
 
 /// Maximum number of concurrent streams per client. HTTP/3 needs some for itself.
-const MAX_STREAMS: u32 = 16;
+const MAX_STREAMS_PER_CLIENT: u32 = 16;
 
 /// QUIC flow control window in bytes, per stream and per connection.
 const FLOW_CONTROL_WINDOW: u32 = 256 << 10;
@@ -75,27 +75,28 @@ const READ_CHUNK_BYTES: usize = 16 << 10;
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
 /// Time that a client has to read the remaining data at close, the same as for a WebSocket.
-const CLOSE_LINGER: Duration = Duration::from_secs(15);
+const CLOSE_FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Store key of the secret for QUIC stateless resets, which tell clients that the node has lost
 /// their connection.
-const RESET_KEY_NAME: &str = "quic_key";
+const QUIC_RESET_SECRET_STORE_KEY: &str = "quic_key";
 
 /// The WebTransport listener.
-pub(crate) struct WebTransport {
+pub(crate) struct WebTransportListener {
     endpoint: Endpoint,
     node: Arc<Node>,
     /// Number of file descriptors available for clients.
     fd_limit: usize,
-    /// Cloned for each client, so its reference count is the number of clients plus one.
-    clients: Arc<()>,
+    /// Token that is cloned for each client, so its reference count is the number of clients plus
+    /// one.
+    live_client_counter: Arc<()>,
 }
 
 /// Generates purely random connection ids. Ids from an earlier run then still look valid, so their
 /// clients get a stateless reset instead of waiting for a timeout.
-struct RandomCidGenerator;
+struct RandomConnectionIdGenerator;
 
-impl ConnectionIdGenerator for RandomCidGenerator {
+impl ConnectionIdGenerator for RandomConnectionIdGenerator {
     fn generate_cid(&mut self) -> ConnectionId {
         ConnectionId::new(&random::bytes::<8>())
     }
@@ -110,7 +111,7 @@ impl ConnectionIdGenerator for RandomCidGenerator {
 }
 
 /// QUIC close code for a session that was never established.
-const REJECTED_CLOSE_CODE: VarInt = VarInt::from_u32(0);
+const SESSION_REJECTED_CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
 /// Error that ends a WebTransport session.
 #[derive(Debug, thiserror::Error)]
@@ -118,43 +119,49 @@ enum SessionError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Malformed(#[from] MalformedPacket),
+    MalformedPacket(#[from] MalformedPacket),
     #[error("the client disconnected")]
     Closed,
 }
 
-impl WebTransport {
+impl WebTransportListener {
     /// Listens on `socket`, with the same certificate as the public listener.
     pub(crate) async fn new(
         node: Arc<Node>,
         socket: UdpSocket,
         fd_limit: usize,
     ) -> io::Result<Self> {
-        let store = node.recovery.store();
-        let key = match store.meta(RESET_KEY_NAME).await.map_err(io::Error::other)? {
+        let store = node.recovery_service.store();
+        let key = match store
+            .get_metadata(QUIC_RESET_SECRET_STORE_KEY)
+            .await
+            .map_err(io::Error::other)?
+        {
             Some(key) => key,
             None => {
                 let key = random::bytes::<32>().to_vec();
-                let put = store.put_meta(RESET_KEY_NAME, key.clone()).await;
+                let put = store
+                    .put_metadata(QUIC_RESET_SECRET_STORE_KEY, key.clone())
+                    .await;
                 put.map_err(io::Error::other).map(|()| key)?
             }
         };
         let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
         let mut endpoint_config = EndpointConfig::new(Arc::new(key));
-        endpoint_config.cid_generator(|| Box::new(RandomCidGenerator));
-        let config = server_config(&node)?;
+        endpoint_config.cid_generator(|| Box::new(RandomConnectionIdGenerator));
+        let config = build_quic_server_config(&node)?;
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new(endpoint_config, Some(config), socket, runtime)?;
         Ok(Self {
             endpoint,
             node,
             fd_limit,
-            clients: Arc::new(()),
+            live_client_counter: Arc::new(()),
         })
     }
 
     /// Returns the local address.
-    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
         self.endpoint.local_addr()
     }
 
@@ -163,9 +170,14 @@ impl WebTransport {
         let handshake_permits = Arc::new(Semaphore::new(MAX_PENDING_HANDSHAKES));
         while let Some(Some(incoming)) = shutdown.run_until_cancelled(self.endpoint.accept()).await
         {
-            let clients = Arc::strong_count(&self.clients);
+            let clients = Arc::strong_count(&self.live_client_counter);
             let unestablished = self.endpoint.open_connections().saturating_sub(clients);
-            let open_files: usize = self.node.shards.iter().map(ShardHandle::open_streams).sum();
+            let open_files: usize = self
+                .node
+                .shards
+                .iter()
+                .map(ShardHandle::open_stream_count)
+                .sum();
             let permit = handshake_permits.clone().try_acquire_owned();
             // Each client needs two descriptors for its socket pair.
             let Some(permit) = permit.ok().filter(|_| {
@@ -181,7 +193,7 @@ impl WebTransport {
                 let _ = incoming.retry();
                 continue;
             }
-            let (node, client) = (self.node.clone(), self.clients.clone());
+            let (node, client) = (self.node.clone(), self.live_client_counter.clone());
             tokio::spawn(serve_client(node, incoming, client, permit));
         }
         /// Time to wait for connections to close. Clients have already been drained.
@@ -192,19 +204,20 @@ impl WebTransport {
 }
 
 /// Builds the QUIC server configuration with the current certificate.
-fn server_config(node: &Node) -> io::Result<ServerConfig> {
-    let server_cert = node.certificate.current.as_ref();
-    let ServerCert { acceptor, .. } = &*server_cert.ok_or(io::ErrorKind::Unsupported)?.load_full();
-    let mut tls = (**acceptor.config()).clone();
+fn build_quic_server_config(node: &Node) -> io::Result<ServerConfig> {
+    let server_cert = node.certificate.server_cert.as_ref();
+    let ServerCert { tls_acceptor, .. } =
+        &*server_cert.ok_or(io::ErrorKind::Unsupported)?.load_full();
+    let mut tls = (**tls_acceptor.config()).clone();
     tls.alpn_protocols = vec![ALPN_H3.to_vec()];
     let tls = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
-    let timing = &node.settings.timing;
+    let timing = &node.settings.timeouts;
     let idle = IdleTimeout::try_from(timing.ping_interval + timing.ping_timeout);
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(idle.ok())
-        .max_concurrent_bidi_streams(MAX_STREAMS.into())
-        .max_concurrent_uni_streams(MAX_STREAMS.into())
+        .max_concurrent_bidi_streams(MAX_STREAMS_PER_CLIENT.into())
+        .max_concurrent_uni_streams(MAX_STREAMS_PER_CLIENT.into())
         .stream_receive_window(FLOW_CONTROL_WINDOW.into())
         .receive_window(FLOW_CONTROL_WINDOW.into())
         // Keep the backlog in the client's outbox, which is bounded and drops stale data.
@@ -223,11 +236,11 @@ async fn serve_client(
     _client: Arc<()>,
     permit: OwnedSemaphorePermit,
 ) {
-    let timing = &node.settings.timing;
+    let timing = &node.settings.timeouts;
     let mut session = None;
     let established = timeout(
         timing.upgrade_timeout,
-        establish(&node, incoming, &mut session),
+        establish_websocket_bridge(&node, incoming, &mut session),
     )
     .await;
     drop(permit);
@@ -237,29 +250,29 @@ async fn serve_client(
         Ok(Ok(client)) => client.run(timing.ping_interval + timing.ping_timeout).await,
         _ => session
             .into_iter()
-            .for_each(|session: Connection| session.close(REJECTED_CLOSE_CODE, b"")),
+            .for_each(|session: Connection| session.close(SESSION_REJECTED_CLOSE_CODE, b"")),
     }
 }
 
 /// A WebTransport session, paired with the WebSocket that represents it on a shard.
-struct Bridge {
+struct WebSocketBridge {
     connection: Connection,
-    send: SendStream,
-    recv: RecvStream,
+    send_stream: SendStream,
+    recv_stream: RecvStream,
     /// Bytes that the client sent after its open packet.
-    read_ahead: Vec<u8>,
+    buffered_client_bytes: Vec<u8>,
     websocket: UnixStream,
-    _counted: OpenStreamGuard,
+    _open_stream_guard: OpenStreamGuard,
 }
 
 /// Accepts a session, reads the client's open packet, and sends a WebSocket request for it to a
 /// shard.
-async fn establish(
+async fn establish_websocket_bridge(
     node: &Node,
     incoming: Incoming,
     session: &mut Option<Connection>,
-) -> Result<Bridge, SessionError> {
-    let connecting = incoming.accept_with(Arc::new(server_config(node)?));
+) -> Result<WebSocketBridge, SessionError> {
+    let connecting = incoming.accept_with(Arc::new(build_quic_server_config(node)?));
     let connecting = connecting.map_err(|_| SessionError::Closed)?;
     let request = IncomingSessionFuture::with_quic_connecting(connecting).await;
     let request = request.map_err(|_| SessionError::Closed)?;
@@ -269,45 +282,45 @@ async fn establish(
     );
     let connection = request.accept().await.map_err(|_| SessionError::Closed)?;
     let connection = session.insert(connection);
-    let (send, mut recv) = connection
+    let (send_stream, mut recv_stream) = connection
         .accept_bi()
         .await
         .map_err(|_| SessionError::Closed)?;
-    let mut read_ahead = Vec::new();
+    let mut buffered_client_bytes = Vec::new();
     let opening = loop {
-        if let Some((opening, length)) = OpenPacket::parse(&read_ahead)? {
-            read_ahead.drain(..length);
+        if let Some((opening, length)) = OpenPacket::parse(&buffered_client_bytes)? {
+            buffered_client_bytes.drain(..length);
             break opening;
         }
-        if recv.read_buf(&mut read_ahead).await? == 0 {
+        if recv_stream.read_buf(&mut buffered_client_bytes).await? == 0 {
             return Err(SessionError::Closed);
         }
     };
-    let (mut websocket, stream) = pair()?;
+    let (mut websocket, stream) = create_socket_pair()?;
     let shards = node.shards.iter();
     let shard = shards
-        .min_by_key(|shard| shard.open_streams())
+        .min_by_key(|shard| shard.open_stream_count())
         .ok_or(SessionError::Closed)?;
-    let accept = Command::Accept(stream, address, Ingress::Quic);
+    let accept = Command::ServeAcceptedStream(stream, address, ListenerKind::Quic);
     let mailbox_permit = shard
         .mailbox
         .reserve()
         .await
         .map_err(|_| SessionError::Closed)?;
     // The shard decrements this for its own end of the pair.
-    shard.metrics.streams.fetch_add(1, Relaxed);
+    shard.metrics.open_stream_count.fetch_add(1, Relaxed);
     let counted = OpenStreamGuard::new(shard.metrics.clone());
     mailbox_permit.send(accept);
     let upgrade_request = head.to_upgrade_request(opening.sid.as_deref());
     websocket.write_all(upgrade_request.as_bytes()).await?;
     let connection = session.take().ok_or(SessionError::Closed)?;
-    Ok(Bridge {
+    Ok(WebSocketBridge {
         connection,
-        send,
-        recv,
-        read_ahead,
+        send_stream,
+        recv_stream,
+        buffered_client_bytes,
         websocket,
-        _counted: counted,
+        _open_stream_guard: counted,
     })
 }
 
@@ -353,48 +366,48 @@ impl RequestHead {
     }
 }
 
-impl Bridge {
+impl WebSocketBridge {
     /// Forwards packets in both directions until either side closes, or the client reads nothing
     /// for `write_timeout`.
     async fn run(self, write_timeout: Duration) {
         let Self {
             connection,
-            mut send,
-            mut recv,
-            read_ahead,
+            mut send_stream,
+            mut recv_stream,
+            buffered_client_bytes,
             websocket,
-            _counted,
+            _open_stream_guard,
         } = self;
         let (mut ws_reader, mut ws_writer) = websocket.into_split();
         let up = async {
             let mut inbound = InboundTranscoder::default();
             let mut out = Vec::new();
-            inbound.push(&read_ahead, &mut out)?;
+            inbound.transcode(&buffered_client_bytes, &mut out)?;
             loop {
                 ws_writer.write_all(&out).await?;
                 out = Vec::new();
-                let chunk = recv
+                let chunk = recv_stream
                     .quic_stream_mut()
                     .read_chunk(READ_CHUNK_BYTES, true)
                     .await;
                 let Ok(Some(chunk)) = chunk else {
                     return Ok::<_, SessionError>(());
                 };
-                inbound.push(&chunk.bytes, &mut out)?;
+                inbound.transcode(&chunk.bytes, &mut out)?;
             }
         };
         let down = async {
-            let (status, mut read) = response_head(&mut ws_reader).await?;
-            if status != SWITCHING_PROTOCOLS {
+            let (status, mut read) = read_response_head(&mut ws_reader).await?;
+            if status != SWITCHING_PROTOCOLS_STATUS {
                 return Ok((status, Vec::new()));
             }
             let mut outbound = OutboundTranscoder::default();
             loop {
                 let mut out = Vec::new();
-                outbound.push(&read, &mut out);
+                outbound.transcode(&read, &mut out);
                 // Free the buffer, so that an idle client holds none.
                 read = Vec::new();
-                let written = timeout(write_timeout, send.write_all(&out)).await?;
+                let written = timeout(write_timeout, send_stream.write_all(&out)).await?;
                 written.map_err(io::Error::other)?;
                 drop(out);
                 if outbound.is_closed() {
@@ -418,16 +431,18 @@ impl Bridge {
         };
         let (code, reason) = ended.unwrap_or_default();
         // Let the remaining data arrive before closing.
-        let _ = timeout(CLOSE_LINGER, send.finish()).await;
+        let _ = timeout(CLOSE_FLUSH_TIMEOUT, send_stream.finish()).await;
         connection.close(VarInt::from_u32(code.into()), &reason);
     }
 }
 
 /// HTTP status of a successful WebSocket upgrade.
-const SWITCHING_PROTOCOLS: u16 = 101;
+const SWITCHING_PROTOCOLS_STATUS: u16 = 101;
 
 /// Reads the head of the shard's HTTP response. Returns its status and the bytes that followed it.
-async fn response_head(ws_reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u16, Vec<u8>)> {
+async fn read_response_head(
+    ws_reader: &mut (impl AsyncRead + Unpin),
+) -> io::Result<(u16, Vec<u8>)> {
     let mut read = Vec::new();
     loop {
         let mut headers = [httparse::EMPTY_HEADER; 32];

@@ -8,14 +8,14 @@ use tokio::task::JoinHandle;
 use crate::{
     config::TlsPaths,
     node::Node,
-    tls::{self, FileStamps, ServerCert, TlsError},
+    tls::{self, CertFileFingerprints, ServerCert, TlsError},
 };
 
 /// Interval at which the files are checked.
 pub(super) const CERT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time for which invalid files are assumed to be partially written before an error is logged.
-const PARTIAL_WRITE_GRACE: Duration = Duration::from_secs(12);
+const PARTIAL_WRITE_GRACE_PERIOD: Duration = Duration::from_secs(12);
 
 /// Timeout for reading the files.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
@@ -23,27 +23,28 @@ const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// Polling state of the certificate files.
 #[derive(Default)]
 pub(super) struct CertificateWatcher {
-    /// Stamps of the invalid files, when they were first seen, and whether the error was logged.
-    last_failure: Option<(FileStamps, Instant, bool)>,
+    /// The last failure to load the certificate: the files' metadata, when it was first seen, and
+    /// whether the error was logged.
+    last_failure: Option<(CertFileFingerprints, Instant, bool)>,
     /// The read in progress, if any.
-    pending_read: Option<JoinHandle<Option<ReadResult>>>,
+    pending_read: Option<JoinHandle<Option<CertificateReadResult>>>,
 }
 
-/// Stamps of the changed files, and the result of loading them.
-type ReadResult = (FileStamps, Result<Option<ServerCert>, TlsError>);
+/// Metadata of the changed certificate files, and the result of loading them.
+type CertificateReadResult = (CertFileFingerprints, Result<Option<ServerCert>, TlsError>);
 
 impl CertificateWatcher {
     /// Installs the certificate if its files have changed. If they are invalid, the old certificate
     /// stays in use and the next poll retries.
-    pub(super) async fn poll(&mut self, tls: Option<&TlsPaths>, node: &Node) {
-        let (Some(tls), Some(served)) = (tls.cloned(), &node.certificate.current) else {
+    pub(super) async fn reload_if_changed(&mut self, tls: Option<&TlsPaths>, node: &Node) {
+        let (Some(tls), Some(served)) = (tls.cloned(), &node.certificate.server_cert) else {
             return;
         };
-        let before = served.load().file_stamps;
+        let before = served.load().file_fingerprints;
         let read = self.pending_read.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
-                let found = FileStamps::read(&tls);
-                (found != before).then(|| (found, tls::acceptor(Some(&tls))))
+                let found = CertFileFingerprints::read(&tls);
+                (found != before).then(|| (found, tls::load_server_cert(Some(&tls))))
             })
         });
         // After a timeout the same read is awaited again, so a hung disk blocks only one thread.
@@ -54,7 +55,7 @@ impl CertificateWatcher {
         let Ok(changed) = read else { return };
         let Some((found, read)) = changed else {
             self.last_failure = None;
-            node.certificate.metrics.clear_unusable();
+            node.certificate.metrics.mark_files_usable();
             return;
         };
         match read {
@@ -67,12 +68,12 @@ impl CertificateWatcher {
         }
     }
 
-    fn record_failure(&mut self, found: FileStamps, error: &TlsError, node: &Node) {
+    fn record_failure(&mut self, found: CertFileFingerprints, error: &TlsError, node: &Node) {
         let (since, mut is_logged) = match self.last_failure {
             Some((marks, since, is_logged)) if marks == found => (since, is_logged),
             _ => (Instant::now(), false),
         };
-        if !is_logged && since.elapsed() >= PARTIAL_WRITE_GRACE {
+        if !is_logged && since.elapsed() >= PARTIAL_WRITE_GRACE_PERIOD {
             is_logged = true;
             node.certificate.metrics.record_failure();
             tracing::error!(%error, "failed to load the changed certificate files; still serving the old certificate");

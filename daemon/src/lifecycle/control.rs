@@ -8,20 +8,20 @@ const THREAD_NAME: &str = "control";
 
 /// Starts the runtime on its own threads. It is never dropped, so that blocked tasks cannot delay
 /// the exit.
-pub(super) fn start() -> io::Result<Handle> {
+pub(super) fn start_runtime() -> io::Result<Handle> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    start_with(thread_count(cores))
+    start_runtime_with_threads(control_plane_thread_count(cores))
 }
 
 /// Returns the number of control plane threads, leaving the other cores to the shards.
 ///
 /// Surplus threads cost CPU, because each event wakes another worker to look for work.
-fn thread_count(cores: usize) -> usize {
+fn control_plane_thread_count(cores: usize) -> usize {
     const MAX_THREADS: usize = 4;
     (cores / 2).clamp(1, MAX_THREADS)
 }
 
-fn start_with(threads: usize) -> io::Result<Handle> {
+fn start_runtime_with_threads(threads: usize) -> io::Result<Handle> {
     if threads > 1 {
         let mut builder = Builder::new_multi_thread();
         let builder = builder.worker_threads(threads).thread_name(THREAD_NAME);
@@ -49,14 +49,16 @@ mod tests {
     fn tasks_and_timers_run_while_caller_blocks() {
         for threads in [1, 2] {
             let (tx, rx) = mpsc::channel();
-            let name = start_with(threads).unwrap().block_on(async {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-                tokio::spawn(async move {
+            let name = start_runtime_with_threads(threads)
+                .unwrap()
+                .block_on(async {
                     tokio::time::sleep(Duration::from_millis(1)).await;
-                    tx.send(thread::current().name().map(str::to_owned))
+                    tokio::spawn(async move {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                        tx.send(thread::current().name().map(str::to_owned))
+                    });
+                    rx.recv_timeout(Duration::from_secs(10))
                 });
-                rx.recv_timeout(Duration::from_secs(10))
-            });
             assert_eq!(name, Ok(Some(THREAD_NAME.to_owned())));
         }
     }

@@ -21,7 +21,7 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
 ];
 
 /// Former names of crates and top-level modules, which existing configurations may still use.
-const ALIASES: [(&str, &str); 8] = [
+const LEGACY_TARGET_ALIASES: [(&str, &str); 8] = [
     ("tidings_base", "tidings_common"),
     ("tidings_plane", "tidings_dataplane"),
     ("backends", "linked_servers"),
@@ -33,8 +33,8 @@ const ALIASES: [(&str, &str); 8] = [
 ];
 
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
-pub(super) fn filter(level: &str) -> Targets {
-    let level = rewrite_targets(level);
+pub(super) fn build_log_filter(level: &str) -> Targets {
+    let level = qualify_log_targets_with_crate(level);
     let directives = level.split(',').map(str::trim);
     directives.fold(Targets::new(), |targets, directive| {
         let (target, level) = directive.rsplit_once('=').unwrap_or(("", directive));
@@ -47,9 +47,9 @@ pub(super) fn filter(level: &str) -> Targets {
 }
 
 /// Rewrites the targets in a `log.level` setting to their actual crates.
-fn rewrite_targets(level: &str) -> String {
+fn qualify_log_targets_with_crate(level: &str) -> String {
     let rewritten = level.split(',').map(|directive| {
-        let directive = &resolve_aliases(directive);
+        let directive = &resolve_legacy_target_aliases(directive);
         // The cluster's recovery history is a separate crate.
         if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
             return format!("{directive},tidings_history={level}");
@@ -68,14 +68,17 @@ fn rewrite_targets(level: &str) -> String {
 }
 
 /// Replaces a former crate or top-level module name in a directive's target.
-fn resolve_aliases(directive: &str) -> String {
+fn resolve_legacy_target_aliases(directive: &str) -> String {
     if !directive.trim().starts_with("tidings") {
         return directive.to_owned();
     }
     let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
     let mut segments: Vec<&str> = target.split("::").collect();
     for segment in segments.iter_mut().take(2) {
-        if let Some((_, name)) = ALIASES.iter().find(|(alias, _)| *alias == segment.trim()) {
+        if let Some((_, name)) = LEGACY_TARGET_ALIASES
+            .iter()
+            .find(|(alias, _)| *alias == segment.trim())
+        {
             *segment = name;
         }
     }
@@ -89,11 +92,11 @@ mod tests {
     use tracing::Level;
 
     use super::*;
-    use crate::test_table::cases;
+    use crate::test_table::parse_test_cases;
 
     #[test]
-    fn targets_are_rewritten_to_their_crates() {
-        for (setting, expected) in cases(
+    fn log_targets_are_qualified_with_their_crate_name() {
+        for (setting, expected) in parse_test_cases(
             "
             info,tidings::shard=debug => info,tidings_dataplane::shard=debug
             tidings::relay::rpc => tidings_dataplane::relay::rpc
@@ -105,13 +108,13 @@ mod tests {
             tidings_cluster=info => tidings_cluster=info,tidings_history=info
             ",
         ) {
-            assert_eq!(rewrite_targets(setting), expected);
+            assert_eq!(qualify_log_targets_with_crate(setting), expected);
         }
     }
 
     #[test]
     fn filter_applies_per_module_levels() {
-        let filter = filter("warn, tidings::shard=debug,quinn[drive]=off");
+        let filter = build_log_filter("warn, tidings::shard=debug,quinn[drive]=off");
         for (target, level, expected) in [
             ("tidings::http", Level::WARN, true),
             ("tidings::http", Level::INFO, false),

@@ -17,12 +17,13 @@ pub(super) struct LineWriter {
 }
 
 impl Write for LineWriter {
-    /// Expects one complete event per call.
+    /// Writes `event` to standard error as one escaped line. Expects one complete log event per
+    /// call.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = text.strip_suffix('\n').unwrap_or(&text);
         let line = match self.is_json {
-            true => json_line(text),
+            true => escape_json_line(text),
             false => escape_truncated(text, MAX_LINE_BYTES),
         };
         io::stderr().write_all(format!("{line}\n").as_bytes())?;
@@ -35,7 +36,7 @@ impl Write for LineWriter {
 }
 
 /// Escapes a JSON event. If it is too long, its strings are truncated so that it stays valid JSON.
-fn json_line(text: &str) -> Cow<'_, str> {
+fn escape_json_line(text: &str) -> Cow<'_, str> {
     if text.len() > MAX_LINE_BYTES
         && let Ok(mut event) = serde_json::from_str(text)
     {
@@ -68,12 +69,12 @@ mod tests {
         let forged = "a\u{2028}b\n";
         let event = json!({"fields": {"message": "m", "name": forged}, "level": "INFO"});
         let text = event.to_string();
-        let line = json_line(&text);
+        let line = escape_json_line(&text);
         assert!(!line.contains('\u{2028}'));
         assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), event);
         let long = json!({"fields": {"message": "m", "name": "\n".repeat(MAX_LINE_BYTES)}});
         let text = long.to_string();
-        let line = json_line(&text);
+        let line = escape_json_line(&text);
         assert!(line.len() < MAX_LINE_BYTES && line.lines().count() == 1);
         let event: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(event["fields"]["message"], "m");

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     app::{
         accounts::{AccountError, Accounts},
-        cookie::Keyring,
+        cookie::CookieKeyring,
     },
     config::{self, Channel, Config, ConfigError, ReloadPlan, Secret},
     gateway,
@@ -23,7 +23,7 @@ use crate::{
         private::reload::{ReloadReport, ReloadRequest},
         public_state::AccessPolicy,
     },
-    limits::Limits,
+    limits::RateLimiter,
     node::Node,
     reloadable::Reloadable,
     tls::{self, TlsError},
@@ -40,22 +40,22 @@ pub(super) const MAX_QUEUED_RELOADS: usize = 8;
 enum ReloadError {
     /// The configuration is invalid.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    InvalidConfig(#[from] ConfigError),
     /// The certificate cannot be loaded.
     #[error(transparent)]
-    Tls(#[from] TlsError),
+    LoadCertificate(#[from] TlsError),
     /// The generated cookie secrets cannot be loaded.
     #[error("cannot load the cookie secrets: {0}")]
-    Accounts(#[from] AccountError),
+    LoadCookieSecrets(#[from] AccountError),
     /// A new channel would change the guarantees of a room that has members.
     #[error(
         "channels.{channel}.rooms: the room {room:?} already has members and cannot become a \
-         {class} room at runtime; restart the node to add the channel"
+         {room_class} room at runtime; restart the node to add the channel"
     )]
     RoomInUse {
         channel: String,
         room: String,
-        class: &'static str,
+        room_class: &'static str,
     },
     /// The disk or the store did not respond in time.
     #[error("reading the settings timed out after {RELOAD_TIMEOUT:?}")]
@@ -63,16 +63,16 @@ enum ReloadError {
 }
 
 /// Performs reloads. Holds every component that a reload updates.
-pub(super) struct Reloader {
+pub(super) struct ConfigReloader {
     /// The running configuration.
-    pub(super) config: Config,
+    pub(super) running_config: Config,
     /// Configuration file given on the command line, if any.
-    pub(super) file: Option<PathBuf>,
+    pub(super) config_file: Option<PathBuf>,
     pub(super) node: Arc<Node>,
-    pub(super) limits: Limits,
+    pub(super) rate_limits: RateLimiter,
     pub(super) accounts: Accounts,
     pub(super) channels: Reloadable<BTreeMap<String, Channel>>,
-    pub(super) access: Reloadable<AccessPolicy>,
+    pub(super) access_policy: Reloadable<AccessPolicy>,
     /// Polls the certificate files between reloads.
     pub(super) certificate_watcher: CertificateWatcher,
 }
@@ -80,11 +80,11 @@ pub(super) struct Reloader {
 /// A validated reload, which can be committed without failing.
 struct PreparedReload {
     plan: ReloadPlan,
-    tls: Option<tls::ServerCert>,
-    keyring: Keyring,
+    server_cert: Option<tls::ServerCert>,
+    cookie_keyring: CookieKeyring,
 }
 
-impl Reloader {
+impl ConfigReloader {
     /// Reloads on each SIGHUP or request, and polls the certificate files, until the future is
     /// dropped.
     pub(super) async fn run(
@@ -102,7 +102,7 @@ impl Reloader {
                     None => return,
                 },
                 _ = cert_poll.tick() => {
-                    self.certificate_watcher.poll(self.config.tls.as_ref(), &self.node).await;
+                    self.certificate_watcher.reload_if_changed(self.running_config.tls.as_ref(), &self.node).await;
                     continue;
                 }
                 requests = requests.recv() => match requests {
@@ -128,10 +128,16 @@ impl Reloader {
         }
         let outcome = self.reload().await;
         match &outcome {
-            Ok(ReloadReport { applied, restart }) => {
-                tracing::info!(?applied, "reloaded");
-                if !restart.is_empty() {
-                    tracing::warn!(?restart, "these settings have changed and need a restart");
+            Ok(ReloadReport {
+                applied_settings,
+                settings_needing_restart,
+            }) => {
+                tracing::info!(applied = ?applied_settings, "reloaded");
+                if !settings_needing_restart.is_empty() {
+                    tracing::warn!(
+                        restart = ?settings_needing_restart,
+                        "these settings have changed and need a restart"
+                    );
                 }
                 notify_systemd(&[NotifyState::Ready, NotifyState::Status("reloaded")]);
             }
@@ -145,33 +151,40 @@ impl Reloader {
     }
 
     async fn reload(&mut self) -> Result<ReloadReport, ReloadError> {
-        let prepared = tokio::time::timeout(RELOAD_TIMEOUT, self.prepare());
+        let prepared = tokio::time::timeout(RELOAD_TIMEOUT, self.prepare_reload());
         let prepared = prepared.await.map_err(|_| ReloadError::Timeout)??;
-        Ok(self.commit(prepared))
+        Ok(self.commit_reload(prepared))
     }
 
-    async fn prepare(&self) -> Result<PreparedReload, ReloadError> {
-        let (file, running) = (self.file.clone(), self.config.clone());
+    async fn prepare_reload(&self) -> Result<PreparedReload, ReloadError> {
+        let (file, running) = (self.config_file.clone(), self.running_config.clone());
         // Use a blocking thread, since the disk may hang.
         let read = tokio::task::spawn_blocking(move || {
-            let requested = Config::load(file.as_deref(), config::environment())?;
+            let requested = Config::load(file.as_deref(), config::process_env_vars())?;
             let change = ReloadPlan::between(&running, &requested)?;
-            let tls = tls::acceptor(change.config.tls.as_ref())?;
+            let tls = tls::load_server_cert(change.config.tls.as_ref())?;
             Ok::<_, ReloadError>((change, tls))
         });
         // The task is cancelled only when the runtime shuts down.
-        let (plan, tls) = read.await.map_err(|_| ReloadError::Timeout)??;
-        self.check_rooms_unused(&plan).await?;
-        let keyring = self
+        let (plan, server_cert) = read.await.map_err(|_| ReloadError::Timeout)??;
+        self.ensure_new_channel_rooms_unused(&plan).await?;
+        let cookie_keyring = self
             .accounts
-            .build_keyring(&plan.config.auth.secrets)
+            .build_cookie_keyring(&plan.config.auth.secrets)
             .await?;
-        Ok(PreparedReload { plan, tls, keyring })
+        Ok(PreparedReload {
+            plan,
+            server_cert,
+            cookie_keyring,
+        })
     }
 
-    async fn check_rooms_unused(&self, change: &ReloadPlan) -> Result<(), ReloadError> {
-        for (name, channel) in change.new_channels_requiring_empty_rooms(&self.config) {
-            let rooms = self.node.hub.rooms(&channel.namespace).await;
+    async fn ensure_new_channel_rooms_unused(
+        &self,
+        change: &ReloadPlan,
+    ) -> Result<(), ReloadError> {
+        for (name, channel) in change.added_stateful_channels(&self.running_config) {
+            let rooms = self.node.hub.room_member_counts(&channel.namespace).await;
             let matches_channel = |room: &&std::sync::Arc<str>| {
                 channel.rooms.iter().any(|template| template.matches(room))
             };
@@ -179,40 +192,45 @@ impl Reloader {
                 return Err(ReloadError::RoomInUse {
                     channel: name.to_owned(),
                     room: room.to_string(),
-                    class: channel.class.name(),
+                    room_class: channel.class.name(),
                 });
             }
         }
         Ok(())
     }
 
-    fn commit(&mut self, prepared: PreparedReload) -> ReloadReport {
-        let PreparedReload { plan, tls, keyring } = prepared;
+    fn commit_reload(&mut self, prepared: PreparedReload) -> ReloadReport {
+        let PreparedReload {
+            plan,
+            server_cert,
+            cookie_keyring,
+        } = prepared;
         let ReloadPlan {
             config,
-            applied,
-            needs_restart,
+            applied_settings,
+            settings_needing_restart,
         } = plan;
-        if let Some(tls) = tls {
+        if let Some(tls) = server_cert {
             self.node.certificate.install(tls);
             self.certificate_watcher = CertificateWatcher::default();
         }
-        if let Some(acme) = &self.node.acme {
+        if let Some(acme) = &self.node.acme_client {
             acme.retry_now();
         }
-        self.accounts.keyring().replace(keyring);
+        self.accounts.cookie_keyring().replace(cookie_keyring);
         let api_key = config.auth.api_key.as_ref().map(Secret::expose);
-        self.accounts.keys().replace_configured(api_key);
-        self.access.replace(gateway::access_policy(&config));
-        self.limits.replace_rules(gateway::limit_rules(&config));
+        self.accounts.api_keys().replace_configured_key(api_key);
+        self.access_policy.replace(gateway::access_policy(&config));
+        self.rate_limits
+            .replace_rules(gateway::rate_limit_rules(&config));
         self.channels.replace(config.channels.clone());
         for warning in config.warnings() {
             tracing::warn!("{warning}");
         }
-        self.config = config;
+        self.running_config = config;
         ReloadReport {
-            applied,
-            restart: needs_restart,
+            applied_settings,
+            settings_needing_restart,
         }
     }
 }

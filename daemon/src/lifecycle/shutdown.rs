@@ -43,7 +43,7 @@ pub(super) async fn wait_for_forced_exit(stop: &mut StopSignals, cause: Shutdown
 }
 
 async fn wait_for_storage_failure(node: &Node) {
-    let store = node.recovery.store();
+    let store = node.recovery_service.store();
     loop {
         store.wait_until_restart_needed().await;
         let left = MIN_UPTIME_BEFORE_EXIT.saturating_sub(node.uptime());

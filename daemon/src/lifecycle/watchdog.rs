@@ -27,24 +27,26 @@ pub(super) async fn run(node: Arc<Node>) {
     let interval = (probe_timeout / 2).min(MAX_PROBE_INTERVAL);
     let mut previously_stuck = Vec::new();
     loop {
-        let stuck = find_unresponsive(&node, probe_timeout).await;
+        let stuck = find_unresponsive_threads(&node, probe_timeout).await;
         if stuck.is_empty() && systemd_timeout.is_some() {
             notify_systemd(&[NotifyState::Watchdog]);
         }
         if stuck != previously_stuck {
             match stuck.is_empty() {
                 true => tracing::info!("all threads are responding again"),
-                false => tracing::error!(?stuck, ?probe_timeout, "some threads are not responding"),
+                false => {
+                    tracing::error!(silent = ?stuck, patience = ?probe_timeout, "some threads are not responding")
+                }
             }
         }
-        node.set_stuck(!stuck.is_empty());
+        node.set_unresponsive(!stuck.is_empty());
         previously_stuck = stuck;
         tokio::time::sleep(interval).await;
     }
 }
 
 /// Returns the names of the threads that do not respond within `probe_timeout`.
-async fn find_unresponsive(node: &Arc<Node>, probe_timeout: Duration) -> Vec<String> {
+async fn find_unresponsive_threads(node: &Arc<Node>, probe_timeout: Duration) -> Vec<String> {
     let shards = (0..node.shards.len()).map(async |index| {
         let reply = timeout(probe_timeout, probe_shard(node, index)).await;
         (!reply.unwrap_or(false)).then(|| format!("shard-{index}"))
@@ -60,7 +62,7 @@ async fn find_unresponsive(node: &Arc<Node>, probe_timeout: Duration) -> Vec<Str
 /// Probes a shard through its mailbox, behind any queued commands.
 async fn probe_shard(node: &Node, index: usize) -> bool {
     let (tx, rx) = oneshot::channel();
-    let probe = Command::Run(Box::new(move |_| {
+    let probe = Command::RunClosure(Box::new(move |_| {
         let _ = tx.send(());
     }));
     let sent = node.shards[index].mailbox.send(probe).await;
@@ -73,5 +75,5 @@ async fn probe_control_plane(node: &Node) -> bool {
     let job = async move {
         let _ = tx.send(());
     };
-    node.jobs.send(Box::pin(job)).await.is_ok() && rx.await.is_ok()
+    node.control_plane_job_tx.send(Box::pin(job)).await.is_ok() && rx.await.is_ok()
 }

@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{
     RedisServer,
-    commands::{self, Command, Hello},
+    commands::{self, Command, RequestedProtocol},
     emitter_message::{self, EmitterAction},
     resp::{self, CommandLimits, ParsedCommand, Reply, SkippedCommand},
 };
@@ -21,9 +21,9 @@ use crate::{
     app::keys::{Scope, Scopes},
     clock::now_ms,
     event::EmitRequest,
-    hub::{EmitError, LocalNode, order::EmitOrder, publish::PendingEmit},
+    hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
     random,
-    relay::linked_servers::ServerMessage,
+    relay::linked_servers::InterServerMessage,
 };
 
 /// Time that a client has to authenticate.
@@ -40,14 +40,15 @@ const UNAUTHENTICATED_LIMITS: CommandLimits = CommandLimits {
 const MAX_ARGS: usize = 16;
 
 /// Maximum number of pipelined commands started before the first reply is awaited.
-const MAX_PIPELINED: usize = 1000;
+const MAX_PIPELINED_COMMANDS: usize = 1000;
 
 /// Number of commands executed before yielding to other tasks.
 const COMMANDS_PER_YIELD: usize = 16;
 
-/// Maximum number of large commands being read at once. Each must arrive within `TRANSFER_TIMEOUT`.
+/// Maximum number of large commands being read at once. Each must arrive within
+/// `READ_WRITE_TIMEOUT`.
 pub(super) const MAX_CONCURRENT_LARGE_COMMANDS: usize = 8;
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Buffer space reserved for each read.
 const READ_CHUNK_BYTES: usize = 16 << 10;
@@ -58,41 +59,41 @@ const READ_CHUNK_BYTES: usize = 16 << 10;
 const EMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Minimum retry time for an emit that had to wait for earlier ones.
-const MIN_EMIT_RETRY_TIME: Duration = Duration::from_millis(500);
+const MIN_EMIT_RETRY_WINDOW: Duration = Duration::from_millis(500);
 
 /// Delay between retries of an emit.
 const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// State of one connection to the Redis port.
-pub(super) struct Client {
+pub(super) struct ClientConnection {
     server: Arc<RedisServer>,
     /// The API key, once the client has authenticated.
     api_key: Option<String>,
-    scopes: Scopes,
-    resp3: bool,
+    api_key_scopes: Scopes,
+    uses_resp3: bool,
     /// Keeps this connection's emits in order.
-    order: EmitOrder,
+    emit_order_tracker: EmitOrderTracker,
     /// Retry deadline for the most recently read commands.
-    retry_deadline: Instant,
+    emit_retry_deadline: Instant,
 }
 
 /// Result of starting a command: a reply, or an emit that must be awaited.
-enum Outcome {
-    Ready(Reply),
-    Pending(Box<RetryableEmit>),
+enum CommandOutcome {
+    ReplyReady(Reply),
+    EmitPending(Box<RetryableEmit>),
     /// A final reply, after which the connection is closed.
-    Close(Reply),
+    ReplyAndClose(Reply),
 }
 
-impl Client {
+impl ClientConnection {
     pub(super) fn new(server: Arc<RedisServer>) -> Self {
         Self {
             server,
             api_key: None,
-            scopes: Scopes::NONE,
-            resp3: false,
-            order: EmitOrder::default(),
-            retry_deadline: Instant::now(),
+            api_key_scopes: Scopes::NONE,
+            uses_resp3: false,
+            emit_order_tracker: EmitOrderTracker::default(),
+            emit_retry_deadline: Instant::now(),
         }
     }
 
@@ -109,20 +110,20 @@ impl Client {
         });
         let authenticated = tokio::select! {
             authenticated = authenticated => authenticated == Ok(true),
-            () = permit.evicted() => false,
+            () = permit.wait_for_eviction() => false,
         };
         if !authenticated {
             return;
         }
-        let _permit = permit.into_permanent();
+        let _permit = permit.exempt_from_eviction();
         // Commands pipelined after AUTH run only now, so that the authentication timeout cannot
         // interrupt them.
-        if !self.reply(&mut stream, &mut buffer).await {
+        if !self.execute_and_reply(&mut stream, &mut buffer).await {
             return;
         }
         let server = self.server.clone();
         loop {
-            if !buffer.is_large() {
+            if !buffer.holds_large_command() {
                 if !self.read_and_reply(&mut stream, &mut buffer, None).await {
                     return;
                 }
@@ -132,8 +133,8 @@ impl Client {
             let Ok(_large_permit) = server.large_command_permits.acquire().await else {
                 return;
             };
-            let retry_deadline = Instant::now() + TRANSFER_TIMEOUT;
-            while buffer.is_large() {
+            let retry_deadline = Instant::now() + READ_WRITE_TIMEOUT;
+            while buffer.holds_large_command() {
                 if !self
                     .read_and_reply(&mut stream, &mut buffer, Some(retry_deadline))
                     .await
@@ -147,15 +148,16 @@ impl Client {
     /// Reads once, then executes and replies to all complete commands. Returns `false` when the
     /// connection should close.
     ///
-    /// A command that is still incomplete at `deadline` is skipped, and the connection stays open.
+    /// A command that is still incomplete at `retry_deadline` is skipped, and the connection stays
+    /// open.
     async fn read_and_reply(
         &mut self,
         stream: &mut TcpStream,
         buffer: &mut resp::CommandBuffer,
         retry_deadline: Option<Instant>,
     ) -> bool {
-        buffer.bytes.reserve(READ_CHUNK_BYTES);
-        let read = stream.read_buf(&mut buffer.bytes);
+        buffer.unparsed_bytes.reserve(READ_CHUNK_BYTES);
+        let read = stream.read_buf(&mut buffer.unparsed_bytes);
         let read = match retry_deadline {
             None => Ok(read.await),
             Some(retry_deadline) => timeout_at(retry_deadline, read).await,
@@ -163,34 +165,41 @@ impl Client {
         match read {
             Ok(Ok(1..)) => {}
             Ok(_) => return false,
-            Err(_) if buffer.skip_stalled() => {}
+            Err(_) if buffer.skip_stalled_command() => {}
             Err(_) => return false,
         }
-        self.reply(stream, buffer).await
+        self.execute_and_reply(stream, buffer).await
     }
 
     /// Executes the buffered commands and writes their replies. Returns `false` when the connection
     /// should close.
-    async fn reply(&mut self, stream: &mut TcpStream, buffer: &mut resp::CommandBuffer) -> bool {
-        let (replies, is_last) = self.pipeline(buffer).await;
-        if buffer.bytes.is_empty() {
+    async fn execute_and_reply(
+        &mut self,
+        stream: &mut TcpStream,
+        buffer: &mut resp::CommandBuffer,
+    ) -> bool {
+        let (replies, is_last) = self.execute_buffered_commands(buffer).await;
+        if buffer.unparsed_bytes.is_empty() {
             // Release the buffer, which would otherwise stay as large as the largest command.
-            buffer.bytes = BytesMut::new();
+            buffer.unparsed_bytes = BytesMut::new();
         }
         let mut bytes = Vec::new();
         for reply in replies {
-            reply.write(self.resp3, &mut bytes);
+            reply.encode_into(self.uses_resp3, &mut bytes);
         }
-        let written = timeout(TRANSFER_TIMEOUT, stream.write_all(&bytes)).await;
+        let written = timeout(READ_WRITE_TIMEOUT, stream.write_all(&bytes)).await;
         matches!(written, Ok(Ok(()))) && !is_last
     }
 
     /// Executes the buffered commands, stopping early after a successful authentication. Returns
     /// the replies, and whether to close the connection after them.
-    async fn pipeline(&mut self, buffer: &mut resp::CommandBuffer) -> (Vec<Reply>, bool) {
+    async fn execute_buffered_commands(
+        &mut self,
+        buffer: &mut resp::CommandBuffer,
+    ) -> (Vec<Reply>, bool) {
         let mut replies = Vec::new();
         let was_unauthenticated = self.api_key.is_none();
-        self.retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
+        self.emit_retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
         // The key may have been revoked since the last read.
         if let Some(api_key) = self.api_key.clone()
             && let Err(reason) = self.authenticate(api_key).await
@@ -200,19 +209,21 @@ impl Client {
         loop {
             let mut pipeline = Vec::new();
             let mut has_more = true;
-            while pipeline.len() < MAX_PIPELINED && has_more {
-                match buffer.next_command(self.limits()) {
-                    Ok(Some(ParsedCommand::Args(args))) if args.is_empty() => {}
-                    Ok(Some(ParsedCommand::Args(args))) => pipeline.push(self.execute(&args).await),
-                    Ok(Some(ParsedCommand::Skipped(skipped))) => {
-                        pipeline.push(Outcome::Ready(self.skipped_command(&skipped)))
+            while pipeline.len() < MAX_PIPELINED_COMMANDS && has_more {
+                match buffer.next_command(self.command_limits()) {
+                    Ok(Some(ParsedCommand::NameAndArgs(args))) if args.is_empty() => {}
+                    Ok(Some(ParsedCommand::NameAndArgs(args))) => {
+                        pipeline.push(self.execute_command(&args).await)
                     }
+                    Ok(Some(ParsedCommand::Skipped(skipped))) => pipeline.push(
+                        CommandOutcome::ReplyReady(self.reply_to_skipped_command(&skipped)),
+                    ),
                     Ok(None) => has_more = false,
-                    Err(error) => {
-                        pipeline.push(Outcome::Close(Reply::Error(format!("ERR {error}"))))
-                    }
+                    Err(error) => pipeline.push(CommandOutcome::ReplyAndClose(Reply::Error(
+                        format!("ERR {error}"),
+                    ))),
                 }
-                if matches!(pipeline.last(), Some(Outcome::Close(_))) {
+                if matches!(pipeline.last(), Some(CommandOutcome::ReplyAndClose(_))) {
                     break;
                 }
                 if was_unauthenticated && self.api_key.is_some() {
@@ -225,17 +236,17 @@ impl Client {
             }
             for outcome in pipeline {
                 match outcome {
-                    Outcome::Ready(reply) => replies.push(reply),
-                    Outcome::Pending(pending) => {
+                    CommandOutcome::ReplyReady(reply) => replies.push(reply),
+                    CommandOutcome::EmitPending(pending) => {
                         let server = &self.server;
-                        let committed = commit(&server.local, *pending).await;
+                        let committed = commit_emit_with_retry(&server.local_node, *pending).await;
                         replies.push(match committed {
                             // Redis would reply with the number of subscribed servers.
                             Ok(()) => Reply::Integer(1),
-                            Err(reason) => server.error_log.report(&reason),
+                            Err(reason) => server.publish_error_log.log_and_build_reply(&reason),
                         });
                     }
-                    Outcome::Close(reply) => {
+                    CommandOutcome::ReplyAndClose(reply) => {
                         replies.push(reply);
                         return (replies, true);
                     }
@@ -247,7 +258,7 @@ impl Client {
         }
     }
 
-    fn limits(&self) -> CommandLimits {
+    fn command_limits(&self) -> CommandLimits {
         match self.api_key {
             None => UNAUTHENTICATED_LIMITS,
             Some(_) => CommandLimits {
@@ -260,37 +271,40 @@ impl Client {
 
     /// Returns the reply to a command that was skipped. A PUBLISH is only logged, so that emitters
     /// that crash on errors continue with their next event.
-    fn skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
+    fn reply_to_skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
         let RedisServer {
             max_event_bytes,
-            error_log,
+            publish_error_log,
             ..
         } = &*self.server;
-        let bytes = skipped_command.bytes;
+        let bytes = skipped_command.total_bytes;
         match (&*skipped_command.name, skipped_command.arg_count) {
             ("PUBLISH", 3) if skipped_command.timed_out => {
                 let reason = format!(
                     "the message did not arrive within {} s",
-                    TRANSFER_TIMEOUT.as_secs()
+                    READ_WRITE_TIMEOUT.as_secs()
                 );
-                error_log.report(&reason)
+                publish_error_log.log_and_build_reply(&reason)
             }
-            ("PUBLISH", 3) => error_log.report(&format!(
+            ("PUBLISH", 3) => publish_error_log.log_and_build_reply(&format!(
                 "the message has {bytes} bytes, but limits.api_body allows {max_event_bytes}"
             )),
-            (name, args) => Reply::Error(commands::oversized_error(name, args, bytes)),
+            (name, args) => Reply::Error(commands::oversized_command_error(name, args, bytes)),
         }
     }
 
-    async fn execute(&mut self, args: &[Bytes]) -> Outcome {
-        Outcome::Ready(match commands::parse(args, self.api_key.is_some()) {
-            Command::Reply(reply) => reply,
-            Command::Quit => return Outcome::Close(Reply::Simple("OK")),
-            Command::Hello(hello) => self.hello(hello),
-            Command::Auth { password, hello } => match (self.authenticate(password).await, hello) {
+    async fn execute_command(&mut self, args: &[Bytes]) -> CommandOutcome {
+        CommandOutcome::ReplyReady(match commands::parse(args, self.api_key.is_some()) {
+            Command::ImmediateReply(reply) => reply,
+            Command::Quit => return CommandOutcome::ReplyAndClose(Reply::SimpleString("OK")),
+            Command::Hello(hello) => self.handle_hello(hello),
+            Command::Auth {
+                password,
+                requested_protocol,
+            } => match (self.authenticate(password).await, requested_protocol) {
                 (Err(reason), _) => Reply::Error(reason),
-                (Ok(()), None) => Reply::Simple("OK"),
-                (Ok(()), Some(hello)) => self.hello(hello),
+                (Ok(()), None) => Reply::SimpleString("OK"),
+                (Ok(()), Some(hello)) => self.handle_hello(hello),
             },
             Command::Publish { channel, message } => {
                 return self.publish(&channel, &message).await;
@@ -298,134 +312,154 @@ impl Client {
         })
     }
 
-    fn hello(&mut self, Hello(resp3): Hello) -> Reply {
-        self.resp3 = resp3.unwrap_or(self.resp3);
-        commands::hello_reply(self.resp3)
+    fn handle_hello(&mut self, RequestedProtocol(resp3): RequestedProtocol) -> Reply {
+        self.uses_resp3 = resp3.unwrap_or(self.uses_resp3);
+        commands::hello_reply(self.uses_resp3)
     }
 
     async fn authenticate(&mut self, password: String) -> Result<(), String> {
-        let caller = self.server.keys.verify(&password, now_ms()).await;
+        let caller = self.server.api_keys.verify(&password, now_ms()).await;
         let caller = caller.map_err(|reason| format!("WRONGPASS {reason}"))?;
         caller
-            .require(Scope::Emit)
+            .require_scope(Scope::Emit)
             .map_err(|reason| format!("NOPERM {reason}"))?;
-        (self.api_key, self.scopes) = (Some(password), caller.scopes);
+        (self.api_key, self.api_key_scopes) = (Some(password), caller.scopes);
         Ok(())
     }
 
-    async fn publish(&mut self, channel: &str, message: &Bytes) -> Outcome {
+    async fn publish(&mut self, channel: &str, message: &Bytes) -> CommandOutcome {
         let RedisServer {
-            local,
-            relay,
-            error_log,
+            local_node,
+            cluster_relay,
+            publish_error_log,
             ..
         } = &*self.server;
-        let report_failure = |reason: &str| Outcome::Ready(error_log.report(reason));
-        let action = match emitter_message::parse(channel, message) {
+        let report_failure = |reason: &str| {
+            CommandOutcome::ReplyReady(publish_error_log.log_and_build_reply(reason))
+        };
+        let action = match emitter_message::parse_emitter_message(channel, message) {
             Ok(action) => action,
             // Channels without `#` come from python-socketio, which displays the error.
             Err(reason) if !channel.contains('#') => {
                 let reason =
                     format!("ERR cannot parse the message on channel {channel:.80}: {reason}");
-                return Outcome::Ready(Reply::Error(reason));
+                return CommandOutcome::ReplyReady(Reply::Error(reason));
             }
             Err(reason) => return report_failure(&reason),
         };
         match action {
-            EmitterAction::Emit(request) => {
-                match begin_emit(local, &mut self.order, self.retry_deadline, request).await {
-                    Ok(pending) => Outcome::Pending(Box::new(pending)),
+            EmitterAction::EmitToClients(request) => {
+                match begin_emit(
+                    local_node,
+                    &mut self.emit_order_tracker,
+                    self.emit_retry_deadline,
+                    request,
+                )
+                .await
+                {
+                    Ok(pending) => CommandOutcome::EmitPending(Box::new(pending)),
                     Err(reason) => report_failure(&reason),
                 }
             }
-            EmitterAction::SocketAction(..) if !self.scopes.contains(Scope::Admin) => {
+            EmitterAction::SocketAction(..) if !self.api_key_scopes.contains(Scope::Admin) => {
                 report_failure("to act on sockets, the API key also needs the scope `admin`")
             }
             EmitterAction::SocketAction(target, act) => {
                 // Deliver earlier emits first, so that a client receives them before it is removed.
-                local.hub.wait_for_delivery(&mut self.order).await;
-                let found = relay.socket_action(local, target, act).await;
-                if !found.unresponsive.is_empty() {
-                    tracing::warn!(silent = ?found.unresponsive, "some nodes did not confirm an emitter's socket action");
+                local_node
+                    .hub
+                    .wait_for_local_delivery(&mut self.emit_order_tracker)
+                    .await;
+                let found = cluster_relay
+                    .apply_socket_action(local_node, target, act)
+                    .await;
+                if !found.unresponsive_peers.is_empty() {
+                    tracing::warn!(silent = ?found.unresponsive_peers, "some nodes did not confirm an emitter's socket action");
                 }
-                Outcome::Ready(Reply::Integer(
-                    i64::try_from(found.value).unwrap_or(i64::MAX),
+                CommandOutcome::ReplyReady(Reply::Integer(
+                    i64::try_from(found.merged_value).unwrap_or(i64::MAX),
                 ))
             }
-            EmitterAction::ServerEvent(namespace, args) => {
-                relay.send_to_servers(local, &encode_server_side_emit(&namespace, &args));
-                Outcome::Ready(Reply::Integer(1))
+            EmitterAction::ServerSideEmit(namespace, args) => {
+                cluster_relay.send_to_linked_servers(
+                    local_node,
+                    &encode_server_side_emit(&namespace, &args),
+                );
+                CommandOutcome::ReplyReady(Reply::Integer(1))
             }
         }
     }
 }
 
-/// An accepted emit, with the request for retrying it until `deadline` if it cannot be committed.
+/// An accepted emit, with the request for retrying it until `retry_deadline` if it cannot be
+/// committed.
 struct RetryableEmit {
-    pending: PendingEmit,
+    pending_emit: PendingEmit,
     request: EmitRequest,
-    deadline: Instant,
+    retry_deadline: Instant,
 }
 
 /// Starts an emit, ordered after the connection's earlier ones.
 async fn begin_emit(
     local: &LocalNode,
-    order: &mut EmitOrder,
+    order: &mut EmitOrderTracker,
     deadline: Instant,
     mut request: EmitRequest,
 ) -> Result<RetryableEmit, String> {
     // The id deduplicates retries.
-    request.id = Some(format!("redis:{}", random::base62(16)));
-    let deadline = deadline.max(Instant::now() + MIN_EMIT_RETRY_TIME);
+    request.idempotency_key = Some(format!("redis:{}", random::base62_string(16)));
+    let retry_deadline = deadline.max(Instant::now() + MIN_EMIT_RETRY_WINDOW);
     loop {
         match local
             .hub
             .publish_ordered(local, order, request.clone())
             .await
         {
-            Ok(pending) => {
+            Ok(pending_emit) => {
                 return Ok(RetryableEmit {
-                    pending,
+                    pending_emit,
                     request,
-                    deadline,
+                    retry_deadline,
                 });
             }
-            Err(EmitError::Joining) if Instant::now() < deadline => sleep(EMIT_RETRY_DELAY).await,
+            Err(EmitError::NodeJoiningCluster) if Instant::now() < retry_deadline => {
+                sleep(EMIT_RETRY_DELAY).await
+            }
             Err(error) => return Err(error.to_string()),
         }
     }
 }
 
 /// Waits until an emit to recoverable rooms is committed, retrying until its deadline.
-async fn commit(local: &LocalNode, retryable: RetryableEmit) -> Result<(), String> {
+async fn commit_emit_with_retry(local: &LocalNode, retryable: RetryableEmit) -> Result<(), String> {
     let RetryableEmit {
-        pending,
+        pending_emit,
         request,
-        deadline,
+        retry_deadline,
     } = retryable;
     let retry = async {
-        let mut commit = pending.committed().await;
-        while matches!(commit, Err(EmitError::History(_))) {
+        let mut commit = pending_emit.wait_for_commit().await;
+        while matches!(commit, Err(EmitError::CommitFailed(_))) {
             sleep(EMIT_RETRY_DELAY).await;
             commit = local.hub.emit(local, request.clone()).await;
         }
         commit.map(drop).map_err(|error| error.to_string())
     };
-    let retryable = timeout_at(deadline, retry).await;
+    let retryable = timeout_at(retry_deadline, retry).await;
     retryable.unwrap_or_else(|_| Err("timed out committing the event".to_owned()))
 }
 
 /// Encodes a `serverSideEmit` in the format that linked servers use among themselves.
-fn encode_server_side_emit(namespace: &str, args: &[Box<RawValue>]) -> ServerMessage {
+fn encode_server_side_emit(namespace: &str, args: &[Box<RawValue>]) -> InterServerMessage {
     /// Message type in Socket.IO's cluster adapter.
-    const SERVER_SIDE_EMIT: u8 = 9;
+    const SERVER_SIDE_EMIT_MESSAGE_TYPE: u8 = 9;
     const SENDER_ID: &str = "redis";
     let message = json!({
-        "uid": SENDER_ID, "nsp": namespace, "type": SERVER_SIDE_EMIT, "data": { "packet": args },
+        "uid": SENDER_ID, "nsp": namespace, "type": SERVER_SIDE_EMIT_MESSAGE_TYPE, "data": { "packet": args },
     });
-    ServerMessage {
-        from: SENDER_ID.to_owned(),
-        to: None,
+    InterServerMessage {
+        sender_id: SENDER_ID.to_owned(),
+        recipient_id: None,
         body: rmp_serde::to_vec_named(&message).ok().map(Bytes::from),
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::resp::Reply;
 
 /// Explanation appended to errors about unsupported commands.
-const UNSUPPORTED_HINT: &str =
+const UNSUPPORTED_COMMAND_HINT: &str =
     "this is Tidings, which accepts only PUBLISH from Socket.IO emitters";
 
 /// Redis version to report. Some clients check it.
@@ -15,14 +15,14 @@ const REDIS_VERSION: &str = "7.2.0";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Command {
     /// A command whose reply is already known.
-    Reply(Reply),
+    ImmediateReply(Reply),
     /// AUTH, or HELLO with credentials, which may also switch the protocol version.
     Auth {
         password: String,
-        hello: Option<Hello>,
+        requested_protocol: Option<RequestedProtocol>,
     },
     /// HELLO without credentials, which asks for server information.
-    Hello(Hello),
+    Hello(RequestedProtocol),
     /// PUBLISH, which carries an emitter's message.
     Publish { channel: String, message: Bytes },
     /// QUIT, which closes the connection.
@@ -32,20 +32,20 @@ pub(super) enum Command {
 /// Protocol version requested by HELLO: `Some(true)` for RESP3, `Some(false)` for RESP2, and `None`
 /// to keep the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hello(pub(super) Option<bool>);
+pub(super) struct RequestedProtocol(pub(super) Option<bool>);
 
 /// Parses a command. Before authentication, only AUTH, HELLO and QUIT are allowed.
 pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
     let text = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg));
     let name = text(0).unwrap_or_default().to_ascii_uppercase();
-    let error = |message: String| Command::Reply(Reply::Error(message));
+    let error = |message: String| Command::ImmediateReply(Reply::Error(message));
     let arity = || error(format!("ERR wrong number of arguments for '{name}'"));
     match &*name {
         "AUTH" => match (args.len(), text(args.len().saturating_sub(1))) {
             // The username is optional.
             (2 | 3, Some(password)) => Command::Auth {
                 password: password.into_owned(),
-                hello: None,
+                requested_protocol: None,
             },
             _ => arity(),
         },
@@ -63,37 +63,41 @@ pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
             },
             _ => arity(),
         },
-        "PING" => Command::Reply(match text(1) {
-            Some(text) => Reply::Bulk(text.into_owned()),
-            None => Reply::Simple("PONG"),
+        "PING" => Command::ImmediateReply(match text(1) {
+            Some(text) => Reply::BulkString(text.into_owned()),
+            None => Reply::SimpleString("PONG"),
         }),
-        "ECHO" => Command::Reply(Reply::Bulk(text(1).unwrap_or_default().into_owned())),
-        "SELECT" | "READONLY" | "READWRITE" => Command::Reply(Reply::Simple("OK")),
-        "COMMAND" => Command::Reply(Reply::Array(Vec::new())),
-        "INFO" => Command::Reply(Reply::Bulk(format!(
+        "ECHO" => {
+            Command::ImmediateReply(Reply::BulkString(text(1).unwrap_or_default().into_owned()))
+        }
+        "SELECT" | "READONLY" | "READWRITE" => Command::ImmediateReply(Reply::SimpleString("OK")),
+        "COMMAND" => Command::ImmediateReply(Reply::Array(Vec::new())),
+        "INFO" => Command::ImmediateReply(Reply::BulkString(format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
              # Persistence\r\nloading:0\r\n# Replication\r\nrole:master\r\n"
         ))),
-        "CLIENT" => Command::Reply(match &*text(1).unwrap_or_default().to_ascii_uppercase() {
-            "SETINFO" | "SETNAME" | "NO-EVICT" | "NO-TOUCH" => Reply::Simple("OK"),
-            "ID" => Reply::Integer(1),
-            other => Reply::Error(format!(
-                "ERR unknown subcommand '{other:.40}': {UNSUPPORTED_HINT}"
-            )),
-        }),
+        "CLIENT" => {
+            Command::ImmediateReply(match &*text(1).unwrap_or_default().to_ascii_uppercase() {
+                "SETINFO" | "SETNAME" | "NO-EVICT" | "NO-TOUCH" => Reply::SimpleString("OK"),
+                "ID" => Reply::Integer(1),
+                other => Reply::Error(format!(
+                    "ERR unknown subcommand '{other:.40}': {UNSUPPORTED_COMMAND_HINT}"
+                )),
+            })
+        }
         "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" => error(format!(
-            "ERR {UNSUPPORTED_HINT}: clients connect to it directly, so no server needs to \
+            "ERR {UNSUPPORTED_COMMAND_HINT}: clients connect to it directly, so no server needs to \
              subscribe"
         )),
         other => error(format!(
-            "ERR unknown command '{other:.40}': {UNSUPPORTED_HINT}"
+            "ERR unknown command '{other:.40}': {UNSUPPORTED_COMMAND_HINT}"
         )),
     }
 }
 
 /// Parses `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
 fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
-    let error = |message: &str| Command::Reply(Reply::Error(message.to_owned()));
+    let error = |message: &str| Command::ImmediateReply(Reply::Error(message.to_owned()));
     let version = match args.get(1).map(|arg| &arg[..]) {
         None => None,
         Some(b"2") => Some(false),
@@ -115,9 +119,9 @@ fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
     match password {
         Some(password) => Command::Auth {
             password,
-            hello: Some(Hello(version)),
+            requested_protocol: Some(RequestedProtocol(version)),
         },
-        None if is_authenticated => Command::Hello(Hello(version)),
+        None if is_authenticated => Command::Hello(RequestedProtocol(version)),
         None => {
             error("NOAUTH HELLO needs AUTH here: the password is an API key with the scope emit")
         }
@@ -125,16 +129,16 @@ fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
 }
 
 /// Returns the error for an oversized command other than PUBLISH.
-pub(super) fn oversized_error(name: &str, arg_count: usize, bytes: usize) -> String {
+pub(super) fn oversized_command_error(name: &str, arg_count: usize, bytes: usize) -> String {
     format!(
         "ERR unsupported command '{name}' with {arg_count} arguments and {bytes} bytes: \
-         {UNSUPPORTED_HINT}"
+         {UNSUPPORTED_COMMAND_HINT}"
     )
 }
 
 /// Returns the server information that HELLO replies with.
 pub(super) fn hello_reply(resp3: bool) -> Reply {
-    let text = |text: &str| Reply::Bulk(text.to_owned());
+    let text = |text: &str| Reply::BulkString(text.to_owned());
     Reply::Map(vec![
         ("server", text("redis")),
         ("version", text(REDIS_VERSION)),
@@ -157,17 +161,20 @@ mod tests {
 
     #[test]
     fn requires_auth_before_other_commands() {
-        let auth = |hello| Command::Auth {
+        let auth = |requested_protocol| Command::Auth {
             password: "key".into(),
-            hello,
+            requested_protocol,
         };
         assert_eq!(parse_line("auth key", false), auth(None));
         assert_eq!(parse_line("AUTH default key", false), auth(None));
         let hello = parse_line("HELLO 3 AUTH default key SETNAME me", false);
-        assert_eq!(hello, auth(Some(Hello(Some(true)))));
-        assert_eq!(parse_line("HELLO", true), Command::Hello(Hello(None)));
+        assert_eq!(hello, auth(Some(RequestedProtocol(Some(true)))));
+        assert_eq!(
+            parse_line("HELLO", true),
+            Command::Hello(RequestedProtocol(None))
+        );
         for line in ["PUBLISH a b", "PING", "HELLO 3", "GET a"] {
-            let Command::Reply(Reply::Error(message)) = parse_line(line, false) else {
+            let Command::ImmediateReply(Reply::Error(message)) = parse_line(line, false) else {
                 panic!("{line}");
             };
             assert!(message.starts_with("NOAUTH"), "{message}");
@@ -184,7 +191,7 @@ mod tests {
             ("HELLO 3 AUTH a", "syntax"),
             ("CLIENT TRACKING on", "unknown subcommand 'TRACKING'"),
         ] {
-            let Command::Reply(Reply::Error(message)) = parse_line(line, true) else {
+            let Command::ImmediateReply(Reply::Error(message)) = parse_line(line, true) else {
                 panic!("{line}");
             };
             assert!(message.contains(part), "{message}");

@@ -11,38 +11,41 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-use super::message_pack::{self, EventData, KnownFields, LenientMap, RoomNames, Scalar};
+use super::message_pack::{self, EventData, FromMapFields, MapOrDefault, RoomNames, Scalar};
 use crate::{
     event::{EmitRequest, Event},
-    protocol::socket::check_placeholders,
-    shard::target::{SocketAction, Target},
+    protocol::socket::check_attachment_placeholders,
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// The action that an emitter's message requests.
 #[derive(Debug)]
 pub(super) enum EmitterAction {
     /// Emit an event to clients.
-    Emit(EmitRequest),
+    EmitToClients(EmitRequest),
     /// Make sockets join or leave rooms, or disconnect them.
-    SocketAction(Target, SocketAction),
+    SocketAction(SocketSelector, SocketAction),
     /// Send an event to linked servers: its namespace, then its name and arguments.
-    ServerEvent(String, Vec<Box<RawValue>>),
+    ServerSideEmit(String, Vec<Box<RawValue>>),
 }
 
 /// Parses a message published on `channel`.
-pub(super) fn parse(channel: &str, message: &Bytes) -> Result<EmitterAction, String> {
+pub(super) fn parse_emitter_message(
+    channel: &str,
+    message: &Bytes,
+) -> Result<EmitterAction, String> {
     // Events use PREFIX#NAMESPACE#, optionally followed by ROOM#. Requests use
     // PREFIX-request#NAMESPACE#.
     match channel.split_once('#') {
         Some((prefix, rest)) if prefix.ends_with("-request") => {
-            adapter_request(rest.trim_end_matches('#'), message)
+            parse_adapter_request(rest.trim_end_matches('#'), message)
         }
         Some((_, rest)) => {
             let (namespace, room) = rest.split_once('#').unwrap_or((rest, ""));
             let room = room.strip_suffix('#').filter(|room| !room.is_empty());
             parse_broadcast(namespace, room, message)
         }
-        None => parse_python(message),
+        None => parse_python_message(message),
     }
 }
 
@@ -52,7 +55,7 @@ fn parse_broadcast(
     room: Option<&str>,
     message: &Bytes,
 ) -> Result<EmitterAction, String> {
-    let Message(packet, options) = message_pack::decode(message, PhantomData)?;
+    let BroadcastMessage(packet, options) = message_pack::decode_with_seed(message, PhantomData)?;
     // Some emitters omit the namespace from the channel name.
     let named = packet.nsp.filter(|name| !name.is_empty());
     let namespace = named.as_deref().unwrap_or(namespace);
@@ -73,18 +76,18 @@ fn parse_broadcast(
         except.extend(earlier);
         rooms = vec![room.to_owned()];
     }
-    Ok(EmitterAction::Emit(EmitRequest {
+    Ok(EmitterAction::EmitToClients(EmitRequest {
         volatile: options.flags.volatile,
-        ..emit_request(namespace, rooms, except, event)
+        ..build_emit_request(namespace, rooms, except, event)
     }))
 }
 
 /// An emitter's broadcast message, without the leading sender id.
-struct Message(Packet, Options);
+struct BroadcastMessage(EventPacket, Options);
 
 /// The event and its namespace.
 #[derive(Default)]
-struct Packet {
+struct EventPacket {
     nsp: Option<String>,
     data: Option<EventData>,
 }
@@ -94,32 +97,35 @@ struct Packet {
 struct Options {
     rooms: Vec<String>,
     except: Vec<String>,
-    flags: Flags,
+    flags: BroadcastFlags,
 }
 
 /// Delivery flags of a broadcast.
 #[derive(Default)]
-struct Flags {
+struct BroadcastFlags {
     volatile: bool,
 }
 
-impl<'de> Deserialize<'de> for Message {
+impl<'de> Deserialize<'de> for BroadcastMessage {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct MessageVisitor;
 
         impl<'de> Visitor<'de> for MessageVisitor {
-            type Value = Message;
+            type Value = BroadcastMessage;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a list of sender, packet and options")
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Message, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(
+                self,
+                mut parts: A,
+            ) -> Result<BroadcastMessage, A::Error> {
                 let missing = || A::Error::invalid_length(0, &self);
                 parts.next_element::<IgnoredAny>()?.ok_or_else(missing)?;
-                let LenientMap(packet) = parts.next_element()?.ok_or_else(missing)?;
-                let LenientMap(options) = parts.next_element()?.ok_or_else(missing)?;
-                Ok(Message(packet, options))
+                let MapOrDefault(packet) = parts.next_element()?.ok_or_else(missing)?;
+                let MapOrDefault(options) = parts.next_element()?.ok_or_else(missing)?;
+                Ok(BroadcastMessage(packet, options))
             }
         }
 
@@ -127,14 +133,14 @@ impl<'de> Deserialize<'de> for Message {
     }
 }
 
-impl KnownFields for Packet {
+impl FromMapFields for EventPacket {
     fn read_field<'de, A: MapAccess<'de>>(
         &mut self,
         name: &str,
         map: &mut A,
     ) -> Result<bool, A::Error> {
         match name {
-            "nsp" => self.nsp = map.next_value::<Scalar>()?.text(),
+            "nsp" => self.nsp = map.next_value::<Scalar>()?.into_text(),
             "data" => self.data = Some(map.next_value()?),
             _ => return Ok(false),
         }
@@ -142,7 +148,7 @@ impl KnownFields for Packet {
     }
 }
 
-impl KnownFields for Options {
+impl FromMapFields for Options {
     fn read_field<'de, A: MapAccess<'de>>(
         &mut self,
         name: &str,
@@ -151,14 +157,14 @@ impl KnownFields for Options {
         match name {
             "rooms" => self.rooms = map.next_value::<RoomNames>()?.0,
             "except" => self.except = map.next_value::<RoomNames>()?.0,
-            "flags" => self.flags = map.next_value::<LenientMap<Flags>>()?.0,
+            "flags" => self.flags = map.next_value::<MapOrDefault<BroadcastFlags>>()?.0,
             _ => return Ok(false),
         }
         Ok(true)
     }
 }
 
-impl KnownFields for Flags {
+impl FromMapFields for BroadcastFlags {
     fn read_field<'de, A: MapAccess<'de>>(
         &mut self,
         name: &str,
@@ -173,10 +179,10 @@ impl KnownFields for Flags {
 }
 
 /// Builds an emit request. An empty namespace means `/`.
-fn emit_request(
+fn build_emit_request(
     namespace: &str,
     rooms: Vec<String>,
-    except: Vec<String>,
+    excluded_rooms: Vec<String>,
     event: Event,
 ) -> EmitRequest {
     let namespace = match namespace {
@@ -186,16 +192,16 @@ fn emit_request(
     EmitRequest {
         namespace: namespace.to_owned(),
         rooms,
-        except,
+        excluded_rooms,
         event,
         volatile: false,
-        id: None,
-        local: false,
+        idempotency_key: None,
+        local_only: false,
     }
 }
 
 /// Parses a JSON request of the Redis adapter: join, leave, disconnect or `serverSideEmit`.
-fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, String> {
+fn parse_adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Default, Deserialize)]
     struct Options {
         #[serde(default)]
@@ -218,12 +224,12 @@ fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, Str
     }
     let adapter_request: Request =
         serde_json::from_slice(message).map_err(|error| error.to_string())?;
-    check_depth(&adapter_request.data)?;
+    check_nesting_depth(&adapter_request.data)?;
     let (target_rooms, rooms) = (
         adapter_request.opts.rooms.into_vec(),
         adapter_request.rooms.into_vec(),
     );
-    let target = Target {
+    let target = SocketSelector {
         namespace: Some(namespace.to_owned()),
         everybody: target_rooms.is_empty(),
         rooms: target_rooms,
@@ -239,7 +245,7 @@ fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, Str
                 close: adapter_request.close,
             },
         ),
-        6 => EmitterAction::ServerEvent(namespace.to_owned(), adapter_request.data),
+        6 => EmitterAction::ServerSideEmit(namespace.to_owned(), adapter_request.data),
         other => return Err(format!("requests of type {other} are for servers only")),
     })
 }
@@ -249,7 +255,7 @@ fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, Str
 #[serde(untagged)]
 enum RoomList {
     One(RoomName),
-    Some(Vec<RoomName>),
+    Many(Vec<RoomName>),
     #[default]
     None,
 }
@@ -265,7 +271,7 @@ impl RoomList {
     fn into_vec(self) -> Vec<String> {
         let names = match self {
             Self::One(name) => vec![name],
-            Self::Some(names) => names,
+            Self::Many(names) => names,
             Self::None => Vec::new(),
         };
         let names = names.into_iter();
@@ -279,9 +285,9 @@ impl RoomList {
 }
 
 /// Parses a python-socketio message. Only JSON is supported; versions before 5.14 send pickle.
-fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
+fn parse_python_message(message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Deserialize)]
-    struct Message {
+    struct BroadcastMessage {
         method: String,
         #[serde(default)]
         event: String,
@@ -305,15 +311,15 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
                 .into(),
         );
     }
-    let message: Message = serde_json::from_slice(message).map_err(|error| {
+    let message: BroadcastMessage = serde_json::from_slice(message).map_err(|error| {
         format!("the message is not in the format of any known Socket.IO emitter: {error}")
     })?;
-    check_depth(&message.data)?;
+    check_nesting_depth(&message.data)?;
     let namespace = message.namespace.unwrap_or_else(|| "/".to_owned());
-    let socket_target = |sid: Option<String>| Target {
+    let socket_target = |sid: Option<String>| SocketSelector {
         namespace: Some(namespace.clone()),
         rooms: sid.into_iter().collect(),
-        ..Target::default()
+        ..SocketSelector::default()
     };
     let rooms = message.room.into_vec();
     Ok(match &*message.method {
@@ -327,7 +333,7 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
                 args,
                 attachments,
             };
-            EmitterAction::Emit(emit_request(
+            EmitterAction::EmitToClients(build_emit_request(
                 &namespace,
                 rooms,
                 message.skip_sid.into_vec(),
@@ -341,10 +347,10 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
             EmitterAction::SocketAction(socket_target(message.sid), SocketAction::Leave(rooms))
         }
         "close_room" => {
-            let members = Target {
+            let members = SocketSelector {
                 namespace: Some(namespace),
                 rooms: rooms.clone(),
-                ..Target::default()
+                ..SocketSelector::default()
             };
             EmitterAction::SocketAction(members, SocketAction::Leave(rooms))
         }
@@ -358,9 +364,9 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
 
 /// Applies the nesting limit for client input, so that clients never receive JSON deeper than they
 /// may send.
-fn check_depth(args: &[Box<RawValue>]) -> Result<(), String> {
+fn check_nesting_depth(args: &[Box<RawValue>]) -> Result<(), String> {
     let mut args = args.iter();
-    args.try_for_each(|arg| check_placeholders(arg.get(), 0))
+    args.try_for_each(|arg| check_attachment_placeholders(arg.get(), 0))
         .map_err(|error| error.to_string())
 }
 
@@ -381,39 +387,39 @@ fn split_attachments(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Ve
 mod tests {
     use proptest::prelude::{any, proptest};
     use serde_json::{Value as Json, json};
-    use tidings_test_support::{assert_memory_bound, json, msgpack};
+    use tidings_test_support::{assert_memory_bound, json_text_strategy, msgpack_bytes_strategy};
 
     use super::*;
 
-    fn parse_emit(channel: &str, message: &Json) -> EmitRequest {
+    fn parse_emit_request(channel: &str, message: &Json) -> EmitRequest {
         let message = rmp_serde::to_vec_named(message).unwrap();
-        match parse(channel, &message.into()) {
-            Ok(EmitterAction::Emit(request)) => request,
+        match parse_emitter_message(channel, &message.into()) {
+            Ok(EmitterAction::EmitToClients(request)) => request,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn per_room_messages_exclude_earlier_rooms() {
+    fn per_room_message_excludes_rooms_listed_before_its_own() {
         let message = json!(["emitter", {"type": 2, "nsp": "/a", "data": ["e", 1]},
             {"rooms": ["r", "s", "t"], "flags": {"volatile": true}}]);
-        let request = parse_emit("socket.io#/a#s#", &message);
+        let request = parse_emit_request("socket.io#/a#s#", &message);
         assert_eq!((&*request.namespace, request.volatile), ("/a", true));
         assert_eq!(
-            (&request.rooms, &request.except),
+            (&request.rooms, &request.excluded_rooms),
             (&vec!["s".into()], &vec!["r".into()])
         );
-        let request = parse_emit("socket.io#/a#", &message);
-        assert_eq!((request.rooms.len(), request.except.len()), (3, 0));
+        let request = parse_emit_request("socket.io#/a#", &message);
+        assert_eq!((request.rooms.len(), request.excluded_rooms.len()), (3, 0));
     }
 
     #[test]
     fn accepts_emitter_format_variations() {
         let message = json!(["x", {"nsp": "/b", "data": ["e"]}, {"rooms": "", "flags": []}]);
-        let request = parse_emit("socket.io#", &message);
+        let request = parse_emit_request("socket.io#", &message);
         assert_eq!((&*request.namespace, request.rooms.len()), ("/b", 0));
         let message = json!(["x", {"data": ["e"]}, {"rooms": ["a#b"]}]);
-        let request = parse_emit("app#/#a#b#", &message);
+        let request = parse_emit_request("app#/#a#b#", &message);
         assert_eq!(
             (&*request.namespace, &request.rooms[..]),
             ("/", &["a#b".to_owned()][..])
@@ -421,13 +427,13 @@ mod tests {
     }
 
     #[test]
-    fn invalid_room_never_becomes_broadcast() {
+    fn invalid_room_name_is_rejected_not_sent_to_everyone() {
         let message = |rooms: Json| json!(["x", {"data": ["e"]}, {"rooms": rooms}]);
-        let numbers = parse_emit("socket.io#/#", &message(json!([42, "a"])));
+        let numbers = parse_emit_request("socket.io#/#", &message(json!([42, "a"])));
         assert_eq!(numbers.rooms, ["42", "a"]);
         for rooms in [json!([null]), json!([{}]), json!({"0": "a"}), json!([[1]])] {
             let message = rmp_serde::to_vec_named(&message(rooms)).unwrap();
-            assert!(parse("socket.io#/#", &message.into()).is_err());
+            assert!(parse_emitter_message("socket.io#/#", &message.into()).is_err());
         }
     }
 
@@ -436,17 +442,18 @@ mod tests {
         let message = json!({"method": "emit", "event": "e", "binary": true, "room": "r",
             "data": [[{"_placeholder": true, "num": 0}, 2], "AQI="], "namespace": "/",
             "skip_sid": ["s"], "callback": null, "host_id": "h"});
-        let Ok(EmitterAction::Emit(request)) = parse("socketio", &message.to_string().into())
+        let Ok(EmitterAction::EmitToClients(request)) =
+            parse_emitter_message("socketio", &message.to_string().into())
         else {
             panic!("{message}");
         };
         assert_eq!(request.event.args.len(), 2);
         assert_eq!(request.event.attachments, [&b"\x01\x02"[..]]);
         assert_eq!(
-            (request.rooms, request.except),
+            (request.rooms, request.excluded_rooms),
             (vec!["r".into()], vec!["s".into()])
         );
-        let old = parse("socketio", &Bytes::from_static(b"\x80\x04}."));
+        let old = parse_emitter_message("socketio", &Bytes::from_static(b"\x80\x04}."));
         assert!(old.unwrap_err().contains("5.14"));
     }
 
@@ -454,8 +461,8 @@ mod tests {
         /// Covers all formats: MessagePack from Node emitters, and JSON from adapters and Python.
         #[test]
         fn memory_is_bounded_for_any_input(
-            parts in [msgpack(), msgpack(), msgpack()],
-            json in json(&["type", "opts", "rooms", "except", "data", "method", "event", "room", "binary"]),
+            parts in [msgpack_bytes_strategy(), msgpack_bytes_strategy(), msgpack_bytes_strategy()],
+            json in json_text_strategy(&["type", "opts", "rooms", "except", "data", "method", "event", "room", "binary"]),
             is_event: bool,
         ) {
             let [sender, data, rooms] = parts;
@@ -467,7 +474,7 @@ mod tests {
             };
             for (channel, message) in [("s#/#", parts), ("s-request#/#", json.clone().into()), ("s", json.into())] {
                 let message = Bytes::from(message);
-                assert_memory_bound(100, &message, || parse(channel, &message).is_ok());
+                assert_memory_bound(100, &message, || parse_emitter_message(channel, &message).is_ok());
             }
         }
 
@@ -475,14 +482,14 @@ mod tests {
         fn arbitrary_bytes_never_panic(channel in "(socket.io(-request)?)?#?/?#?r?#?",
             message in proptest::collection::vec(any::<u8>(), 0..100))
         {
-            let _ = parse(&channel, &message.into());
+            let _ = parse_emitter_message(&channel, &message.into());
         }
 
         #[test]
         fn arbitrary_json_never_panics(channel in "a(-request#/#)?",
             message in r#"\{"(method|type)":("emit"|"close_room"|[0-9]),"(data|rooms)":(\[\]|\[1\]|7)\}"#)
         {
-            let _ = parse(&channel, &message.into());
+            let _ = parse_emitter_message(&channel, &message.into());
         }
     }
 }

@@ -12,23 +12,23 @@ use serde::{
 };
 use serde_json::{json, value::RawValue};
 
-use crate::app::accounts::{MAX_TIMESTAMP_MS, rfc3339};
-pub(super) use scalars::{KnownFields, LenientMap, RoomNames, Scalar};
+use crate::app::accounts::{MAX_TIMESTAMP_MS, format_rfc3339};
+pub(super) use scalars::{FromMapFields, MapOrDefault, RoomNames, Scalar};
 
 /// Maximum nesting depth of a message.
-const MAX_DEPTH: usize = 128;
+const MAX_NESTING_DEPTH: usize = 128;
 
 /// Maximum number of arguments, and of attachments, in an event. Each can take far more memory than
 /// its one byte of input.
-const MAX_ARGS: usize = 10_000;
+const MAX_EVENT_ARGS: usize = 10_000;
 
 /// Decodes a MessagePack message with `seed`.
-pub(super) fn decode<'de, S: DeserializeSeed<'de>>(
+pub(super) fn decode_with_seed<'de, S: DeserializeSeed<'de>>(
     message: &'de [u8],
     seed: S,
 ) -> Result<S::Value, String> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(message);
-    reader.set_max_depth(MAX_DEPTH);
+    reader.set_max_depth(MAX_NESTING_DEPTH);
     let value = seed.deserialize(&mut reader);
     value.map_err(|error| error.to_string())
 }
@@ -54,20 +54,20 @@ impl<'de> Deserialize<'de> for EventData {
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<EventData, A::Error> {
                 let mut data = EventData {
-                    name: items.next_element::<Scalar>()?.and_then(Scalar::text),
+                    name: items.next_element::<Scalar>()?.and_then(Scalar::into_text),
                     ..EventData::default()
                 };
                 loop {
                     let mut text = Vec::new();
                     let json = JsonWriter {
-                        text: &mut text,
+                        json_output: &mut text,
                         attachments: &mut data.attachments,
                     };
                     let Some(is_defined) = items.next_element_seed(json)? else {
                         return Ok(data);
                     };
-                    if data.args.len() == MAX_ARGS {
-                        let message = format!("the event has more than {MAX_ARGS} arguments");
+                    if data.args.len() == MAX_EVENT_ARGS {
+                        let message = format!("the event has more than {MAX_EVENT_ARGS} arguments");
                         return Err(A::Error::custom(message));
                     }
                     data.args.push(match is_defined {
@@ -90,24 +90,24 @@ fn into_raw_value(text: Vec<u8>) -> Box<RawValue> {
 /// Appends a MessagePack value to a buffer as JSON. Yields `false` for `undefined`, for which
 /// nothing is written.
 struct JsonWriter<'a> {
-    text: &'a mut Vec<u8>,
+    json_output: &'a mut Vec<u8>,
     attachments: &'a mut Vec<Bytes>,
 }
 
 impl JsonWriter<'_> {
-    fn append(self, text: &str) -> bool {
-        self.text.extend_from_slice(text.as_bytes());
+    fn write_raw_json(self, text: &str) -> bool {
+        self.json_output.extend_from_slice(text.as_bytes());
         true
     }
 
-    fn quote(text: &mut Vec<u8>, value: &str) {
+    fn write_json_string(text: &mut Vec<u8>, value: &str) {
         serde_json::to_writer(text, value).expect("writing a string to a Vec cannot fail");
     }
 
     /// Returns a writer to the same buffers, for a nested value.
     fn reborrow(&mut self) -> JsonWriter<'_> {
         JsonWriter {
-            text: self.text,
+            json_output: self.json_output,
             attachments: self.attachments,
         }
     }
@@ -129,96 +129,96 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<bool, E> {
-        Ok(self.append("null"))
+        Ok(self.write_raw_json("null"))
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<bool, E> {
-        Ok(self.append(if value { "true" } else { "false" }))
+        Ok(self.write_raw_json(if value { "true" } else { "false" }))
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<bool, E> {
-        Ok(self.append(&value.to_string()))
+        Ok(self.write_raw_json(&value.to_string()))
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<bool, E> {
-        Ok(self.append(&value.to_string()))
+        Ok(self.write_raw_json(&value.to_string()))
     }
 
     /// NaN and infinity become `null`, since JSON cannot represent them.
     fn visit_f64<E>(self, value: f64) -> Result<bool, E> {
-        Ok(self.append(&json!(value).to_string()))
+        Ok(self.write_raw_json(&json!(value).to_string()))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<bool, E> {
-        Self::quote(self.text, value);
+        Self::write_json_string(self.json_output, value);
         Ok(true)
     }
 
     fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<bool, E> {
         let number = self.attachments.len();
-        if number == MAX_ARGS {
+        if number == MAX_EVENT_ARGS {
             return Err(E::custom(format!(
-                "the event has more than {MAX_ARGS} attachments"
+                "the event has more than {MAX_EVENT_ARGS} attachments"
             )));
         }
         self.attachments.push(Bytes::copy_from_slice(value));
-        Ok(self.append(&json!({ "_placeholder": true, "num": number }).to_string()))
+        Ok(self.write_raw_json(&json!({ "_placeholder": true, "num": number }).to_string()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<bool, A::Error> {
-        self.text.push(b'[');
-        let first = self.text.len();
+        self.json_output.push(b'[');
+        let first = self.json_output.len();
         loop {
-            let end = self.text.len();
+            let end = self.json_output.len();
             if end > first {
-                self.text.push(b',');
+                self.json_output.push(b',');
             }
             match items.next_element_seed(self.reborrow())? {
                 Some(true) => {}
-                Some(false) => self.text.extend_from_slice(b"null"),
+                Some(false) => self.json_output.extend_from_slice(b"null"),
                 None => {
-                    self.text.truncate(end);
-                    return Ok(self.append("]"));
+                    self.json_output.truncate(end);
+                    return Ok(self.write_raw_json("]"));
                 }
             }
         }
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut pairs: A) -> Result<bool, A::Error> {
-        self.text.push(b'{');
-        let first = self.text.len();
+        self.json_output.push(b'{');
+        let first = self.json_output.len();
         while let Some(key) = pairs.next_key::<Scalar>()? {
-            let end = self.text.len();
+            let end = self.json_output.len();
             if end > first {
-                self.text.push(b',');
+                self.json_output.push(b',');
             }
-            Self::quote(self.text, &key.into_key::<A::Error>()?);
-            self.text.push(b':');
+            Self::write_json_string(self.json_output, &key.into_object_key::<A::Error>()?);
+            self.json_output.push(b':');
             if !pairs.next_value_seed(self.reborrow())? {
-                self.text.truncate(end);
+                self.json_output.truncate(end);
             }
         }
-        Ok(self.append("}"))
+        Ok(self.write_raw_json("}"))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<bool, D::Error> {
-        match Extension::deserialize(it)? {
-            Extension::Undefined => Ok(false),
-            Extension::Time(text) => self.visit_str(&text),
-            Extension::Unknown => self.visit_unit(),
+        match ExtensionValue::deserialize(it)? {
+            ExtensionValue::Undefined => Ok(false),
+            ExtensionValue::Timestamp(text) => self.visit_str(&text),
+            ExtensionValue::Unknown => self.visit_unit(),
         }
     }
 }
 
 /// A MessagePack extension value: notepack's `undefined` or date, or a standard timestamp.
 #[derive(Debug, PartialEq)]
-enum Extension {
+enum ExtensionValue {
     Undefined,
-    Time(String),
+    Timestamp(String),
     Unknown,
 }
 
-impl Extension {
+impl ExtensionValue {
     fn decode(kind: i8, data: &[u8]) -> Self {
         let millis = match (kind, data.len()) {
             (0, 8) => data.try_into().map(i64::from_be_bytes).ok(),
@@ -235,11 +235,13 @@ impl Extension {
         };
         let millis = millis.and_then(|millis| u64::try_from(millis).ok());
         let millis = millis.filter(|millis| *millis <= MAX_TIMESTAMP_MS);
-        millis.map_or(Self::Unknown, |millis| Self::Time(rfc3339(millis)))
+        millis.map_or(Self::Unknown, |millis| {
+            Self::Timestamp(format_rfc3339(millis))
+        })
     }
 }
 
-impl<'de> Deserialize<'de> for Extension {
+impl<'de> Deserialize<'de> for ExtensionValue {
     /// Decodes the extension type, followed by its data.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (kind, data) = <(i8, &[u8])>::deserialize(deserializer)?;
@@ -252,22 +254,22 @@ mod tests {
     use std::marker::PhantomData;
 
     use proptest::prelude::proptest;
-    use tidings_test_support::{assert_memory_bound, msgpack};
+    use tidings_test_support::{assert_memory_bound, msgpack_bytes_strategy};
 
     use super::*;
 
     fn decode_as<'de, T: Deserialize<'de>>(message: &'de [u8]) -> Result<T, String> {
-        decode(message, PhantomData)
+        decode_with_seed(message, PhantomData)
     }
 
     /// Converts a message to JSON and its attachments.
-    fn json(message: &[u8]) -> Result<(String, Vec<Bytes>), String> {
+    fn convert_to_json(message: &[u8]) -> Result<(String, Vec<Bytes>), String> {
         let (mut text, mut attachments) = (Vec::new(), Vec::new());
         let into = JsonWriter {
-            text: &mut text,
+            json_output: &mut text,
             attachments: &mut attachments,
         };
-        decode(message, into)?;
+        decode_with_seed(message, into)?;
         Ok((String::from_utf8(text).unwrap(), attachments))
     }
 
@@ -277,7 +279,7 @@ mod tests {
             b"\x9a\xc0\xc3\xff\xcd\x01\x00\xcb\x3f\xf8\0\0\0\0\0\0\xa1\xc4\xc4\x02\x01\x02\
             \x82\xa1a\x01\xa1b\xd4\0\0\xd7\0\0\0\x01\x99\x1b\xbf\xd4\0\xcb\x7f\xf8\0\0\0\0\0\0";
         // A string that is not valid UTF-8 is treated as binary.
-        let (text, attachments) = json(message).unwrap();
+        let (text, attachments) = convert_to_json(message).unwrap();
         let expected = r#"[null,true,-1,256,1.5,{"_placeholder":true,"num":0},{"_placeholder":true,"num":1},{"a":1},"2025-09-05T21:19:40.544Z",null]"#;
         assert_eq!(text, expected);
         assert_eq!(attachments, [&b"\xc4"[..], &b"\x01\x02"[..]]);
@@ -287,12 +289,12 @@ mod tests {
     fn map_keys_must_be_scalars() {
         let keys = b"\x85\x01\x01\xc0\x01\xc3\x01\xa1\"\x01\xcb\x3f\xf8\0\0\0\0\0\0\x01";
         let expected = r#"{"1":1,"null":1,"true":1,"\"":1,"1.5":1}"#;
-        assert_eq!(json(keys).unwrap().0, expected);
+        assert_eq!(convert_to_json(keys).unwrap().0, expected);
         for (other, what) in [
             (&b"\x81\x80\x01"[..], "a map"),
             (b"\x81\x91\x01\x01", "a list"),
         ] {
-            let message = json(other).unwrap_err();
+            let message = convert_to_json(other).unwrap_err();
             assert!(
                 message.ends_with(&format!("the key of a map is {what}")),
                 "{message}"
@@ -301,28 +303,28 @@ mod tests {
     }
 
     #[test]
-    fn undefined_is_omitted_or_null() {
+    fn undefined_is_omitted_in_maps_and_null_in_arrays() {
         // { a: undefined, b: 1, c: undefined }, then [undefined].
         let map = b"\x83\xa1a\xd4\0\0\xa1b\x01\xa1c\xd4\0\0";
-        assert_eq!(json(map).unwrap().0, r#"{"b":1}"#);
-        assert_eq!(json(b"\x91\xd4\0\0").unwrap().0, "[null]");
+        assert_eq!(convert_to_json(map).unwrap().0, r#"{"b":1}"#);
+        assert_eq!(convert_to_json(b"\x91\xd4\0\0").unwrap().0, "[null]");
     }
 
     #[test]
-    fn out_of_range_timestamp_is_unknown() {
+    fn out_of_range_timestamp_decodes_as_unknown_extension() {
         for data in [[0xff; 8], [0x7f; 8]] {
-            assert_eq!(Extension::decode(0, &data), Extension::Unknown);
-            Extension::decode(-1, &data);
+            assert_eq!(ExtensionValue::decode(0, &data), ExtensionValue::Unknown);
+            ExtensionValue::decode(-1, &data);
         }
     }
 
     #[test]
     fn depth_and_argument_count_are_bounded() {
-        assert!(json(&[0x91; 100_000]).is_err());
+        assert!(convert_to_json(&[0x91; 100_000]).is_err());
         for (item, what) in [(&b"\x01"[..], "arguments"), (b"\xc4\0", "attachments")] {
             // [name, …], or [name, [ … ]].
-            let (head, many) = (b"\xa1e", item.repeat(MAX_ARGS + 1));
-            let (mut message, count) = (vec![0xdd], MAX_ARGS as u32 + 1);
+            let (head, many) = (b"\xa1e", item.repeat(MAX_EVENT_ARGS + 1));
+            let (mut message, count) = (vec![0xdd], MAX_EVENT_ARGS as u32 + 1);
             if what == "arguments" {
                 message.extend((count + 1).to_be_bytes());
                 message.extend(head);
@@ -338,9 +340,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn memory_is_bounded_for_any_input(message in msgpack()) {
+        fn memory_is_bounded_for_any_input(message in msgpack_bytes_strategy()) {
             // Empty attachments expand the most: two bytes of MessagePack become 30 of JSON.
-            assert_memory_bound(100, &message, || drop(json(&message)));
+            assert_memory_bound(100, &message, || drop(convert_to_json(&message)));
             assert_memory_bound(100, &message, || drop(decode_as::<EventData>(&message)));
             assert_memory_bound(100, &message, || drop(decode_as::<RoomNames>(&message)));
             assert_memory_bound(100, &message, || drop(decode_as::<Scalar>(&message)));

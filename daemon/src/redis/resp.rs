@@ -6,20 +6,21 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use skip::CommandSkipper;
 pub(super) use skip::SkippedCommand;
-use skip::Skipper;
 
 /// Maximum length of a header line or inline command.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
 /// Maximum size of a command beyond the limit for a single argument.
-const MAX_COMMAND_OVERHEAD: usize = 64 << 10;
+const MAX_COMMAND_OVERHEAD_BYTES: usize = 64 << 10;
 
-/// Size above which a buffered command needs a large-command permit.
-const LARGE_COMMAND_BYTES: usize = 64 << 10;
+/// Size above which a command counts as large. Only a few large commands are read at once, across
+/// all connections.
+const LARGE_COMMAND_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Error for an oversized command when skipping is not allowed.
-const OVERSIZED_ERROR: &str = "too many arguments, or an argument is too long";
+const OVERSIZED_COMMAND_ERROR: &str = "too many arguments, or an argument is too long";
 
 /// Size limits for one command.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +42,7 @@ pub(super) struct ProtocolError(&'static str);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedCommand {
     /// The command's name and arguments. Empty for a blank line.
-    Args(Vec<Bytes>),
+    NameAndArgs(Vec<Bytes>),
     /// The command was too large or too slow, and was discarded.
     Skipped(SkippedCommand),
 }
@@ -50,9 +51,9 @@ pub(super) enum ParsedCommand {
 #[derive(Debug, Default)]
 pub(super) struct CommandBuffer {
     /// Unparsed input. New data is appended to it.
-    pub(super) bytes: BytesMut,
+    pub(super) unparsed_bytes: BytesMut,
     /// State of an oversized command that is being discarded.
-    skipper: Option<Skipper>,
+    command_skipper: Option<CommandSkipper>,
 }
 
 impl CommandBuffer {
@@ -61,114 +62,124 @@ impl CommandBuffer {
         &mut self,
         limits: CommandLimits,
     ) -> Result<Option<ParsedCommand>, ProtocolError> {
-        if self.skipper.is_none() {
-            match scan(&self.bytes, limits)? {
-                Scan::Incomplete => return Ok(None),
-                Scan::Inline(end) => {
-                    return Ok(Some(ParsedCommand::Args(parse_inline(
-                        &mut self.bytes,
+        if self.command_skipper.is_none() {
+            match scan_command(&self.unparsed_bytes, limits)? {
+                ScanResult::Incomplete => return Ok(None),
+                ScanResult::InlineCommand(end) => {
+                    return Ok(Some(ParsedCommand::NameAndArgs(parse_inline_command(
+                        &mut self.unparsed_bytes,
                         end,
                     ))));
                 }
-                Scan::Complete(args, end) => {
-                    let command = self.bytes.split_to(end).freeze();
-                    if end > LARGE_COMMAND_BYTES {
+                ScanResult::MultibulkCommand(args, end) => {
+                    let command = self.unparsed_bytes.split_to(end).freeze();
+                    if end > LARGE_COMMAND_THRESHOLD_BYTES {
                         // Copy the remainder, so that the large allocation can be freed.
-                        self.bytes = BytesMut::from(&self.bytes[..]);
+                        self.unparsed_bytes = BytesMut::from(&self.unparsed_bytes[..]);
                     }
                     let args = args.into_iter().map(|range| command.slice(range));
-                    return Ok(Some(ParsedCommand::Args(args.collect())));
+                    return Ok(Some(ParsedCommand::NameAndArgs(args.collect())));
                 }
-                Scan::Oversized(_) if !limits.skip_oversized => {
-                    return Err(ProtocolError(OVERSIZED_ERROR));
+                ScanResult::OversizedCommand(_) if !limits.skip_oversized => {
+                    return Err(ProtocolError(OVERSIZED_COMMAND_ERROR));
                 }
-                Scan::Oversized(skipper) => {
-                    self.bytes.advance(skipper.start);
-                    self.skipper = Some(skipper);
+                ScanResult::OversizedCommand(skipper) => {
+                    self.unparsed_bytes.advance(skipper.start_offset);
+                    self.command_skipper = Some(skipper);
                 }
             }
         }
-        let mut skipper = self.skipper.take().expect("a skipper was set above");
-        let is_done = skipper.advance(&mut self.bytes)?;
-        if self.bytes.is_empty() {
-            self.bytes = BytesMut::new();
+        let mut skipper = self
+            .command_skipper
+            .take()
+            .expect("a skipper was set above");
+        let is_done = skipper.discard_buffered_bytes(&mut self.unparsed_bytes)?;
+        if self.unparsed_bytes.is_empty() {
+            self.unparsed_bytes = BytesMut::new();
         }
         if is_done {
-            return Ok(Some(ParsedCommand::Skipped(skipper.skipped)));
+            return Ok(Some(ParsedCommand::Skipped(skipper.skipped_command)));
         }
-        self.skipper = Some(skipper);
+        self.command_skipper = Some(skipper);
         Ok(None)
     }
 
     /// Starts discarding a large command that has stalled. Returns `false` if there is none.
-    pub(super) fn skip_stalled(&mut self) -> bool {
+    pub(super) fn skip_stalled_command(&mut self) -> bool {
         let short = CommandLimits {
-            max_args: LARGE_COMMAND_BYTES,
-            max_arg_bytes: LARGE_COMMAND_BYTES / 64,
+            max_args: LARGE_COMMAND_THRESHOLD_BYTES,
+            max_arg_bytes: LARGE_COMMAND_THRESHOLD_BYTES / 64,
             skip_oversized: true,
         };
-        if let Ok(Scan::Oversized(mut skipper)) = scan(&self.bytes, short) {
-            skipper.skipped.timed_out = true;
-            self.bytes.advance(skipper.start);
-            self.skipper = Some(skipper);
+        if let Ok(ScanResult::OversizedCommand(mut skipper)) =
+            scan_command(&self.unparsed_bytes, short)
+        {
+            skipper.skipped_command.timed_out = true;
+            self.unparsed_bytes.advance(skipper.start_offset);
+            self.command_skipper = Some(skipper);
         }
-        self.skipper.is_some()
+        self.command_skipper.is_some()
     }
 
-    /// Returns whether the buffered input needs a large-command permit.
-    pub(super) fn is_large(&self) -> bool {
-        self.bytes.len() > LARGE_COMMAND_BYTES
+    /// Returns whether the buffered input exceeds `LARGE_COMMAND_THRESHOLD_BYTES`, so that reading
+    /// more needs a permit.
+    pub(super) fn holds_large_command(&self) -> bool {
+        self.unparsed_bytes.len() > LARGE_COMMAND_THRESHOLD_BYTES
     }
 }
 
 /// Result of scanning the start of the input.
-enum Scan {
+enum ScanResult {
     /// More input is needed.
     Incomplete,
     /// An inline command, with its end offset.
-    Inline(usize),
+    InlineCommand(usize),
     /// A multibulk command: the range of each argument, and its end offset.
-    Complete(Vec<Range<usize>>, usize),
+    MultibulkCommand(Vec<Range<usize>>, usize),
     /// A command that exceeds the limits.
-    Oversized(Skipper),
+    OversizedCommand(CommandSkipper),
 }
 
-fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
-    let Some((first, mut at)) = line(bytes, 0)? else {
-        return Ok(Scan::Incomplete);
+fn scan_command(bytes: &[u8], limits: CommandLimits) -> Result<ScanResult, ProtocolError> {
+    let Some((first, mut at)) = read_line(bytes, 0)? else {
+        return Ok(ScanResult::Incomplete);
     };
     let Some(count) = first.strip_prefix(b"*") else {
-        return Ok(Scan::Inline(at));
+        return Ok(ScanResult::InlineCommand(at));
     };
-    /// Matches the limit of Redis.
+    /// Maximum number of arguments that a command may declare. Matches the limit of Redis.
     const MAX_MULTIBULK_LEN: usize = 1 << 20;
-    let count = number(count).ok_or(ProtocolError("invalid multibulk length"))?;
+    let count = parse_integer(count).ok_or(ProtocolError("invalid multibulk length"))?;
     // Redis treats a count of -1 as an empty command.
     let count = usize::try_from(count).unwrap_or_default();
     if count > MAX_MULTIBULK_LEN {
         return Err(ProtocolError("invalid multibulk length"));
     }
     if count > limits.max_args && !limits.skip_oversized {
-        return Ok(Scan::Oversized(Skipper::new(at, None, count, count)));
+        return Ok(ScanResult::OversizedCommand(CommandSkipper::new(
+            at, None, count, count,
+        )));
     }
     let mut args: Vec<Range<usize>> = Vec::new();
     while args.len() < count {
         let oversized = || {
             let name = args.first().map(|name| &bytes[name.clone()]);
-            Scan::Oversized(Skipper::new(at, name, count, count - args.len()))
+            ScanResult::OversizedCommand(CommandSkipper::new(at, name, count, count - args.len()))
         };
         if args.len() == limits.max_args {
             return Ok(oversized());
         }
-        let Some((head, begin)) = line(bytes, at)? else {
-            return Ok(Scan::Incomplete);
+        let Some((head, begin)) = read_line(bytes, at)? else {
+            return Ok(ScanResult::Incomplete);
         };
-        let len = bulk_len(head)?;
-        if len > limits.max_arg_bytes || begin + len > limits.max_arg_bytes + MAX_COMMAND_OVERHEAD {
+        let len = parse_bulk_len(head)?;
+        if len > limits.max_arg_bytes
+            || begin + len > limits.max_arg_bytes + MAX_COMMAND_OVERHEAD_BYTES
+        {
             return Ok(oversized());
         }
         if bytes.len() < begin + len + 2 {
-            return Ok(Scan::Incomplete);
+            return Ok(ScanResult::Incomplete);
         }
         if &bytes[begin + len..begin + len + 2] != b"\r\n" {
             return Err(ProtocolError(
@@ -178,23 +189,23 @@ fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
         args.push(begin..begin + len);
         at = begin + len + 2;
     }
-    Ok(Scan::Complete(args, at))
+    Ok(ScanResult::MultibulkCommand(args, at))
 }
 
 /// Parses the length from the `$<len>` header of a bulk string.
-fn bulk_len(head: &[u8]) -> Result<usize, ProtocolError> {
-    /// Matches the limit of Redis.
+fn parse_bulk_len(head: &[u8]) -> Result<usize, ProtocolError> {
+    /// Maximum declared length of a bulk string. Matches the limit of Redis.
     const MAX_BULK_LEN: usize = 512 << 20;
     let len = head
         .strip_prefix(b"$")
         .ok_or(ProtocolError("expected '$'"))?;
-    let len = number(len).and_then(|len| usize::try_from(len).ok());
+    let len = parse_integer(len).and_then(|len| usize::try_from(len).ok());
     len.filter(|len| *len <= MAX_BULK_LEN)
         .ok_or(ProtocolError("invalid bulk length"))
 }
 
 /// Splits an inline command at whitespace.
-fn parse_inline(buffer: &mut BytesMut, end: usize) -> Vec<Bytes> {
+fn parse_inline_command(buffer: &mut BytesMut, end: usize) -> Vec<Bytes> {
     let line = buffer.split_to(end).freeze();
     let args = line.split(u8::is_ascii_whitespace);
     let args = args.filter(|arg| !arg.is_empty());
@@ -207,7 +218,7 @@ fn parse_inline(buffer: &mut BytesMut, end: usize) -> Vec<Bytes> {
 
 /// Returns the line that starts at `begin`, without its terminator, and the offset of the next
 /// line.
-fn line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
+fn read_line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
     let rest = &buffer[begin..];
     let window = &rest[..rest.len().min(MAX_LINE_BYTES)];
     match window.iter().position(|byte| *byte == b'\n') {
@@ -221,7 +232,7 @@ fn line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolE
     }
 }
 
-fn number(text: &[u8]) -> Option<i64> {
+fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
@@ -229,33 +240,33 @@ fn number(text: &[u8]) -> Option<i64> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     /// A simple string, such as `OK`.
-    Simple(&'static str),
+    SimpleString(&'static str),
     /// An error code followed by a message.
     Error(String),
     Integer(i64),
-    Bulk(String),
+    BulkString(String),
     Array(Vec<Reply>),
     Map(Vec<(&'static str, Reply)>),
 }
 
 impl Reply {
     /// Appends the encoded reply to `into`. RESP2 has no maps, so they become flat arrays.
-    pub(super) fn write(&self, resp3: bool, into: &mut Vec<u8>) {
+    pub(super) fn encode_into(&self, resp3: bool, into: &mut Vec<u8>) {
         let mut line = |head: char, text: &str| {
             into.extend(format!("{head}{text}\r\n").bytes());
         };
         match self {
-            Self::Simple(arg) => line('+', arg),
+            Self::SimpleString(arg) => line('+', arg),
             Self::Error(message) => line('-', &message.replace(['\r', '\n'], " ")),
             Self::Integer(number) => line(':', &number.to_string()),
-            Self::Bulk(text) => {
+            Self::BulkString(text) => {
                 line('$', &text.len().to_string());
                 into.extend(text.bytes());
                 into.extend(b"\r\n");
             }
             Self::Array(items) => {
                 line('*', &items.len().to_string());
-                items.iter().for_each(|item| item.write(resp3, into));
+                items.iter().for_each(|item| item.encode_into(resp3, into));
             }
             Self::Map(pairs) => {
                 match resp3 {
@@ -263,8 +274,8 @@ impl Reply {
                     false => line('*', &(pairs.len() * 2).to_string()),
                 }
                 for (name, value) in pairs {
-                    Self::Bulk((*name).to_owned()).write(resp3, into);
-                    value.write(resp3, into);
+                    Self::BulkString((*name).to_owned()).encode_into(resp3, into);
+                    value.encode_into(resp3, into);
                 }
             }
         }
@@ -277,36 +288,36 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest},
     };
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
-    const STRICT_LIMITS: CommandLimits = CommandLimits {
+    const LIMITS_REJECTING_OVERSIZED: CommandLimits = CommandLimits {
         max_args: 8,
         max_arg_bytes: 64,
         skip_oversized: false,
     };
-    const SKIPPING_LIMITS: CommandLimits = CommandLimits {
+    const LIMITS_SKIPPING_OVERSIZED: CommandLimits = CommandLimits {
         skip_oversized: true,
-        ..STRICT_LIMITS
+        ..LIMITS_REJECTING_OVERSIZED
     };
 
-    fn buffer_with(bytes: &[u8]) -> CommandBuffer {
+    fn command_buffer_with(bytes: &[u8]) -> CommandBuffer {
         CommandBuffer {
-            bytes: bytes.into(),
-            skipper: None,
+            unparsed_bytes: bytes.into(),
+            command_skipper: None,
         }
     }
 
     /// Returns the arguments of the next command.
-    fn args(buffer: &mut CommandBuffer) -> Option<Vec<Bytes>> {
-        match buffer.next_command(STRICT_LIMITS).unwrap()? {
-            ParsedCommand::Args(args) => Some(args),
+    fn next_command_args(buffer: &mut CommandBuffer) -> Option<Vec<Bytes>> {
+        match buffer.next_command(LIMITS_REJECTING_OVERSIZED).unwrap()? {
+            ParsedCommand::NameAndArgs(args) => Some(args),
             ParsedCommand::Skipped(skipped) => panic!("{skipped:?}"),
         }
     }
 
-    fn command(args: &[Vec<u8>]) -> Vec<u8> {
+    fn encode_command(args: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
         for arg in args {
             bytes.extend(format!("${}\r\n", arg.len()).bytes());
@@ -324,16 +335,16 @@ mod tests {
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 1..8), 0..5),
             size in 1usize..40,
         ) {
-            let bytes: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
-            let (mut buffer, mut found) = (buffer_with(b""), Vec::new());
+            let bytes: Vec<u8> = commands.iter().flat_map(|args| encode_command(args)).collect();
+            let (mut buffer, mut found) = (command_buffer_with(b""), Vec::new());
             for chunk in bytes.chunks(size) {
-                buffer.bytes.extend_from_slice(chunk);
-                while let Some(args) = args(&mut buffer) {
+                buffer.unparsed_bytes.extend_from_slice(chunk);
+                while let Some(args) = next_command_args(&mut buffer) {
                     found.push(args.iter().map(|arg| arg.to_vec()).collect::<Vec<_>>());
                 }
             }
             prop_assert_eq!(found, commands);
-            prop_assert!(buffer.bytes.is_empty());
+            prop_assert!(buffer.unparsed_bytes.is_empty());
         }
 
         /// Oversized commands are skipped, and the others are parsed normally.
@@ -342,23 +353,23 @@ mod tests {
             commands in vec(vec(vec(any::<u8>(), 0..90), 1..12), 0..6),
             size in 1usize..200,
         ) {
-            let bytes: Vec<u8> = commands.iter().flat_map(|args| command(args)).collect();
-            let (mut buffer, mut found) = (buffer_with(b""), Vec::new());
+            let bytes: Vec<u8> = commands.iter().flat_map(|args| encode_command(args)).collect();
+            let (mut buffer, mut found) = (command_buffer_with(b""), Vec::new());
             for chunk in bytes.chunks(size) {
-                buffer.bytes.extend_from_slice(chunk);
-                while let Some(parsed) = buffer.next_command(SKIPPING_LIMITS).unwrap() {
+                buffer.unparsed_bytes.extend_from_slice(chunk);
+                while let Some(parsed) = buffer.next_command(LIMITS_SKIPPING_OVERSIZED).unwrap() {
                     found.push(parsed);
                 }
-                prop_assert!(buffer.bytes.len() <= 8 * (64 + 8) + size, "{}", buffer.bytes.len());
+                prop_assert!(buffer.unparsed_bytes.len() <= 8 * (64 + 8) + size, "{}", buffer.unparsed_bytes.len());
             }
             prop_assert_eq!(found.len(), commands.len());
             for (found, args) in found.into_iter().zip(commands) {
                 match found {
-                    ParsedCommand::Args(found) => prop_assert_eq!(found, args),
+                    ParsedCommand::NameAndArgs(found) => prop_assert_eq!(found, args),
                     ParsedCommand::Skipped(skipped) => {
                         prop_assert!(args.len() > 8 || args.iter().any(|arg| arg.len() > 64));
-                        let expected = (args.len(), command(&args).len());
-                        prop_assert_eq!((skipped.arg_count, skipped.bytes), expected);
+                        let expected = (args.len(), encode_command(&args).len());
+                        prop_assert_eq!((skipped.arg_count, skipped.total_bytes), expected);
                         let known = args[0].len() <= 64;
                         prop_assert!(known || skipped.name.is_empty());
                     }
@@ -368,15 +379,15 @@ mod tests {
 
         #[test]
         fn memory_is_bounded_for_any_input(
-            bytes in mutated(vec(vec(vec(any::<u8>(), 0..90), 0..12), 0..6)
-                .prop_map(|commands| commands.iter().flat_map(|it| command(it)).collect())),
+            bytes in with_random_mutations(vec(vec(vec(any::<u8>(), 0..90), 0..12), 0..6)
+                .prop_map(|commands| commands.iter().flat_map(|it| encode_command(it)).collect())),
             skip_oversized: bool,
         ) {
-            let limits = CommandLimits { skip_oversized, ..STRICT_LIMITS };
+            let limits = CommandLimits { skip_oversized, ..LIMITS_REJECTING_OVERSIZED };
             assert_memory_bound(20, &bytes, || {
-                let mut buffer = buffer_with(&bytes);
+                let mut buffer = command_buffer_with(&bytes);
                 while let Ok(Some(_)) = buffer.next_command(limits) {}
-                buffer.skip_stalled();
+                buffer.skip_stalled_command();
             });
         }
     }
@@ -384,9 +395,10 @@ mod tests {
     #[test]
     fn inline_command_memory_is_bounded() {
         let line = [&b"a ".repeat(MAX_LINE_BYTES / 2 - 1)[..], b"\r\n"].concat();
-        let parsed =
-            assert_memory_bound(20, &line, || buffer_with(&line).next_command(STRICT_LIMITS));
-        let Ok(Some(ParsedCommand::Args(args))) = parsed else {
+        let parsed = assert_memory_bound(20, &line, || {
+            command_buffer_with(&line).next_command(LIMITS_REJECTING_OVERSIZED)
+        });
+        let Ok(Some(ParsedCommand::NameAndArgs(args))) = parsed else {
             panic!("expected an inline command");
         };
         assert_eq!(args.len(), MAX_LINE_BYTES / 2 - 1);
@@ -399,39 +411,39 @@ mod tests {
             &[0; 70_000],
         ]
         .concat();
-        let mut buffer = buffer_with(&partial);
+        let mut buffer = command_buffer_with(&partial);
         let long = CommandLimits {
             max_arg_bytes: 1 << 20,
-            ..SKIPPING_LIMITS
+            ..LIMITS_SKIPPING_OVERSIZED
         };
         assert_eq!(buffer.next_command(long), Ok(None));
-        assert!(buffer.is_large() && buffer.skip_stalled());
+        assert!(buffer.holds_large_command() && buffer.skip_stalled_command());
         assert_eq!(buffer.next_command(long), Ok(None));
-        assert!(buffer.bytes.is_empty());
-        buffer.bytes.extend([0; 30_000]);
-        buffer.bytes.extend(b"\r\n*1\r\n$4\r\nPING\r\n");
+        assert!(buffer.unparsed_bytes.is_empty());
+        buffer.unparsed_bytes.extend([0; 30_000]);
+        buffer.unparsed_bytes.extend(b"\r\n*1\r\n$4\r\nPING\r\n");
         let skipped = SkippedCommand {
             name: "PUBLISH".into(),
             arg_count: 3,
-            bytes: partial.len() + 30_002,
+            total_bytes: partial.len() + 30_002,
             timed_out: true,
         };
         assert_eq!(
             buffer.next_command(long),
             Ok(Some(ParsedCommand::Skipped(skipped)))
         );
-        assert_eq!(args(&mut buffer).unwrap(), ["PING"]);
-        assert!(!buffer.skip_stalled());
+        assert_eq!(next_command_args(&mut buffer).unwrap(), ["PING"]);
+        assert!(!buffer.skip_stalled_command());
     }
 
     #[test]
     fn rejects_invalid_command_before_it_is_complete() {
         for (text, message) in [
-            ("*9\r\n", OVERSIZED_ERROR),
+            ("*9\r\n", OVERSIZED_COMMAND_ERROR),
             ("*x\r\n", "invalid multibulk length"),
             ("*1048577\r\n", "invalid multibulk length"),
             ("*1\r\n:1\r\n", "expected '$'"),
-            ("*1\r\n$65\r\n", OVERSIZED_ERROR),
+            ("*1\r\n$65\r\n", OVERSIZED_COMMAND_ERROR),
             ("*1\r\n$536870913\r\n", "invalid bulk length"),
             ("*1\r\n$-1\r\n", "invalid bulk length"),
             (
@@ -440,15 +452,16 @@ mod tests {
             ),
             (&"x".repeat(MAX_LINE_BYTES), "line too long"),
         ] {
-            let parsed = buffer_with(text.as_bytes()).next_command(STRICT_LIMITS);
+            let parsed =
+                command_buffer_with(text.as_bytes()).next_command(LIMITS_REJECTING_OVERSIZED);
             assert_eq!(parsed, Err(ProtocolError(message)), "{text:.20}");
         }
     }
 
     #[test]
     fn parses_inline_commands() {
-        let mut buffer = buffer_with(b"  ping  a\r\n\n*0\r\n*1\r\n$4\r\nPING\r\n");
-        let mut next = || args(&mut buffer);
+        let mut buffer = command_buffer_with(b"  ping  a\r\n\n*0\r\n*1\r\n$4\r\nPING\r\n");
+        let mut next = || next_command_args(&mut buffer);
         assert_eq!(next().unwrap(), ["ping", "a"]);
         assert!(next().unwrap().is_empty() && next().unwrap().is_empty());
         assert_eq!(next().unwrap(), ["PING"]);
@@ -459,12 +472,12 @@ mod tests {
     fn encodes_resp2_and_resp3_replies() {
         let reply = Reply::Map(vec![
             ("proto", Reply::Integer(3)),
-            ("modules", Reply::Array(vec![Reply::Simple("OK")])),
+            ("modules", Reply::Array(vec![Reply::SimpleString("OK")])),
             ("why", Reply::Error("ERR a\r\nb".into())),
         ]);
         for (resp3, head) in [(true, "%3"), (false, "*6")] {
             let mut bytes = Vec::new();
-            reply.write(resp3, &mut bytes);
+            reply.encode_into(resp3, &mut bytes);
             let rest =
                 "$5\r\nproto\r\n:3\r\n$7\r\nmodules\r\n*1\r\n+OK\r\n$3\r\nwhy\r\n-ERR a  b\r\n";
             assert_eq!(

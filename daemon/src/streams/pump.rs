@@ -14,8 +14,8 @@ use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use tidings_storage::mongo::{
-    ChangeEvent, ChangeReader, ChangeStep, ChangeStreamError, ChangedDocument, Mongo,
-    READ_CHANGES_OPERATION, ResumePoint, WatchSpec,
+    ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
+    READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -24,17 +24,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{StreamMetrics, reader::Input};
+use super::{StreamMetrics, reader::LeaseInput};
 use crate::{
-    config::Stream,
-    event::{CHANGE_ID_PREFIX, EmitRequest, Event},
+    config::ChangeStreamSettings,
+    event::{DATABASE_CHANGE_ID_PREFIX, EmitRequest, Event},
     handler::BoxFuture,
     hub::EmitError,
     hub::LocalNode,
 };
 
-/// Capacity of the queue between the reading task and the pump.
-const STEP_QUEUE_CAPACITY: usize = 64;
+/// Capacity of the queue between the task that reads changes and the task that emits them.
+const CHANGE_QUEUE_CAPACITY: usize = 64;
 
 const MAX_IN_FLIGHT_EMITS: usize = 64;
 
@@ -45,122 +45,133 @@ const INITIAL_EMIT_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_EMIT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Retry interval for a MongoDB without change streams.
-const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const NO_CHANGE_STREAMS_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval at which the lack of change streams is reported again, so that the error does not
 /// expire from health reports.
-const UNSUPPORTED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const NO_CHANGE_STREAMS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time for which a stopping node waits for in-flight emits. The next reader repeats the unfinished
 /// ones.
-const FINISH_TIMEOUT: Duration = Duration::from_millis(250);
+const EMIT_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Settings and handles needed to read one stream.
 pub(crate) struct StreamContext {
-    pub(super) local: Arc<LocalNode>,
+    pub(super) local_node: Arc<LocalNode>,
     pub(super) mongo: Mongo,
-    pub(super) stream: Stream,
+    pub(super) settings: ChangeStreamSettings,
     pub(super) metrics: Arc<StreamMetrics>,
-    watch: WatchSpec,
+    watch_spec: WatchSpec,
 }
 
-/// Handle to the task that reads and emits. Dropping it aborts the task.
-pub(super) struct Pump {
+/// Handle to the task that reads a change stream and emits its changes. Dropping it aborts the
+/// task.
+pub(super) struct ChangeForwarder {
     _task: JoinSet<()>,
-    finish: CancellationToken,
+    stop_reading_signal: CancellationToken,
 }
 
-/// Reason why a pump stopped.
+/// Reason why the task that reads and emits a stream's changes stopped.
 #[derive(Clone, Copy)]
-enum PumpExit {
-    Broken,
+enum ForwarderExitReason {
+    StreamFailed,
     HistoryLost,
-    Finished,
+    Drained,
 }
 
 /// In-flight emits, which complete in stream order with their resume token and change count.
-type InFlight = FuturesOrdered<BoxFuture<(ResumePoint, i64)>>;
+type InFlightEmits = FuturesOrdered<BoxFuture<(ResumePoint, i64)>>;
 
 /// Guard that marks the stream as open in the metrics.
-struct ReadingGuard<'a>(&'a StreamMetrics);
+struct StreamOpenGuard<'a>(&'a StreamMetrics);
 
-impl<'a> ReadingGuard<'a> {
+impl<'a> StreamOpenGuard<'a> {
     fn new(metrics: &'a StreamMetrics) -> Self {
-        metrics.is_reading.store(true, Relaxed);
+        metrics.is_stream_open.store(true, Relaxed);
         Self(metrics)
     }
 }
 
-impl Drop for ReadingGuard<'_> {
+impl Drop for StreamOpenGuard<'_> {
     fn drop(&mut self) {
-        self.0.is_reading.store(false, Relaxed);
+        self.0.is_stream_open.store(false, Relaxed);
     }
 }
 
 impl StreamContext {
     pub(crate) fn new(
-        local: Arc<LocalNode>,
+        local_node: Arc<LocalNode>,
         mongo: Mongo,
-        stream: Stream,
+        settings: ChangeStreamSettings,
         metrics: Arc<StreamMetrics>,
     ) -> Self {
-        let filter = stream.filter.iter().map(|it| it.expand(|_| String::new()));
-        let watch = WatchSpec {
-            collection: stream.collection.clone(),
-            operations: stream.operations.clone(),
+        let filter = settings
+            .filter
+            .iter()
+            .map(|it| it.substitute_variables(|_| String::new()));
+        let watch_spec = WatchSpec {
+            collection: settings.collection.clone(),
+            operation_types: settings.operations.clone(),
             filter: filter.collect(),
         };
         Self {
-            local,
+            local_node,
             mongo,
-            stream,
+            settings,
             metrics,
-            watch,
+            watch_spec,
         }
     }
 
     /// Converts a changed document into an emit request, or returns the reason for skipping it.
-    fn build_request(
+    fn build_emit_request(
         &self,
         token: &ResumePoint,
         row: &ChangedDocument,
     ) -> Result<EmitRequest, &'static str> {
-        let template = self.stream.room.as_ref().ok_or("the stream has no room")?;
-        let is_present = |field: &str| row.text(field).is_some();
+        let template = self
+            .settings
+            .room
+            .as_ref()
+            .ok_or("the stream has no room")?;
+        let is_present = |field: &str| row.field_as_string(field).is_some();
         if !template.variables().all(is_present) {
             return Err(
                 "a field of the room name is missing, or is not a string, number or ObjectId",
             );
         }
-        let room = template.expand(|field| row.text(field).unwrap_or_default());
+        let room = template.expand(|field| row.field_as_string(field).unwrap_or_default());
         let json = row
-            .json(&self.stream.fields)
+            .to_json(&self.settings.fields)
             .ok_or("the document cannot be decoded")?;
         let arg =
             RawValue::from_string(json).map_err(|_| "the document cannot be converted to JSON")?;
-        let hash = Sha256::digest(token.text().as_bytes());
+        let hash = Sha256::digest(token.token_string().as_bytes());
         let hash = BASE64_URL_SAFE_NO_PAD.encode(&hash[..18]);
         Ok(EmitRequest {
-            namespace: self.stream.namespace.clone(),
+            namespace: self.settings.namespace.clone(),
             rooms: vec![room],
-            except: Vec::new(),
+            excluded_rooms: Vec::new(),
             event: Event {
-                name: self.stream.event.clone(),
+                name: self.settings.event.clone(),
                 args: vec![arg],
                 attachments: Vec::new(),
             },
             volatile: false,
-            id: Some(format!("{CHANGE_ID_PREFIX}{}:{hash}", self.stream.name)),
-            local: false,
+            idempotency_key: Some(format!(
+                "{DATABASE_CHANGE_ID_PREFIX}{}:{hash}",
+                self.settings.name
+            )),
+            local_only: false,
         })
     }
 
-    fn skip(&self, reason: &str) {
-        if self.metrics.record_skip() {
-            let stream = &self.stream.name;
+    fn record_skipped_change(&self, reason: &str) {
+        if self.metrics.record_skipped_change() {
+            let stream = &self.settings.name;
             tracing::warn!(
                 stream,
-                reason,
+                why = reason,
                 "skipping a change that cannot be converted to an event"
             );
         }
@@ -177,20 +188,29 @@ impl StreamContext {
             // Do not emit past the lease: another node may hold it, and this task will be stopped
             // soon.
             if Instant::now() < *lease_deadline.borrow() {
-                match self.local.hub.emit(&self.local, request.clone()).await {
+                match self
+                    .local_node
+                    .hub
+                    .emit(&self.local_node, request.clone())
+                    .await
+                {
                     Ok(_) => {
-                        self.metrics.emitted.fetch_add(1, Relaxed);
+                        self.metrics.emitted_changes.fetch_add(1, Relaxed);
                         return;
                     }
                     Err(
-                        error @ (EmitError::Namespace(_)
-                        | EmitError::Room(_)
-                        | EmitError::EventName(_)
-                        | EmitError::TooLong(_)),
-                    ) => return self.skip(&error.to_string()),
-                    Err(EmitError::History(_) | EmitError::Draining | EmitError::Joining) => {}
+                        error @ (EmitError::UnknownNamespace(_)
+                        | EmitError::InvalidRoomName(_)
+                        | EmitError::InvalidEventName(_)
+                        | EmitError::EventTooLarge(_)),
+                    ) => return self.record_skipped_change(&error.to_string()),
+                    Err(
+                        EmitError::CommitFailed(_)
+                        | EmitError::NodeDraining
+                        | EmitError::NodeJoiningCluster,
+                    ) => {}
                 }
-                self.metrics.retried.fetch_add(1, Relaxed);
+                self.metrics.retried_emits.fetch_add(1, Relaxed);
             }
             tokio::time::sleep(backoff).await;
             backoff = MAX_EMIT_BACKOFF.min(backoff * 2);
@@ -198,101 +218,109 @@ impl StreamContext {
     }
 }
 
-impl Pump {
-    /// Starts reading after `token`. `retries` counts the earlier attempts at the same token.
+impl ChangeForwarder {
+    /// Spawns the task that reads and emits the changes after the resume token `token`. `retries`
+    /// counts the earlier attempts at the same token.
     pub(super) fn start(
         context: Arc<StreamContext>,
-        generation: u64,
+        stream_generation: u64,
         (token, retries): (Option<ResumePoint>, u32),
         lease_deadline: watch::Receiver<Instant>,
-        inputs: mpsc::Sender<Input<ResumePoint>>,
+        inputs: mpsc::Sender<LeaseInput<ResumePoint>>,
     ) -> Self {
-        let finish = CancellationToken::new();
+        let stop_reading_signal = CancellationToken::new();
         let mut task = JoinSet::new();
-        let finishing = finish.clone();
+        let finishing = stop_reading_signal.clone();
         task.spawn(async move {
             let read = async {
                 match context
                     .mongo
-                    .open_change_stream(&context.watch, token, retries)
+                    .open_change_stream(&context.watch_spec, token, retries)
                     .await
                 {
                     Ok(changes) => {
                         let mut pulling = JoinSet::new();
-                        let (sender, steps) = mpsc::channel(STEP_QUEUE_CAPACITY);
+                        let (sender, steps) = mpsc::channel(CHANGE_QUEUE_CAPACITY);
                         pulling.spawn(read_changes(changes, sender));
-                        let _reading = ReadingGuard::new(&context.metrics);
-                        pump(
+                        let _reading = StreamOpenGuard::new(&context.metrics);
+                        emit_changes_until_exit(
                             &context,
                             steps,
                             &finishing,
                             lease_deadline,
-                            generation,
+                            stream_generation,
                             &inputs,
                         )
                         .await
                     }
-                    Err(ChangeStreamError::Unsupported) => wait_for_streams(&context).await,
-                    Err(error) => exit_for_error(&context, &error),
+                    Err(ChangeStreamError::Unsupported) => {
+                        report_unsupported_and_wait(&context).await
+                    }
+                    Err(error) => error_to_exit_reason(&context, &error),
                 }
             };
             let overdue = async {
                 finishing.cancelled().await;
-                tokio::time::sleep(FINISH_TIMEOUT).await;
+                tokio::time::sleep(EMIT_DRAIN_TIMEOUT).await;
             };
             let end = tokio::select! {
                 end = read => end,
-                () = overdue => PumpExit::Finished,
+                () = overdue => ForwarderExitReason::Drained,
             };
             let _ = inputs
                 .send(match end {
-                    PumpExit::Broken => Input::Broken { generation },
-                    PumpExit::HistoryLost => Input::HistoryLost { generation },
-                    PumpExit::Finished => Input::Finished { generation },
+                    ForwarderExitReason::StreamFailed => {
+                        LeaseInput::StreamFailed { stream_generation }
+                    }
+                    ForwarderExitReason::HistoryLost => {
+                        LeaseInput::HistoryLost { stream_generation }
+                    }
+                    ForwarderExitReason::Drained => LeaseInput::StreamDrained { stream_generation },
                 })
                 .await;
         });
         Self {
             _task: task,
-            finish,
+            stop_reading_signal,
         }
     }
 
-    /// Stops reading. Changes that were already read are still emitted, within [`FINISH_TIMEOUT`].
-    pub(super) fn finish(&self) {
-        self.finish.cancel();
+    /// Stops reading. Changes that were already read are still emitted, within
+    /// [`EMIT_DRAIN_TIMEOUT`].
+    pub(super) fn stop_and_drain(&self) {
+        self.stop_reading_signal.cancel();
     }
 }
 
-/// Forwards the stream's steps to a channel. Runs in its own task, because reading is not
-/// cancel-safe.
+/// Forwards everything that the change stream yields to a channel, until it fails or is
+/// invalidated. Runs in its own task, because reading is not cancel-safe.
 async fn read_changes(
     mut changes: ChangeReader,
-    steps: mpsc::Sender<Result<ChangeStep, ChangeStreamError>>,
+    steps: mpsc::Sender<Result<ChangeReadOutcome, ChangeStreamError>>,
 ) {
     loop {
         let step = changes.next().await;
-        let is_last = matches!(step, Err(_) | Ok(ChangeStep::Invalidated(_)));
+        let is_last = matches!(step, Err(_) | Ok(ChangeReadOutcome::Invalidated(_)));
         if steps.send(step).await.is_err() || is_last {
             return;
         }
     }
 }
 
-async fn pump(
+async fn emit_changes_until_exit(
     context: &Arc<StreamContext>,
-    mut steps: mpsc::Receiver<Result<ChangeStep, ChangeStreamError>>,
+    mut steps: mpsc::Receiver<Result<ChangeReadOutcome, ChangeStreamError>>,
     finish: &CancellationToken,
     lease_deadline: watch::Receiver<Instant>,
-    generation: u64,
-    inputs: &mpsc::Sender<Input<ResumePoint>>,
-) -> PumpExit {
-    let mut in_flight = InFlight::new();
+    stream_generation: u64,
+    inputs: &mpsc::Sender<LeaseInput<ResumePoint>>,
+) -> ForwarderExitReason {
+    let mut in_flight = InFlightEmits::new();
     // Room of each entry in `in_flight`, in the same order.
     let mut rooms: VecDeque<Option<String>> = VecDeque::new();
     let mut waiting: Option<(ResumePoint, EmitRequest)> = None;
     let mut passed: Option<ResumePoint> = None;
-    let mut end: Option<PumpExit> = None;
+    let mut end: Option<ForwarderExitReason> = None;
     loop {
         if let Some((token, request)) = waiting.take_if(|(_, request)| {
             let is_busy = |room: &Option<String>| room.as_ref() == request.rooms.first();
@@ -316,53 +344,54 @@ async fn pump(
         // All branches are cancel-safe.
         tokio::select! {
             step = steps.recv(), if has_capacity => match step {
-                Some(Ok(ChangeStep::Change(change))) => match request_for_change(context, change) {
+                Some(Ok(ChangeReadOutcome::Change(change))) => match change_to_emit_request(context, change) {
                     Ok(next) => waiting = Some(next),
-                    Err(token) => push_completed((token, 1), &mut in_flight, &mut rooms),
+                    Err(token) => queue_resume_token_only((token, 1), &mut in_flight, &mut rooms),
                 },
-                Some(Ok(ChangeStep::Advanced(token))) if passed.as_ref() != Some(&token) => {
+                Some(Ok(ChangeReadOutcome::ResumePointAdvanced(token))) if passed.as_ref() != Some(&token) => {
                     passed = Some(token.clone());
-                    push_completed((token, 0), &mut in_flight, &mut rooms);
+                    queue_resume_token_only((token, 0), &mut in_flight, &mut rooms);
                 }
-                Some(Ok(ChangeStep::Advanced(_) | ChangeStep::Idle)) => {}
-                Some(Ok(ChangeStep::Invalidated(token))) => {
-                    push_completed((token, 0), &mut in_flight, &mut rooms);
-                    end = Some(PumpExit::Broken);
+                Some(Ok(ChangeReadOutcome::ResumePointAdvanced(_) | ChangeReadOutcome::Idle)) => {}
+                Some(Ok(ChangeReadOutcome::Invalidated(token))) => {
+                    queue_resume_token_only((token, 0), &mut in_flight, &mut rooms);
+                    end = Some(ForwarderExitReason::StreamFailed);
                 }
-                Some(Err(error)) => end = Some(exit_for_error(context, &error)),
-                None => end = Some(PumpExit::Broken),
+                Some(Err(error)) => end = Some(error_to_exit_reason(context, &error)),
+                None => end = Some(ForwarderExitReason::StreamFailed),
             },
-            Some((token, count)) = in_flight.next(), if !in_flight.is_empty() => {
+            Some((resume_token, change_count)) = in_flight.next(), if !in_flight.is_empty() => {
                 rooms.pop_front();
-                let accepted = Input::Accepted { generation, token, count };
+                let accepted = LeaseInput::ChangesProcessed { stream_generation, resume_token, change_count };
                 let _ = inputs.send(accepted).await;
             }
-            () = finish.cancelled(), if end.is_none() => end = Some(PumpExit::Finished),
+            () = finish.cancelled(), if end.is_none() => end = Some(ForwarderExitReason::Drained),
         }
     }
 }
 
 /// Logs once that change streams are unsupported, and waits until it is time to retry.
-async fn wait_for_streams(context: &StreamContext) -> PumpExit {
+async fn report_unsupported_and_wait(context: &StreamContext) -> ForwarderExitReason {
     let reason = ChangeStreamError::Unsupported.to_string();
-    if context.metrics.unsupported() {
-        let stream = &context.stream.name;
-        tracing::warn!(stream, reason, "cannot open the change stream");
+    if context.metrics.record_streams_unsupported() {
+        let stream = &context.settings.name;
+        tracing::warn!(stream, why = reason, "cannot open the change stream");
     }
     let started_at = Instant::now();
-    while started_at.elapsed() < UNSUPPORTED_RETRY_INTERVAL {
+    while started_at.elapsed() < NO_CHANGE_STREAMS_RETRY_INTERVAL {
         context
             .mongo
-            .record_failure(READ_CHANGES_OPERATION, &reason);
-        tokio::time::sleep(UNSUPPORTED_REPORT_INTERVAL).await;
+            .record_failure(READ_CHANGES_OPERATION_NAME, &reason);
+        tokio::time::sleep(NO_CHANGE_STREAMS_REPORT_INTERVAL).await;
     }
-    PumpExit::Broken
+    ForwarderExitReason::StreamFailed
 }
 
-/// Queues a token that needs no emit, so that it is reported in stream order.
-fn push_completed(
+/// Queues a resume token that needs no emit behind the in-flight emits, so that progress is
+/// reported in stream order.
+fn queue_resume_token_only(
     done: (ResumePoint, i64),
-    in_flight: &mut InFlight,
+    in_flight: &mut InFlightEmits,
     rooms: &mut VecDeque<Option<String>>,
 ) {
     rooms.push_back(None);
@@ -370,31 +399,34 @@ fn push_completed(
 }
 
 /// Converts a change into an emit request. If it must be skipped, returns its token as the error.
-fn request_for_change(
+fn change_to_emit_request(
     context: &StreamContext,
     change: ChangeEvent,
 ) -> Result<(ResumePoint, EmitRequest), ResumePoint> {
-    let ChangeEvent { token, document } = change;
+    let ChangeEvent {
+        resume_point,
+        document,
+    } = change;
     let request = match &document {
-        Some(row) => context.build_request(&token, row),
+        Some(row) => context.build_emit_request(&resume_point, row),
         None => Err("the document was deleted before it was read"),
     };
     match request {
-        Ok(request) => Ok((token, request)),
+        Ok(request) => Ok((resume_point, request)),
         Err(reason) => {
-            context.skip(reason);
-            Err(token)
+            context.record_skipped_change(reason);
+            Err(resume_point)
         }
     }
 }
 
-fn exit_for_error(context: &StreamContext, error: &ChangeStreamError) -> PumpExit {
+fn error_to_exit_reason(context: &StreamContext, error: &ChangeStreamError) -> ForwarderExitReason {
     match error {
-        ChangeStreamError::HistoryLost => PumpExit::HistoryLost,
+        ChangeStreamError::HistoryLost => ForwarderExitReason::HistoryLost,
         ChangeStreamError::Unsupported | ChangeStreamError::Mongo(_) => {
-            let stream = &context.stream.name;
+            let stream = &context.settings.name;
             tracing::warn!(stream, %error, "the stream broke off; reopening it");
-            PumpExit::Broken
+            ForwarderExitReason::StreamFailed
         }
     }
 }

@@ -6,8 +6,8 @@
 //! - The holder renews the lease periodically, incrementing its `renewals` counter. A node that
 //!   sees the same counter for a full lease duration may claim the lease, conditional on the
 //!   counter being unchanged. A claim increments the `fence`.
-//! - Each renewal is conditional on the holder's fence and on `accepted_count` not decreasing, so a
-//!   delayed write from this or an earlier holder has no effect.
+//! - Each renewal is conditional on the holder's fence and on `processed_change_count` not
+//!   decreasing, so a delayed write from this or an earlier holder has no effect.
 //! - The holder stops emitting one lease duration after it *sent* its last successful renewal.
 //!   Other nodes started waiting after that write, so failover happens later.
 //! - A resume token is checkpointed only once all changes up to it have been accepted. The next
@@ -17,54 +17,55 @@ mod lease;
 mod messages;
 
 pub(crate) use messages::{
-    Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, WriteOutcome,
+    Lease, LeaseAction, LeaseInput, LeaseRenewal, LeaseTiming, LeaseVersion, MonotonicMillis,
+    WriteOutcome,
 };
 
 use lease::{HeldLease, StreamState};
 
 /// One node's lease state machine for one stream.
 #[derive(Debug)]
-pub(crate) struct Reader<T> {
-    name: String,
+pub(crate) struct LeaseStateMachine<T> {
+    node_name: String,
     timing: LeaseTiming,
     claim_count: u64,
-    generation: u64,
-    state: State<T>,
-    /// A claim whose outcome is unknown, and the time it was sent.
-    unconfirmed_claim: Option<(String, Millis)>,
+    stream_generation: u64,
+    state: LeaseState<T>,
+    /// Id and send time of an attempt to claim the lease whose outcome is unknown.
+    unconfirmed_claim: Option<(String, MonotonicMillis)>,
 }
 
 #[derive(Debug)]
-enum State<T> {
+enum LeaseState<T> {
     /// The lease is free or held by another node.
-    Watching {
+    PollingLease {
         /// Last observed lease version, and the time it was first seen.
-        last_seen: Option<(LeaseVersion, Millis)>,
+        last_seen_version: Option<(LeaseVersion, MonotonicMillis)>,
         /// Time of the next poll. `None` while a poll is in flight.
-        next_poll_at: Option<Millis>,
+        next_poll_at: Option<MonotonicMillis>,
     },
-    Claiming {
-        sent_at: Millis,
-        claim: String,
+    ClaimingLease {
+        sent_at: MonotonicMillis,
+        claim_id: String,
         /// Whether the node is stopping. If the claim then succeeds, the lease is released at once.
-        is_leaving: bool,
+        is_shutting_down: bool,
     },
-    Holding(HeldLease<T>),
-    /// The node has stopped participating.
+    HoldingLease(HeldLease<T>),
+    /// The node has shut down and no longer competes for the lease.
     Stopped,
 }
 
-impl<T: Clone> Reader<T> {
-    /// Creates a reader that starts by polling the lease. `name` must be unique across nodes and
-    /// restarts.
-    pub(crate) fn new(name: String, timing: LeaseTiming, now: Millis) -> Self {
+impl<T: Clone> LeaseStateMachine<T> {
+    /// Creates a reader that starts by polling the lease. `node_name` must be unique across nodes
+    /// and restarts.
+    pub(crate) fn new(node_name: String, timing: LeaseTiming, now: MonotonicMillis) -> Self {
         Self {
-            name,
+            node_name,
             timing,
             claim_count: 0,
-            generation: 0,
-            state: State::Watching {
-                last_seen: None,
+            stream_generation: 0,
+            state: LeaseState::PollingLease {
+                last_seen_version: None,
                 next_poll_at: Some(now),
             },
             unconfirmed_claim: None,
@@ -72,96 +73,110 @@ impl<T: Clone> Reader<T> {
     }
 
     /// Returns the time until which this node may emit, if it holds the lease.
-    pub(crate) fn lease_expires_at(&self) -> Option<Millis> {
+    pub(crate) fn lease_expires_at(&self) -> Option<MonotonicMillis> {
         match &self.state {
-            State::Holding(held) => Some(held.expires_at),
+            LeaseState::HoldingLease(held) => Some(held.expires_at),
             _ => None,
         }
     }
 
     /// Returns the fencing token, if this node holds the lease.
-    pub(crate) fn fence(&self) -> Option<i64> {
+    pub(crate) fn fencing_token(&self) -> Option<i64> {
         match &self.state {
-            State::Holding(held) => Some(held.fence),
+            LeaseState::HoldingLease(held) => Some(held.fencing_token),
             _ => None,
         }
     }
 
-    /// Returns the token up to which all changes were accepted, if this node holds the lease.
+    /// Returns the resume token up to which all changes were emitted, if this node holds the lease.
     pub(crate) fn resume_token(&self) -> Option<&T> {
         match &self.state {
-            State::Holding(held) => held.token.as_ref(),
+            LeaseState::HoldingLease(held) => held.resume_token.as_ref(),
             _ => None,
         }
     }
 
     /// Returns whether the reader has finished shutting down.
     pub(crate) fn is_stopped(&self) -> bool {
-        matches!(self.state, State::Stopped)
+        matches!(self.state, LeaseState::Stopped)
     }
 
-    /// Returns the time at which the next `Input::Tick` is due.
-    pub(crate) fn next_deadline(&self) -> Option<Millis> {
+    /// Returns the time at which the next `LeaseInput::Tick` is due.
+    pub(crate) fn next_deadline(&self) -> Option<MonotonicMillis> {
         match &self.state {
-            State::Watching { next_poll_at, .. } => *next_poll_at,
-            State::Claiming { .. } | State::Stopped => None,
-            State::Holding(held) => {
+            LeaseState::PollingLease { next_poll_at, .. } => *next_poll_at,
+            LeaseState::ClaimingLease { .. } | LeaseState::Stopped => None,
+            LeaseState::HoldingLease(held) => {
                 let write = held
-                    .write_sent_at
+                    .pending_renewal_sent_at
                     .is_none()
-                    .then(|| held.next_write_at(&self.timing));
-                let open = match held.stream {
+                    .then(|| held.next_renewal_at(&self.timing));
+                let open = match held.stream_state {
                     StreamState::Closed(at) => at,
-                    StreamState::Open(_) | StreamState::Finished => Millis::MAX,
+                    StreamState::Open(_) | StreamState::Drained => MonotonicMillis::MAX,
                 };
-                Some(held.expires_at.min(write.unwrap_or(Millis::MAX)).min(open))
+                Some(
+                    held.expires_at
+                        .min(write.unwrap_or(MonotonicMillis::MAX))
+                        .min(open),
+                )
             }
         }
     }
 
     /// Processes an input and returns the actions to perform.
-    pub(crate) fn handle(&mut self, input: Input<T>, now: Millis) -> Vec<Action<T>> {
+    pub(crate) fn handle_input(
+        &mut self,
+        input: LeaseInput<T>,
+        now: MonotonicMillis,
+    ) -> Vec<LeaseAction<T>> {
         let mut actions = Vec::new();
         match input {
-            Input::Tick => {}
-            Input::LeaseRead(lease) => self.lease_seen(lease, now, &mut actions),
-            Input::ClaimResult(outcome) => self.on_claim_result(outcome, now, &mut actions),
-            Input::RenewalResult(outcome) => self.on_renewal_result(&outcome, now, &mut actions),
-            Input::Leave => self.leave(&mut actions),
-            Input::Accepted { .. }
-            | Input::Broken { .. }
-            | Input::HistoryLost { .. }
-            | Input::Finished { .. } => self.on_pump_input(input, now, &mut actions),
+            LeaseInput::Tick => {}
+            LeaseInput::LeaseRead(lease) => self.on_lease_read(lease, now, &mut actions),
+            LeaseInput::ClaimResult(outcome) => self.on_claim_result(outcome, now, &mut actions),
+            LeaseInput::RenewalResult(outcome) => {
+                self.on_renewal_result(&outcome, now, &mut actions)
+            }
+            LeaseInput::Shutdown => self.begin_shutdown(&mut actions),
+            LeaseInput::ChangesProcessed { .. }
+            | LeaseInput::StreamFailed { .. }
+            | LeaseInput::HistoryLost { .. }
+            | LeaseInput::StreamDrained { .. } => self.on_stream_input(input, now, &mut actions),
         }
         self.run_due_actions(now, &mut actions);
         actions
     }
 
     /// Performs the time-based transitions that are due.
-    fn run_due_actions(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
+    fn run_due_actions(&mut self, now: MonotonicMillis, actions: &mut Vec<LeaseAction<T>>) {
         match &mut self.state {
-            State::Watching { next_poll_at, .. } if next_poll_at.is_some_and(|at| at <= now) => {
+            LeaseState::PollingLease { next_poll_at, .. }
+                if next_poll_at.is_some_and(|at| at <= now) =>
+            {
                 *next_poll_at = None;
-                actions.push(Action::ReadLease);
+                actions.push(LeaseAction::ReadLease);
             }
-            State::Holding(held) if held.expires_at <= now => {
-                self.lose_lease(now, actions);
+            LeaseState::HoldingLease(held) if held.expires_at <= now => {
+                self.on_lease_lost(now, actions);
                 self.run_due_actions(now, actions);
             }
-            State::Holding(held) => {
-                if held.write_sent_at.is_none() && held.next_write_at(&self.timing) <= now {
-                    held.write_sent_at = Some(now);
-                    actions.push(Action::Renew(held.next_renewal()));
+            LeaseState::HoldingLease(held) => {
+                if held.pending_renewal_sent_at.is_none()
+                    && held.next_renewal_at(&self.timing) <= now
+                {
+                    held.pending_renewal_sent_at = Some(now);
+                    actions.push(LeaseAction::RenewLease(held.begin_renewal()));
                 }
-                if let StreamState::Closed(at) = held.stream
+                if let StreamState::Closed(at) = held.stream_state
                     && at <= now
                 {
-                    self.generation += 1;
-                    held.stream = StreamState::Open(self.generation);
-                    let token = held.token.clone();
-                    actions.push(Action::Open {
-                        generation: self.generation,
-                        token,
+                    self.stream_generation += 1;
+                    held.stream_state = StreamState::Open(self.stream_generation);
+                    let resume_token = held.resume_token.clone();
+                    actions.push(LeaseAction::OpenStream {
+                        stream_generation: self.stream_generation,
+                        resume_token,
                     });
                 }
             }
@@ -170,26 +185,32 @@ impl<T: Clone> Reader<T> {
     }
 
     /// Closes the stream, because another node may hold the lease by now.
-    fn lose_lease(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
-        actions.push(Action::Close);
-        let is_leaving = matches!(&self.state, State::Holding(held) if held.is_leaving);
+    fn on_lease_lost(&mut self, now: MonotonicMillis, actions: &mut Vec<LeaseAction<T>>) {
+        actions.push(LeaseAction::CloseStream);
+        let is_leaving =
+            matches!(&self.state, LeaseState::HoldingLease(held) if held.is_shutting_down);
         match is_leaving {
-            true => self.state = State::Stopped,
-            false => self.start_watching(now),
+            true => self.state = LeaseState::Stopped,
+            false => self.start_polling_lease(now),
         }
     }
 
     /// Returns to polling the lease, starting at `now`.
-    fn start_watching(&mut self, now: Millis) {
-        self.state = State::Watching {
-            last_seen: None,
+    fn start_polling_lease(&mut self, now: MonotonicMillis) {
+        self.state = LeaseState::PollingLease {
+            last_seen_version: None,
             next_poll_at: Some(now),
         };
     }
 
-    fn lease_seen(&mut self, lease: Option<Lease<T>>, now: Millis, actions: &mut Vec<Action<T>>) {
-        let State::Watching {
-            last_seen,
+    fn on_lease_read(
+        &mut self,
+        lease: Option<Lease<T>>,
+        now: MonotonicMillis,
+        actions: &mut Vec<LeaseAction<T>>,
+    ) {
+        let LeaseState::PollingLease {
+            last_seen_version,
             next_poll_at,
         } = &mut self.state
         else {
@@ -199,73 +220,76 @@ impl<T: Clone> Reader<T> {
         let Some(lease) = lease else { return };
         *next_poll_at = Some(now + self.timing.poll_interval);
         if let Some((claim, sent_at)) = self.unconfirmed_claim.take()
-            && lease.holder == claim
+            && lease.holder_claim_id == claim
         {
             // The claim succeeded, but its response was lost.
-            return self.start_holding(lease, sent_at);
+            return self.start_holding_lease(lease, sent_at);
         }
-        let since = match last_seen {
+        let since = match last_seen_version {
             Some((version, since)) if *version == lease.version => *since,
             _ => now,
         };
-        *last_seen = Some((lease.version, since));
+        *last_seen_version = Some((lease.version, since));
         if lease.is_released || now >= since + self.timing.duration {
             self.claim_count += 1;
-            let claim = format!("{}/{}", self.name, self.claim_count);
-            let from = lease.version;
-            self.state = State::Claiming {
+            let claim_id = format!("{}/{}", self.node_name, self.claim_count);
+            let expected_version = lease.version;
+            self.state = LeaseState::ClaimingLease {
                 sent_at: now,
-                claim: claim.clone(),
-                is_leaving: false,
+                claim_id: claim_id.clone(),
+                is_shutting_down: false,
             };
-            actions.push(Action::Claim { from, claim });
+            actions.push(LeaseAction::ClaimLease {
+                expected_version,
+                claim_id,
+            });
         }
     }
 
     fn on_claim_result(
         &mut self,
         outcome: WriteOutcome<Lease<T>>,
-        now: Millis,
-        actions: &mut Vec<Action<T>>,
+        now: MonotonicMillis,
+        actions: &mut Vec<LeaseAction<T>>,
     ) {
-        let State::Claiming {
+        let LeaseState::ClaimingLease {
             sent_at,
-            claim,
-            is_leaving,
+            claim_id,
+            is_shutting_down,
         } = &self.state
         else {
             return;
         };
-        let (sent_at, is_leaving) = (*sent_at, *is_leaving);
+        let (sent_at, is_leaving) = (*sent_at, *is_shutting_down);
         match outcome {
-            WriteOutcome::Applied(lease) => self.start_holding(lease, sent_at),
-            WriteOutcome::Rejected => self.start_watching(now + self.timing.retry_delay),
+            WriteOutcome::Applied(lease) => self.start_holding_lease(lease, sent_at),
+            WriteOutcome::Rejected => self.start_polling_lease(now + self.timing.retry_delay),
             WriteOutcome::Unknown => {
-                self.unconfirmed_claim = Some((claim.clone(), sent_at));
-                self.start_watching(now + self.timing.retry_delay);
+                self.unconfirmed_claim = Some((claim_id.clone(), sent_at));
+                self.start_polling_lease(now + self.timing.retry_delay);
             }
         }
         if is_leaving {
-            self.leave(actions);
+            self.begin_shutdown(actions);
         }
     }
 
     /// Starts holding the lease, whose duration counts from `sent_at`, the time the claim was sent.
-    fn start_holding(&mut self, lease: Lease<T>, sent_at: Millis) {
+    fn start_holding_lease(&mut self, lease: Lease<T>, sent_at: MonotonicMillis) {
         self.unconfirmed_claim = None;
-        self.state = State::Holding(HeldLease {
-            fence: lease.version.fence,
+        self.state = LeaseState::HoldingLease(HeldLease {
+            fencing_token: lease.version.fencing_token,
             expires_at: sent_at + self.timing.duration - self.timing.safety_margin,
-            accepted_count: lease.accepted_count,
-            token: lease.token,
-            is_token_dirty: false,
-            unsaved_gaps: 0,
-            gaps_in_flight: 0,
-            write_sent_at: None,
+            processed_change_count: lease.processed_change_count,
+            resume_token: lease.resume_token,
+            has_unsaved_resume_token: false,
+            unsaved_history_loss_count: 0,
+            in_flight_history_loss_count: 0,
+            pending_renewal_sent_at: None,
             last_write_at: sent_at,
-            retry_at: 0,
-            stream: StreamState::Closed(sent_at),
-            is_leaving: false,
+            retry_write_at: 0,
+            stream_state: StreamState::Closed(sent_at),
+            is_shutting_down: false,
             is_releasing: false,
         });
     }
@@ -273,86 +297,95 @@ impl<T: Clone> Reader<T> {
     fn on_renewal_result(
         &mut self,
         outcome: &WriteOutcome<()>,
-        now: Millis,
-        actions: &mut Vec<Action<T>>,
+        now: MonotonicMillis,
+        actions: &mut Vec<LeaseAction<T>>,
     ) {
-        let State::Holding(held) = &mut self.state else {
+        let LeaseState::HoldingLease(held) = &mut self.state else {
             return;
         };
-        let Some(sent_at) = held.write_sent_at.take() else {
+        let Some(sent_at) = held.pending_renewal_sent_at.take() else {
             return;
         };
         match outcome {
-            WriteOutcome::Applied(()) if held.is_releasing => self.state = State::Stopped,
+            WriteOutcome::Applied(()) if held.is_releasing => self.state = LeaseState::Stopped,
             WriteOutcome::Applied(()) => {
                 held.expires_at = sent_at + self.timing.duration - self.timing.safety_margin;
                 held.last_write_at = sent_at;
-                held.unsaved_gaps -= held.gaps_in_flight;
+                held.unsaved_history_loss_count -= held.in_flight_history_loss_count;
             }
-            WriteOutcome::Rejected => self.lose_lease(now, actions),
+            WriteOutcome::Rejected => self.on_lease_lost(now, actions),
             WriteOutcome::Unknown => {
                 // Resend the checkpoint after a short delay.
-                held.is_token_dirty = held.token.is_some();
-                held.retry_at = now + self.timing.checkpoint_interval;
+                held.has_unsaved_resume_token = held.resume_token.is_some();
+                held.retry_write_at = now + self.timing.checkpoint_interval;
             }
         }
     }
 
-    fn on_pump_input(&mut self, input: Input<T>, now: Millis, actions: &mut Vec<Action<T>>) {
-        let State::Holding(held) = &mut self.state else {
+    fn on_stream_input(
+        &mut self,
+        input: LeaseInput<T>,
+        now: MonotonicMillis,
+        actions: &mut Vec<LeaseAction<T>>,
+    ) {
+        let LeaseState::HoldingLease(held) = &mut self.state else {
             return;
         };
-        let is_current = |generation| held.stream == StreamState::Open(generation);
+        let is_current = |generation| held.stream_state == StreamState::Open(generation);
         match input {
-            Input::Accepted {
-                generation,
-                token,
-                count,
-            } if is_current(generation) => {
-                held.token = Some(token);
-                held.accepted_count += count;
-                held.is_token_dirty = true;
+            LeaseInput::ChangesProcessed {
+                stream_generation,
+                resume_token,
+                change_count,
+            } if is_current(stream_generation) => {
+                held.resume_token = Some(resume_token);
+                held.processed_change_count += change_count;
+                held.has_unsaved_resume_token = true;
             }
-            Input::Broken { generation } if is_current(generation) => {
-                held.stream = match held.is_leaving {
-                    true => StreamState::Finished,
+            LeaseInput::StreamFailed { stream_generation } if is_current(stream_generation) => {
+                held.stream_state = match held.is_shutting_down {
+                    true => StreamState::Drained,
                     false => StreamState::Closed(now + self.timing.retry_delay),
                 };
             }
-            Input::HistoryLost { generation } if is_current(generation) => {
+            LeaseInput::HistoryLost { stream_generation } if is_current(stream_generation) => {
                 // A stream that was opened without a resume token has missed nothing.
-                let missed = held.token.take().is_some();
-                held.unsaved_gaps += i64::from(missed);
+                let missed = held.resume_token.take().is_some();
+                held.unsaved_history_loss_count += i64::from(missed);
                 if missed {
-                    actions.push(Action::ReportGap);
+                    actions.push(LeaseAction::ReportMissedChanges);
                 }
-                held.is_token_dirty = false;
+                held.has_unsaved_resume_token = false;
                 let delay = if missed { 0 } else { self.timing.retry_delay };
-                held.stream = match held.is_leaving {
-                    true => StreamState::Finished,
+                held.stream_state = match held.is_shutting_down {
+                    true => StreamState::Drained,
                     false => StreamState::Closed(now + delay),
                 };
             }
-            Input::Finished { generation } if is_current(generation) => {
-                held.stream = StreamState::Finished
+            LeaseInput::StreamDrained { stream_generation } if is_current(stream_generation) => {
+                held.stream_state = StreamState::Drained
             }
             _ => {}
         }
     }
 
-    fn leave(&mut self, actions: &mut Vec<Action<T>>) {
+    fn begin_shutdown(&mut self, actions: &mut Vec<LeaseAction<T>>) {
         match &mut self.state {
-            State::Holding(held) => {
-                held.is_leaving = true;
-                match held.stream {
-                    StreamState::Open(_) => actions.push(Action::Finish),
-                    StreamState::Closed(_) | StreamState::Finished => {
-                        held.stream = StreamState::Finished
+            LeaseState::HoldingLease(held) => {
+                held.is_shutting_down = true;
+                match held.stream_state {
+                    StreamState::Open(_) => actions.push(LeaseAction::DrainStream),
+                    StreamState::Closed(_) | StreamState::Drained => {
+                        held.stream_state = StreamState::Drained
                     }
                 }
             }
-            State::Claiming { is_leaving, .. } => *is_leaving = true,
-            State::Watching { .. } | State::Stopped => self.state = State::Stopped,
+            LeaseState::ClaimingLease {
+                is_shutting_down, ..
+            } => *is_shutting_down = true,
+            LeaseState::PollingLease { .. } | LeaseState::Stopped => {
+                self.state = LeaseState::Stopped
+            }
         }
     }
 }
@@ -362,28 +395,31 @@ mod tests {
     use super::*;
 
     /// Returns a reader with a claim in flight, and the input that grants the claim.
-    fn claiming() -> (Reader<u64>, Input<u64>) {
+    fn machine_with_pending_claim() -> (LeaseStateMachine<u64>, LeaseInput<u64>) {
         let lease = Lease {
             version: LeaseVersion {
-                fence: 0,
-                renewals: 0,
+                fencing_token: 0,
+                renewal_count: 0,
             },
-            holder: String::new(),
+            holder_claim_id: String::new(),
             is_released: true,
-            token: None,
-            accepted_count: 0,
+            resume_token: None,
+            processed_change_count: 0,
         };
-        let mut reader = Reader::new("a".into(), LeaseTiming::default(), 0);
-        reader.handle(Input::Tick, 0);
-        reader.handle(Input::LeaseRead(Some(lease.clone())), 0);
-        (reader, Input::ClaimResult(WriteOutcome::Applied(lease)))
+        let mut reader = LeaseStateMachine::new("a".into(), LeaseTiming::default(), 0);
+        reader.handle_input(LeaseInput::Tick, 0);
+        reader.handle_input(LeaseInput::LeaseRead(Some(lease.clone())), 0);
+        (
+            reader,
+            LeaseInput::ClaimResult(WriteOutcome::Applied(lease)),
+        )
     }
 
-    fn releases(actions: &[Action<u64>]) -> bool {
+    fn is_lease_release(actions: &[LeaseAction<u64>]) -> bool {
         matches!(
             actions,
-            [Action::Renew(LeaseRenewal {
-                is_released: true,
+            [LeaseAction::RenewLease(LeaseRenewal {
+                releases_lease: true,
                 ..
             })]
         )
@@ -391,26 +427,32 @@ mod tests {
 
     #[test]
     fn shutdown_during_claim_releases_lease() {
-        let (mut reader, claimed) = claiming();
-        reader.handle(Input::Leave, 0);
-        assert!(releases(&reader.handle(claimed, 0)));
+        let (mut reader, claimed) = machine_with_pending_claim();
+        reader.handle_input(LeaseInput::Shutdown, 0);
+        assert!(is_lease_release(&reader.handle_input(claimed, 0)));
     }
 
     #[test]
     fn shutdown_during_renewal_releases_lease() {
-        let (mut reader, claimed) = claiming();
-        reader.handle(claimed, 0);
+        let (mut reader, claimed) = machine_with_pending_claim();
+        reader.handle_input(claimed, 0);
         let now = LeaseTiming::default().renew_interval;
         assert!(matches!(
-            reader.handle(Input::Tick, now)[..],
-            [Action::Renew(_)]
+            reader.handle_input(LeaseInput::Tick, now)[..],
+            [LeaseAction::RenewLease(_)]
         ));
-        reader.handle(Input::Leave, now);
-        reader.handle(Input::Finished { generation: 1 }, now);
-        assert!(releases(
-            &reader.handle(Input::RenewalResult(WriteOutcome::Applied(())), now)
-        ));
-        reader.handle(Input::RenewalResult(WriteOutcome::Applied(())), now);
+        reader.handle_input(LeaseInput::Shutdown, now);
+        reader.handle_input(
+            LeaseInput::StreamDrained {
+                stream_generation: 1,
+            },
+            now,
+        );
+        assert!(is_lease_release(&reader.handle_input(
+            LeaseInput::RenewalResult(WriteOutcome::Applied(())),
+            now
+        )));
+        reader.handle_input(LeaseInput::RenewalResult(WriteOutcome::Applied(())), now);
         assert!(reader.is_stopped());
     }
 }

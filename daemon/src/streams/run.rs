@@ -1,4 +1,4 @@
-//! Drives one stream's [`Reader`]: executes its actions and feeds back the results.
+//! Drives one change stream's lease state machine: executes its actions and feeds back the results.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,91 +9,94 @@ use tokio::{
 };
 
 use super::{
-    pump::{Pump, StreamContext},
+    pump::{ChangeForwarder, StreamContext},
     reader::{
-        Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, Reader, WriteOutcome,
+        Lease, LeaseAction, LeaseInput, LeaseRenewal, LeaseStateMachine, LeaseTiming, LeaseVersion,
+        MonotonicMillis, WriteOutcome,
     },
 };
-use crate::{hub::LocalNode, ids, shard::context::Phase};
+use crate::{hub::LocalNode, ids, shard::context::NodePhase};
 
-/// Capacity of the channel that carries results back to the loop.
+/// Capacity of the channel that carries the results of actions back to the lease state machine.
 const INPUT_QUEUE_CAPACITY: usize = 64;
 
 /// Interval for checking whether the node is ready or draining.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const NODE_PHASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Executes the actions of one stream's state machine.
-struct Runner {
+struct LeaseActionRunner {
     context: Arc<StreamContext>,
     started_at: Instant,
-    inputs: mpsc::Sender<Input<ResumePoint>>,
+    input_sender: mpsc::Sender<LeaseInput<ResumePoint>>,
     /// Time until which this node may emit.
     lease_deadline: watch::Sender<Instant>,
-    pump: Option<Pump>,
+    change_forwarder: Option<ChangeForwarder>,
     /// Resume token of the last attempt to open the stream, and the number of earlier attempts with
     /// it.
-    last_open: Option<(Option<ResumePoint>, u32)>,
+    last_open_attempt: Option<(Option<ResumePoint>, u32)>,
 }
 
 /// Competes for a stream's lease and reads the stream while holding it, until the node drains.
-pub(crate) async fn run(context: StreamContext) {
+pub(crate) async fn run_change_stream(context: StreamContext) {
     let context = Arc::new(context);
-    let local = context.local.clone();
-    if !wait_until_ready(&local).await {
+    let local = context.local_node.clone();
+    if !wait_until_node_ready(&local).await {
         return;
     }
-    let (inputs, mut input_rx) = mpsc::channel(INPUT_QUEUE_CAPACITY);
+    let (input_sender, mut input_rx) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let started_at = Instant::now();
-    let mut runner = Runner {
+    let mut runner = LeaseActionRunner {
         context: context.clone(),
         started_at,
-        inputs,
+        input_sender,
         lease_deadline: watch::Sender::new(started_at),
-        pump: None,
-        last_open: None,
+        change_forwarder: None,
+        last_open_attempt: None,
     };
     // Unique across nodes and restarts.
-    let name = format!("{}/{}", local.name(), ids::emit());
-    let mut reader = Reader::new(name, LeaseTiming::default(), runner.now());
-    let mut input = Input::Tick;
+    let name = format!("{}/{}", local.node_name(), ids::new_emit_id());
+    let mut reader = LeaseStateMachine::new(name, LeaseTiming::default(), runner.elapsed_ms());
+    let mut input = LeaseInput::Tick;
     let (mut is_leaving, mut position) = (false, None);
     while !reader.is_stopped() {
-        let previous_fence = reader.fence();
-        let mut actions = reader.handle(input, runner.now());
+        let previous_fence = reader.fencing_token();
+        let mut actions = reader.handle_input(input, runner.elapsed_ms());
         if !is_leaving && local.is_draining() {
             is_leaving = true;
-            actions.extend(reader.handle(Input::Leave, runner.now()));
+            actions.extend(reader.handle_input(LeaseInput::Shutdown, runner.elapsed_ms()));
         }
         let lease_deadline = reader.lease_expires_at().unwrap_or(0);
         runner
             .lease_deadline
-            .send_replace(runner.to_instant(lease_deadline));
+            .send_replace(runner.millis_to_instant(lease_deadline));
         for action in actions {
-            runner.execute(action);
+            runner.execute_action(action);
         }
-        log_ownership_change(&context, previous_fence, reader.fence());
+        log_lease_ownership_change(&context, previous_fence, reader.fencing_token());
         if position.as_ref() != reader.resume_token() {
             position = reader.resume_token().cloned();
             context
                 .metrics
-                .set_position(position.as_ref().and_then(ResumePoint::unix_seconds));
+                .set_resume_token_time(position.as_ref().and_then(ResumePoint::unix_seconds));
         }
-        let due = reader.next_deadline().map(|at| runner.to_instant(at));
-        let next_poll = Instant::now() + DRAIN_POLL_INTERVAL;
+        let due = reader
+            .next_deadline()
+            .map(|at| runner.millis_to_instant(at));
+        let next_poll = Instant::now() + NODE_PHASE_POLL_INTERVAL;
         let due = due.map_or(next_poll, |due| due.min(next_poll));
         // Both branches are cancel-safe.
         input = tokio::select! {
-            response = input_rx.recv() => response.unwrap_or(Input::Tick),
-            () = tokio::time::sleep_until(due) => Input::Tick,
+            response = input_rx.recv() => response.unwrap_or(LeaseInput::Tick),
+            () = tokio::time::sleep_until(due) => LeaseInput::Tick,
         };
     }
 }
 
 /// Waits until the node has joined, so that emits reach the whole cluster. Returns `false` if it
 /// starts draining first.
-async fn wait_until_ready(local: &LocalNode) -> bool {
-    while local.phase() == Phase::Starting || local.peers.is_joining() {
-        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+async fn wait_until_node_ready(local: &LocalNode) -> bool {
+    while local.phase() == NodePhase::Starting || local.peers.is_joining_cluster() {
+        tokio::time::sleep(NODE_PHASE_POLL_INTERVAL).await;
         if local.is_draining() {
             return false;
         }
@@ -101,22 +104,22 @@ async fn wait_until_ready(local: &LocalNode) -> bool {
     true
 }
 
-fn report_gap(context: &StreamContext) {
-    context.metrics.record_gap();
+fn report_missed_changes(context: &StreamContext) {
+    context.metrics.record_history_loss();
     tracing::error!(
-        stream = context.stream.name,
-        collection = context.stream.collection,
+        stream = context.settings.name,
+        collection = context.settings.collection,
         "changes were missed: MongoDB can no longer deliver them (the oplog is shorter than the \
          time for which the stream was not read, or a change exceeds 16 MB); resuming from the \
          present"
     );
 }
 
-fn log_ownership_change(context: &StreamContext, before: Option<i64>, after: Option<i64>) {
+fn log_lease_ownership_change(context: &StreamContext, before: Option<i64>, after: Option<i64>) {
     if before == after {
         return;
     }
-    let stream = &context.stream.name;
+    let stream = &context.settings.name;
     match after {
         Some(fence) => tracing::info!(
             stream,
@@ -130,67 +133,82 @@ fn log_ownership_change(context: &StreamContext, before: Option<i64>, after: Opt
     }
 }
 
-impl Runner {
-    fn now(&self) -> Millis {
-        self.started_at.elapsed().as_millis() as Millis
+impl LeaseActionRunner {
+    fn elapsed_ms(&self) -> MonotonicMillis {
+        self.started_at.elapsed().as_millis() as MonotonicMillis
     }
 
-    fn to_instant(&self, ms: Millis) -> Instant {
+    fn millis_to_instant(&self, ms: MonotonicMillis) -> Instant {
         self.started_at + Duration::from_millis(ms)
     }
 
-    fn execute(&mut self, action: Action<ResumePoint>) {
-        let stream = format!("stream:{}", self.context.stream.name);
+    fn execute_action(&mut self, action: LeaseAction<ResumePoint>) {
+        let stream = format!("stream:{}", self.context.settings.name);
         let mongo = self.context.mongo.clone();
         match action {
-            Action::ReadLease => self.spawn_request(async move {
+            LeaseAction::ReadLease => self.spawn_lease_request(async move {
                 let row = mongo.read_lease(&stream).await;
-                Input::LeaseRead(row.ok().map(lease_from_row))
+                LeaseInput::LeaseRead(row.ok().map(lease_from_document))
             }),
-            Action::Claim { from, claim } => self.spawn_request(async move {
-                let from = (from.fence, from.renewals);
-                let claimed = mongo.claim_lease(&stream, from, &claim).await;
-                Input::ClaimResult(match claimed {
-                    Ok(Some(row)) => WriteOutcome::Applied(lease_from_row(row)),
+            LeaseAction::ClaimLease {
+                expected_version,
+                claim_id,
+            } => self.spawn_lease_request(async move {
+                let from = (
+                    expected_version.fencing_token,
+                    expected_version.renewal_count,
+                );
+                let claimed = mongo.claim_lease(&stream, from, &claim_id).await;
+                LeaseInput::ClaimResult(match claimed {
+                    Ok(Some(row)) => WriteOutcome::Applied(lease_from_document(row)),
                     Ok(None) => WriteOutcome::Rejected,
                     Err(_) => WriteOutcome::Unknown,
                 })
             }),
-            Action::Renew(renewal) => self.spawn_request(async move {
-                let renewed = mongo.renew_lease(&stream, renewal_to_row(renewal)).await;
-                Input::RenewalResult(match renewed {
+            LeaseAction::RenewLease(renewal) => self.spawn_lease_request(async move {
+                let renewed = mongo.renew_lease(&stream, renewal_to_update(renewal)).await;
+                LeaseInput::RenewalResult(match renewed {
                     Ok(true) => WriteOutcome::Applied(()),
                     Ok(false) => WriteOutcome::Rejected,
                     Err(_) => WriteOutcome::Unknown,
                 })
             }),
-            Action::Open { generation, token } => {
-                let same_token = self.last_open.take().filter(|(last, _)| *last == token);
+            LeaseAction::OpenStream {
+                stream_generation,
+                resume_token,
+            } => {
+                let same_token = self
+                    .last_open_attempt
+                    .take()
+                    .filter(|(last, _)| *last == resume_token);
                 let start = (
-                    token,
+                    resume_token,
                     same_token.map_or(0, |(_, retries)| retries.saturating_add(1)),
                 );
-                self.last_open = Some(start.clone());
-                self.pump = Some(Pump::start(
+                self.last_open_attempt = Some(start.clone());
+                self.change_forwarder = Some(ChangeForwarder::start(
                     self.context.clone(),
-                    generation,
+                    stream_generation,
                     start,
                     self.lease_deadline.subscribe(),
-                    self.inputs.clone(),
+                    self.input_sender.clone(),
                 ));
             }
-            Action::Finish => {
-                if let Some(pump) = &self.pump {
-                    pump.finish();
+            LeaseAction::DrainStream => {
+                if let Some(pump) = &self.change_forwarder {
+                    pump.stop_and_drain();
                 }
             }
-            Action::Close => self.pump = None,
-            Action::ReportGap => report_gap(&self.context),
+            LeaseAction::CloseStream => self.change_forwarder = None,
+            LeaseAction::ReportMissedChanges => report_missed_changes(&self.context),
         }
     }
 
-    fn spawn_request(&self, work: impl Future<Output = Input<ResumePoint>> + Send + 'static) {
-        let inputs = self.inputs.clone();
+    fn spawn_lease_request(
+        &self,
+        work: impl Future<Output = LeaseInput<ResumePoint>> + Send + 'static,
+    ) {
+        let inputs = self.input_sender.clone();
         tokio::spawn(async move {
             let response = work.await;
             // Fails only if the loop has ended.
@@ -199,25 +217,25 @@ impl Runner {
     }
 }
 
-fn lease_from_row(row: LeaseDocument) -> Lease<ResumePoint> {
+fn lease_from_document(row: LeaseDocument) -> Lease<ResumePoint> {
     Lease {
         version: LeaseVersion {
-            fence: row.fence,
-            renewals: row.renewals,
+            fencing_token: row.fencing_token,
+            renewal_count: row.renewal_count,
         },
-        holder: row.holder,
-        is_released: row.free,
-        token: row.token,
-        accepted_count: row.done,
+        holder_claim_id: row.holder,
+        is_released: row.is_released,
+        resume_token: row.resume_point,
+        processed_change_count: row.processed_change_count,
     }
 }
 
-fn renewal_to_row(renewal: LeaseRenewal<ResumePoint>) -> LeaseUpdate {
+fn renewal_to_update(renewal: LeaseRenewal<ResumePoint>) -> LeaseUpdate {
     LeaseUpdate {
-        fence: renewal.fence,
-        done: renewal.accepted_count,
-        lost: renewal.gaps,
-        free: renewal.is_released,
-        token: renewal.token,
+        fencing_token: renewal.fencing_token,
+        processed_change_count: renewal.processed_change_count,
+        new_history_loss_count: renewal.new_history_loss_count,
+        should_release: renewal.releases_lease,
+        resume_point: renewal.resume_token,
     }
 }

@@ -7,10 +7,10 @@
 use bytes::{Buf, BufMut, Bytes};
 
 /// Integer type of a length prefix.
-pub trait Length: Sized {
+pub trait LengthPrefix: Sized {
     /// Reads the prefix.
     #[inline]
-    fn take(input: &mut impl Buf) -> Option<usize> {
+    fn read_from(input: &mut impl Buf) -> Option<usize> {
         match size_of::<Self>() {
             1 => input.try_get_u8().ok().map(usize::from),
             2 => input.try_get_u16().ok().map(usize::from),
@@ -19,9 +19,9 @@ pub trait Length: Sized {
     }
 }
 
-impl Length for u8 {}
-impl Length for u16 {}
-impl Length for u32 {}
+impl LengthPrefix for u8 {}
+impl LengthPrefix for u16 {}
+impl LengthPrefix for u32 {}
 
 /// Bounds-checked reads from the front of a contiguous buffer.
 pub trait Decode: Buf + Sized {
@@ -35,16 +35,16 @@ pub trait Decode: Buf + Sized {
         (byte <= 1).then_some(byte == 1)
     }
 
-    /// Reads a field written by [`Encode::put_prefixed`], without copying it.
+    /// Reads a field written by [`Encode::put_length_prefixed`], without copying it.
     #[inline]
-    fn take_prefixed<L: Length>(&mut self) -> Option<Self> {
-        L::take(self).and_then(|len| self.take_bytes(len))
+    fn take_length_prefixed<L: LengthPrefix>(&mut self) -> Option<Self> {
+        L::read_from(self).and_then(|len| self.take_bytes(len))
     }
 
-    /// Reads a field written by [`Encode::put_prefixed`] as a UTF-8 string.
+    /// Reads a field written by [`Encode::put_length_prefixed`] as a UTF-8 string.
     #[inline]
-    fn take_string<L: Length>(&mut self) -> Option<String> {
-        let len = L::take(self)?;
+    fn take_string<L: LengthPrefix>(&mut self) -> Option<String> {
+        let len = L::read_from(self)?;
         let string = str::from_utf8(self.chunk().get(..len)?).ok()?.to_owned();
         self.advance(len);
         Some(string)
@@ -77,7 +77,7 @@ pub trait Encode: BufMut {
     /// Appends the length of `field` as an `L`, then `field`. The caller must ensure that the
     /// length fits: its higher bits are dropped.
     #[inline]
-    fn put_prefixed<L: Length>(&mut self, field: impl AsRef<[u8]>) {
+    fn put_length_prefixed<L: LengthPrefix>(&mut self, field: impl AsRef<[u8]>) {
         let field = field.as_ref();
         self.put_uint(field.len() as u64, size_of::<L>());
         self.put_slice(field);
@@ -87,7 +87,7 @@ pub trait Encode: BufMut {
     #[inline]
     fn put_list(&mut self, items: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
         self.put_u32(items.len() as u32);
-        items.for_each(|item| self.put_prefixed::<u32>(item));
+        items.for_each(|item| self.put_length_prefixed::<u32>(item));
     }
 }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use super::format::{
-    BackupContents, BackupInfo, CHECKSUM_LEN, END_BLOCK, FILE_BLOCK, INFO_BLOCK, MAGIC,
-    MAGIC_PREFIX, MAX_BLOCK_BYTES, ROWS_BLOCK, Row, TOMBSTONE_LEN,
+    BackupInfo, BackupSummary, CHECKSUM_LEN, END_BLOCK_KIND, FILE_BLOCK_KIND, INFO_BLOCK_KIND,
+    MAGIC, MAGIC_PREFIX, MAX_BLOCK_BYTES, ROWS_BLOCK_KIND, Row, TOMBSTONE_LENGTH_MARKER,
 };
 use crate::{codec::RowReader, error::StoreError};
 
@@ -42,7 +42,7 @@ pub enum BackupError {
 /// A data block of a backup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Block {
-    Rows { tree: String, rows: Vec<Row> },
+    TableRows { table_name: String, rows: Vec<Row> },
     File { name: String, content: Vec<u8> },
 }
 
@@ -50,88 +50,96 @@ pub(super) enum Block {
 pub(super) struct Decoder<R> {
     input: R,
     hasher: Sha256,
-    info: BackupInfo,
-    contents: BackupContents,
+    backup_info: BackupInfo,
+    contents_summary: BackupSummary,
     /// Byte offset of the current block.
     block_offset: u64,
 }
 
 /// Verifies a whole backup file, and returns its header and a summary of its contents.
-pub fn check_backup(path: &Path) -> Result<(BackupInfo, BackupContents), BackupError> {
+pub fn verify_backup(path: &Path) -> Result<(BackupInfo, BackupSummary), BackupError> {
     let mut decoder = Decoder::new(BufReader::new(File::open(path)?))?;
-    while decoder.next()?.is_some() {}
-    Ok((decoder.info, decoder.contents))
+    while decoder.next_block()?.is_some() {}
+    Ok((decoder.backup_info, decoder.contents_summary))
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads the magic line and the info block.
+    /// Creates a decoder, and reads the backup's magic line and info block.
     pub(super) fn new(input: R) -> Result<Self, BackupError> {
-        let info = BackupInfo {
-            node: String::new(),
+        let backup_info = BackupInfo {
+            node_name: String::new(),
             program_version: String::new(),
             started_at_ms: 0,
-            was_running: false,
+            was_node_running: false,
         };
         let mut decoder = Self {
             input,
             hasher: Sha256::new(),
-            info,
-            contents: BackupContents::default(),
+            backup_info,
+            contents_summary: BackupSummary::default(),
             block_offset: 0,
         };
         decoder.read_magic()?;
         let (kind, body) = decoder.read_block()?;
-        if kind != INFO_BLOCK {
-            return Err(decoder.corrupt("the info block is missing"));
+        if kind != INFO_BLOCK_KIND {
+            return Err(decoder.corruption_error("the info block is missing"));
         }
-        let info = parse_info(&body).map_err(|error| decoder.corrupt(error))?;
-        decoder.info = info;
+        let info = parse_info_block(&body).map_err(|error| decoder.corruption_error(error))?;
+        decoder.backup_info = info;
         Ok(decoder)
     }
 
-    pub(super) fn info(&self) -> &BackupInfo {
-        &self.info
+    pub(super) fn backup_info(&self) -> &BackupInfo {
+        &self.backup_info
     }
 
     /// Returns a summary of the blocks read so far.
-    pub(super) fn contents(&self) -> &BackupContents {
-        &self.contents
+    pub(super) fn contents_summary(&self) -> &BackupSummary {
+        &self.contents_summary
     }
 
     /// Returns the next data block, or `None` after verifying the end block.
-    pub(super) fn next(&mut self) -> Result<Option<Block>, BackupError> {
+    pub(super) fn next_block(&mut self) -> Result<Option<Block>, BackupError> {
         let digest = self.hasher.clone().finalize();
         let (kind, body) = self.read_block()?;
         match kind {
-            ROWS_BLOCK => {
-                let (tree, rows) = parse_rows(&body).map_err(|error| self.corrupt(error))?;
-                *self.contents.rows.entry(tree.clone()).or_default() += rows.len() as u64;
-                Ok(Some(Block::Rows { tree, rows }))
+            ROWS_BLOCK_KIND => {
+                let (table_name, rows) =
+                    parse_rows_block(&body).map_err(|error| self.corruption_error(error))?;
+                *self
+                    .contents_summary
+                    .row_counts_by_table
+                    .entry(table_name.clone())
+                    .or_default() += rows.len() as u64;
+                Ok(Some(Block::TableRows { table_name, rows }))
             }
-            FILE_BLOCK => {
-                let (name, content) = parse_file(&body).map_err(|error| self.corrupt(error))?;
+            FILE_BLOCK_KIND => {
+                let (name, content) =
+                    parse_file_block(&body).map_err(|error| self.corruption_error(error))?;
                 let length = content.len() as u64;
-                self.contents.files.insert(name.clone(), length);
+                self.contents_summary
+                    .file_sizes_by_name
+                    .insert(name.clone(), length);
                 Ok(Some(Block::File { name, content }))
             }
-            END_BLOCK => {
-                self.verify_end(&body, &digest)?;
+            END_BLOCK_KIND => {
+                self.verify_end_block(&body, &digest)?;
                 Ok(None)
             }
-            other => Err(self.corrupt(format!("unknown block kind {other}"))),
+            other => Err(self.corruption_error(format!("unknown block kind {other}"))),
         }
     }
 
-    fn verify_end(&mut self, body: &[u8], digest: &[u8]) -> Result<(), BackupError> {
-        let rows: u64 = self.contents.rows.values().sum();
-        let files = self.contents.files.len() as u64;
-        let declared = parse_end(body).map_err(|error| self.corrupt(error))?;
+    fn verify_end_block(&mut self, body: &[u8], digest: &[u8]) -> Result<(), BackupError> {
+        let rows: u64 = self.contents_summary.row_counts_by_table.values().sum();
+        let files = self.contents_summary.file_sizes_by_name.len() as u64;
+        let declared = parse_end_block(body).map_err(|error| self.corruption_error(error))?;
         if declared != (rows, files, digest) {
-            return Err(self.corrupt("the contents do not match the end block"));
+            return Err(self.corruption_error("the contents do not match the end block"));
         }
         if self.input.read(&mut [0])? != 0 {
-            self.block_offset = self.contents.bytes;
-            return Err(self.corrupt("unexpected data after the end block"));
+            self.block_offset = self.contents_summary.total_bytes;
+            return Err(self.corruption_error("unexpected data after the end block"));
         }
         Ok(())
     }
@@ -141,7 +149,7 @@ impl<R: Read> Decoder<R> {
         let max_len = MAGIC.len() as u64;
         self.input.by_ref().take(max_len).read_to_end(&mut found)?;
         if found == MAGIC {
-            self.hash_and_count(MAGIC);
+            self.hash_and_count_bytes(MAGIC);
             return Ok(());
         }
         match found.strip_prefix(MAGIC_PREFIX) {
@@ -154,13 +162,13 @@ impl<R: Read> Decoder<R> {
 
     /// Reads the next block and verifies its checksum. Returns its kind and body.
     fn read_block(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
-        self.block_offset = self.contents.bytes;
+        self.block_offset = self.contents_summary.total_bytes;
         let mut head = [0; 5];
         self.read_exact(&mut head)?;
         let [kind, length @ ..] = head;
         let length = u32::from_be_bytes(length) as usize;
         if length > MAX_BLOCK_BYTES {
-            return Err(self.corrupt(format!("block length {length} exceeds the limit")));
+            return Err(self.corruption_error(format!("block length {length} exceeds the limit")));
         }
         let mut body = Vec::new();
         // Not preallocated: a corrupt length must not allocate more than the file holds.
@@ -169,37 +177,37 @@ impl<R: Read> Decoder<R> {
             .take(length as u64)
             .read_to_end(&mut body)?;
         if body.len() < length {
-            let file_end = self.contents.bytes + body.len() as u64;
+            let file_end = self.contents_summary.total_bytes + body.len() as u64;
             return Err(BackupError::Truncated(file_end));
         }
-        self.hash_and_count(&body);
+        self.hash_and_count_bytes(&body);
         let digest = self.hasher.clone().finalize();
         let mut checksum = [0; CHECKSUM_LEN];
         self.read_exact(&mut checksum)?;
         if checksum != digest[..CHECKSUM_LEN] {
-            return Err(self.corrupt("checksum mismatch"));
+            return Err(self.corruption_error("checksum mismatch"));
         }
         Ok((kind, body))
     }
 
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
-        let before = self.contents.bytes;
+        let before = self.contents_summary.total_bytes;
         self.input
             .read_exact(bytes)
             .map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof => BackupError::Truncated(before),
                 _ => BackupError::Io(error),
             })?;
-        self.hash_and_count(bytes);
+        self.hash_and_count_bytes(bytes);
         Ok(())
     }
 
-    fn hash_and_count(&mut self, bytes: &[u8]) {
+    fn hash_and_count_bytes(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
-        self.contents.bytes += bytes.len() as u64;
+        self.contents_summary.total_bytes += bytes.len() as u64;
     }
 
-    pub(super) fn corrupt(&self, detail: impl ToString) -> BackupError {
+    pub(super) fn corruption_error(&self, detail: impl ToString) -> BackupError {
         BackupError::Corrupt {
             offset: self.block_offset,
             detail: detail.to_string(),
@@ -207,44 +215,48 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-const ERROR_CONTEXT: &str = "the backup";
+const SOURCE_NAME_IN_ERRORS: &str = "the backup";
 
-fn parse_info(body: &[u8]) -> Result<BackupInfo, StoreError> {
-    let mut reader = RowReader::new(ERROR_CONTEXT, body)?;
-    let (started_at_ms, was_running) = (reader.u64()?, reader.u64()? != 0);
-    let (node, program_version) = (reader.string()?, reader.string()?);
+fn parse_info_block(body: &[u8]) -> Result<BackupInfo, StoreError> {
+    let mut reader = RowReader::new(SOURCE_NAME_IN_ERRORS, body)?;
+    let (started_at_ms, was_node_running) = (reader.read_u64()?, reader.read_u64()? != 0);
+    let (node_name, program_version) = (reader.read_string()?, reader.read_string()?);
     reader.expect_end()?;
     Ok(BackupInfo {
-        node,
+        node_name,
         program_version,
         started_at_ms,
-        was_running,
+        was_node_running,
     })
 }
 
-pub(super) fn parse_rows(body: &[u8]) -> Result<(String, Vec<Row>), StoreError> {
-    let mut reader = RowReader::new(ERROR_CONTEXT, body)?;
-    let tree = reader.string()?;
+pub(super) fn parse_rows_block(body: &[u8]) -> Result<(String, Vec<Row>), StoreError> {
+    let mut reader = RowReader::new(SOURCE_NAME_IN_ERRORS, body)?;
+    let tree = reader.read_string()?;
     let mut rows = Vec::new();
     while !reader.is_empty() {
-        let key = reader.bytes()?.to_vec();
-        let length = reader.length()?;
-        let value = match length == TOMBSTONE_LEN as usize {
+        let key = reader.read_prefixed_bytes()?.to_vec();
+        let length = reader.read_length()?;
+        let value = match length == TOMBSTONE_LENGTH_MARKER as usize {
             true => None,
-            false => Some(reader.take(length)?.to_vec()),
+            false => Some(reader.read_raw_bytes(length)?.to_vec()),
         };
         rows.push((key, value));
     }
     Ok((tree, rows))
 }
 
-fn parse_file(body: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
-    let mut reader = RowReader::new(ERROR_CONTEXT, body)?;
-    let name = reader.string()?;
-    Ok((name, reader.rest().to_vec()))
+fn parse_file_block(body: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
+    let mut reader = RowReader::new(SOURCE_NAME_IN_ERRORS, body)?;
+    let name = reader.read_string()?;
+    Ok((name, reader.into_remaining().to_vec()))
 }
 
-fn parse_end(body: &[u8]) -> Result<(u64, u64, &[u8]), StoreError> {
-    let mut reader = RowReader::new(ERROR_CONTEXT, body)?;
-    Ok((reader.u64()?, reader.u64()?, reader.rest()))
+fn parse_end_block(body: &[u8]) -> Result<(u64, u64, &[u8]), StoreError> {
+    let mut reader = RowReader::new(SOURCE_NAME_IN_ERRORS, body)?;
+    Ok((
+        reader.read_u64()?,
+        reader.read_u64()?,
+        reader.into_remaining(),
+    ))
 }

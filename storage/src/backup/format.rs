@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use bytes::BufMut;
 use sha2::{Digest, Sha256};
 
-use crate::codec::{RowWriter, put_field};
+use crate::codec::{RowWriter, put_prefixed_field};
 
 /// First line of every backup, with the format version.
 pub(super) const MAGIC: &[u8] = b"tidings-backup 1\n";
@@ -31,12 +31,12 @@ pub(super) const MAX_BLOCK_BYTES: usize = 64 << 20;
 pub(super) const CHECKSUM_LEN: usize = 8;
 
 /// Value length that marks a deleted row.
-pub(super) const TOMBSTONE_LEN: u32 = u32::MAX;
+pub(super) const TOMBSTONE_LENGTH_MARKER: u32 = u32::MAX;
 
-pub(super) const INFO_BLOCK: u8 = b'A';
-pub(super) const ROWS_BLOCK: u8 = b'R';
-pub(super) const FILE_BLOCK: u8 = b'F';
-pub(super) const END_BLOCK: u8 = b'E';
+pub(super) const INFO_BLOCK_KIND: u8 = b'A';
+pub(super) const ROWS_BLOCK_KIND: u8 = b'R';
+pub(super) const FILE_BLOCK_KIND: u8 = b'F';
+pub(super) const END_BLOCK_KIND: u8 = b'E';
 
 /// A key and its value, or `None` for a deletion.
 pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -45,95 +45,102 @@ pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupInfo {
     /// Name of the node that was backed up.
-    pub node: String,
+    pub node_name: String,
     /// Version of the program that made the backup.
     pub program_version: String,
     /// Start time of the backup, in Unix milliseconds.
     pub started_at_ms: u64,
     /// Whether the node was running during the backup.
-    pub was_running: bool,
+    pub was_node_running: bool,
 }
 
 /// Summary of the contents of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BackupContents {
+pub struct BackupSummary {
     /// Number of rows per table, including deletions.
-    pub rows: BTreeMap<String, u64>,
+    pub row_counts_by_table: BTreeMap<String, u64>,
     /// Size of each file, by name.
-    pub files: BTreeMap<String, u64>,
+    pub file_sizes_by_name: BTreeMap<String, u64>,
     /// Total size of the backup in bytes.
-    pub bytes: u64,
+    pub total_bytes: u64,
 }
 
 /// Incremental backup encoder: each call returns the next bytes of the file.
 pub(super) struct Encoder {
     hasher: Sha256,
-    contents: BackupContents,
+    contents_summary: BackupSummary,
 }
 
 impl Encoder {
     /// Creates an encoder. Returns it with the magic line and the info block.
-    pub(super) fn begin(info: &BackupInfo) -> (Self, Vec<u8>) {
+    pub(super) fn begin_backup(info: &BackupInfo) -> (Self, Vec<u8>) {
         let mut encoder = Self {
             hasher: Sha256::new(),
-            contents: BackupContents::default(),
+            contents_summary: BackupSummary::default(),
         };
-        encoder.hash_and_count(MAGIC);
+        encoder.hash_and_count_bytes(MAGIC);
         let body = RowWriter::new()
-            .u64(info.started_at_ms)
-            .u64(u64::from(info.was_running))
-            .string(&info.node)
-            .string(&info.program_version)
+            .put_u64(info.started_at_ms)
+            .put_u64(u64::from(info.was_node_running))
+            .put_string(&info.node_name)
+            .put_string(&info.program_version)
             .finish();
-        let block = encoder.block(INFO_BLOCK, &body);
+        let block = encoder.encode_block(INFO_BLOCK_KIND, &body);
         (encoder, [MAGIC, &block].concat())
     }
 
     /// Encodes a block of rows of one table.
-    pub(super) fn rows(&mut self, tree: &str, rows: &[Row]) -> Vec<u8> {
-        *self.contents.rows.entry(tree.to_owned()).or_default() += rows.len() as u64;
-        let mut body = RowWriter::new().string(tree).finish();
+    pub(super) fn encode_rows_block(&mut self, tree: &str, rows: &[Row]) -> Vec<u8> {
+        *self
+            .contents_summary
+            .row_counts_by_table
+            .entry(tree.to_owned())
+            .or_default() += rows.len() as u64;
+        let mut body = RowWriter::new().put_string(tree).finish();
         for (key, value) in rows {
-            put_field(&mut body, key);
+            put_prefixed_field(&mut body, key);
             match value {
-                Some(value) => put_field(&mut body, value),
-                None => body.put_u32(TOMBSTONE_LEN),
+                Some(value) => put_prefixed_field(&mut body, value),
+                None => body.put_u32(TOMBSTONE_LENGTH_MARKER),
             }
         }
-        self.block(ROWS_BLOCK, &body)
+        self.encode_block(ROWS_BLOCK_KIND, &body)
     }
 
-    /// Encodes a block with one side file.
-    pub(super) fn file(&mut self, name: &str, content: &[u8]) -> Vec<u8> {
-        self.contents
-            .files
+    /// Encodes a block that holds one whole file, such as the slot table or the roster.
+    pub(super) fn encode_file_block(&mut self, name: &str, content: &[u8]) -> Vec<u8> {
+        self.contents_summary
+            .file_sizes_by_name
             .insert(name.to_owned(), content.len() as u64);
-        let body = RowWriter::new().string(name).rest(content);
-        self.block(FILE_BLOCK, &body)
+        let body = RowWriter::new().put_string(name).finish_with_bytes(content);
+        self.encode_block(FILE_BLOCK_KIND, &body)
     }
 
     /// Encodes the end block.
-    pub(super) fn end(mut self) -> Vec<u8> {
+    pub(super) fn encode_end_block(mut self) -> Vec<u8> {
         let digest = self.hasher.clone().finalize();
-        let rows = self.contents.rows.values().sum();
-        let files = self.contents.files.len() as u64;
-        let body = RowWriter::new().u64(rows).u64(files).rest(&digest);
-        self.block(END_BLOCK, &body)
+        let rows = self.contents_summary.row_counts_by_table.values().sum();
+        let files = self.contents_summary.file_sizes_by_name.len() as u64;
+        let body = RowWriter::new()
+            .put_u64(rows)
+            .put_u64(files)
+            .finish_with_bytes(&digest);
+        self.encode_block(END_BLOCK_KIND, &body)
     }
 
-    fn block(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
+    fn encode_block(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
         let mut block = Vec::with_capacity(1 + 4 + body.len() + CHECKSUM_LEN);
         block.push(kind);
-        put_field(&mut block, body);
-        self.hash_and_count(&block);
+        put_prefixed_field(&mut block, body);
+        self.hash_and_count_bytes(&block);
         let digest = self.hasher.clone().finalize();
         block.extend_from_slice(&digest[..CHECKSUM_LEN]);
-        self.hash_and_count(&digest[..CHECKSUM_LEN]);
+        self.hash_and_count_bytes(&digest[..CHECKSUM_LEN]);
         block
     }
 
-    fn hash_and_count(&mut self, bytes: &[u8]) {
+    fn hash_and_count_bytes(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
-        self.contents.bytes += bytes.len() as u64;
+        self.contents_summary.total_bytes += bytes.len() as u64;
     }
 }

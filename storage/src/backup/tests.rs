@@ -4,39 +4,39 @@ use std::io::Cursor;
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, proptest};
-use tidings_test_support::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
 use super::decode::{BackupError, Block, Decoder};
 use super::format::{BackupInfo, CHECKSUM_LEN, Encoder, MAGIC, Row};
 use crate::Session;
 use crate::error::StoreError;
-use crate::store::tests::open;
+use crate::store::tests::open_temp_store;
 
 fn backup_info() -> BackupInfo {
     BackupInfo {
-        node: "a".to_owned(),
+        node_name: "a".to_owned(),
         program_version: "0".to_owned(),
         started_at_ms: 7,
-        was_running: true,
+        was_node_running: true,
     }
 }
 
-fn read(bytes: &[u8]) -> Result<Vec<Block>, BackupError> {
+fn decode_backup(bytes: &[u8]) -> Result<Vec<Block>, BackupError> {
     let mut decoder = Decoder::new(Cursor::new(bytes))?;
-    assert_eq!(decoder.info(), &backup_info());
+    assert_eq!(decoder.backup_info(), &backup_info());
     let mut blocks = Vec::new();
-    while let Some(block) = decoder.next()? {
+    while let Some(block) = decoder.next_block()? {
         blocks.push(block);
     }
-    assert_eq!(decoder.contents().bytes, bytes.len() as u64);
+    assert_eq!(decoder.contents_summary().total_bytes, bytes.len() as u64);
     Ok(blocks)
 }
 
 fn encode_backup(rows: &[Row], file: &[u8]) -> Vec<u8> {
-    let (mut encoder, mut bytes) = Encoder::begin(&backup_info());
-    bytes.extend(encoder.rows("sessions", rows));
-    bytes.extend(encoder.file("store/slots", file));
-    bytes.extend(encoder.end());
+    let (mut encoder, mut bytes) = Encoder::begin_backup(&backup_info());
+    bytes.extend(encoder.encode_rows_block("sessions", rows));
+    bytes.extend(encoder.encode_file_block("store/slots", file));
+    bytes.extend(encoder.encode_end_block());
     bytes
 }
 
@@ -46,30 +46,30 @@ proptest! {
         rows in vec((vec(any::<u8>(), 0..20), any::<Option<Vec<u8>>>()), 0..20),
         content: Vec<u8>,
     ) {
-        let blocks = read(&encode_backup(&rows, &content)).unwrap();
-        let (tree, name) = ("sessions".to_owned(), "store/slots".to_owned());
-        assert_eq!(blocks, [Block::Rows { tree, rows }, Block::File { name, content }]);
+        let blocks = decode_backup(&encode_backup(&rows, &content)).unwrap();
+        let (table_name, name) = ("sessions".to_owned(), "store/slots".to_owned());
+        assert_eq!(blocks, [Block::TableRows { table_name, rows }, Block::File { name, content }]);
     }
 
     #[test]
     fn decoding_uses_bounded_memory(
-        bytes in mutated(vec((vec(any::<u8>(), 0..3), any::<Option<Vec<u8>>>()), 0..20)
+        bytes in with_random_mutations(vec((vec(any::<u8>(), 0..3), any::<Option<Vec<u8>>>()), 0..20)
             .prop_map(|rows| encode_backup(&rows, b"table"))),
-        rows in mutated(vec(vec(0..9_u8, 0..9), 0..9).prop_map(|rows| rows.concat())),
+        rows in with_random_mutations(vec(vec(0..9_u8, 0..9), 0..9).prop_map(|rows| rows.concat())),
     ) {
         assert_memory_bound(40, &bytes, || {
             let mut decoder = Decoder::new(Cursor::new(&bytes)).ok()?;
-            while let Ok(Some(_)) = decoder.next() {}
+            while let Ok(Some(_)) = decoder.next_block() {}
             Some(())
         });
         // Arbitrary row data inside a block with a valid checksum.
         let rows = [&[1, 0, 0, 0, 0], &rows[..]].concat();
-        assert_memory_bound(40, &rows, || super::decode::parse_rows(&rows).is_ok());
+        assert_memory_bound(40, &rows, || super::decode::parse_rows_block(&rows).is_ok());
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..200)) {
-        let _ = Decoder::new(Cursor::new(&bytes)).map(|mut decoder| decoder.next().is_ok());
+        let _ = Decoder::new(Cursor::new(&bytes)).map(|mut decoder| decoder.next_block().is_ok());
         let bytes = [MAGIC, &bytes].concat();
         assert!(Decoder::new(Cursor::new(&bytes)).is_err());
     }
@@ -79,18 +79,18 @@ proptest! {
 fn every_bit_flip_and_truncation_is_detected() {
     let row = |key: u8| (vec![key], Some(vec![key; 5]));
     let encoded = encode_backup(&[row(1), row(2), (vec![3], None)], b"table");
-    read(&encoded).unwrap();
+    decode_backup(&encoded).unwrap();
     for at in 0..encoded.len() {
         let mut changed = encoded.clone();
         changed[at] ^= 1;
-        assert!(read(&changed).is_err(), "byte {at} was changed");
-        let error = read(&encoded[..at]).unwrap_err();
+        assert!(decode_backup(&changed).is_err(), "byte {at} was changed");
+        let error = decode_backup(&encoded[..at]).unwrap_err();
         let is_detected = matches!(error, BackupError::Truncated(_) | BackupError::NotABackup);
         assert!(is_detected || at < MAGIC.len(), "cut at {at}: {error}");
     }
     let more = [&encoded[..], &[0]].concat();
     assert!(
-        read(&more)
+        decode_backup(&more)
             .unwrap_err()
             .to_string()
             .contains("after the end block")
@@ -99,18 +99,18 @@ fn every_bit_flip_and_truncation_is_detected() {
 
 #[test]
 fn missing_or_reordered_block_is_detected() {
-    let (mut encoder, begun) = Encoder::begin(&backup_info());
-    let first = encoder.rows("users", &[(vec![1], None)]);
-    let second = encoder.rows("users", &[(vec![2], None)]);
-    let end = encoder.end();
-    read(&[&begun[..], &first, &second, &end].concat()).unwrap();
+    let (mut encoder, begun) = Encoder::begin_backup(&backup_info());
+    let first = encoder.encode_rows_block("users", &[(vec![1], None)]);
+    let second = encoder.encode_rows_block("users", &[(vec![2], None)]);
+    let end = encoder.encode_end_block();
+    decode_backup(&[&begun[..], &first, &second, &end].concat()).unwrap();
     for wrong in [
         [&begun[..], &second, &end].concat(),
         [&begun[..], &second, &first, &end].concat(),
         [&begun[..], &first, &end].concat(),
         [&begun[..], &end].concat(),
     ] {
-        let error = read(&wrong).unwrap_err();
+        let error = decode_backup(&wrong).unwrap_err();
         assert!(error.to_string().contains("checksum"), "{error}");
     }
     assert_eq!(first.len(), second.len());
@@ -119,20 +119,20 @@ fn missing_or_reordered_block_is_detected() {
 
 #[test]
 fn unknown_format_is_reported() {
-    let error = read(b"tidings-backup 2\n....").unwrap_err();
+    let error = decode_backup(b"tidings-backup 2\n....").unwrap_err();
     assert!(error.to_string().contains("\"2\""), "{error}");
 }
 
-fn session(number: u32) -> Session {
+fn numbered_session(number: u32) -> Session {
     Session::for_test(format!("{number:08}"), "alice")
 }
 
 /// Returns the ids of the sessions in a backup, applying the last row for each.
-fn sessions(bytes: &[u8]) -> Vec<String> {
+fn session_ids_in_backup(bytes: &[u8]) -> Vec<String> {
     let mut found = std::collections::BTreeMap::new();
-    for block in read(bytes).unwrap() {
-        if let Block::Rows { tree, rows } = block
-            && tree == "sessions"
+    for block in decode_backup(bytes).unwrap() {
+        if let Block::TableRows { table_name, rows } = block
+            && table_name == "sessions"
         {
             found.extend(rows);
         }
@@ -145,54 +145,69 @@ fn sessions(bytes: &[u8]) -> Vec<String> {
 
 #[tokio::test]
 async fn backup_includes_concurrent_writes() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     for number in 0..3000 {
-        store.merge_session(session(number)).await.unwrap();
-    }
-    let mut backup = store.backup(backup_info(), Vec::new());
-    let mut bytes = Vec::new();
-    let mut step = 0;
-    while let Some(chunk) = backup.next().await.unwrap() {
-        bytes.extend(chunk);
-        // Delete and create sessions both before and after the scan position.
-        store.delete_session(&session(step).id).await.unwrap();
         store
-            .delete_session(&session(2999 - step).id)
+            .merge_peer_session(numbered_session(number))
             .await
             .unwrap();
-        store.merge_session(session(5000 + step)).await.unwrap();
+    }
+    let mut backup = store.start_backup(backup_info(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut step = 0;
+    while let Some(chunk) = backup.next_chunk().await.unwrap() {
+        bytes.extend(chunk);
+        // Delete and create sessions both before and after the scan position.
+        store
+            .delete_session(&numbered_session(step).id)
+            .await
+            .unwrap();
+        store
+            .delete_session(&numbered_session(2999 - step).id)
+            .await
+            .unwrap();
+        store
+            .merge_peer_session(numbered_session(5000 + step))
+            .await
+            .unwrap();
         step += 1;
     }
     assert!(step > 4, "the backup had too few chunks");
     // Writes after the last chunk was read are not in the backup; undo them.
     let last = step - 1;
-    store.merge_session(session(last)).await.unwrap();
-    store.merge_session(session(2999 - last)).await.unwrap();
     store
-        .delete_session(&session(5000 + last).id)
+        .merge_peer_session(numbered_session(last))
         .await
         .unwrap();
-    let now = store.sessions(None, 10_000).await.unwrap();
+    store
+        .merge_peer_session(numbered_session(2999 - last))
+        .await
+        .unwrap();
+    store
+        .delete_session(&numbered_session(5000 + last).id)
+        .await
+        .unwrap();
+    let now = store.list_sessions(None, 10_000).await.unwrap();
     let now: Vec<_> = now.into_iter().map(|session| session.id).collect();
-    assert_eq!(sessions(&bytes), now);
+    assert_eq!(session_ids_in_backup(&bytes), now);
     store.close().await.unwrap();
 }
 
 #[tokio::test]
 async fn only_one_backup_runs_at_a_time() {
-    let (_dir, store) = open();
-    let mut first = store.backup(backup_info(), Vec::new());
-    first.next().await.unwrap();
-    let mut second = store.backup(backup_info(), Vec::new());
-    assert_eq!(second.next().await, Err(StoreError::BackupInProgress));
+    let (_dir, store) = open_temp_store();
+    let mut first = store.start_backup(backup_info(), Vec::new());
+    first.next_chunk().await.unwrap();
+    let mut second = store.start_backup(backup_info(), Vec::new());
+    assert_eq!(second.next_chunk().await, Err(StoreError::BackupInProgress));
     drop(first);
-    let mut third = store.backup(backup_info(), Vec::new());
-    while third.next().await.unwrap().is_some() {}
-    let mut fourth = store.backup(backup_info(), Vec::new());
-    assert!(fourth.next().await.unwrap().is_some());
+    let mut third = store.start_backup(backup_info(), Vec::new());
+    while third.next_chunk().await.unwrap().is_some() {}
+    let mut fourth = store.start_backup(backup_info(), Vec::new());
+    assert!(fourth.next_chunk().await.unwrap().is_some());
     store.close().await.unwrap();
     let error = loop {
-        match fourth.next().await {
+        match fourth.next_chunk().await {
             Ok(Some(_)) => {}
             error => break error,
         }

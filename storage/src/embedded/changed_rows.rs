@@ -15,25 +15,25 @@ pub(crate) type RowKey = (TableName, Vec<u8>);
 
 /// The set of changed rows, while a backup is in progress.
 #[derive(Default)]
-pub(crate) struct ChangedRows(RefCell<Option<Tracker>>);
+pub(crate) struct ChangedRowTracker(RefCell<Option<TrackingState>>);
 
-struct Tracker {
-    keys: BTreeSet<RowKey>,
-    /// Dangles once the backup is dropped.
-    guard: Weak<()>,
+struct TrackingState {
+    changed_keys: BTreeSet<RowKey>,
+    /// Weak reference to the backup's guard, which shows when the backup has been dropped.
+    backup_guard: Weak<()>,
     has_overflowed: bool,
 }
 
-impl ChangedRows {
+impl ChangedRowTracker {
     /// Starts tracking. Returns `false` if another backup is in progress.
-    pub(crate) fn begin(&self, guard: &Arc<()>) -> bool {
+    pub(crate) fn start_tracking(&self, guard: &Arc<()>) -> bool {
         let mut tracker = self.0.borrow_mut();
-        if tracker.as_ref().is_some_and(Tracker::is_active) {
+        if tracker.as_ref().is_some_and(TrackingState::is_active) {
             return false;
         }
-        *tracker = Some(Tracker {
-            keys: BTreeSet::new(),
-            guard: Arc::downgrade(guard),
+        *tracker = Some(TrackingState {
+            changed_keys: BTreeSet::new(),
+            backup_guard: Arc::downgrade(guard),
             has_overflowed: false,
         });
         true
@@ -49,13 +49,13 @@ impl ChangedRows {
     }
 
     /// Records a write to a row, if a backup is in progress.
-    pub(crate) fn record(&self, table: TableName, key: &[u8]) {
+    pub(crate) fn record_write(&self, table: TableName, key: &[u8]) {
         if !self.is_tracking() {
             return;
         }
         if let Some(tracker) = self.0.borrow_mut().as_mut() {
-            if tracker.keys.len() < MAX_TRACKED_ROWS {
-                tracker.keys.insert((table, key.to_vec()));
+            if tracker.changed_keys.len() < MAX_TRACKED_ROWS {
+                tracker.changed_keys.insert((table, key.to_vec()));
             } else {
                 tracker.has_overflowed = true;
             }
@@ -64,26 +64,26 @@ impl ChangedRows {
 
     /// Takes up to `limit` changed rows, and returns whether they were the last. Returns `None` if
     /// the tracker overflowed.
-    pub(crate) fn take(&self, limit: usize) -> Option<(Vec<RowKey>, bool)> {
+    pub(crate) fn take_batch(&self, limit: usize) -> Option<(Vec<RowKey>, bool)> {
         let mut tracker = self.0.borrow_mut();
         let tracker = tracker.as_mut().filter(|tracker| !tracker.has_overflowed)?;
         let mut taken = Vec::new();
         while taken.len() < limit
-            && let Some(key) = tracker.keys.pop_first()
+            && let Some(key) = tracker.changed_keys.pop_first()
         {
             taken.push(key);
         }
-        Some((taken, tracker.keys.is_empty()))
+        Some((taken, tracker.changed_keys.is_empty()))
     }
 
     /// Stops tracking.
-    pub(crate) fn end(&self) {
+    pub(crate) fn stop_tracking(&self) {
         *self.0.borrow_mut() = None;
     }
 }
 
-impl Tracker {
+impl TrackingState {
     fn is_active(&self) -> bool {
-        self.guard.strong_count() > 0
+        self.backup_guard.strong_count() > 0
     }
 }

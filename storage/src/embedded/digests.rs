@@ -10,22 +10,23 @@ use std::hash::Hasher;
 
 use serde::{Deserialize, Serialize};
 
-use super::{expiry::Envelope, kinds::TableKind};
+use super::{expiry::ExpiringRow, kinds::TableKind};
 
-/// A window is `1 << WINDOW_BITS` milliseconds long.
-pub(super) const WINDOW_BITS: u32 = 16;
+/// Base-2 logarithm of the length in milliseconds of an expiry window, the smallest set of rows
+/// that has a digest.
+pub(super) const LOG2_EXPIRY_WINDOW_MS: u32 = 16;
 
-/// A group has `1 << GROUP_BITS` windows.
-const GROUP_BITS: u32 = 8;
+/// Base-2 logarithm of the number of expiry windows in a group.
+const LOG2_WINDOWS_PER_GROUP: u32 = 8;
 
-/// The window of all rows that never expire.
-const NEVER_EXPIRES_WINDOW: u64 = window_of(u64::MAX);
+/// The expiry window that holds all rows that never expire.
+const WINDOW_FOR_NON_EXPIRING_ROWS: u64 = expiry_window_number(u64::MAX);
 
 /// Position of the local receive time in a revocation's body. It differs between nodes, so it is
 /// not hashed.
-const LOCAL_TIME_BYTES: std::ops::Range<usize> = 9..17;
+const RECEIVED_AT_BYTE_RANGE: std::ops::Range<usize> = 9..17;
 
-/// A set of rows that nodes compare as one.
+/// A table, or set of tables, that nodes replicate and compare by one digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicatedTable {
     /// Users, admins, API keys and cookie secrets, with their tombstones.
@@ -42,19 +43,21 @@ pub struct Digest {
     /// XOR of the rows' hashes.
     pub hash: u64,
     /// Number of rows.
-    pub rows: u64,
+    #[serde(rename = "rows")]
+    pub row_count: u64,
 }
 
 /// The digests of all replicated tables.
 #[derive(Default)]
-pub(crate) struct Digests([DigestTree; 3]);
+pub(crate) struct TableDigests([DigestTree; 3]);
 
-/// The digests of one table. Empty groups and windows have no entry.
+/// The digests of one table: in total, per group of expiry windows, and per window. Empty groups
+/// and windows have no entry.
 #[derive(Default)]
 struct DigestTree {
-    total: Digest,
-    groups: BTreeMap<u64, Digest>,
-    windows: BTreeMap<u64, Digest>,
+    table_digest: Digest,
+    digests_by_window_group: BTreeMap<u64, Digest>,
+    digests_by_expiry_window: BTreeMap<u64, Digest>,
 }
 
 impl ReplicatedTable {
@@ -62,54 +65,66 @@ impl ReplicatedTable {
     pub const ALL: [Self; 3] = [Self::Accounts, Self::Revocations, Self::Sessions];
 }
 
-impl Digests {
+impl TableDigests {
     /// Adds a stored row to the digests.
-    pub(crate) fn add(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
-        self.update(kind, key, value, 1);
+    pub(crate) fn add_row(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
+        self.add_or_remove_row(kind, key, value, 1);
     }
 
     /// Removes a deleted or replaced row from the digests.
-    pub(crate) fn remove(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
-        self.update(kind, key, value, -1);
+    pub(crate) fn remove_row(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
+        self.add_or_remove_row(kind, key, value, -1);
     }
 
     /// Returns the digest of each table, in the order of [`ReplicatedTable::ALL`].
-    pub(crate) fn totals(&self) -> [Digest; 3] {
-        self.0.each_ref().map(|tree| tree.total)
+    pub(crate) fn table_digests(&self) -> [Digest; 3] {
+        self.0.each_ref().map(|tree| tree.table_digest)
     }
 
-    /// Returns the digests of at most `limit` groups, from group `first` on.
-    pub(crate) fn groups(
+    /// Returns the digests of at most `limit` groups of expiry windows, from group `first` on.
+    pub(crate) fn list_window_group_digests(
         &self,
         table: ReplicatedTable,
         first: u64,
         limit: usize,
     ) -> Vec<(u64, Digest)> {
-        let groups = self.0[table as usize].groups.range(first..).take(limit);
+        let groups = self.0[table as usize]
+            .digests_by_window_group
+            .range(first..)
+            .take(limit);
         groups.map(|(group, digest)| (*group, *digest)).collect()
     }
 
-    /// Returns the digests of the windows of a group.
-    pub(crate) fn windows(&self, table: ReplicatedTable, group: u64) -> Vec<(u64, Digest)> {
-        let windows = self.0[table as usize].windows.range(group << GROUP_BITS..);
-        let windows = windows.take_while(|(window, _)| group_of(**window) == group);
+    /// Returns the digests of the expiry windows in one group.
+    pub(crate) fn list_expiry_window_digests(
+        &self,
+        table: ReplicatedTable,
+        group: u64,
+    ) -> Vec<(u64, Digest)> {
+        let windows = self.0[table as usize]
+            .digests_by_expiry_window
+            .range(group << LOG2_WINDOWS_PER_GROUP..);
+        let windows = windows.take_while(|(window, _)| window_group_number(**window) == group);
         windows.map(|(window, digest)| (*window, *digest)).collect()
     }
 
-    fn update(&mut self, kind: TableKind, key: &[u8], value: &[u8], rows: i64) {
-        let Some((table, window, hash)) = locate(kind, key, value) else {
+    fn add_or_remove_row(&mut self, kind: TableKind, key: &[u8], value: &[u8], rows: i64) {
+        let Some((table, window, hash)) = classify_and_hash_row(kind, key, value) else {
             return;
         };
         let apply = |digest: &mut Digest| {
             digest.hash ^= hash;
-            digest.rows = digest.rows.wrapping_add_signed(rows);
-            digest.rows
+            digest.row_count = digest.row_count.wrapping_add_signed(rows);
+            digest.row_count
         };
         let tree = &mut self.0[table as usize];
-        apply(&mut tree.total);
+        apply(&mut tree.table_digest);
         for (level, index) in [
-            (&mut tree.groups, group_of(window)),
-            (&mut tree.windows, window),
+            (
+                &mut tree.digests_by_window_group,
+                window_group_number(window),
+            ),
+            (&mut tree.digests_by_expiry_window, window),
         ] {
             if apply(level.entry(index).or_default()) == 0 {
                 level.remove(&index);
@@ -118,51 +133,73 @@ impl Digests {
     }
 }
 
-/// Returns the window of rows that expire at `due_ms`.
-pub const fn window_of(due_ms: u64) -> u64 {
-    due_ms >> WINDOW_BITS
+/// Returns the number of the expiry window (about a minute long) that contains `due_ms`.
+pub const fn expiry_window_number(due_ms: u64) -> u64 {
+    due_ms >> LOG2_EXPIRY_WINDOW_MS
 }
 
-/// Returns the group that a window is in.
-pub const fn group_of(window: u64) -> u64 {
-    window >> GROUP_BITS
+/// Returns the number of the group of 256 expiry windows that contains `window`.
+pub const fn window_group_number(window: u64) -> u64 {
+    window >> LOG2_WINDOWS_PER_GROUP
 }
 
-/// Returns a row's table, window and hash, or `None` if the row is not replicated.
-fn locate(kind: TableKind, key: &[u8], value: &[u8]) -> Option<(ReplicatedTable, u64, u64)> {
+/// Returns a row's replicated table, expiry window and hash, or `None` if the row is not
+/// replicated.
+fn classify_and_hash_row(
+    kind: TableKind,
+    key: &[u8],
+    value: &[u8],
+) -> Option<(ReplicatedTable, u64, u64)> {
     let (table, due_ms, parts) = match kind {
         TableKind::User
         | TableKind::Admin
         | TableKind::ApiKey
-        | TableKind::Secret
-        | TableKind::Version => {
-            let hash = hash(kind, key, 0, [value, &[]]);
-            return Some((ReplicatedTable::Accounts, NEVER_EXPIRES_WINDOW, hash));
+        | TableKind::CookieSecret
+        | TableKind::AccountVersion => {
+            let hash = hash_row(kind, key, 0, [value, &[]]);
+            return Some((
+                ReplicatedTable::Accounts,
+                WINDOW_FOR_NON_EXPIRING_ROWS,
+                hash,
+            ));
         }
         TableKind::Session => {
-            let Envelope { due_ms, body } = Envelope::decode("", value).ok()?;
-            (ReplicatedTable::Sessions, due_ms, [body, &[]])
+            let ExpiringRow {
+                expires_at_ms,
+                body,
+            } = ExpiringRow::decode("", value).ok()?;
+            (ReplicatedTable::Sessions, expires_at_ms, [body, &[]])
         }
         TableKind::Revocation => {
-            let Envelope { due_ms, body } = Envelope::decode("", value).ok()?;
+            let ExpiringRow {
+                expires_at_ms,
+                body,
+            } = ExpiringRow::decode("", value).ok()?;
             let parts = [
-                body.get(..LOCAL_TIME_BYTES.start)?,
-                body.get(LOCAL_TIME_BYTES.end..)?,
+                body.get(..RECEIVED_AT_BYTE_RANGE.start)?,
+                body.get(RECEIVED_AT_BYTE_RANGE.end..)?,
             ];
-            (ReplicatedTable::Revocations, due_ms, parts)
+            (ReplicatedTable::Revocations, expires_at_ms, parts)
         }
-        TableKind::MongoSession | TableKind::Connection | TableKind::Counter | TableKind::Meta => {
+        TableKind::MongoSession
+        | TableKind::ConnectionRecord
+        | TableKind::Counter
+        | TableKind::Metadata => {
             return None;
         }
     };
-    Some((table, window_of(due_ms), hash(kind, key, due_ms, parts)))
+    Some((
+        table,
+        expiry_window_number(due_ms),
+        hash_row(kind, key, due_ms, parts),
+    ))
 }
 
 #[expect(
     deprecated,
     reason = "all releases must agree on the hash, and the algorithm of `DefaultHasher` may change"
 )]
-fn hash(kind: TableKind, key: &[u8], due_ms: u64, parts: [&[u8]; 2]) -> u64 {
+fn hash_row(kind: TableKind, key: &[u8], due_ms: u64, parts: [&[u8]; 2]) -> u64 {
     let mut hasher = std::hash::SipHasher::new_with_keys(kind as u64, key.len() as u64);
     for part in [key, &due_ms.to_be_bytes(), parts[0], parts[1]] {
         hasher.write(part);

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use super::{
-    kinds::{Decode, TableKind},
-    trees::Trees,
+    kinds::{DecodeRow, TableKind},
+    trees::StoreTables,
 };
 use crate::{
-    codec::{RowReader, RowWriter, check_key, corrupt_row, decode_string},
+    codec::{RowReader, RowWriter, check_key_length, corrupt_row_error, decode_string},
     error::StoreError,
 };
 
@@ -22,7 +22,7 @@ pub struct ApiKey {
     /// Display name chosen by the key's creator.
     pub name: String,
     /// The secret's argon2id hash in PHC form. `Debug` does not print it.
-    pub hash: String,
+    pub secret_hash: String,
     /// The scopes that the key grants.
     pub scopes: Vec<String>,
     /// Creation time, in Unix milliseconds.
@@ -43,7 +43,7 @@ impl fmt::Debug for ApiKey {
 
 impl ApiKey {
     /// Checks that the key is within the size limits of a row.
-    pub(crate) fn check(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_size_limits(&self) -> Result<(), StoreError> {
         if self.scopes.len() > MAX_SCOPES {
             let (what, len) = ("list of scopes", self.scopes.len());
             return Err(StoreError::TooLong {
@@ -52,46 +52,52 @@ impl ApiKey {
                 max: MAX_SCOPES,
             });
         }
-        check_key("key id", self.id.as_bytes())?;
-        let mut texts = [&self.name, &self.hash].into_iter().chain(&self.scopes);
-        texts.try_for_each(|text| check_key("field of a key", text.as_bytes()))
+        check_key_length("key id", self.id.as_bytes())?;
+        let mut texts = [&self.name, &self.secret_hash]
+            .into_iter()
+            .chain(&self.scopes);
+        texts.try_for_each(|text| check_key_length("field of a key", text.as_bytes()))
     }
 }
 
-pub(crate) fn put(trees: &mut Trees, key: &ApiKey) {
-    trees.put(TableKind::ApiKey, key.id.as_bytes(), &encode(key));
+pub(crate) fn put_api_key(trees: &mut StoreTables, key: &ApiKey) {
+    trees.put_row(TableKind::ApiKey, key.id.as_bytes(), &encode_api_key(key));
 }
 
-fn encode(key: &ApiKey) -> Vec<u8> {
+fn encode_api_key(key: &ApiKey) -> Vec<u8> {
     let head = RowWriter::new()
-        .u64(key.created_ms)
-        .string(&key.name)
-        .string(&key.hash);
-    let counted = head.u64(key.scopes.len() as u64);
+        .put_u64(key.created_ms)
+        .put_string(&key.name)
+        .put_string(&key.secret_hash);
+    let counted = head.put_u64(key.scopes.len() as u64);
     key.scopes
         .iter()
-        .fold(counted, |writer, scope| writer.string(scope))
+        .fold(counted, |writer, scope| writer.put_string(scope))
         .finish()
 }
 
-impl Decode for ApiKey {
+impl DecodeRow for ApiKey {
     fn decode(kind: TableKind, id: &[u8], row: &[u8]) -> Result<Self, StoreError> {
         let mut reader = RowReader::new(kind.name(), row)?;
-        let (created_ms, name, hash) = (reader.u64()?, reader.string()?, reader.string()?);
-        let count = reader.u64()?;
+        let (created_ms, name, secret_hash) = (
+            reader.read_u64()?,
+            reader.read_string()?,
+            reader.read_string()?,
+        );
+        let count = reader.read_u64()?;
         if count > MAX_SCOPES as u64 {
-            return Err(corrupt_row(
+            return Err(corrupt_row_error(
                 kind.name(),
                 format!("too many scopes: {count}"),
             ));
         }
-        let scopes = (0..count).map(|_| reader.string());
+        let scopes = (0..count).map(|_| reader.read_string());
         let scopes = scopes.collect::<Result<_, _>>()?;
         reader.expect_end()?;
         Ok(Self {
             id: decode_string(kind.name(), id)?,
             name,
-            hash,
+            secret_hash,
             scopes,
             created_ms,
         })

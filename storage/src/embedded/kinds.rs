@@ -1,6 +1,6 @@
 //! The list of tables that live in memory and are persisted in sled.
 
-use super::{expiry, sessions, table::IndexKeys};
+use super::{expiry, sessions, table::IndexKeyExtractors};
 use crate::error::StoreError;
 
 /// A persisted table. The discriminant is its id on disk.
@@ -12,14 +12,14 @@ pub(crate) enum TableKind {
     Revocation = 1,
     Session = 2,
     MongoSession = 3,
-    Connection = 4,
+    ConnectionRecord = 4,
     Counter = 5,
     User = 6,
     Admin = 7,
     ApiKey = 8,
-    Meta = 9,
-    Secret = 10,
-    Version = 11,
+    Metadata = 9,
+    CookieSecret = 10,
+    AccountVersion = 11,
 }
 
 impl TableKind {
@@ -27,14 +27,14 @@ impl TableKind {
         Self::Revocation,
         Self::Session,
         Self::MongoSession,
-        Self::Connection,
+        Self::ConnectionRecord,
         Self::Counter,
         Self::User,
         Self::Admin,
         Self::ApiKey,
-        Self::Meta,
-        Self::Secret,
-        Self::Version,
+        Self::Metadata,
+        Self::CookieSecret,
+        Self::AccountVersion,
     ];
 
     /// Returns the table with this on-disk id.
@@ -48,31 +48,31 @@ impl TableKind {
             Self::Revocation => "revocations",
             Self::Session => "sessions",
             Self::MongoSession => "shared_sessions",
-            Self::Connection => "stays",
+            Self::ConnectionRecord => "stays",
             Self::Counter => "counters",
             Self::User => "users",
             Self::Admin => "admins",
             Self::ApiKey => "keys",
-            Self::Meta => "meta",
-            Self::Secret => "cookie_secrets",
-            Self::Version => "versions",
+            Self::Metadata => "meta",
+            Self::CookieSecret => "cookie_secrets",
+            Self::AccountVersion => "versions",
         }
     }
 
     /// Returns the functions that extract this table's secondary index keys.
-    pub(crate) fn index_keys(self) -> IndexKeys {
-        IndexKeys {
-            expiry: match self {
+    pub(crate) fn index_key_extractors(self) -> IndexKeyExtractors {
+        IndexKeyExtractors {
+            extract_expiry: match self {
                 Self::User
                 | Self::Admin
                 | Self::ApiKey
-                | Self::Meta
-                | Self::Secret
-                | Self::Version => |_| None,
-                _ => expiry::expiry_of,
+                | Self::Metadata
+                | Self::CookieSecret
+                | Self::AccountVersion => |_| None,
+                _ => expiry::expiry_ms_of_row,
             },
-            owner: match self {
-                Self::Session => sessions::owner,
+            extract_owner: match self {
+                Self::Session => sessions::session_user_from_row,
                 _ => |_| None,
             },
         }
@@ -80,7 +80,7 @@ impl TableKind {
 }
 
 /// A type that is decoded from a stored row.
-pub(crate) trait Decode: Sized {
+pub(crate) trait DecodeRow: Sized {
     /// Decodes a row of the table `kind`.
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError>;
 }

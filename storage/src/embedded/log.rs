@@ -1,71 +1,75 @@
 //! The history log: entries of recoverable rooms by slot and sequence number, plus the log's state.
 
-use super::trees::Trees;
+use super::trees::StoreTables;
 use crate::{
-    codec::{RowReader, RowWriter, check_key, check_value, corrupt_row},
+    codec::{RowReader, RowWriter, check_key_length, check_value_length, corrupt_row_error},
     error::StoreError,
     journal::{
         RowWrite,
-        index::{ENTRIES_TABLE, EntryKey, STATE_TABLE},
+        index::{ENTRIES_TABLE_ID, EntryKey, STATE_TABLE_ID},
     },
 };
 
 const ENTRIES_TABLE_NAME: &str = "log";
 const STATE_TABLE_NAME: &str = "log_state";
 
-/// A set of changes to the log that is applied atomically.
+/// A set of changes to the room history log that is applied atomically.
 #[derive(Debug, Clone, Default)]
-pub struct LogBatch {
+pub struct HistoryLogBatch {
     /// Entries to store: slot, sequence number, bytes.
-    pub put: Vec<(u8, u64, Vec<u8>)>,
-    /// Entries to remove: slot, sequence number. Removal wins over `put` in the same batch.
-    pub delete: Vec<(u8, u64)>,
+    pub entries_to_put: Vec<(u8, u64, Vec<u8>)>,
+    /// Entries to remove: slot, sequence number. Removal wins over `entries_to_put` in the same
+    /// batch.
+    pub entries_to_delete: Vec<(u8, u64)>,
     /// State keys to set, or to remove if the value is `None`.
-    pub state: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    pub state_changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Whether the call waits until the batch would survive a process crash.
-    pub durable: bool,
+    pub is_durable: bool,
 }
 
-impl LogBatch {
+impl HistoryLogBatch {
     /// Checks that all entries and keys are within the size limits.
-    pub(crate) fn check(&self) -> Result<(), StoreError> {
-        for (_, _, entry) in &self.put {
-            check_value("log entry", entry)?;
+    pub(crate) fn check_size_limits(&self) -> Result<(), StoreError> {
+        for (_, _, entry) in &self.entries_to_put {
+            check_value_length("log entry", entry)?;
         }
-        for (key, value) in &self.state {
-            check_key("log state key", key)?;
-            check_value("log state", value.as_deref().unwrap_or_default())?;
+        for (key, value) in &self.state_changes {
+            check_key_length("log state key", key)?;
+            check_value_length("log state", value.as_deref().unwrap_or_default())?;
         }
         Ok(())
     }
 }
 
-/// The complete contents of the log.
+/// The complete contents of the room history log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LogDump {
+pub struct HistoryLogDump {
     /// Slot, sequence number and bytes of each entry, ordered by slot and sequence number.
     pub entries: Vec<(u8, u64, Vec<u8>)>,
     /// State keys and values, ordered by key.
-    pub state: Vec<(Vec<u8>, Vec<u8>)>,
+    pub state_rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-pub(crate) fn commit(trees: &mut Trees, batch: &LogBatch) -> Result<(), StoreError> {
-    let put = batch.put.iter();
+pub(crate) fn commit_batch(
+    trees: &mut StoreTables,
+    batch: &HistoryLogBatch,
+) -> Result<(), StoreError> {
+    let put = batch.entries_to_put.iter();
     let put = put.map(|(slot, seq, entry)| (entry_key(*slot, *seq), Some(encode(entry))));
-    let delete = batch.delete.iter();
+    let delete = batch.entries_to_delete.iter();
     let delete = delete.map(|(slot, seq)| (entry_key(*slot, *seq), None));
     let entries: Vec<(EntryKey, Option<Vec<u8>>)> = put.chain(delete).collect();
-    let state = batch.state.iter();
+    let state = batch.state_changes.iter();
     let state: Vec<_> = state
         .map(|(key, value)| (&key[..], value.as_deref().map(encode)))
         .collect();
     let entries = entries.iter().map(|(key, value)| RowWrite {
-        table: ENTRIES_TABLE,
+        table_id: ENTRIES_TABLE_ID,
         key,
         value: value.as_deref(),
     });
     let state = state.iter().map(|(key, value)| RowWrite {
-        table: STATE_TABLE,
+        table_id: STATE_TABLE_ID,
         key,
         value: value.as_deref(),
     });
@@ -73,30 +77,34 @@ pub(crate) fn commit(trees: &mut Trees, batch: &LogBatch) -> Result<(), StoreErr
 }
 
 /// Reads the whole log, in order.
-pub(crate) fn load(trees: &mut Trees) -> Result<LogDump, StoreError> {
-    let mut dump = LogDump::default();
-    trees.read_history(|table, key, value| {
+pub(crate) fn load_history_log(trees: &mut StoreTables) -> Result<HistoryLogDump, StoreError> {
+    let mut dump = HistoryLogDump::default();
+    trees.for_each_history_row(|table, key, value| {
         match table {
-            ENTRIES_TABLE => {
+            ENTRIES_TABLE_ID => {
                 let (slot, seq) = parse_entry_key(key)?;
-                let entry = RowReader::new(ENTRIES_TABLE_NAME, value)?.rest().to_vec();
+                let entry = RowReader::new(ENTRIES_TABLE_NAME, value)?
+                    .into_remaining()
+                    .to_vec();
                 dump.entries.push((slot, seq, entry));
             }
             _ => {
-                let value = RowReader::new(STATE_TABLE_NAME, value)?.rest().to_vec();
-                dump.state.push((key.to_vec(), value));
+                let value = RowReader::new(STATE_TABLE_NAME, value)?
+                    .into_remaining()
+                    .to_vec();
+                dump.state_rows.push((key.to_vec(), value));
             }
         }
         Ok(())
     })?;
     dump.entries
         .sort_unstable_by_key(|(slot, seq, _)| (*slot, *seq));
-    dump.state.sort_unstable();
+    dump.state_rows.sort_unstable();
     Ok(dump)
 }
 
 fn encode(bytes: &[u8]) -> Vec<u8> {
-    RowWriter::new().rest(bytes)
+    RowWriter::new().finish_with_bytes(bytes)
 }
 
 fn entry_key(slot: u8, seq: u64) -> EntryKey {
@@ -108,7 +116,10 @@ fn entry_key(slot: u8, seq: u64) -> EntryKey {
 fn parse_entry_key(key: &[u8]) -> Result<(u8, u64), StoreError> {
     match key.split_first_chunk::<9>() {
         Some((&[slot, ref seq @ ..], [])) => Ok((slot, u64::from_be_bytes(*seq))),
-        _ => Err(corrupt_row(ENTRIES_TABLE_NAME, "malformed key".to_owned())),
+        _ => Err(corrupt_row_error(
+            ENTRIES_TABLE_NAME,
+            "malformed key".to_owned(),
+        )),
     }
 }
 

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use super::{
-    Keyed,
-    expiry::{self, Envelope},
-    kinds::{Decode, TableKind},
-    trees::Trees,
+    HasKey,
+    expiry::{self, ExpiringRow},
+    kinds::{DecodeRow, TableKind},
+    trees::StoreTables,
 };
 use crate::{
     codec::{RowReader, RowWriter, decode_string},
@@ -23,7 +23,7 @@ pub struct CachedMongoSession {
     /// The `_id` of the session's document. A secret like the session id; `Debug` prints neither.
     pub document_id: String,
     /// The session id that the client presents.
-    pub id: String,
+    pub session_id: String,
     /// The user that the session belongs to.
     pub user: String,
     /// Expiry time, in Unix milliseconds.
@@ -36,7 +36,7 @@ pub struct CachedMongoSession {
 
 impl fmt::Debug for CachedMongoSession {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedSession")
+        f.debug_struct("CachedMongoSession")
             .field("user", &self.user)
             .field("expires_ms", &self.expires_ms)
             .field("read_ms", &self.read_at_ms)
@@ -44,18 +44,18 @@ impl fmt::Debug for CachedMongoSession {
     }
 }
 
-impl Keyed for CachedMongoSession {
+impl HasKey for CachedMongoSession {
     fn key(&self) -> &str {
         &self.document_id
     }
 }
 
-pub(crate) fn put(trees: &mut Trees, session: &CachedMongoSession) {
+pub(crate) fn put(trees: &mut StoreTables, session: &CachedMongoSession) {
     let due_ms = session
         .expires_ms
         .min(session.read_at_ms.saturating_add(MAX_CACHE_AGE_MS));
     let row = encode(session);
-    expiry::put(
+    expiry::put_expiring_row(
         trees,
         TableKind::MongoSession,
         session.document_id.as_bytes(),
@@ -66,30 +66,30 @@ pub(crate) fn put(trees: &mut Trees, session: &CachedMongoSession) {
 
 /// Removes a cached session. The removal is written immediately although no caller waits for it,
 /// because after a crash the session would be valid again.
-pub(crate) fn delete(trees: &mut Trees, document_id: &str) {
-    trees.persisted.begin_call(true);
-    trees.remove(TableKind::MongoSession, document_id.as_bytes());
+pub(crate) fn delete(trees: &mut StoreTables, document_id: &str) {
+    trees.persisted_tables.begin_storage_call(true);
+    trees.remove_row(TableKind::MongoSession, document_id.as_bytes());
 }
 
 fn encode(session: &CachedMongoSession) -> Vec<u8> {
     RowWriter::new()
-        .u64(session.expires_ms)
-        .u64(session.read_at_ms)
-        .u64(session.content_hash)
-        .string(&session.id)
-        .rest(session.user.as_bytes())
+        .put_u64(session.expires_ms)
+        .put_u64(session.read_at_ms)
+        .put_u64(session.content_hash)
+        .put_string(&session.session_id)
+        .finish_with_bytes(session.user.as_bytes())
 }
 
-impl Decode for CachedMongoSession {
+impl DecodeRow for CachedMongoSession {
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let mut reader = RowReader::new(kind.name(), Envelope::decode(kind.name(), row)?.body)?;
+        let mut reader = RowReader::new(kind.name(), ExpiringRow::decode(kind.name(), row)?.body)?;
         Ok(Self {
             document_id: decode_string(kind.name(), key)?,
-            expires_ms: reader.u64()?,
-            read_at_ms: reader.u64()?,
-            content_hash: reader.u64()?,
-            id: reader.string()?,
-            user: decode_string(kind.name(), reader.rest())?,
+            expires_ms: reader.read_u64()?,
+            read_at_ms: reader.read_u64()?,
+            content_hash: reader.read_u64()?,
+            session_id: reader.read_string()?,
+            user: decode_string(kind.name(), reader.into_remaining())?,
         })
     }
 }

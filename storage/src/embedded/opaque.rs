@@ -2,9 +2,9 @@
 //! restart, and connection records, from which hooks learn of disconnects after a crash.
 
 use super::{
-    expiry::{self, Envelope},
-    kinds::{Decode, TableKind},
-    trees::Trees,
+    expiry::{self, ExpiringRow},
+    kinds::{DecodeRow, TableKind},
+    trees::StoreTables,
 };
 use crate::{
     codec::{RowReader, RowWriter},
@@ -24,24 +24,36 @@ pub type ConnectionRecord = (Vec<u8>, Vec<u8>, u64);
 pub type RowChange = (Vec<u8>, Option<(Vec<u8>, u64)>);
 
 /// Stores the rows that have a value, and removes the others.
-pub(crate) fn apply_changes(trees: &mut Trees, kind: TableKind, rows: &[RowChange]) {
+pub(crate) fn apply_changes(trees: &mut StoreTables, kind: TableKind, rows: &[RowChange]) {
     for (key, row) in rows {
         match row {
-            Some((value, due_ms)) => put(trees, kind, key, value, *due_ms),
-            None => trees.remove(kind, key),
+            Some((value, due_ms)) => put_with_expiry(trees, kind, key, value, *due_ms),
+            None => trees.remove_row(kind, key),
         }
     }
 }
 
 /// Stores a value until `due_ms`.
-pub(crate) fn put(trees: &mut Trees, kind: TableKind, key: &[u8], value: &[u8], due_ms: u64) {
-    expiry::put(trees, kind, key, due_ms, &RowWriter::new().rest(value));
+pub(crate) fn put_with_expiry(
+    trees: &mut StoreTables,
+    kind: TableKind,
+    key: &[u8],
+    value: &[u8],
+    due_ms: u64,
+) {
+    expiry::put_expiring_row(
+        trees,
+        kind,
+        key,
+        due_ms,
+        &RowWriter::new().finish_with_bytes(value),
+    );
 }
 
-impl Decode for (Vec<u8>, Vec<u8>, u64) {
+impl DecodeRow for (Vec<u8>, Vec<u8>, u64) {
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let envelope = Envelope::decode(kind.name(), row)?;
-        let value = RowReader::new(kind.name(), envelope.body)?.rest();
-        Ok((key.to_vec(), value.to_vec(), envelope.due_ms))
+        let envelope = ExpiringRow::decode(kind.name(), row)?;
+        let value = RowReader::new(kind.name(), envelope.body)?.into_remaining();
+        Ok((key.to_vec(), value.to_vec(), envelope.expires_at_ms))
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use sled::Db;
 
 use super::{
-    digests::Digests,
+    digests::TableDigests,
     kinds::TableKind,
     row_chunks::{self, ChunkIndex, ChunkKey, ChunkWrite},
     table::{Row, Table},
@@ -22,39 +22,40 @@ use super::{
 use crate::{
     error::StoreError,
     health::StorageHealth,
-    journal::{LoadError, syncer::Syncer},
+    journal::{LoadError, syncer::FileSyncer},
 };
 
-/// Name of the sled tree that holds the chunks.
-const CHUNKS_TREE: &str = "rows";
+/// Name of the sled tree that holds all rows, packed into chunks of adjacent rows.
+const CHUNKS_TREE_NAME: &str = "rows";
 
 /// Minimum interval between write-behind batches.
 pub(crate) const WRITE_BEHIND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Chunks per write-behind batch. A durable write, such as a login, may have to wait for one batch.
-const WRITE_BEHIND_BATCH_CHUNKS: usize = 32;
+const CHUNKS_PER_WRITE_BEHIND_BATCH: usize = 32;
 
 /// Number of times each chunk is read while loading, to make sled evict it. sled checks its cache
 /// size only after 64 page reads in a cache shard, however large the pages are.
-const CACHE_EVICTION_READS: usize = 4;
+const READS_TO_TRIGGER_EVICTION: usize = 4;
 
-/// The in-memory tables, and their chunks that are not persisted yet.
+/// The in-memory tables, and which of their chunks of rows have changed but are not yet written to
+/// sled.
 pub(crate) struct PersistedTables {
     /// In the order of [`TableKind::ALL`].
     tables: Vec<Table>,
     /// Summaries of the replicated tables, updated by every write.
-    digests: Digests,
-    chunks: ChunkIndex,
-    /// Dirty chunks that a caller waits for. `dirty_deferred` holds the others.
-    dirty_durable: BTreeSet<ChunkKey>,
-    dirty_deferred: BTreeSet<ChunkKey>,
-    /// Position of the write-behind in `dirty_deferred`.
+    digests: TableDigests,
+    chunk_index: ChunkIndex,
+    /// Changed chunks that a caller waits to have persisted. The others are in
+    /// `deferred_dirty_chunks`.
+    awaited_dirty_chunks: BTreeSet<ChunkKey>,
+    deferred_dirty_chunks: BTreeSet<ChunkKey>,
+    /// Key in `deferred_dirty_chunks` after which the next write-behind batch starts.
     write_behind_cursor: ChunkKey,
-    last_batch_at: Instant,
-    /// Whether the current call's writes are durable. `is_touched` is set once it has written
-    /// anything.
-    is_durable: bool,
-    is_touched: bool,
+    last_write_behind_at: Instant,
+    /// Whether the current storage call waits until its writes are persisted.
+    is_current_call_durable: bool,
+    has_current_call_written: bool,
     writer: SledWriter,
     health: Arc<StorageHealth>,
 }
@@ -65,19 +66,21 @@ impl PersistedTables {
         db: Db,
         log: std::fs::File,
         health: Arc<StorageHealth>,
-        syncer: Syncer,
+        syncer: FileSyncer,
         on_progress: &dyn Fn(),
     ) -> Result<Self, LoadError> {
         let mut rows = TableKind::ALL.map(|_| Vec::new());
-        let mut digests = Digests::default();
+        let mut digests = TableDigests::default();
         let mut all = ChunkIndex::new();
-        let mut dirty_durable = BTreeSet::new();
-        let tree = db.open_tree(CHUNKS_TREE).map_err(classify_sled_error)?;
+        let mut awaited_dirty_chunks = BTreeSet::new();
+        let tree = db
+            .open_tree(CHUNKS_TREE_NAME)
+            .map_err(classify_sled_error)?;
         let mut chunks = tree.iter();
         let mut next = chunks.next().transpose().map_err(classify_sled_error)?;
         while let Some((start, chunk)) = next {
             on_progress();
-            for _ in 0..CACHE_EVICTION_READS {
+            for _ in 0..READS_TO_TRIGGER_EVICTION {
                 tree.get(&start).map_err(classify_sled_error)?;
             }
             next = chunks.next().transpose().map_err(classify_sled_error)?;
@@ -92,31 +95,31 @@ impl PersistedTables {
             let read = row_chunks::for_each_row(&chunk, |key, value| {
                 if end.is_none_or(|(end, _)| key < &end[1..]) {
                     rows.push(Row::new(key, value));
-                    digests.add(kind, key, value);
+                    digests.add_row(kind, key, value);
                 } else {
                     // A crash interrupted the split of this chunk. The stale row must not reappear
                     // when the next chunk is deleted, so this chunk is rewritten first.
-                    dirty_durable.insert(ChunkKey::from(&*start));
+                    awaited_dirty_chunks.insert(ChunkKey::from(&*start));
                 }
             });
             read.map_err(|error| LoadError::Corrupt(error.to_string()))?;
-            all.add(&start);
+            all.register_chunk(&start);
         }
         let rows = TableKind::ALL.into_iter().zip(rows);
         let tables = rows.map(|(kind, rows)| {
             on_progress();
-            Table::new(kind.index_keys(), rows)
+            Table::new(kind.index_key_extractors(), rows)
         });
         Ok(Self {
             tables: tables.collect(),
             digests,
-            chunks: all,
-            dirty_durable,
-            dirty_deferred: BTreeSet::new(),
+            chunk_index: all,
+            awaited_dirty_chunks,
+            deferred_dirty_chunks: BTreeSet::new(),
             write_behind_cursor: ChunkKey::default(),
-            last_batch_at: Instant::now(),
-            is_durable: false,
-            is_touched: false,
+            last_write_behind_at: Instant::now(),
+            is_current_call_durable: false,
+            has_current_call_written: false,
             writer: SledWriter::start(db, tree, log, health.clone(), syncer)?,
             health,
         })
@@ -128,65 +131,68 @@ impl PersistedTables {
     }
 
     /// Returns the digests of the replicated tables.
-    pub(crate) fn digests(&self) -> &Digests {
+    pub(crate) fn digests(&self) -> &TableDigests {
         &self.digests
     }
 
-    /// Starts a call, and sets whether its writes must be persisted before it returns.
-    pub(crate) fn begin_call(&mut self, is_durable: bool) {
-        (self.is_durable, self.is_touched) = (is_durable, false);
+    /// Marks the start of a storage call, and sets whether its writes must be persisted before it
+    /// returns.
+    pub(crate) fn begin_storage_call(&mut self, is_durable: bool) {
+        (self.is_current_call_durable, self.has_current_call_written) = (is_durable, false);
     }
 
-    /// Returns whether anything was written since `begin_call`.
-    pub(crate) fn is_touched(&self) -> bool {
-        self.is_touched
+    /// Returns whether anything was written since `begin_storage_call`.
+    pub(crate) fn has_current_call_written(&self) -> bool {
+        self.has_current_call_written
     }
 
     /// Writes a row, or removes it if `value` is `None`.
-    pub(crate) fn write(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
-        self.is_touched = true;
+    pub(crate) fn write_row(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
+        self.has_current_call_written = true;
         let table = &mut self.tables[kind as usize - 1];
         let old = table.get(key);
         let is_new = old != value;
         if is_new {
-            old.inspect(|old| self.digests.remove(kind, key, old));
-            value.inspect(|new| self.digests.add(kind, key, new));
+            old.inspect(|old| self.digests.remove_row(kind, key, old));
+            value.inspect(|new| self.digests.add_row(kind, key, new));
             table.put(key, value);
         }
-        let chunk = self.chunks.chunk_of(kind, key);
+        let chunk = self.chunk_index.chunk_containing(kind, key);
         // A durable call also waits for an earlier deferred write to the same chunk.
-        if self.is_durable && (self.dirty_deferred.remove(&chunk) || is_new) {
-            self.dirty_durable.insert(chunk);
-        } else if is_new && !self.dirty_durable.contains(&chunk) {
-            self.dirty_deferred.insert(chunk);
+        if self.is_current_call_durable && (self.deferred_dirty_chunks.remove(&chunk) || is_new) {
+            self.awaited_dirty_chunks.insert(chunk);
+        } else if is_new && !self.awaited_dirty_chunks.contains(&chunk) {
+            self.deferred_dirty_chunks.insert(chunk);
         }
     }
 
-    /// Submits the durable dirty chunks to the writer, and runs `callbacks` once they are
-    /// persisted.
+    /// Submits the changed chunks that callers wait for to the sled writer, and runs `callbacks`
+    /// once they are persisted.
     pub(crate) fn commit(&mut self, callbacks: Vec<CommitCallback>) {
-        let chunks = std::mem::take(&mut self.dirty_durable);
+        let chunks = std::mem::take(&mut self.awaited_dirty_chunks);
         let writes: Vec<_> = chunks
             .iter()
-            .flat_map(|chunk| self.chunk_writes(chunk))
+            .flat_map(|chunk| self.plan_chunk_writes(chunk))
             .collect();
         if !writes.is_empty() {
-            self.writer.submit(WriterTask::Write(writes));
+            self.writer.submit(WriterTask::WriteChunks(writes));
         }
         if !callbacks.is_empty() {
-            self.writer.submit(WriterTask::Notify(callbacks));
+            self.writer
+                .submit(WriterTask::RunCommitCallbacks(callbacks));
         }
     }
 
-    /// Submits a write-behind batch if one is due. Returns whether deferred chunks remain.
-    pub(crate) fn write_behind(&mut self) -> bool {
-        if !self.dirty_deferred.is_empty()
+    /// Submits a batch of changed chunks that no caller waits for, if one is due. Returns whether
+    /// any such chunks remain.
+    pub(crate) fn run_write_behind_step(&mut self) -> bool {
+        if !self.deferred_dirty_chunks.is_empty()
             && !self.writer.is_busy()
-            && self.last_batch_at.elapsed() >= WRITE_BEHIND_INTERVAL
+            && self.last_write_behind_at.elapsed() >= WRITE_BEHIND_INTERVAL
         {
             self.submit_deferred_batch();
         }
-        !self.dirty_deferred.is_empty()
+        !self.deferred_dirty_chunks.is_empty()
     }
 
     /// Writes all dirty chunks and waits for the writer. Calls `on_progress` as it advances.
@@ -194,15 +200,15 @@ impl PersistedTables {
         self.commit(Vec::new());
         let mut steps = 0;
         loop {
-            self.health.check()?;
+            self.health.ensure_not_failed()?;
             if self.writer.is_busy() {
-                self.health.heartbeat();
+                self.health.record_thread_heartbeat();
                 // One batch may take long: a new table is a single chunk.
-                if std::mem::replace(&mut steps, self.health.writer_heartbeats()) != steps {
+                if std::mem::replace(&mut steps, self.health.writer_heartbeat_count()) != steps {
                     on_progress();
                 }
                 std::thread::sleep(Duration::from_micros(100));
-            } else if self.dirty_deferred.is_empty() {
+            } else if self.deferred_dirty_chunks.is_empty() {
                 return Ok(());
             } else {
                 self.submit_deferred_batch();
@@ -212,16 +218,19 @@ impl PersistedTables {
     }
 
     /// Persists all rows, then the format version, which marks the store as initialized.
-    pub(crate) fn put_format(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
+    pub(crate) fn write_format_version(
+        &mut self,
+        on_progress: &dyn Fn(),
+    ) -> Result<(), StoreError> {
         self.flush_all(on_progress)?;
-        self.writer.submit(WriterTask::WriteFormat);
+        self.writer.submit(WriterTask::WriteFormatVersion);
         self.flush_all(on_progress)
     }
 
     /// Persists all rows and closes sled. Without disk space, deferred writes are dropped.
     pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
         if !has_disk_space {
-            self.dirty_deferred.clear();
+            self.deferred_dirty_chunks.clear();
         }
         self.flush_all(&|| {})?;
         self.writer.close()
@@ -229,28 +238,28 @@ impl PersistedTables {
 
     fn submit_deferred_batch(&mut self) {
         let mut writes = Vec::new();
-        while writes.len() < WRITE_BEHIND_BATCH_CHUNKS {
+        while writes.len() < CHUNKS_PER_WRITE_BEHIND_BATCH {
             let after_cursor = (Excluded(&self.write_behind_cursor), Unbounded);
             let next = self
-                .dirty_deferred
+                .deferred_dirty_chunks
                 .range::<ChunkKey, _>(after_cursor)
                 .next()
-                .or(self.dirty_deferred.first());
+                .or(self.deferred_dirty_chunks.first());
             let Some(chunk) = next.cloned() else { break };
-            self.dirty_deferred.remove(&chunk);
-            writes.extend(self.chunk_writes(&chunk));
+            self.deferred_dirty_chunks.remove(&chunk);
+            writes.extend(self.plan_chunk_writes(&chunk));
             self.write_behind_cursor = chunk;
         }
-        self.last_batch_at = Instant::now();
-        self.writer.submit(WriterTask::Write(writes));
+        self.last_write_behind_at = Instant::now();
+        self.writer.submit(WriterTask::WriteChunks(writes));
     }
 
-    fn chunk_writes(&mut self, chunk: &ChunkKey) -> Vec<ChunkWrite> {
+    fn plan_chunk_writes(&mut self, chunk: &ChunkKey) -> Vec<ChunkWrite> {
         let table = &self.tables[usize::from(chunk[0]) - 1];
         let rows = self
-            .chunks
-            .rows_in_chunk(chunk, table.range_from(Included(&chunk[1..])));
-        self.chunks.plan_writes(chunk, &rows)
+            .chunk_index
+            .rows_in_chunk(chunk, table.rows_from_key(Included(&chunk[1..])));
+        self.chunk_index.plan_writes(chunk, &rows)
     }
 }
 
@@ -261,6 +270,6 @@ pub(crate) fn classify_sled_error(error: sled::Error) -> LoadError {
         sled::Error::Io(error) if !matches!(error.kind(), InvalidData | UnexpectedEof) => {
             LoadError::Io(error)
         }
-        error => LoadError::Corrupt(StoreError::from(error).reason()),
+        error => LoadError::Corrupt(StoreError::from(error).into_reason()),
     }
 }

@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     accounts::{self, AccountChange, AccountRecord, AccountTable},
-    digests::{ReplicatedTable, WINDOW_BITS, window_of},
-    kinds::{Decode, TableKind},
+    digests::{LOG2_EXPIRY_WINDOW_MS, ReplicatedTable, expiry_window_number},
+    kinds::{DecodeRow, TableKind},
     revocations::{self, Revocation},
-    sessions::{self, EXPIRED_SESSION_RETENTION_MS, MergeResult, Session},
-    trees::Trees,
+    sessions::{self, EXPIRED_SESSION_RETENTION_MS, Session, SessionMergeResult},
+    trees::StoreTables,
 };
 use crate::{
-    codec::{check_key, decode_string},
+    codec::{check_key_length, decode_string},
     error::StoreError,
 };
 
@@ -34,55 +34,60 @@ pub enum ReplicatedRecord {
     Session(Session),
 }
 
-/// A request for one page of records.
+/// A request for one page of a replicated table's records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The table to read.
     pub table: ReplicatedTable,
-    /// The windows to read, in ascending order. `None` reads the whole table in the order of its
-    /// keys, which is the cheapest order to store.
-    pub windows: Option<Vec<u64>>,
+    /// The expiry windows to read, in ascending order. `None` reads the whole table in the order of
+    /// its keys, which is the cheapest order to store.
+    #[serde(rename = "windows")]
+    pub expiry_windows: Option<Vec<u64>>,
     /// The end of the previous page.
-    pub after: Option<ScanPosition>,
+    #[serde(rename = "after")]
+    pub resume_after: Option<ScanPosition>,
 }
 
 /// The last row that a scan has read.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ScanPosition {
-    /// The row's expiry in a scan of windows, else the number of its kind.
-    rank: u64,
+    /// The row's expiry time in a scan by expiry window, or its table id in a scan by key.
+    #[serde(rename = "rank")]
+    sort_rank: u64,
     key: Vec<u8>,
 }
 
-/// One page of a scan.
+/// One page of the records of a replicated table.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct RecordPage {
     /// The records. Rows that cannot be read are left out.
     pub records: Vec<ReplicatedRecord>,
     /// Position at which the next page begins; `None` on the last page.
-    pub next: Option<ScanPosition>,
+    #[serde(rename = "next")]
+    pub next_position: Option<ScanPosition>,
 }
 
-/// The effects of a merge.
+/// The local effects of merging a peer's records.
 #[derive(Debug, Default)]
 pub struct MergeOutcome {
     /// Number of records that changed something.
-    pub changed: u64,
+    pub applied_record_count: u64,
     /// Sessions that were revoked.
-    pub ended: Vec<Session>,
+    pub revoked_sessions: Vec<Session>,
     /// Sessions that replaced one with the same id, live or ended.
-    pub renewed: Vec<Session>,
+    pub renewed_sessions: Vec<Session>,
     /// Users, admins, keys and secrets that changed.
-    pub accounts: Vec<AccountChange>,
-    /// Revocations of sessions that the sender still holds.
-    pub missed_revocations: Vec<Revocation>,
+    pub account_changes: Vec<AccountChange>,
+    /// Local revocations that the sending peer has missed, as it still holds their sessions.
+    pub revocations_missed_by_peer: Vec<Revocation>,
 }
 
-/// A merge in progress.
-pub(crate) struct Merge {
-    records: VecDeque<ReplicatedRecord>,
-    /// The last session examined for the first record, if that revokes all sessions of a user.
-    after: Option<String>,
+/// A merge of a peer's records into the local tables, done in bounded steps.
+pub(crate) struct IncrementalMerge {
+    pending_records: VecDeque<ReplicatedRecord>,
+    /// Id of the last session examined, while the first pending record revokes all sessions of a
+    /// user.
+    last_examined_session_id: Option<String>,
     pub(crate) outcome: MergeOutcome,
 }
 
@@ -97,7 +102,7 @@ impl std::fmt::Debug for ScanPosition {
 }
 
 impl ReplicatedRecord {
-    /// Returns whether the record only withdraws access.
+    /// Returns whether the record is a deletion or revocation, which can only withdraw access.
     pub(crate) fn is_tombstone(&self) -> bool {
         match self {
             Self::Account(account) => account.is_tombstone(),
@@ -107,71 +112,80 @@ impl ReplicatedRecord {
     }
 
     /// Checks that the record can be stored.
-    fn check(&self) -> Result<(), StoreError> {
+    fn validate(&self) -> Result<(), StoreError> {
         let (id, user) = match self {
-            Self::Account(account) => return account.check(),
-            Self::Revocation(it) => (it.session.as_deref().unwrap_or_default(), &it.user),
+            Self::Account(account) => return account.validate(),
+            Self::Revocation(it) => (it.session_id.as_deref().unwrap_or_default(), &it.user),
             Self::Session(it) => (it.id.as_str(), &it.user),
         };
-        check_key("session id", id.as_bytes())?;
-        check_key("user", user.as_bytes())
+        check_key_length("session id", id.as_bytes())?;
+        check_key_length("user", user.as_bytes())
     }
 }
 
-impl Merge {
+impl IncrementalMerge {
     /// Starts a merge. Invalid records are logged and skipped.
     pub(crate) fn new(mut records: Vec<ReplicatedRecord>) -> Self {
         records.retain(|record| {
-            let checked = record.check();
+            let checked = record.validate();
             let warn = |error: &_| tracing::warn!(%error, "ignored an invalid record from a peer");
             checked.inspect_err(warn).is_ok()
         });
         Self {
-            records: records.into(),
-            after: None,
+            pending_records: records.into(),
+            last_examined_session_id: None,
             outcome: MergeOutcome::default(),
         }
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.records.is_empty()
+        self.pending_records.is_empty()
     }
 
     /// Merges records until about `limit` rows are handled. `on_change` is called with each session
     /// whose row changes, and with whether it was stored or removed.
-    pub(crate) fn step(
+    pub(crate) fn merge_next_batch(
         &mut self,
-        trees: &mut Trees,
+        trees: &mut StoreTables,
         now_ms: u64,
         limit: usize,
         on_change: &dyn Fn(&Session, bool),
     ) -> Result<(), StoreError> {
         let mut handled = 0;
         while handled < limit
-            && let Some(record) = self.records.pop_front()
+            && let Some(record) = self.pending_records.pop_front()
         {
             handled += 1;
             match record {
                 ReplicatedRecord::Account(account) => {
-                    let change = accounts::merge(trees, account);
-                    self.outcome.changed += u64::from(change.is_some());
-                    self.outcome.accounts.extend(change);
+                    let change = accounts::merge_record(trees, account);
+                    self.outcome.applied_record_count += u64::from(change.is_some());
+                    self.outcome.account_changes.extend(change);
                 }
                 ReplicatedRecord::Session(session) => {
                     self.merge_session(trees, session, now_ms, on_change)?
                 }
                 ReplicatedRecord::Revocation(revocation) => {
-                    let (before, after) = (trees.persisted.digests().totals(), self.after.take());
-                    let (ended, next) =
-                        revocations::put(trees, &revocation, now_ms, after.as_deref(), limit)?;
-                    let is_new = after.is_none() && before != trees.persisted.digests().totals();
-                    self.outcome.changed += u64::from(is_new);
+                    let (before, after) = (
+                        trees.persisted_tables.digests().table_digests(),
+                        self.last_examined_session_id.take(),
+                    );
+                    let (ended, next) = revocations::apply_revocation(
+                        trees,
+                        &revocation,
+                        now_ms,
+                        after.as_deref(),
+                        limit,
+                    )?;
+                    let is_new = after.is_none()
+                        && before != trees.persisted_tables.digests().table_digests();
+                    self.outcome.applied_record_count += u64::from(is_new);
                     handled += ended.len();
                     ended.iter().for_each(|session| on_change(session, false));
-                    self.outcome.ended.extend(ended);
+                    self.outcome.revoked_sessions.extend(ended);
                     if next.is_some() {
-                        self.after = next;
-                        self.records
+                        self.last_examined_session_id = next;
+                        self.pending_records
                             .push_front(ReplicatedRecord::Revocation(revocation));
                         break;
                     }
@@ -183,7 +197,7 @@ impl Merge {
 
     fn merge_session(
         &mut self,
-        trees: &mut Trees,
+        trees: &mut StoreTables,
         session: Session,
         now_ms: u64,
         on_change: &dyn Fn(&Session, bool),
@@ -196,97 +210,115 @@ impl Merge {
             return Ok(());
         }
         match sessions::merge(trees, &session)? {
-            MergeResult::Added => {
+            SessionMergeResult::Added => {
                 on_change(&session, true);
-                self.outcome.changed += 1;
+                self.outcome.applied_record_count += 1;
             }
-            MergeResult::Renewed => {
+            SessionMergeResult::ReplacedOlder => {
                 on_change(&session, true);
-                self.outcome.changed += 1;
-                self.outcome.renewed.push(session);
+                self.outcome.applied_record_count += 1;
+                self.outcome.renewed_sessions.push(session);
             }
-            MergeResult::Revoked(revocation) => self.outcome.missed_revocations.push(revocation),
-            MergeResult::Duplicate | MergeResult::Outdated => {}
+            SessionMergeResult::Revoked(revocation) => {
+                self.outcome.revocations_missed_by_peer.push(revocation)
+            }
+            SessionMergeResult::Duplicate | SessionMergeResult::Outdated => {}
         }
         Ok(())
     }
 }
 
 /// Reads the next page of a scan, at most `limit` rows.
-pub(crate) fn scan(trees: &Trees, scan: &ScanRequest, limit: usize) -> RecordPage {
-    use TableKind::{Admin, ApiKey, Secret, User, Version};
+pub(crate) fn scan_page(trees: &StoreTables, scan: &ScanRequest, limit: usize) -> RecordPage {
+    use TableKind::{AccountVersion, Admin, ApiKey, CookieSecret, User};
     let kinds: &[TableKind] = match scan.table {
-        ReplicatedTable::Accounts => &[User, Admin, ApiKey, Secret, Version],
+        ReplicatedTable::Accounts => &[User, Admin, ApiKey, CookieSecret, AccountVersion],
         ReplicatedTable::Revocations => &[TableKind::Revocation],
         ReplicatedTable::Sessions => &[TableKind::Session],
     };
-    let after = scan.after.as_ref();
-    match (&scan.windows, kinds) {
-        (Some(windows), [kind]) => page(trees, scan_by_window(trees, *kind, windows, after), limit),
-        _ => page(trees, scan_by_key(trees, kinds, after), limit),
+    let after = scan.resume_after.as_ref();
+    match (&scan.expiry_windows, kinds) {
+        (Some(windows), [kind]) => {
+            collect_page(trees, scan_by_window(trees, *kind, windows, after), limit)
+        }
+        _ => collect_page(trees, scan_by_key(trees, kinds, after), limit),
     }
 }
 
 fn scan_by_key<'a>(
-    trees: &'a Trees,
+    trees: &'a StoreTables,
     kinds: &'a [TableKind],
     after: Option<&'a ScanPosition>,
 ) -> impl Iterator<Item = ScannedRow<'a>> {
     let is_remaining =
-        move |kind: &&TableKind| after.is_none_or(|after| **kind as u64 >= after.rank);
+        move |kind: &&TableKind| after.is_none_or(|after| **kind as u64 >= after.sort_rank);
     kinds.iter().filter(is_remaining).flat_map(move |kind| {
         let rank = *kind as u64;
-        let after = after.filter(|after| after.rank == rank);
+        let after = after.filter(|after| after.sort_rank == rank);
         let rows = trees
             .table(*kind)
-            .range_after(after.map(|after| &after.key[..]));
+            .rows_after_key(after.map(|after| &after.key[..]));
         rows.map(move |(key, value)| (rank, *kind, key, value))
     })
 }
 
 fn scan_by_window<'a>(
-    trees: &'a Trees,
+    trees: &'a StoreTables,
     kind: TableKind,
     windows: &'a [u64],
     after: Option<&'a ScanPosition>,
 ) -> impl Iterator<Item = ScannedRow<'a>> {
-    let is_remaining = move |window: &&u64| after.is_none_or(|it| **window >= window_of(it.rank));
+    let is_remaining =
+        move |window: &&u64| after.is_none_or(|it| **window >= expiry_window_number(it.sort_rank));
     windows.iter().filter(is_remaining).flat_map(move |window| {
-        let rows = match after.filter(|after| window_of(after.rank) == *window) {
+        let rows = match after.filter(|after| expiry_window_number(after.sort_rank) == *window) {
             Some(after) => trees
                 .table(kind)
-                .range_by_expiry(after.rank, Some(&after.key)),
+                .rows_expiring_from(after.sort_rank, Some(&after.key)),
             None => trees
                 .table(kind)
-                .range_by_expiry(window << WINDOW_BITS, None),
+                .rows_expiring_from(window << LOG2_EXPIRY_WINDOW_MS, None),
         };
-        let rows = rows.take_while(move |(due_ms, ..)| window_of(*due_ms) == *window);
+        let rows = rows.take_while(move |(due_ms, ..)| expiry_window_number(*due_ms) == *window);
         rows.map(move |(due_ms, key, value)| (due_ms, kind, key, value))
     })
 }
 
-fn page<'a>(trees: &Trees, rows: impl Iterator<Item = ScannedRow<'a>>, limit: usize) -> RecordPage {
+fn collect_page<'a>(
+    trees: &StoreTables,
+    rows: impl Iterator<Item = ScannedRow<'a>>,
+    limit: usize,
+) -> RecordPage {
     let mut page = RecordPage::default();
-    for (count, (rank, kind, key, value)) in (1..=limit).zip(rows) {
-        page.records.extend(record(trees, kind, key, value));
+    for (count, (sort_rank, kind, key, value)) in (1..=limit).zip(rows) {
+        page.records.extend(row_to_record(trees, kind, key, value));
         if count == limit {
             let key = key.to_vec();
-            page.next = Some(ScanPosition { rank, key });
+            page.next_position = Some(ScanPosition { sort_rank, key });
         }
     }
     page
 }
 
-fn record(trees: &Trees, kind: TableKind, key: &[u8], value: &[u8]) -> Option<ReplicatedRecord> {
+fn row_to_record(
+    trees: &StoreTables,
+    kind: TableKind,
+    key: &[u8],
+    value: &[u8],
+) -> Option<ReplicatedRecord> {
     Some(match kind {
         TableKind::Session => ReplicatedRecord::Session(Session::decode(kind, key, value).ok()?),
         TableKind::Revocation => {
             ReplicatedRecord::Revocation(revocations::decode(key, value).ok()?.0)
         }
-        TableKind::Version => ReplicatedRecord::Account(accounts::tombstone(trees, key)?),
+        TableKind::AccountVersion => {
+            ReplicatedRecord::Account(accounts::read_tombstone(trees, key)?)
+        }
         _ => {
-            let table = AccountTable::ALL.into_iter().find(|it| it.kind() == kind)?;
-            ReplicatedRecord::Account(accounts::record(
+            let table = AccountTable::ALL
+                .into_iter()
+                .find(|it| it.table_kind() == kind)?;
+            ReplicatedRecord::Account(accounts::read_record(
                 trees,
                 table,
                 &decode_string("", key).ok()?,

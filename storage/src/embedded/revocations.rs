@@ -8,19 +8,19 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    expiry::{self, Envelope},
+    expiry::{self, ExpiringRow},
     kinds::TableKind,
     sessions::{self, Session},
-    trees::Trees,
+    trees::StoreTables,
 };
 use crate::{
-    codec::{RowReader, RowWriter, corrupt_row, decode_string},
+    codec::{RowReader, RowWriter, corrupt_row_error, decode_string},
     error::StoreError,
 };
 
 const TABLE_NAME: &str = "revocations";
-/// First byte of a key that continues with a session id. Keys with `USER_KEY_PREFIX` continue with
-/// a user.
+/// First byte of the key of a single session's revocation, followed by the session id. Keys with
+/// `USER_KEY_PREFIX` continue with a user instead.
 const SESSION_KEY_PREFIX: u8 = b's';
 const USER_KEY_PREFIX: u8 = b'u';
 
@@ -28,7 +28,8 @@ const USER_KEY_PREFIX: u8 = b'u';
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     /// The session id, or `None` for all sessions of the user. A secret: `Debug` does not print it.
-    pub session: Option<String>,
+    #[serde(rename = "session")]
+    pub session_id: Option<String>,
     /// The user that the sessions belong to.
     pub user: String,
     /// Sessions created at or before this time are revoked, in Unix milliseconds.
@@ -43,14 +44,14 @@ pub struct RevocationPage {
     /// The matching revocations.
     pub revocations: Vec<Revocation>,
     /// Key to continue after, or `None` on the last page.
-    pub next: Option<Vec<u8>>,
+    pub next_page_key: Option<Vec<u8>>,
 }
 
 impl Revocation {
     /// Returns the revocation that ends this version of a session and all earlier ones.
     pub fn for_session(session: &Session) -> Self {
         Self {
-            session: Some(session.id.clone()),
+            session_id: Some(session.id.clone()),
             user: session.user.clone(),
             revoked_ms: session.created_ms,
             expires_ms: session.expires_ms,
@@ -61,7 +62,7 @@ impl Revocation {
 impl fmt::Debug for Revocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Revocation")
-            .field("session", &self.session.as_ref().map(|_| "***"))
+            .field("session", &self.session_id.as_ref().map(|_| "***"))
             .field("user", &self.user)
             .field("revoked_ms", &self.revoked_ms)
             .field("expires_ms", &self.expires_ms)
@@ -74,24 +75,27 @@ impl fmt::Debug for Revocation {
 ///
 /// For a user-wide revocation, examines at most `limit` sessions after the id `after`. Returns the
 /// removed sessions, and the id to continue after if there may be more.
-pub(crate) fn put(
-    trees: &mut Trees,
+pub(crate) fn apply_revocation(
+    trees: &mut StoreTables,
     revocation: &Revocation,
     received_at_ms: u64,
     after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<Session>, Option<String>), StoreError> {
-    let mut ended = match &revocation.session {
-        Some(id) => trees.get(TableKind::Session, id)?.into_iter().collect(),
+    let mut ended = match &revocation.session_id {
+        Some(id) => trees
+            .get_decoded_row(TableKind::Session, id)?
+            .into_iter()
+            .collect(),
         None => sessions::list_for_user(trees, &revocation.user, after.map(str::as_bytes), limit)?,
     };
-    let is_page = revocation.session.is_none() && ended.len() == limit;
+    let is_page = revocation.session_id.is_none() && ended.len() == limit;
     let next = ended.last().filter(|_| is_page).map(|last| last.id.clone());
     ended.retain(|session| session.created_ms <= revocation.revoked_ms);
     let last_end_ms = ended.iter().map(|session| session.expires_ms).max();
-    let key = match &revocation.session {
-        Some(id) => key(SESSION_KEY_PREFIX, id),
-        None => key(USER_KEY_PREFIX, &revocation.user),
+    let key = match &revocation.session_id {
+        Some(id) => row_key(SESSION_KEY_PREFIX, id),
+        None => row_key(USER_KEY_PREFIX, &revocation.user),
     };
     let row = trees.table(TableKind::Revocation).get(&key);
     let known = row.and_then(|row| decode(&key, row).ok());
@@ -105,22 +109,25 @@ pub(crate) fn put(
     }
     if known.is_none_or(|(known, _)| known != merged) {
         let row = encode(&merged, received_at_ms);
-        expiry::put(trees, TableKind::Revocation, &key, merged.expires_ms, &row);
+        expiry::put_expiring_row(trees, TableKind::Revocation, &key, merged.expires_ms, &row);
     }
     for session in &ended {
-        trees.remove(TableKind::Session, session.id.as_bytes());
+        trees.remove_row(TableKind::Session, session.id.as_bytes());
     }
     Ok((ended, next))
 }
 
 /// Returns the time up to which sessions with this id or user are revoked, if any.
-pub(crate) fn revoked_until(
-    trees: &Trees,
+pub(crate) fn revocation_cutoff_ms(
+    trees: &StoreTables,
     id: &str,
     user: &str,
 ) -> Result<Option<u64>, StoreError> {
     let mut until_ms = None;
-    for key in [key(SESSION_KEY_PREFIX, id), key(USER_KEY_PREFIX, user)] {
+    for key in [
+        row_key(SESSION_KEY_PREFIX, id),
+        row_key(USER_KEY_PREFIX, user),
+    ] {
         if let Some(row) = trees.table(TableKind::Revocation).get(&key) {
             until_ms = until_ms.max(Some(decode(&key, row)?.0.revoked_ms));
         }
@@ -130,13 +137,13 @@ pub(crate) fn revoked_until(
 
 /// Returns the revocation that covers `session`, if any, after extending it to last at least as
 /// long as the session.
-pub(crate) fn extend_to_cover(
-    trees: &mut Trees,
+pub(crate) fn extend_to_cover_session(
+    trees: &mut StoreTables,
     session: &Session,
 ) -> Result<Option<Revocation>, StoreError> {
     for key in [
-        key(SESSION_KEY_PREFIX, &session.id),
-        key(USER_KEY_PREFIX, &session.user),
+        row_key(SESSION_KEY_PREFIX, &session.id),
+        row_key(USER_KEY_PREFIX, &session.user),
     ] {
         let Some(row) = trees.table(TableKind::Revocation).get(&key) else {
             continue;
@@ -145,7 +152,7 @@ pub(crate) fn extend_to_cover(
         if revocation.revoked_ms >= session.created_ms {
             revocation.expires_ms = revocation.expires_ms.max(session.expires_ms);
             let row = encode(&revocation, received_at_ms);
-            expiry::put(
+            expiry::put_expiring_row(
                 trees,
                 TableKind::Revocation,
                 &key,
@@ -159,14 +166,14 @@ pub(crate) fn extend_to_cover(
 }
 
 /// Returns whether there is a revocation for this session id.
-pub(crate) fn exists(trees: &Trees, id: &str) -> bool {
-    let key = key(SESSION_KEY_PREFIX, id);
+pub(crate) fn exists_for_session(trees: &StoreTables, id: &str) -> bool {
+    let key = row_key(SESSION_KEY_PREFIX, id);
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
 /// Scans `limit` rows after the key `after`, and returns those received at or after `since_ms`.
-pub(crate) fn page(
-    trees: &Trees,
+pub(crate) fn read_page(
+    trees: &StoreTables,
     after: Option<&[u8]>,
     since_ms: u64,
     limit: usize,
@@ -174,49 +181,49 @@ pub(crate) fn page(
     let mut page = RevocationPage::default();
     for (index, (key, row)) in trees
         .table(TableKind::Revocation)
-        .range_after(after)
+        .rows_after_key(after)
         .enumerate()
     {
         if index + 1 == limit {
-            page.next = Some(key.to_vec());
+            page.next_page_key = Some(key.to_vec());
         }
         let (revocation, received_at_ms) = decode(key, row)?;
         if received_at_ms >= since_ms {
             page.revocations.push(revocation);
         }
-        if page.next.is_some() {
+        if page.next_page_key.is_some() {
             break;
         }
     }
     Ok(page)
 }
 
-fn key(kind: u8, name: &str) -> Vec<u8> {
+fn row_key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 
 fn encode(revocation: &Revocation, received_at_ms: u64) -> Vec<u8> {
     RowWriter::new()
-        .u64(revocation.revoked_ms)
-        .u64(received_at_ms)
-        .rest(revocation.user.as_bytes())
+        .put_u64(revocation.revoked_ms)
+        .put_u64(received_at_ms)
+        .finish_with_bytes(revocation.user.as_bytes())
 }
 
 pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<(Revocation, u64), StoreError> {
-    let envelope = Envelope::decode(TABLE_NAME, row)?;
+    let envelope = ExpiringRow::decode(TABLE_NAME, row)?;
     let mut reader = RowReader::new(TABLE_NAME, envelope.body)?;
-    let (revoked_ms, received_at_ms) = (reader.u64()?, reader.u64()?);
-    let user = decode_string(TABLE_NAME, reader.rest())?;
-    let session = match key.split_first() {
+    let (revoked_ms, received_at_ms) = (reader.read_u64()?, reader.read_u64()?);
+    let user = decode_string(TABLE_NAME, reader.into_remaining())?;
+    let session_id = match key.split_first() {
         Some((&SESSION_KEY_PREFIX, id)) => Some(decode_string(TABLE_NAME, id)?),
         Some((&USER_KEY_PREFIX, _)) => None,
-        _ => return Err(corrupt_row(TABLE_NAME, "malformed key".to_owned())),
+        _ => return Err(corrupt_row_error(TABLE_NAME, "malformed key".to_owned())),
     };
     let revocation = Revocation {
-        session,
+        session_id,
         user,
         revoked_ms,
-        expires_ms: envelope.due_ms,
+        expires_ms: envelope.expires_at_ms,
     };
     Ok((revocation, received_at_ms))
 }

@@ -27,24 +27,25 @@ pub(crate) type ChunkKey = Box<[u8]>;
 /// A chunk's key with its new contents, or with `None` to remove it.
 pub(crate) type ChunkWrite = (ChunkKey, Option<Vec<u8>>);
 
-/// The keys of all chunks. Every table has a chunk for the empty key, even if it is not stored.
+/// The start keys of all chunks of rows. Every table has a chunk for the empty key, even if it is
+/// not stored.
 pub(crate) struct ChunkIndex(BTreeSet<ChunkKey>);
 
 impl ChunkIndex {
     pub(crate) fn new() -> Self {
-        Self(TableKind::ALL.map(|kind| start(kind, &[])).into())
+        Self(TableKind::ALL.map(|kind| chunk_key(kind, &[])).into())
     }
 
     /// Registers an existing chunk.
-    pub(crate) fn add(&mut self, start: &[u8]) {
+    pub(crate) fn register_chunk(&mut self, start: &[u8]) {
         if !self.0.contains(start) {
             self.0.insert(start.into());
         }
     }
 
     /// Returns the key of the chunk that contains a row.
-    pub(crate) fn chunk_of(&self, kind: TableKind, key: &[u8]) -> ChunkKey {
-        let key = start(kind, key);
+    pub(crate) fn chunk_containing(&self, kind: TableKind, key: &[u8]) -> ChunkKey {
+        let key = chunk_key(kind, key);
         let mut before = self.0.range::<[u8], _>((Unbounded, Included(&*key)));
         before.next_back().cloned().unwrap_or(key)
     }
@@ -86,12 +87,12 @@ impl ChunkIndex {
             });
             let (part, rest) = left.split_at(fitting.count());
             let part = part.iter().fold(RowWriter::new(), |part, (key, value)| {
-                part.bytes(key).bytes(value)
+                part.put_prefixed_bytes(key).put_prefixed_bytes(value)
             });
             parts.push((start, Some(part.finish())));
             let Some((next, _)) = rest.first() else { break };
             start = [&chunk[..1], next].concat().into();
-            self.add(&start);
+            self.register_chunk(&start);
             left = rest;
         }
         parts.reverse();
@@ -100,7 +101,7 @@ impl ChunkIndex {
 }
 
 /// Builds the key of a chunk.
-fn start(kind: TableKind, key: &[u8]) -> ChunkKey {
+fn chunk_key(kind: TableKind, key: &[u8]) -> ChunkKey {
     [&[kind as u8][..], key].concat().into()
 }
 
@@ -111,7 +112,7 @@ pub(crate) fn for_each_row(
 ) -> Result<(), StoreError> {
     let mut reader = RowReader::new("rows", chunk)?;
     while !reader.is_empty() {
-        visit(reader.bytes()?, reader.bytes()?);
+        visit(reader.read_prefixed_bytes()?, reader.read_prefixed_bytes()?);
     }
     Ok(())
 }
@@ -125,13 +126,13 @@ mod tests {
 
     use super::*;
 
-    type Map = BTreeMap<Vec<u8>, Vec<u8>>;
+    type RowMap = BTreeMap<Vec<u8>, Vec<u8>>;
 
     /// Returns the rows that a restart would load from `disk`.
-    fn found(disk: &BTreeMap<ChunkKey, Vec<u8>>) -> Map {
+    fn rows_after_restart(disk: &BTreeMap<ChunkKey, Vec<u8>>) -> RowMap {
         let mut chunks = ChunkIndex::new();
-        disk.keys().for_each(|start| chunks.add(start));
-        let mut rows = Map::new();
+        disk.keys().for_each(|start| chunks.register_chunk(start));
+        let mut rows = RowMap::new();
         for (chunk, value) in disk {
             let mut stored = Vec::new();
             for_each_row(value, |key, value| {
@@ -158,14 +159,14 @@ mod tests {
         fn chunk_split_is_crash_safe(
             changes in vec((vec(0..4_u8, 0..4), proptest::option::weighted(0.7, 0..900_usize)), 1..80),
         ) {
-            let (mut chunks, mut disk, mut rows) = (ChunkIndex::new(), BTreeMap::new(), Map::new());
+            let (mut chunks, mut disk, mut rows) = (ChunkIndex::new(), BTreeMap::new(), RowMap::new());
             for (key, length) in changes {
                 let before = rows.clone();
                 match length {
                     Some(length) => rows.insert(key.clone(), vec![7; length]),
                     None => rows.remove(&key),
                 };
-                let chunk = chunks.chunk_of(TableKind::Session, &key);
+                let chunk = chunks.chunk_containing(TableKind::Session, &key);
                 let from = rows.range(chunk[1..].to_vec()..);
                 let stored = chunks.rows_in_chunk(&chunk, from.map(|(key, value)| (&key[..], &value[..])));
                 let writes = chunks.plan_writes(&chunk, &stored);
@@ -174,10 +175,10 @@ mod tests {
                         Some(value) => disk.insert(start, value),
                         None => disk.remove(&start),
                     };
-                    let now = found(&disk);
+                    let now = rows_after_restart(&disk);
                     assert!(now == before || now == rows);
                 }
-                assert_eq!(found(&disk), rows);
+                assert_eq!(rows_after_restart(&disk), rows);
             }
             let longest = disk.values().map(Vec::len).max();
             assert!(longest.is_none_or(|longest| longest <= MAX_CHUNK_BYTES + 1));

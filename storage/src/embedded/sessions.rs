@@ -5,14 +5,14 @@ use std::{cmp::Ordering, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Keyed,
-    expiry::{self, Envelope},
-    kinds::{Decode, TableKind},
+    HasKey,
+    expiry::{self, ExpiringRow},
+    kinds::{DecodeRow, TableKind},
     revocations::{self, Revocation},
-    trees::Trees,
+    trees::StoreTables,
 };
 use crate::{
-    codec::{MAX_KEY_BYTES, RowReader, RowWriter, corrupt_row, decode_string},
+    codec::{MAX_KEY_BYTES, RowReader, RowWriter, corrupt_row_error, decode_string},
     error::StoreError,
 };
 
@@ -35,11 +35,11 @@ pub struct Session {
 
 /// The outcome of storing a peer's copy of a session.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum MergeResult {
-    /// The copy was stored; the session was unknown here.
+pub(crate) enum SessionMergeResult {
+    /// The peer's session was stored, and was unknown to this node.
     Added,
-    /// The copy was stored; an earlier version was here or may have been.
-    Renewed,
+    /// The peer's session was stored, and this node had, or may have had, an earlier version.
+    ReplacedOlder,
     /// This version of the session was already stored.
     Duplicate,
     /// A later version is already stored.
@@ -48,16 +48,17 @@ pub(crate) enum MergeResult {
     Revoked(Revocation),
 }
 
-impl MergeResult {
-    /// Returns whether the copy is the version that the store holds.
-    pub(crate) fn is_current(&self) -> bool {
-        matches!(self, Self::Added | Self::Renewed | Self::Duplicate)
+impl SessionMergeResult {
+    /// Returns whether the merged session is now the version that the store holds.
+    pub(crate) fn is_current_version(&self) -> bool {
+        matches!(self, Self::Added | Self::ReplacedOlder | Self::Duplicate)
     }
 }
 
 impl Session {
-    /// Orders the versions of one session: the greatest wins.
-    fn precedence(&self) -> (u64, u64, &str) {
+    /// Returns the sort key that resolves conflicts between versions of one session: the greatest
+    /// wins.
+    fn merge_precedence(&self) -> (u64, u64, &str) {
         (self.created_ms, self.expires_ms, &self.user)
     }
 }
@@ -75,7 +76,7 @@ impl Session {
     }
 }
 
-impl Keyed for Session {
+impl HasKey for Session {
     fn key(&self) -> &str {
         &self.id
     }
@@ -94,9 +95,9 @@ impl fmt::Debug for Session {
 
 /// Stores a new session and returns it. Its creation time is moved past any matching revocation and
 /// past the session that it replaces.
-pub(crate) fn create(trees: &mut Trees, mut session: Session) -> Result<Session, StoreError> {
-    let ended_ms = revocations::revoked_until(trees, &session.id, &session.user)?;
-    let before = trees.get::<Session>(TableKind::Session, &session.id)?;
+pub(crate) fn create(trees: &mut StoreTables, mut session: Session) -> Result<Session, StoreError> {
+    let ended_ms = revocations::revocation_cutoff_ms(trees, &session.id, &session.user)?;
+    let before = trees.get_decoded_row::<Session>(TableKind::Session, &session.id)?;
     let before_ms = before.map(|before| before.created_ms);
     if let Some(last_ms) = ended_ms.max(before_ms) {
         session.created_ms = session.created_ms.max(last_ms.saturating_add(1));
@@ -107,27 +108,32 @@ pub(crate) fn create(trees: &mut Trees, mut session: Session) -> Result<Session,
 
 /// Merges a session from another node, unless it is revoked or a later version is stored. Of two
 /// created in the same millisecond, the longer-lived one wins.
-pub(crate) fn merge(trees: &mut Trees, session: &Session) -> Result<MergeResult, StoreError> {
-    let ended_ms = revocations::revoked_until(trees, &session.id, &session.user)?;
+pub(crate) fn merge(
+    trees: &mut StoreTables,
+    session: &Session,
+) -> Result<SessionMergeResult, StoreError> {
+    let ended_ms = revocations::revocation_cutoff_ms(trees, &session.id, &session.user)?;
     if ended_ms >= Some(session.created_ms)
-        && let Some(revocation) = revocations::extend_to_cover(trees, session)?
+        && let Some(revocation) = revocations::extend_to_cover_session(trees, session)?
     {
-        return Ok(MergeResult::Revoked(revocation));
+        return Ok(SessionMergeResult::Revoked(revocation));
     }
-    let Some(local) = trees.get::<Session>(TableKind::Session, &session.id)? else {
+    let Some(local) = trees.get_decoded_row::<Session>(TableKind::Session, &session.id)? else {
         put(trees, session);
-        return Ok(ended_ms.map_or(MergeResult::Added, |_| MergeResult::Renewed));
+        return Ok(ended_ms.map_or(SessionMergeResult::Added, |_| {
+            SessionMergeResult::ReplacedOlder
+        }));
     };
-    let (winner, loser, result) = match session.precedence().cmp(&local.precedence()) {
-        Ordering::Equal => return Ok(MergeResult::Duplicate),
-        Ordering::Less => (&local, session, MergeResult::Outdated),
-        Ordering::Greater => (session, &local, MergeResult::Renewed),
+    let (winner, loser, result) = match session.merge_precedence().cmp(&local.merge_precedence()) {
+        Ordering::Equal => return Ok(SessionMergeResult::Duplicate),
+        Ordering::Less => (&local, session, SessionMergeResult::Outdated),
+        Ordering::Greater => (session, &local, SessionMergeResult::ReplacedOlder),
     };
     put(trees, winner);
     if loser.expires_ms > winner.expires_ms {
         // Without a tombstone, a node that still has the loser would bring it back once the winner
         // is swept.
-        revocations::put(
+        revocations::apply_revocation(
             trees,
             &Revocation::for_session(loser),
             winner.created_ms,
@@ -138,12 +144,12 @@ pub(crate) fn merge(trees: &mut Trees, session: &Session) -> Result<MergeResult,
     Ok(result)
 }
 
-pub(crate) fn put(trees: &mut Trees, session: &Session) {
+pub(crate) fn put(trees: &mut StoreTables, session: &Session) {
     let due_ms = session
         .expires_ms
         .saturating_add(EXPIRED_SESSION_RETENTION_MS);
     let row = encode(session);
-    expiry::put(
+    expiry::put_expiring_row(
         trees,
         TableKind::Session,
         session.id.as_bytes(),
@@ -154,21 +160,21 @@ pub(crate) fn put(trees: &mut Trees, session: &Session) {
 
 /// Removes a session and returns it. The row is touched even if absent, so that the caller waits
 /// until an earlier removal is durable.
-pub(crate) fn delete(trees: &mut Trees, id: &str) -> Result<Option<Session>, StoreError> {
-    let session = trees.get(TableKind::Session, id)?;
-    trees.remove(TableKind::Session, id.as_bytes());
+pub(crate) fn delete(trees: &mut StoreTables, id: &str) -> Result<Option<Session>, StoreError> {
+    let session = trees.get_decoded_row(TableKind::Session, id)?;
+    trees.remove_row(TableKind::Session, id.as_bytes());
     Ok(session)
 }
 
 /// Returns all decodable sessions, the latest expiry first.
-pub(crate) fn latest_expiring_first(trees: &Trees) -> impl Iterator<Item = Session> {
-    let rows = trees.table(TableKind::Session).latest_expiring_first();
+pub(crate) fn iter_by_descending_expiry(trees: &StoreTables) -> impl Iterator<Item = Session> {
+    let rows = trees.table(TableKind::Session).rows_by_descending_expiry();
     rows.filter_map(|(key, row)| Session::decode(TableKind::Session, key, row).ok())
 }
 
 /// Returns up to `limit` sessions of a user after the id `after`, ordered by id.
 pub(crate) fn list_for_user(
-    trees: &Trees,
+    trees: &StoreTables,
     user: &str,
     after: Option<&[u8]>,
     limit: usize,
@@ -184,14 +190,14 @@ pub(crate) fn list_for_user(
 /// Removes up to `limit` sessions of a user after the id `after`. Returns them, and the id to
 /// continue after if there may be more.
 pub(crate) fn delete_for_user(
-    trees: &mut Trees,
+    trees: &mut StoreTables,
     user: &str,
     after: Option<&str>,
     limit: usize,
 ) -> Result<(Vec<Session>, Option<String>), StoreError> {
     let sessions = list_for_user(trees, user, after.map(str::as_bytes), limit)?;
     for session in &sessions {
-        trees.remove(TableKind::Session, session.id.as_bytes());
+        trees.remove_row(TableKind::Session, session.id.as_bytes());
     }
     let last = sessions.last().filter(|_| sessions.len() == limit);
     let next = last.map(|last| last.id.clone());
@@ -199,27 +205,27 @@ pub(crate) fn delete_for_user(
 }
 
 /// Returns the user of a stored session, or `None` if the row is corrupt.
-pub(crate) fn owner(row: &[u8]) -> Option<&[u8]> {
-    let body = Envelope::decode("", row).ok()?.body;
+pub(crate) fn session_user_from_row(row: &[u8]) -> Option<&[u8]> {
+    let body = ExpiringRow::decode("", row).ok()?.body;
     let mut reader = RowReader::new("", body).ok()?;
-    reader.take(16).ok()?;
-    Some(reader.rest())
+    reader.read_raw_bytes(16).ok()?;
+    Some(reader.into_remaining())
 }
 
 fn encode(session: &Session) -> Vec<u8> {
     RowWriter::new()
-        .u64(session.created_ms)
-        .u64(session.expires_ms)
-        .rest(session.user.as_bytes())
+        .put_u64(session.created_ms)
+        .put_u64(session.expires_ms)
+        .finish_with_bytes(session.user.as_bytes())
 }
 
-impl Decode for Session {
+impl DecodeRow for Session {
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
-        let mut reader = RowReader::new(kind.name(), Envelope::decode(kind.name(), row)?.body)?;
-        let (created_ms, expires_ms) = (reader.u64()?, reader.u64()?);
-        let user = decode_string(kind.name(), reader.rest())?;
+        let mut reader = RowReader::new(kind.name(), ExpiringRow::decode(kind.name(), row)?.body)?;
+        let (created_ms, expires_ms) = (reader.read_u64()?, reader.read_u64()?);
+        let user = decode_string(kind.name(), reader.into_remaining())?;
         if user.len() > MAX_KEY_BYTES {
-            return Err(corrupt_row(
+            return Err(corrupt_row_error(
                 kind.name(),
                 "the user id is too long".to_owned(),
             ));

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 /// Functions that extract the secondary index keys from a value.
 #[derive(Clone, Copy)]
-pub(crate) struct IndexKeys {
+pub(crate) struct IndexKeyExtractors {
     /// Returns a row's expiry time, or `None` if it never expires or is corrupt.
-    pub(crate) expiry: fn(&[u8]) -> Option<u64>,
+    pub(crate) extract_expiry: fn(&[u8]) -> Option<u64>,
     /// Returns a row's owner, for tables that are queried by owner.
-    pub(crate) owner: fn(&[u8]) -> Option<&[u8]>,
+    pub(crate) extract_owner: fn(&[u8]) -> Option<&[u8]>,
 }
 
 /// A row in one allocation: key length (2 bytes), key, value.
@@ -28,7 +28,7 @@ impl Row {
         Self([&length, key, value].concat().into())
     }
 
-    fn parts(&self) -> (&[u8], &[u8]) {
+    fn key_and_value(&self) -> (&[u8], &[u8]) {
         let (length, rest) = self.0.split_at(2);
         rest.split_at(usize::from(u16::from_be_bytes([length[0], length[1]])))
     }
@@ -37,28 +37,28 @@ impl Row {
 /// An index entry, ordered by rank and then by key.
 #[derive(Clone)]
 struct IndexEntry {
-    rank: u64,
+    sort_rank: u64,
     row: Row,
 }
 
 impl IndexEntry {
     /// Creates an entry for the primary index.
     fn new(row: Row) -> Self {
-        let rank = key_prefix_rank(row.parts().0);
-        Self { rank, row }
+        let sort_rank = key_prefix_as_u64(row.key_and_value().0);
+        Self { sort_rank, row }
     }
 
     /// Creates an entry without a value, for lookups and range bounds.
-    fn search_key(rank: u64, key: &[u8]) -> Self {
+    fn for_lookup(sort_rank: u64, key: &[u8]) -> Self {
         let row = Row::new(key, &[]);
-        Self { rank, row }
+        Self { sort_rank, row }
     }
 }
 
 impl Ord for IndexEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let ranks = self.rank.cmp(&other.rank);
-        ranks.then_with(|| self.row.parts().0.cmp(other.row.parts().0))
+        let ranks = self.sort_rank.cmp(&other.sort_rank);
+        ranks.then_with(|| self.row.key_and_value().0.cmp(other.row.key_and_value().0))
     }
 }
 
@@ -77,7 +77,7 @@ impl PartialEq for IndexEntry {
 impl Eq for IndexEntry {}
 
 /// Returns the first 8 bytes of a key as an integer that sorts like the key.
-fn key_prefix_rank(key: &[u8]) -> u64 {
+fn key_prefix_as_u64(key: &[u8]) -> u64 {
     let mut first = [0; 8];
     let length = key.len().min(8);
     first[..length].copy_from_slice(&key[..length]);
@@ -86,31 +86,37 @@ fn key_prefix_rank(key: &[u8]) -> u64 {
 
 /// An in-memory table with its indexes.
 pub(crate) struct Table {
-    index_keys: IndexKeys,
+    key_extractors: IndexKeyExtractors,
     by_key: BTreeSet<IndexEntry>,
     by_expiry: BTreeSet<IndexEntry>,
     by_owner: BTreeSet<IndexEntry>,
-    /// Randomly seeded, so that clients cannot force hash collisions between owners.
-    hasher: RandomState,
+    /// Hasher of owners for `by_owner`. Randomly seeded, so that clients cannot force hash
+    /// collisions between owners.
+    owner_hasher: RandomState,
 }
 
 impl Table {
     /// Builds a table from `rows`. A bulk-built index uses less memory than one that grew by
     /// inserts.
-    pub(crate) fn new(index_keys: IndexKeys, rows: Vec<Row>) -> Self {
+    pub(crate) fn new(key_extractors: IndexKeyExtractors, rows: Vec<Row>) -> Self {
         let mut table = Self {
-            index_keys,
+            key_extractors,
             by_key: rows.into_iter().map(IndexEntry::new).collect(),
             by_expiry: BTreeSet::new(),
             by_owner: BTreeSet::new(),
-            hasher: RandomState::new(),
+            owner_hasher: RandomState::new(),
         };
         let rows = || table.by_key.iter().map(|it| &it.row);
         // Built in parallel: with a million rows, each index takes a good part of the startup time.
         let (by_expiry, by_owner) = std::thread::scope(|scope| {
-            let by_expiry =
-                scope.spawn(|| rows().filter_map(|row| table.expiry_entry(row)).collect());
-            let by_owner = rows().filter_map(|row| table.owner_entry(row)).collect();
+            let by_expiry = scope.spawn(|| {
+                rows()
+                    .filter_map(|row| table.expiry_index_entry(row))
+                    .collect()
+            });
+            let by_owner = rows()
+                .filter_map(|row| table.owner_index_entry(row))
+                .collect();
             (by_expiry.join(), by_owner)
         });
         table.by_expiry = by_expiry.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -122,57 +128,60 @@ impl Table {
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let found = self
             .by_key
-            .get(&IndexEntry::search_key(key_prefix_rank(key), key));
-        found.map(|found| found.row.parts().1)
+            .get(&IndexEntry::for_lookup(key_prefix_as_u64(key), key));
+        found.map(|found| found.row.key_and_value().1)
     }
 
     /// Returns the rows from the bound `first` on, in key order.
-    pub(crate) fn range_from<'a>(
+    pub(crate) fn rows_from_key<'a>(
         &'a self,
         first: Bound<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let first = first.map(|key| IndexEntry::search_key(key_prefix_rank(key), key));
+        let first = first.map(|key| IndexEntry::for_lookup(key_prefix_as_u64(key), key));
         let found = self.by_key.range((first, Unbounded));
-        found.map(|found| found.row.parts())
+        found.map(|found| found.row.key_and_value())
     }
 
     /// Returns the rows after the key `after`, in key order.
-    pub(crate) fn range_after<'a>(
+    pub(crate) fn rows_after_key<'a>(
         &'a self,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        self.range_from(after.map_or(Unbounded, Bound::Excluded))
+        self.rows_from_key(after.map_or(Unbounded, Bound::Excluded))
     }
 
     /// Returns the rows that have expired at `now_ms`, the oldest first.
-    pub(crate) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn expired_rows(&self, now_ms: u64) -> impl Iterator<Item = (&[u8], &[u8])> {
         let expired = self
             .by_expiry
             .iter()
-            .take_while(move |it| it.rank <= now_ms);
-        expired.map(|found| found.row.parts())
+            .take_while(move |it| it.sort_rank <= now_ms);
+        expired.map(|found| found.row.key_and_value())
     }
 
-    /// Returns rows with their expiry, in that order, from `due_ms` on. Of those that expire at
-    /// `due_ms` itself, only those after the key `after`.
-    pub(crate) fn range_by_expiry<'a>(
+    /// Returns the rows that expire at or after `due_ms`, each with its expiry time, the earliest
+    /// first. Rows that expire exactly at `due_ms` are included only after the key `after`.
+    pub(crate) fn rows_expiring_from<'a>(
         &'a self,
         due_ms: u64,
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = (u64, &'a [u8], &'a [u8])> + use<'a> {
         let first = match after {
-            Some(key) => Bound::Excluded(IndexEntry::search_key(due_ms, key)),
-            None => Bound::Included(IndexEntry::search_key(due_ms, &[])),
+            Some(key) => Bound::Excluded(IndexEntry::for_lookup(due_ms, key)),
+            None => Bound::Included(IndexEntry::for_lookup(due_ms, &[])),
         };
         self.by_expiry.range((first, Unbounded)).map(|found| {
-            let (key, value) = found.row.parts();
-            (found.rank, key, value)
+            let (key, value) = found.row.key_and_value();
+            (found.sort_rank, key, value)
         })
     }
 
     /// Returns the expiring rows, the latest expiry first.
-    pub(crate) fn latest_expiring_first(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.by_expiry.iter().rev().map(|found| found.row.parts())
+    pub(crate) fn rows_by_descending_expiry(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.by_expiry
+            .iter()
+            .rev()
+            .map(|found| found.row.key_and_value())
     }
 
     /// Returns an owner's rows after the key `after`, in key order.
@@ -181,16 +190,17 @@ impl Table {
         owner: &'a [u8],
         after: Option<&[u8]>,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let rank = self.hasher.hash_one(owner);
-        let first = IndexEntry::search_key(rank, after.unwrap_or_default());
+        let rank = self.owner_hasher.hash_one(owner);
+        let first = IndexEntry::for_lookup(rank, after.unwrap_or_default());
         let found = self
             .by_owner
             .range(first..)
-            .take_while(move |it| it.rank == rank);
-        let rows = found.map(|found| found.row.parts());
+            .take_while(move |it| it.sort_rank == rank);
+        let rows = found.map(|found| found.row.key_and_value());
         let after = after.map(<[u8]>::to_vec);
         rows.filter(move |(key, value)| {
-            (self.index_keys.owner)(value) == Some(owner) && after.as_deref() != Some(key)
+            (self.key_extractors.extract_owner)(value) == Some(owner)
+                && after.as_deref() != Some(key)
         })
     }
 
@@ -207,29 +217,29 @@ impl Table {
             None => self.by_key.take(&new),
         };
         if let Some(old) = &old {
-            self.expiry_entry(&old.row)
+            self.expiry_index_entry(&old.row)
                 .map(|it| self.by_expiry.remove(&it));
-            self.owner_entry(&old.row)
+            self.owner_index_entry(&old.row)
                 .map(|it| self.by_owner.remove(&it));
         }
         if value.is_some() {
-            self.by_expiry.extend(self.expiry_entry(&new.row));
-            self.by_owner.extend(self.owner_entry(&new.row));
+            self.by_expiry.extend(self.expiry_index_entry(&new.row));
+            self.by_owner.extend(self.owner_index_entry(&new.row));
         }
     }
 
-    fn expiry_entry(&self, row: &Row) -> Option<IndexEntry> {
-        let rank = (self.index_keys.expiry)(row.parts().1)?;
+    fn expiry_index_entry(&self, row: &Row) -> Option<IndexEntry> {
+        let sort_rank = (self.key_extractors.extract_expiry)(row.key_and_value().1)?;
         let row = row.clone();
-        Some(IndexEntry { rank, row })
+        Some(IndexEntry { sort_rank, row })
     }
 
-    fn owner_entry(&self, row: &Row) -> Option<IndexEntry> {
-        let rank = self
-            .hasher
-            .hash_one((self.index_keys.owner)(row.parts().1)?);
+    fn owner_index_entry(&self, row: &Row) -> Option<IndexEntry> {
+        let sort_rank = self
+            .owner_hasher
+            .hash_one((self.key_extractors.extract_owner)(row.key_and_value().1)?);
         let row = row.clone();
-        Some(IndexEntry { rank, row })
+        Some(IndexEntry { sort_rank, row })
     }
 }
 
@@ -242,30 +252,36 @@ mod tests {
 
     use super::*;
 
-    /// In test rows, the first byte is the expiry and the second the owner.
-    const INDEX_KEYS: IndexKeys = IndexKeys {
-        expiry: |value| value.first().map(|due| u64::from(*due)),
-        owner: |value| value.get(1..2),
+    /// Index key extractors for test rows, whose first byte is the expiry and whose second is the
+    /// owner.
+    const TEST_KEY_EXTRACTORS: IndexKeyExtractors = IndexKeyExtractors {
+        extract_expiry: |value| value.first().map(|due| u64::from(*due)),
+        extract_owner: |value| value.get(1..2),
     };
 
     /// Asserts that every index agrees with `map`.
-    fn check(table: &Table, map: &BTreeMap<Vec<u8>, Vec<u8>>) {
+    fn assert_indexes_match(table: &Table, map: &BTreeMap<Vec<u8>, Vec<u8>>) {
         let all: Vec<_> = map
             .iter()
             .map(|(key, value)| (&key[..], &value[..]))
             .collect();
-        assert_eq!(table.range_after(None).collect::<Vec<_>>(), all);
+        assert_eq!(table.rows_after_key(None).collect::<Vec<_>>(), all);
         if let Some((key, _)) = all.get(2) {
-            assert_eq!(table.range_after(Some(key)).collect::<Vec<_>>(), all[3..]);
             assert_eq!(
-                table.range_from(Bound::Included(key)).collect::<Vec<_>>(),
+                table.rows_after_key(Some(key)).collect::<Vec<_>>(),
+                all[3..]
+            );
+            assert_eq!(
+                table
+                    .rows_from_key(Bound::Included(key))
+                    .collect::<Vec<_>>(),
                 all[2..]
             );
         }
         for (key, value) in &all {
             assert_eq!(table.get(key), Some(*value));
         }
-        let mut ended: Vec<_> = table.expired(100).collect();
+        let mut ended: Vec<_> = table.expired_rows(100).collect();
         assert!(ended.is_sorted_by_key(|(_, value)| value[0]));
         ended.sort_unstable();
         let due = |value: &[u8]| value.first().is_some_and(|due| *due <= 100);
@@ -292,17 +308,17 @@ mod tests {
         fn indexes_match_btreemap_model(
             changes in vec((vec(0..3_u8, 0..12), any::<Option<Vec<u8>>>()), 1..60),
         ) {
-            let (mut table, mut map) = (Table::new(INDEX_KEYS, Vec::new()), BTreeMap::new());
+            let (mut table, mut map) = (Table::new(TEST_KEY_EXTRACTORS, Vec::new()), BTreeMap::new());
             for (key, value) in changes {
                 table.put(&key, value.as_deref());
                 match value {
                     Some(value) => map.insert(key, value),
                     None => map.remove(&key),
                 };
-                check(&table, &map);
+                assert_indexes_match(&table, &map);
             }
             let rows = map.iter().map(|(key, value)| Row::new(key, value));
-            check(&Table::new(INDEX_KEYS, rows.collect()), &map);
+            assert_indexes_match(&Table::new(TEST_KEY_EXTRACTORS, rows.collect()), &map);
         }
     }
 }

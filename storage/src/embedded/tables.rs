@@ -1,10 +1,10 @@
 //! Uniform access to all tables by name, whatever their storage. Used by backup, restore and
 //! upgrades.
 
-use super::{kinds::TableKind, meta, trees::Trees};
+use super::{kinds::TableKind, meta, trees::StoreTables};
 use crate::error::StoreError;
 use crate::journal::RowWrite;
-use crate::journal::index::{ENTRIES_TABLE, STATE_TABLE};
+use crate::journal::index::{ENTRIES_TABLE_ID, STATE_TABLE_ID};
 
 /// A key and its value.
 pub(crate) type Row = (Vec<u8>, Vec<u8>);
@@ -16,7 +16,7 @@ pub(crate) enum TableName {
     /// A table of the history journal, with its id there.
     History(u8),
     /// The table whose only row is the format version.
-    Format,
+    FormatVersion,
 }
 
 impl TableName {
@@ -28,22 +28,22 @@ impl TableName {
         Self::Persisted(TableKind::User),
         Self::Persisted(TableKind::ApiKey),
         Self::Persisted(TableKind::Counter),
-        Self::History(ENTRIES_TABLE),
-        Self::History(STATE_TABLE),
-        Self::Persisted(TableKind::Meta),
-        Self::Format,
+        Self::History(ENTRIES_TABLE_ID),
+        Self::History(STATE_TABLE_ID),
+        Self::Persisted(TableKind::Metadata),
+        Self::FormatVersion,
         Self::Persisted(TableKind::Admin),
-        Self::Persisted(TableKind::Connection),
-        Self::Persisted(TableKind::Secret),
-        Self::Persisted(TableKind::Version),
+        Self::Persisted(TableKind::ConnectionRecord),
+        Self::Persisted(TableKind::CookieSecret),
+        Self::Persisted(TableKind::AccountVersion),
     ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Persisted(kind) => kind.name(),
-            Self::History(ENTRIES_TABLE) => "log",
+            Self::History(ENTRIES_TABLE_ID) => "log",
             Self::History(_) => "log_state",
-            Self::Format => "store",
+            Self::FormatVersion => "store",
         }
     }
 
@@ -52,29 +52,31 @@ impl TableName {
     }
 }
 
-impl Trees {
+impl StoreTables {
     /// Returns the value of a row of any table.
-    pub(crate) fn get_row(
+    pub(crate) fn get_raw_row(
         &self,
         name: TableName,
         key: &[u8],
     ) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(match name {
             TableName::Persisted(kind) => self.table(kind).get(key).map(<[u8]>::to_vec),
-            TableName::History(table) => self.history_value(table, key)?,
-            TableName::Format => (key == meta::FORMAT_KEY).then(meta::current_format_row),
+            TableName::History(table) => self.get_history_value(table, key)?,
+            TableName::FormatVersion => {
+                (key == meta::FORMAT_VERSION_KEY).then(meta::encode_format_version_row)
+            }
         })
     }
 
     /// Returns the rows of any table after the key `after`, in key order.
-    pub(crate) fn rows_after<'a>(
+    pub(crate) fn raw_rows_after_key<'a>(
         &'a self,
         name: TableName,
         after: Option<&[u8]>,
     ) -> Box<dyn Iterator<Item = Result<Row, StoreError>> + 'a> {
         match name {
             TableName::Persisted(kind) => {
-                let rows = self.table(kind).range_after(after);
+                let rows = self.table(kind).rows_after_key(after);
                 Box::new(rows.map(|(key, value)| Ok((key.to_vec(), value.to_vec()))))
             }
             TableName::History(table) => {
@@ -85,25 +87,32 @@ impl Trees {
                     row
                 }))
             }
-            TableName::Format => {
-                let row = (meta::FORMAT_KEY.to_vec(), meta::current_format_row());
+            TableName::FormatVersion => {
+                let row = (
+                    meta::FORMAT_VERSION_KEY.to_vec(),
+                    meta::encode_format_version_row(),
+                );
                 Box::new(after.is_none().then_some(Ok(row)).into_iter())
             }
         }
     }
 
     /// Writes a row of any table, or removes it if `value` is `None`.
-    pub(crate) fn set_row(
+    pub(crate) fn set_raw_row(
         &mut self,
         name: TableName,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
         match name {
-            TableName::Persisted(kind) => self.write(kind, key, value),
-            TableName::History(table) => self.write_history(&[RowWrite { table, key, value }])?,
+            TableName::Persisted(kind) => self.write_row(kind, key, value),
+            TableName::History(table_id) => self.write_history(&[RowWrite {
+                table_id,
+                key,
+                value,
+            }])?,
             // Every store writes its own format version.
-            TableName::Format => {}
+            TableName::FormatVersion => {}
         }
         Ok(())
     }

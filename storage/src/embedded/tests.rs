@@ -11,12 +11,12 @@ use proptest::test_runner::Config;
 use super::{
     expiry,
     keys::{self, ApiKey},
-    kinds::{Decode, TableKind},
+    kinds::{DecodeRow, TableKind},
     mongo_sessions::{self, CachedMongoSession},
     opaque::{self, ConnectionRecord},
     revocations::{self, Revocation},
     sessions::{self, EXPIRED_SESSION_RETENTION_MS, Session},
-    trees::Trees,
+    trees::StoreTables,
     users::{self, User},
 };
 use crate::{
@@ -30,17 +30,17 @@ use crate::{
 enum Step {
     PutSession(Session),
     DeleteSession(String),
-    DeleteUser(String),
+    DeleteUserSessions(String),
     CreateSession(Session),
     MergeSession(Session),
-    Revoke(Revocation),
+    RevokeSessions(Revocation),
     SaveCounter(Vec<u8>, Vec<u8>, u64),
-    Sweep(u64),
+    SweepExpired(u64),
 }
 
 /// The expected contents of the tables. Counters map to their value and expiry.
 #[derive(Default)]
-struct Model {
+struct ReferenceModel {
     sessions: BTreeMap<String, Session>,
     counters: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
     /// Revocation time and expiry, by session id and user.
@@ -48,13 +48,13 @@ struct Model {
 }
 
 /// Generates few distinct names, so that steps collide. Some are prefixes of others.
-fn name() -> impl Strategy<Value = String> {
+fn arb_name() -> impl Strategy<Value = String> {
     prop_oneof![Just("a"), Just("ab"), Just("a\0b"), Just("")].prop_map(str::to_owned)
 }
 
 /// Generates few distinct times, so that rows expire together. Sessions are swept an hour later
 /// than other rows.
-fn time() -> impl Strategy<Value = u64> {
+fn arb_time_ms() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..6_u64,
         (0..6_u64).prop_map(|after| EXPIRED_SESSION_RETENTION_MS + after),
@@ -62,46 +62,49 @@ fn time() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn session() -> impl Strategy<Value = Session> {
-    (name(), name(), 0..6_u64, time()).prop_map(|(id, user, created_ms, expires_ms)| Session {
-        id,
-        user,
-        created_ms,
-        expires_ms,
-    })
-}
-
-fn revocation() -> impl Strategy<Value = Revocation> {
-    (proptest::option::of(name()), name(), 0..6_u64, time()).prop_map(
-        |(session, user, revoked_ms, expires_ms)| Revocation {
-            session,
+fn arb_session() -> impl Strategy<Value = Session> {
+    (arb_name(), arb_name(), 0..6_u64, arb_time_ms()).prop_map(
+        |(id, user, created_ms, expires_ms)| Session {
+            id,
             user,
-            revoked_ms,
+            created_ms,
             expires_ms,
         },
     )
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arb_revocation() -> impl Strategy<Value = Revocation> {
+    (
+        proptest::option::of(arb_name()),
+        arb_name(),
+        0..6_u64,
+        arb_time_ms(),
+    )
+        .prop_map(|(session_id, user, revoked_ms, expires_ms)| Revocation {
+            session_id,
+            user,
+            revoked_ms,
+            expires_ms,
+        })
+}
+
+fn arb_step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        session().prop_map(Step::PutSession),
-        name().prop_map(Step::DeleteSession),
-        name().prop_map(Step::DeleteUser),
-        session().prop_map(Step::CreateSession),
-        session().prop_map(Step::MergeSession),
-        revocation().prop_map(Step::Revoke),
-        (name(), any::<[u8; 2]>(), time()).prop_map(|(key, value, end)| Step::SaveCounter(
-            key.into_bytes(),
-            value.to_vec(),
-            end
-        )),
-        time().prop_map(Step::Sweep),
+        arb_session().prop_map(Step::PutSession),
+        arb_name().prop_map(Step::DeleteSession),
+        arb_name().prop_map(Step::DeleteUserSessions),
+        arb_session().prop_map(Step::CreateSession),
+        arb_session().prop_map(Step::MergeSession),
+        arb_revocation().prop_map(Step::RevokeSessions),
+        (arb_name(), any::<[u8; 2]>(), arb_time_ms())
+            .prop_map(|(key, value, end)| Step::SaveCounter(key.into_bytes(), value.to_vec(), end)),
+        arb_time_ms().prop_map(Step::SweepExpired),
     ]
 }
 
-impl Model {
+impl ReferenceModel {
     /// Applies a step to the model and to the tables, and compares the results.
-    fn apply(&mut self, trees: &mut Trees, step: Step) {
+    fn apply_step(&mut self, trees: &mut StoreTables, step: Step) {
         match step {
             Step::PutSession(session) => {
                 sessions::put(trees, &session);
@@ -111,26 +114,28 @@ impl Model {
                 let was = sessions::delete(trees, &id).unwrap();
                 assert_eq!(was, self.sessions.remove(&id));
             }
-            Step::DeleteUser(user) => {
-                let gone = in_batches(|after| {
+            Step::DeleteUserSessions(user) => {
+                let gone = remove_sessions_in_batches(|after| {
                     sessions::delete_for_user(trees, &user, after, BATCH_SIZE).unwrap()
                 });
-                assert_eq!(gone, self.of_user(&user));
+                assert_eq!(gone, self.sessions_of_user(&user));
                 self.sessions.retain(|_, session| session.user != user);
             }
-            Step::CreateSession(session) => self.create(trees, session),
-            Step::MergeSession(session) => self.merge(trees, session),
-            Step::Revoke(revocation) => self.revoke(trees, revocation),
+            Step::CreateSession(session) => self.create_session(trees, session),
+            Step::MergeSession(session) => self.merge_session(trees, session),
+            Step::RevokeSessions(revocation) => self.revoke_sessions(trees, revocation),
             Step::SaveCounter(key, value, end) => {
-                opaque::put(trees, TableKind::Counter, &key, &value, end);
+                opaque::put_with_expiry(trees, TableKind::Counter, &key, &value, end);
                 self.counters.insert(key, (value, end));
             }
-            Step::Sweep(now) => self.sweep(trees, now),
+            Step::SweepExpired(now) => self.sweep_expired_rows(trees, now),
         }
     }
 
-    fn merge(&mut self, trees: &mut Trees, session: Session) {
-        let is_current = sessions::merge(trees, &session).unwrap().is_current();
+    fn merge_session(&mut self, trees: &mut StoreTables, session: Session) {
+        let is_current = sessions::merge(trees, &session)
+            .unwrap()
+            .is_current_version();
         let of_session = (Some(session.id.clone()), String::new());
         for key in [of_session.clone(), (None, session.user.clone())] {
             let entry = self.revocations.get_mut(&key);
@@ -151,20 +156,20 @@ impl Model {
         self.sessions.insert(session.id, winner);
     }
 
-    fn create(&mut self, trees: &mut Trees, session: Session) {
+    fn create_session(&mut self, trees: &mut StoreTables, session: Session) {
         let created = sessions::create(trees, session.clone()).unwrap();
         let before = self.sessions.get(&session.id);
         assert!(before.is_none_or(|before| before.created_ms < created.created_ms));
         assert!(created.created_ms >= session.created_ms);
-        assert!(self.ended_until(&session) < Some(created.created_ms));
+        assert!(self.revocation_cutoff_ms(&session) < Some(created.created_ms));
         assert_eq!(created.expires_ms, session.expires_ms);
         self.sessions.insert(created.id.clone(), created);
     }
 
-    fn revoke(&mut self, trees: &mut Trees, revocation: Revocation) {
+    fn revoke_sessions(&mut self, trees: &mut StoreTables, revocation: Revocation) {
         let is_revoked = |session: &Session| {
             session.created_ms <= revocation.revoked_ms
-                && match &revocation.session {
+                && match &revocation.session_id {
                     Some(id) => session.id == *id,
                     None => session.user == revocation.user,
                 }
@@ -172,11 +177,12 @@ impl Model {
         let all = self.sessions.values().cloned();
         let ended: Vec<Session> = all.filter(is_revoked).collect();
         self.sessions.retain(|_, session| !is_revoked(session));
-        let gone =
-            in_batches(|after| revocations::put(trees, &revocation, 7, after, BATCH_SIZE).unwrap());
+        let gone = remove_sessions_in_batches(|after| {
+            revocations::apply_revocation(trees, &revocation, 7, after, BATCH_SIZE).unwrap()
+        });
         assert_eq!(gone, ended);
         let last_ms = ended.iter().map(|session| session.expires_ms).max();
-        let key = match &revocation.session {
+        let key = match &revocation.session_id {
             Some(id) => (Some(id.clone()), String::new()),
             None => (None, revocation.user),
         };
@@ -185,14 +191,14 @@ impl Model {
         entry.1 = entry.1.max(revocation.expires_ms).max(last_ms.unwrap_or(0));
     }
 
-    fn ended_until(&self, session: &Session) -> Option<u64> {
+    fn revocation_cutoff_ms(&self, session: &Session) -> Option<u64> {
         let of_session = (Some(session.id.clone()), String::new());
         let keys = [of_session, (None, session.user.clone())];
         let until = keys.iter().filter_map(|key| self.revocations.get(key));
         until.map(|(until_ms, _)| *until_ms).max()
     }
 
-    fn sweep(&mut self, trees: &mut Trees, now: u64) {
+    fn sweep_expired_rows(&mut self, trees: &mut StoreTables, now: u64) {
         let before = (self.sessions.len(), self.counters.len());
         self.sessions.retain(|_, session| {
             session
@@ -203,31 +209,34 @@ impl Model {
         self.counters.retain(|_, (_, end)| *end > now);
         let revocations = self.revocations.len();
         self.revocations.retain(|_, (_, end)| *end > now);
-        let swept = expiry::sweep(trees, now, usize::MAX);
-        assert_eq!(swept.sessions, before.0 - self.sessions.len());
-        assert_eq!(swept.counters, before.1 - self.counters.len());
-        assert_eq!(swept.revocations, revocations - self.revocations.len());
-        assert!(!swept.has_more);
+        let swept = expiry::sweep_expired_rows(trees, now, usize::MAX);
+        assert_eq!(swept.removed_sessions, before.0 - self.sessions.len());
+        assert_eq!(swept.removed_counters, before.1 - self.counters.len());
+        assert_eq!(
+            swept.removed_revocations,
+            revocations - self.revocations.len()
+        );
+        assert!(!swept.has_more_expired_rows);
     }
 
-    fn of_user(&self, user: &str) -> Vec<Session> {
+    fn sessions_of_user(&self, user: &str) -> Vec<Session> {
         let all = self.sessions.values().cloned();
         all.filter(|session| session.user == user).collect()
     }
 
-    fn check(&self, trees: &Trees) {
+    fn assert_matches_tables(&self, trees: &StoreTables) {
         let all: Vec<_> = self.sessions.values().cloned().collect();
-        let page = trees.page::<Session>(TableKind::Session, None, usize::MAX);
+        let page = trees.read_page::<Session>(TableKind::Session, None, usize::MAX);
         assert_eq!(page.unwrap(), all);
         for user in ["a", "ab", "a\0b", "", "b"] {
             let found = sessions::list_for_user(trees, user, None, usize::MAX);
-            assert_eq!(found.unwrap(), self.of_user(user));
+            assert_eq!(found.unwrap(), self.sessions_of_user(user));
         }
         assert_eq!(trees.table(TableKind::Session).len(), all.len());
-        let entry = revocations::page(trees, None, 0, usize::MAX).unwrap();
+        let entry = revocations::read_page(trees, None, 0, usize::MAX).unwrap();
         assert_eq!(entry.revocations.len(), self.revocations.len());
         for found in entry.revocations {
-            let key = match found.session {
+            let key = match found.session_id {
                 Some(id) => (Some(id), String::new()),
                 None => (None, found.user),
             };
@@ -238,7 +247,7 @@ impl Model {
         let counters: Vec<_> = counters
             .map(|(key, (value, end))| (key.clone(), value.clone(), *end))
             .collect();
-        let page = trees.page::<ConnectionRecord>(TableKind::Counter, None, usize::MAX);
+        let page = trees.read_page::<ConnectionRecord>(TableKind::Counter, None, usize::MAX);
         assert_eq!(page.unwrap(), counters);
     }
 }
@@ -246,7 +255,9 @@ impl Model {
 /// The smallest possible batch, to exercise pagination.
 const BATCH_SIZE: usize = 1;
 
-fn in_batches(mut end: impl FnMut(Option<&str>) -> (Vec<Session>, Option<String>)) -> Vec<Session> {
+fn remove_sessions_in_batches(
+    mut end: impl FnMut(Option<&str>) -> (Vec<Session>, Option<String>),
+) -> Vec<Session> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
         let (ended, next) = end(after.as_deref());
@@ -259,17 +270,17 @@ fn in_batches(mut end: impl FnMut(Option<&str>) -> (Vec<Session>, Option<String>
 }
 
 /// Creates an empty store in a temporary directory.
-pub(super) fn new_store() -> (tempfile::TempDir, StorePaths, Trees) {
+pub(super) fn new_store() -> (tempfile::TempDir, StorePaths, StoreTables) {
     let dir = tempfile::tempdir().unwrap();
     let files = StorePaths::new(dir.path()).unwrap();
-    let trees = open(&files, None);
+    let trees = open_tables(&files, None);
     (dir, files, trees)
 }
 
-fn open(files: &StorePaths, history: Option<RecoveryMode>) -> Trees {
+fn open_tables(files: &StorePaths, history: Option<RecoveryMode>) -> StoreTables {
     let db = sled_config(files).open().unwrap();
     let health = Arc::new(StorageHealth::new(0));
-    Trees::open(db, files, history, health, &|| {}).unwrap()
+    StoreTables::open(db, files, history, health, &|| {}).unwrap()
 }
 
 proptest! {
@@ -277,21 +288,21 @@ proptest! {
 
     #[test]
     fn tables_match_model_across_restart(
-        steps in vec(step(), 1..60),
+        steps in vec(arb_step(), 1..60),
         stop: proptest::sample::Index,
     ) {
         let (_dir, files, mut trees) = new_store();
-        let mut model = Model::default();
+        let mut model = ReferenceModel::default();
         let stop = stop.index(steps.len());
         for (number, step) in steps.into_iter().enumerate() {
             if number == stop {
                 trees.close(true).unwrap();
-                wait_for_sled_unlock(&files.sled_log()).unwrap();
-                trees = open(&files, Some(RecoveryMode::ProcessCrash));
-                model.check(&trees);
+                wait_for_sled_unlock(&files.sled_log_file()).unwrap();
+                trees = open_tables(&files, Some(RecoveryMode::ProcessCrash));
+                model.assert_matches_tables(&trees);
             }
-            model.apply(&mut trees, step);
-            model.check(&trees);
+            model.apply_step(&mut trees, step);
+            model.assert_matches_tables(&trees);
         }
     }
 }
@@ -299,7 +310,7 @@ proptest! {
 fn mongo_session(document: &str, user: &str, expires_ms: u64) -> CachedMongoSession {
     CachedMongoSession {
         document_id: document.to_owned(),
-        id: document.to_owned(),
+        session_id: document.to_owned(),
         user: user.to_owned(),
         expires_ms,
         read_at_ms: 5,
@@ -320,22 +331,22 @@ proptest! {
         expires_ms: u64,
     ) {
         let (_dir, _, mut trees) = new_store();
-        let (id, hash) = (name.clone(), text.clone());
-        let key = ApiKey { id, name: text.clone(), hash, scopes, created_ms };
-        keys::put(&mut trees, &key);
-        assert_eq!(trees.get(TableKind::ApiKey, &name).unwrap(), Some(key));
+        let (id, secret_hash) = (name.clone(), text.clone());
+        let key = ApiKey { id, name: text.clone(), secret_hash, scopes, created_ms };
+        keys::put_api_key(&mut trees, &key);
+        assert_eq!(trees.get_decoded_row(TableKind::ApiKey, &name).unwrap(), Some(key));
         let user = User { name: name.clone(), password_hash: text.clone(), created_ms };
         users::put(&mut trees, TableKind::Admin, &user);
-        assert_eq!(trees.get(TableKind::Admin, &name).unwrap(), Some(user));
+        assert_eq!(trees.get_decoded_row(TableKind::Admin, &name).unwrap(), Some(user));
         let session = Session { created_ms, expires_ms, ..Session::for_test(&name, &text) };
         sessions::put(&mut trees, &session);
-        assert_eq!(trees.get(TableKind::Session, &name).unwrap(), Some(session));
+        assert_eq!(trees.get_decoded_row(TableKind::Session, &name).unwrap(), Some(session));
         let session = mongo_session(&name, &text, expires_ms);
         mongo_sessions::put(&mut trees, &session);
-        assert_eq!(trees.get(TableKind::MongoSession, &name).unwrap(), Some(session));
-        opaque::put(&mut trees, TableKind::Connection, name.as_bytes(), &value, expires_ms);
+        assert_eq!(trees.get_decoded_row(TableKind::MongoSession, &name).unwrap(), Some(session));
+        opaque::put_with_expiry(&mut trees, TableKind::ConnectionRecord, name.as_bytes(), &value, expires_ms);
         let record: ConnectionRecord = (name.clone().into_bytes(), value, expires_ms);
-        assert_eq!(trees.get(TableKind::Connection, &name).unwrap(), Some(record));
+        assert_eq!(trees.get_decoded_row(TableKind::ConnectionRecord, &name).unwrap(), Some(record));
     }
 }
 
@@ -350,14 +361,14 @@ proptest! {
             let _ = (Session::decode(kind, &key, &row), CachedMongoSession::decode(kind, &key, &row));
             let _ = ConnectionRecord::decode(kind, &key, &row);
         }
-        let _ = (revocations::decode(&key, &row), sessions::owner(&row), expiry::expiry_of(&row));
+        let _ = (revocations::decode(&key, &row), sessions::session_user_from_row(&row), expiry::expiry_ms_of_row(&row));
     }
 }
 
 #[test]
 fn debug_redacts_session_ids() {
     let revocation = Revocation {
-        session: Some("hunter2".into()),
+        session_id: Some("hunter2".into()),
         user: "u".into(),
         revoked_ms: 1,
         expires_ms: 2,
@@ -371,31 +382,31 @@ fn debug_redacts_session_ids() {
 }
 
 /// Writes many counters as deferred writes.
-fn write_many_counters(trees: &mut Trees) {
-    trees.persisted.begin_call(false);
+fn write_many_counters(trees: &mut StoreTables) {
+    trees.persisted_tables.begin_storage_call(false);
     for number in 0..1000_u32 {
         let key = number.to_be_bytes();
-        opaque::put(trees, TableKind::Counter, &key, &[7; 500], u64::MAX);
+        opaque::put_with_expiry(trees, TableKind::Counter, &key, &[7; 500], u64::MAX);
     }
 }
 
 /// Commits the durable writes and waits until they are persisted.
-fn commit_and_wait(trees: &mut Trees) {
+fn commit_and_wait(trees: &mut StoreTables) {
     let (tx, rx) = std::sync::mpsc::channel();
     trees
-        .persisted
+        .persisted_tables
         .commit(vec![Box::new(move |outcome| tx.send(outcome).unwrap())]);
     rx.recv().unwrap().unwrap();
 }
 
-fn counters(trees: &Trees) -> usize {
+fn count_counter_rows(trees: &StoreTables) -> usize {
     trees.table(TableKind::Counter).len()
 }
 
 #[test]
 fn session_deletion_is_persisted_before_deferred_writes() {
     let (dir, files, mut trees) = new_store();
-    trees.persisted.begin_call(true);
+    trees.persisted_tables.begin_storage_call(true);
     mongo_sessions::put(&mut trees, &mongo_session("d", "u", u64::MAX));
     commit_and_wait(&mut trees);
     write_many_counters(&mut trees);
@@ -406,12 +417,12 @@ fn session_deletion_is_persisted_before_deferred_writes() {
         root: dir.path().join("killed"),
     };
     let mut cp = std::process::Command::new("cp");
-    let copying = cp.arg("-r").args([files.sled(), files.history()]);
+    let copying = cp.arg("-r").args([files.sled_dir(), files.history_dir()]);
     create_private_dir(&killed.root).unwrap();
     assert!(copying.arg(&killed.root).status().unwrap().success());
-    let found = open(&killed, Some(RecoveryMode::ProcessCrash));
-    assert!(counters(&found) < 1000);
-    let session = found.get::<CachedMongoSession>(TableKind::MongoSession, "d");
+    let found = open_tables(&killed, Some(RecoveryMode::ProcessCrash));
+    assert!(count_counter_rows(&found) < 1000);
+    let session = found.get_decoded_row::<CachedMongoSession>(TableKind::MongoSession, "d");
     assert_eq!(session.unwrap(), None);
 }
 
@@ -421,20 +432,20 @@ fn repeated_session_delete_waits_for_durability() {
     let session = Session::for_test("s", "u");
     sessions::put(&mut trees, &session);
     for was in [Some(session), None] {
-        trees.persisted.begin_call(true);
+        trees.persisted_tables.begin_storage_call(true);
         assert_eq!(sessions::delete(&mut trees, "s").unwrap(), was);
-        assert!(trees.persisted.is_touched());
+        assert!(trees.persisted_tables.has_current_call_written());
     }
 }
 
-/// Opening a store times out unless it reports progress.
+/// Checks that writing a large new table reports progress, without which opening a store times out.
 #[test]
-fn writing_a_new_table_reports_progress() {
+fn initializing_a_store_with_many_rows_reports_progress() {
     let (_dir, _, mut trees) = new_store();
     write_many_counters(&mut trees);
     let progress = std::cell::Cell::new(0);
     trees
-        .put_format(&|| progress.set(progress.get() + 1))
+        .write_format_version(&|| progress.set(progress.get() + 1))
         .unwrap();
     assert!(progress.get() > 10, "{}", progress.get());
 }
@@ -444,12 +455,15 @@ fn close_on_full_disk_skips_deferred_writes() {
     for has_disk_space in [true, false] {
         let (_dir, files, mut trees) = new_store();
         write_many_counters(&mut trees);
-        trees.persisted.begin_call(true);
-        trees.put(TableKind::Meta, b"k", b"v");
+        trees.persisted_tables.begin_storage_call(true);
+        trees.put_row(TableKind::Metadata, b"k", b"v");
         trees.close(has_disk_space).unwrap();
-        wait_for_sled_unlock(&files.sled_log()).unwrap();
-        let found = open(&files, Some(RecoveryMode::ProcessCrash));
-        assert_eq!(found.table(TableKind::Meta).get(b"k"), Some(&b"v"[..]));
-        assert_eq!(counters(&found), if has_disk_space { 1000 } else { 0 });
+        wait_for_sled_unlock(&files.sled_log_file()).unwrap();
+        let found = open_tables(&files, Some(RecoveryMode::ProcessCrash));
+        assert_eq!(found.table(TableKind::Metadata).get(b"k"), Some(&b"v"[..]));
+        assert_eq!(
+            count_counter_rows(&found),
+            if has_disk_space { 1000 } else { 0 }
+        );
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use sled::Db;
 
 use super::{
-    changed_rows::ChangedRows,
-    kinds::{Decode, TableKind},
+    changed_rows::ChangedRowTracker,
+    kinds::{DecodeRow, TableKind},
     persisted::{PersistedTables, WRITE_BEHIND_INTERVAL},
     table::Table,
     tables::{Row, TableName},
@@ -20,24 +20,25 @@ use crate::{
     journal::{
         Journal, LoadError, RecoveryMode, RowWrite,
         index::{HistoryIndex, ValueLocation},
-        syncer::{SyncThread, Syncer},
+        syncer::{FileSyncer, SyncThread},
     },
 };
 
 /// The open tables of a store. Only storage threads access them.
-pub(crate) struct Trees {
+pub(crate) struct StoreTables {
     /// All rows except the history.
-    pub(crate) persisted: PersistedTables,
-    history: Journal<HistoryIndex>,
+    pub(crate) persisted_tables: PersistedTables,
+    history_journal: Journal<HistoryIndex>,
     /// Rows written since a backup began.
-    pub(crate) changed_rows: ChangedRows,
-    /// Receives heartbeats during long reads, so that they are not mistaken for a stall.
+    pub(crate) changed_row_tracker: ChangedRowTracker,
+    /// Shared health state. Long reads record heartbeats in it, so that they are not mistaken for a
+    /// stall.
     pub(crate) health: Arc<StorageHealth>,
-    syncer: Syncer,
+    file_syncer: FileSyncer,
     sync_thread: SyncThread,
 }
 
-impl Trees {
+impl StoreTables {
     /// Loads the rows from sled and opens the history, or creates a new history if `history` is
     /// `None`. Calls `on_progress` as loading advances.
     pub(crate) fn open(
@@ -47,34 +48,46 @@ impl Trees {
         health: Arc<StorageHealth>,
         on_progress: &dyn Fn(),
     ) -> Result<Self, LoadError> {
-        let (syncer, sync_thread) = Syncer::start(health.clone())?;
-        let (dir, index, history_syncer) =
-            (files.history(), HistoryIndex::default(), syncer.clone());
+        let (file_syncer, sync_thread) = FileSyncer::start(health.clone())?;
+        let (dir, index, history_syncer) = (
+            files.history_dir(),
+            HistoryIndex::default(),
+            file_syncer.clone(),
+        );
         // The history comes first: once sled has a format version, a history must exist.
-        let history = match history {
+        let history_journal = match history {
             None => Journal::create(&dir, index, history_syncer)?,
             Some(leniency) => Journal::open(&dir, index, leniency, history_syncer, on_progress)?,
         };
-        let log = File::open(files.sled_log())?;
+        let log = File::open(files.sled_log_file())?;
         Ok(Self {
-            persisted: PersistedTables::open(db, log, health.clone(), syncer.clone(), on_progress)?,
-            history,
-            changed_rows: ChangedRows::default(),
+            persisted_tables: PersistedTables::open(
+                db,
+                log,
+                health.clone(),
+                file_syncer.clone(),
+                on_progress,
+            )?,
+            history_journal,
+            changed_row_tracker: ChangedRowTracker::default(),
             health,
-            syncer,
+            file_syncer,
             sync_thread,
         })
     }
 
     /// Persists all rows, then the format version, which marks the store as initialized.
-    pub(crate) fn put_format(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
-        self.history.flush()?;
-        self.persisted.put_format(on_progress)
+    pub(crate) fn write_format_version(
+        &mut self,
+        on_progress: &dyn Fn(),
+    ) -> Result<(), StoreError> {
+        self.history_journal.flush()?;
+        self.persisted_tables.write_format_version(on_progress)
     }
 
     /// Writes the buffered history to the operating system, so that it survives a process crash.
-    pub(crate) fn flush(&mut self) -> Result<(), StoreError> {
-        Ok(self.history.flush()?)
+    pub(crate) fn flush_history(&mut self) -> Result<(), StoreError> {
+        Ok(self.history_journal.flush()?)
     }
 
     /// Runs one step of write-behind and compaction. Returns the delay until the next step, or
@@ -85,8 +98,8 @@ impl Trees {
         &mut self,
         has_disk_space: bool,
     ) -> Result<Option<Duration>, StoreError> {
-        let has_more = has_disk_space && self.persisted.write_behind();
-        Ok(match self.history.compact()? {
+        let has_more = has_disk_space && self.persisted_tables.run_write_behind_step();
+        Ok(match self.history_journal.compact_step_if_needed()? {
             true => Some(Duration::ZERO),
             false => has_more.then_some(WRITE_BEHIND_INTERVAL),
         })
@@ -95,22 +108,22 @@ impl Trees {
     /// Persists and syncs everything, then closes the tables. Without disk space, deferred writes
     /// are dropped.
     pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
-        self.flush()?;
-        self.persisted.close(has_disk_space)?;
-        drop((self.history, self.syncer));
+        self.flush_history()?;
+        self.persisted_tables.close(has_disk_space)?;
+        drop((self.history_journal, self.file_syncer));
         Ok(self.sync_thread.join()?)
     }
 }
 
 /// Access to the in-memory tables.
-impl Trees {
+impl StoreTables {
     /// Returns one table.
     pub(crate) fn table(&self, kind: TableKind) -> &Table {
-        self.persisted.table(kind)
+        self.persisted_tables.table(kind)
     }
 
     /// Returns the decoded row for `key`.
-    pub(crate) fn get<T: Decode>(
+    pub(crate) fn get_decoded_row<T: DecodeRow>(
         &self,
         kind: TableKind,
         key: &str,
@@ -121,64 +134,65 @@ impl Trees {
     }
 
     /// Returns up to `limit` decoded rows after the key `after`, in key order.
-    pub(crate) fn page<T: Decode>(
+    pub(crate) fn read_page<T: DecodeRow>(
         &self,
         kind: TableKind,
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<T>, StoreError> {
-        let rows = self.table(kind).range_after(after).take(limit);
+        let rows = self.table(kind).rows_after_key(after).take(limit);
         rows.map(|(key, row)| T::decode(kind, key, row)).collect()
     }
 
     /// Writes one row.
-    pub(crate) fn put(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
-        self.write(kind, key, Some(value));
+    pub(crate) fn put_row(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
+        self.write_row(kind, key, Some(value));
     }
 
     /// Removes one row.
-    pub(crate) fn remove(&mut self, kind: TableKind, key: &[u8]) {
-        self.write(kind, key, None);
+    pub(crate) fn remove_row(&mut self, kind: TableKind, key: &[u8]) {
+        self.write_row(kind, key, None);
     }
 
-    pub(super) fn write(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
-        self.changed_rows.record(TableName::Persisted(kind), key);
-        self.persisted.write(kind, key, value);
+    pub(super) fn write_row(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
+        self.changed_row_tracker
+            .record_write(TableName::Persisted(kind), key);
+        self.persisted_tables.write_row(kind, key, value);
     }
 }
 
 /// Access to the history.
-impl Trees {
+impl StoreTables {
     /// Applies `writes` to the history atomically.
     pub(crate) fn write_history(&mut self, writes: &[RowWrite<'_>]) -> Result<(), StoreError> {
         for write in writes {
-            self.changed_rows
-                .record(TableName::History(write.table), write.key);
+            self.changed_row_tracker
+                .record_write(TableName::History(write.table_id), write.key);
         }
-        Ok(self.history.commit(writes)?)
+        Ok(self.history_journal.commit(writes)?)
     }
 
     /// Calls `visit` with the table, key and value of every history row, in no particular order.
-    pub(crate) fn read_history(
+    pub(crate) fn for_each_history_row(
         &mut self,
         mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let health = self.health.clone();
-        self.history.for_each_live(|table, key, value| {
-            health.heartbeat();
+        self.history_journal.for_each_live_row(|table, key, value| {
+            health.record_thread_heartbeat();
             visit(table, key, value)
         })
     }
 
     /// Returns the value of a history row.
-    pub(super) fn history_value(
+    pub(super) fn get_history_value(
         &self,
         table: u8,
         key: &[u8],
     ) -> Result<Option<Vec<u8>>, StoreError> {
-        let history_value = self.history.rows().get(table, key);
+        let history_value = self.history_journal.row_index().get_location(table, key);
         history_value
-            .map(|history_value| self.read_history_value(history_value))
+            .map(|history_value| self.read_history_value_at(history_value))
             .transpose()
     }
 
@@ -188,14 +202,17 @@ impl Trees {
         table: u8,
         after: Option<&[u8]>,
     ) -> Option<Result<Row, StoreError>> {
-        let (key, location) = self.history.rows().next(table, after)?;
-        let value = self.read_history_value(location);
+        let (key, location) = self
+            .history_journal
+            .row_index()
+            .first_row_after(table, after)?;
+        let value = self.read_history_value_at(location);
         Some(value.map(|value| (key.to_vec(), value)))
     }
 
-    fn read_history_value(&self, location: ValueLocation) -> Result<Vec<u8>, StoreError> {
-        self.health.heartbeat();
+    fn read_history_value_at(&self, location: ValueLocation) -> Result<Vec<u8>, StoreError> {
+        self.health.record_thread_heartbeat();
         let ValueLocation { position, length } = location;
-        Ok(self.history.read(position, length as usize)?)
+        Ok(self.history_journal.read_value(position, length as usize)?)
     }
 }

@@ -4,8 +4,8 @@
 use std::fmt;
 
 use super::{
-    kinds::{Decode, TableKind},
-    trees::Trees,
+    kinds::{DecodeRow, TableKind},
+    trees::StoreTables,
 };
 use crate::{
     codec::{RowReader, RowWriter, decode_string},
@@ -34,23 +34,23 @@ impl fmt::Debug for User {
 }
 
 /// Stores an account in the table `kind`. Users and admins are independent tables.
-pub(crate) fn put(trees: &mut Trees, kind: TableKind, user: &User) {
-    trees.put(kind, user.name.as_bytes(), &encode(user));
+pub(crate) fn put(trees: &mut StoreTables, kind: TableKind, user: &User) {
+    trees.put_row(kind, user.name.as_bytes(), &encode(user));
 }
 
 fn encode(user: &User) -> Vec<u8> {
     RowWriter::new()
-        .u64(user.created_ms)
-        .rest(user.password_hash.as_bytes())
+        .put_u64(user.created_ms)
+        .finish_with_bytes(user.password_hash.as_bytes())
 }
 
-impl Decode for User {
+impl DecodeRow for User {
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
         let mut reader = RowReader::new(kind.name(), row)?;
         Ok(Self {
             name: decode_string(kind.name(), key)?,
-            created_ms: reader.u64()?,
-            password_hash: decode_string(kind.name(), reader.rest())?,
+            created_ms: reader.read_u64()?,
+            password_hash: decode_string(kind.name(), reader.into_remaining())?,
         })
     }
 }

@@ -30,7 +30,7 @@ use super::{meta, row_chunks::ChunkWrite};
 use crate::{
     error::{StoreError, catch_panic},
     health::StorageHealth,
-    journal::syncer::{SyncedFile, Syncer},
+    journal::syncer::{FileSyncer, SyncedFile},
 };
 
 /// Minimum time between two flushes, in which sled accounts for the previous one.
@@ -43,10 +43,10 @@ const MAX_BYTES_PER_FLUSH: usize = 32 << 10;
 
 /// Number of times each written row is read back, so that sled evicts it instead of caching a
 /// second copy; see [`super::persisted`].
-const CACHE_EVICTION_READS: usize = 16;
+const READS_TO_TRIGGER_EVICTION: usize = 16;
 
 /// Maximum tasks that share one flush.
-const MAX_TASKS_PER_GROUP: usize = 64;
+const MAX_TASKS_PER_FLUSH: usize = 64;
 
 /// Interval of heartbeats while the thread is idle.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,60 +56,60 @@ pub(crate) type CommitCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// A task for the writer thread. Tasks run in order.
 pub(crate) enum WriterTask {
-    Write(Vec<ChunkWrite>),
+    WriteChunks(Vec<ChunkWrite>),
     /// Runs the callbacks once all earlier tasks are persisted.
-    Notify(Vec<CommitCallback>),
+    RunCommitCallbacks(Vec<CommitCallback>),
     /// Writes the format version, which marks the store as initialized.
-    WriteFormat,
+    WriteFormatVersion,
 }
 
 /// Handle to the writer thread.
 pub(crate) struct SledWriter {
-    tasks: Sender<WriterTask>,
+    task_tx: Sender<WriterTask>,
     /// Number of submitted tasks that are not persisted yet.
-    pending: Arc<AtomicUsize>,
+    pending_task_count: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
     health: Arc<StorageHealth>,
 }
 
 impl SledWriter {
-    /// Spawns the writer thread. `rows` is the tree of chunks, and `log` the file that sled writes
-    /// to.
+    /// Spawns the writer thread. `chunks_tree` is the tree of chunks, and `log` the file that sled
+    /// writes to.
     pub(crate) fn start(
         db: Db,
-        rows: Tree,
+        chunks_tree: Tree,
         log: File,
         health: Arc<StorageHealth>,
-        syncer: Syncer,
+        syncer: FileSyncer,
     ) -> io::Result<Self> {
-        let (tasks, queue) = channel();
-        let pending = Arc::new(AtomicUsize::new(0));
-        let (thread_health, thread_pending) = (health.clone(), pending.clone());
+        let (task_tx, queue) = channel();
+        let pending_task_count = Arc::new(AtomicUsize::new(0));
+        let (thread_health, thread_pending) = (health.clone(), pending_task_count.clone());
         let log = SyncedFile::new(log);
         let thread = Builder::new().name("tidings-store-keep".to_owned());
         let thread = thread.spawn(move || {
             let mut sled = SledHandle {
-                rows,
-                writes: 0,
-                bytes: 0,
+                chunks_tree,
+                unflushed_write_count: 0,
+                unflushed_bytes: 0,
                 flushed_at: Instant::now(),
                 db,
             };
             let work = || {
-                run(&mut sled, &queue, &thread_health, &thread_pending, &|| {
-                    syncer.sync(&log)
+                run_writer_thread(&mut sled, &queue, &thread_health, &thread_pending, &|| {
+                    syncer.queue_file_sync(&log)
                 })
             };
             if let Err(error) = catch_panic(work) {
-                thread_health.fail(&error.reason());
+                thread_health.mark_failed(&error.into_reason());
                 // After a failure, dropping sled may block forever. The process is about to exit
                 // anyway.
                 std::mem::forget(sled);
             }
         })?;
         Ok(Self {
-            tasks,
-            pending,
+            task_tx,
+            pending_task_count,
             thread,
             health,
         })
@@ -118,29 +118,29 @@ impl SledWriter {
     /// Queues a task. If the thread is gone the store has failed, and callers learn of it through
     /// the store's health.
     pub(crate) fn submit(&self, task: WriterTask) {
-        self.pending.fetch_add(1, SeqCst);
-        let _ = self.tasks.send(task);
+        self.pending_task_count.fetch_add(1, SeqCst);
+        let _ = self.task_tx.send(task);
     }
 
     /// Returns whether any task is not persisted yet.
     pub(crate) fn is_busy(&self) -> bool {
-        self.pending.load(SeqCst) > 0
+        self.pending_task_count.load(SeqCst) > 0
     }
 
     /// Stops the thread and waits until sled is closed.
     pub(crate) fn close(self) -> Result<(), StoreError> {
-        drop(self.tasks);
+        drop(self.task_tx);
         while !self.thread.is_finished() {
-            self.health.heartbeat();
+            self.health.record_thread_heartbeat();
             std::thread::sleep(Duration::from_micros(100));
         }
         // The thread catches its own panics.
         let _ = self.thread.join();
-        self.health.check()
+        self.health.ensure_not_failed()
     }
 }
 
-fn run(
+fn run_writer_thread(
     sled: &mut SledHandle,
     queue: &Receiver<WriterTask>,
     health: &StorageHealth,
@@ -148,7 +148,7 @@ fn run(
     sync: &dyn Fn(),
 ) -> Result<(), StoreError> {
     loop {
-        health.writer_heartbeat();
+        health.record_writer_heartbeat();
         let first = match queue.recv_timeout(HEARTBEAT_INTERVAL) {
             Ok(task) => task,
             Err(RecvTimeoutError::Timeout) => continue,
@@ -156,18 +156,18 @@ fn run(
         };
         let (mut callbacks, mut done) = (Vec::new(), 0);
         let work = || {
-            for task in std::iter::once(first).chain(queue.try_iter().take(MAX_TASKS_PER_GROUP - 1))
+            for task in std::iter::once(first).chain(queue.try_iter().take(MAX_TASKS_PER_FLUSH - 1))
             {
                 done += 1;
                 match task {
-                    WriterTask::Write(changes) => {
+                    WriterTask::WriteChunks(changes) => {
                         for (start, run) in changes {
-                            health.writer_heartbeat();
+                            health.record_writer_heartbeat();
                             sled.write(&start, run.as_deref())?;
                         }
                     }
-                    WriterTask::WriteFormat => sled.put_format()?,
-                    WriterTask::Notify(more) => callbacks.extend(more),
+                    WriterTask::WriteFormatVersion => sled.write_format_version()?,
+                    WriterTask::RunCommitCallbacks(more) => callbacks.extend(more),
                 }
             }
             sled.flush()
@@ -183,45 +183,47 @@ fn run(
 }
 
 struct SledHandle {
-    rows: Tree,
+    chunks_tree: Tree,
     /// Number of writes since the last flush.
-    writes: usize,
-    bytes: usize,
+    unflushed_write_count: usize,
+    unflushed_bytes: usize,
     flushed_at: Instant,
-    /// Declared last, so that it is dropped after the tree: its drop flushes and releases sled's
-    /// lock.
+    /// The sled database. Declared last, so that it is dropped after the tree: its drop flushes and
+    /// releases sled's lock.
     db: Db,
 }
 
 impl SledHandle {
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StoreError> {
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
-        if self.writes == MAX_WRITES_PER_FLUSH || self.bytes + bytes > MAX_BYTES_PER_FLUSH {
+        if self.unflushed_write_count == MAX_WRITES_PER_FLUSH
+            || self.unflushed_bytes + bytes > MAX_BYTES_PER_FLUSH
+        {
             self.flush()?;
         }
-        self.writes += 1;
-        self.bytes += bytes;
+        self.unflushed_write_count += 1;
+        self.unflushed_bytes += bytes;
         match value {
-            Some(value) => self.rows.insert(key, value)?,
-            None => self.rows.remove(key)?,
+            Some(value) => self.chunks_tree.insert(key, value)?,
+            None => self.chunks_tree.remove(key)?,
         };
-        for _ in 0..CACHE_EVICTION_READS {
-            self.rows.get(key)?;
+        for _ in 0..READS_TO_TRIGGER_EVICTION {
+            self.chunks_tree.get(key)?;
         }
         Ok(())
     }
 
-    fn put_format(&mut self) -> Result<(), StoreError> {
+    fn write_format_version(&mut self) -> Result<(), StoreError> {
         self.flush()?;
-        self.writes += 1;
-        meta::put_format(&self.db)
+        self.unflushed_write_count += 1;
+        meta::write_format_version(&self.db)
     }
 
     /// Makes all writes so far survive a process crash. Never uses `flush_async`, which deadlocks
     /// in this version of sled.
     fn flush(&mut self) -> Result<(), StoreError> {
-        if std::mem::take(&mut self.writes) > 0 {
-            self.bytes = 0;
+        if std::mem::take(&mut self.unflushed_write_count) > 0 {
+            self.unflushed_bytes = 0;
             std::thread::sleep(MIN_FLUSH_INTERVAL.saturating_sub(self.flushed_at.elapsed()));
             self.db.flush()?;
             self.flushed_at = Instant::now();
@@ -239,13 +241,13 @@ mod tests {
 
     /// Repeatedly writes and removes values of `bytes` bytes through the writer alone, so that only
     /// its flush rules prevent the deadlock. Spinning threads starve sled's workers of CPU.
-    fn churn(chunks: u32, bytes: usize, rounds: u32) {
+    fn write_and_remove_chunks(chunks: u32, bytes: usize, rounds: u32) {
         let dir = tempfile::tempdir().unwrap();
         let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
         let db = config.cache_capacity(1 << 20).open().unwrap();
         let log = File::open(dir.path().join("db")).unwrap();
         let health = Arc::new(StorageHealth::new(0));
-        let (syncer, sync_thread) = Syncer::start(health.clone()).unwrap();
+        let (syncer, sync_thread) = FileSyncer::start(health.clone()).unwrap();
         let tree = db.open_tree("rows").unwrap();
         let writer = SledWriter::start(db, tree, log, health, syncer).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
@@ -263,11 +265,11 @@ mod tests {
                         let key = number.wrapping_mul(0x9e37_79b9).to_be_bytes();
                         (ChunkKey::from(&key[..]), value.clone())
                     });
-                    writer.submit(WriterTask::Write(changes.collect()));
+                    writer.submit(WriterTask::WriteChunks(changes.collect()));
                     let (tx, rx) = channel();
                     let callback: CommitCallback =
                         Box::new(move |outcome| tx.send(outcome).unwrap());
-                    writer.submit(WriterTask::Notify(vec![callback]));
+                    writer.submit(WriterTask::RunCommitCallbacks(vec![callback]));
                     let minute = Duration::from_secs(60);
                     let outcome = rx.recv_timeout(minute).or_else(|_| {
                         // The disk itself may be stalled. Once an fsync has completed, sled must
@@ -288,13 +290,13 @@ mod tests {
 
     #[test]
     fn sled_does_not_deadlock() {
-        churn(10_000, 60, 1);
+        write_and_remove_chunks(10_000, 60, 1);
     }
 
-    /// Uses as many chunks as a million sessions take.
+    /// Runs the deadlock test for long, with as many chunks as a million sessions take.
     #[test]
     #[ignore = "takes an hour"]
     fn sled_does_not_deadlock_under_prolonged_churn() {
-        churn(40_000, 1_600, 100);
+        write_and_remove_chunks(40_000, 1_600, 100);
     }
 }

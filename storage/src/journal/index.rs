@@ -8,12 +8,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use super::{JournalIndex, Position, RowWrite};
 
-/// On-disk id of the table of entries, whose keys have nine bytes.
-pub(crate) const ENTRIES_TABLE: u8 = 6;
-/// On-disk id of the table of log state.
-pub(crate) const STATE_TABLE: u8 = 7;
+/// On-disk id of the table of history entries, whose keys have nine bytes.
+pub(crate) const ENTRIES_TABLE_ID: u8 = 6;
+/// On-disk id of the table of key-value state that is stored with the history.
+pub(crate) const STATE_TABLE_ID: u8 = 7;
 
-/// Key of an entry: slot and big-endian sequence number.
+/// Key of a history entry: its slot, then its big-endian sequence number.
 pub(crate) type EntryKey = [u8; 9];
 
 /// Position and length of a value.
@@ -26,71 +26,75 @@ pub(crate) struct ValueLocation {
 /// Value locations of both history tables.
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
-    entries: BTreeMap<EntryKey, ValueLocation>,
-    state: BTreeMap<Box<[u8]>, ValueLocation>,
+    entry_locations: BTreeMap<EntryKey, ValueLocation>,
+    state_locations: BTreeMap<Box<[u8]>, ValueLocation>,
 }
 
 impl HistoryIndex {
     /// Returns the location of a row's value.
-    pub(crate) fn get(&self, table: u8, key: &[u8]) -> Option<ValueLocation> {
+    pub(crate) fn get_location(&self, table: u8, key: &[u8]) -> Option<ValueLocation> {
         match table {
-            ENTRIES_TABLE => self.entries.get(key).copied(),
-            _ => self.state.get(key).copied(),
+            ENTRIES_TABLE_ID => self.entry_locations.get(key).copied(),
+            _ => self.state_locations.get(key).copied(),
         }
     }
 
     /// Returns the first row of a table after the key `after`.
-    pub(crate) fn next(&self, table: u8, after: Option<&[u8]>) -> Option<(&[u8], ValueLocation)> {
+    pub(crate) fn first_row_after(
+        &self,
+        table: u8,
+        after: Option<&[u8]>,
+    ) -> Option<(&[u8], ValueLocation)> {
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         match table {
-            ENTRIES_TABLE => {
-                let mut rows = self.entries.range::<[u8], _>(range);
+            ENTRIES_TABLE_ID => {
+                let mut rows = self.entry_locations.range::<[u8], _>(range);
                 rows.next().map(|(key, location)| (&key[..], *location))
             }
             _ => {
-                let mut rows = self.state.range::<[u8], _>(range);
+                let mut rows = self.state_locations.range::<[u8], _>(range);
                 rows.next().map(|(key, location)| (&key[..], *location))
             }
         }
     }
 
-    fn put(
+    fn set_location(
         &mut self,
         table: u8,
         key: &[u8],
         location: Option<ValueLocation>,
     ) -> Option<ValueLocation> {
         match (table, location) {
-            (ENTRIES_TABLE, location) => {
+            (ENTRIES_TABLE_ID, location) => {
                 let key = key.try_into().ok()?;
                 match location {
-                    Some(location) => self.entries.insert(key, location),
-                    None => self.entries.remove(&key),
+                    Some(location) => self.entry_locations.insert(key, location),
+                    None => self.entry_locations.remove(&key),
                 }
             }
-            (_, Some(location)) => self.state.insert(key.into(), location),
-            (_, None) => self.state.remove(key),
+            (_, Some(location)) => self.state_locations.insert(key.into(), location),
+            (_, None) => self.state_locations.remove(key),
         }
     }
 }
 
-fn location(write: RowWrite<'_>, position: Position) -> Option<ValueLocation> {
+fn value_location(write: RowWrite<'_>, position: Position) -> Option<ValueLocation> {
     let length = write.value?.len() as u32;
     Some(ValueLocation { position, length })
 }
 
 impl JournalIndex for HistoryIndex {
-    fn apply(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize> {
-        let old = self.put(write.table, write.key, location(write, position));
+    fn apply_write(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize> {
+        let old = self.set_location(write.table_id, write.key, value_location(write, position));
         old.map(|old| old.length as usize)
     }
 
     fn is_live(&self, write: RowWrite<'_>, position: Position) -> bool {
-        let current = location(write, position);
-        current.is_some() && self.get(write.table, write.key) == current
+        let current = value_location(write, position);
+        current.is_some() && self.get_location(write.table_id, write.key) == current
     }
 
-    fn relocate(&mut self, write: RowWrite<'_>, position: Position) {
-        self.put(write.table, write.key, location(write, position));
+    fn relocate_row(&mut self, write: RowWrite<'_>, position: Position) {
+        self.set_location(write.table_id, write.key, value_location(write, position));
     }
 }

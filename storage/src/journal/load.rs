@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use super::record::MAGIC;
 use super::scan::{ScanResult, SegmentScanner};
-use super::syncer::{SyncedFile, Syncer};
-use super::{Journal, JournalIndex, Segment, SizedIndex, create_segment, path};
+use super::syncer::{FileSyncer, SyncedFile};
+use super::{Journal, JournalIndex, Segment, SizeTrackingIndex, create_segment, segment_path};
 use crate::error::StoreError;
 use crate::files::{create_private_dir, sync_parent_dir};
 
@@ -24,11 +24,11 @@ const MAX_UNSYNCED_SEGMENTS: usize = 2;
 /// The kind of damage that replay tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryMode {
-    /// A torn record at the end of the last segment.
+    /// Tolerates a torn record at the end of the last segment, as a process crash may leave.
     ProcessCrash,
-    /// An unsynced tail in the last segments.
+    /// Tolerates a missing or invalid tail in the last two segments, as a power loss may leave.
     PowerLoss,
-    /// Any corruption: readable records are recovered and rewritten.
+    /// Tolerates any corruption: readable records are recovered and rewritten.
     Salvage,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum LoadError {
 impl From<LoadError> for StoreError {
     fn from(error: LoadError) -> Self {
         match error {
-            LoadError::Corrupt(reason) => Self::Failed { reason },
+            LoadError::Corrupt(into_reason) => Self::Failed { into_reason },
             LoadError::Io(error) => error.into(),
         }
     }
@@ -56,11 +56,11 @@ impl From<io::Error> for LoadError {
 }
 
 /// State of a journal while its segments are replayed.
-struct Replay<'a, R> {
+struct JournalReplayer<'a, R> {
     dir: &'a Path,
-    index: SizedIndex<R>,
+    index: SizeTrackingIndex<R>,
     segments: VecDeque<Segment>,
-    mode: RecoveryMode,
+    recovery_mode: RecoveryMode,
     /// Called periodically as replay advances.
     on_progress: &'a dyn Fn(),
 }
@@ -70,25 +70,25 @@ impl<R: JournalIndex> Journal<R> {
     pub(crate) fn open(
         dir: &Path,
         rows: R,
-        mode: RecoveryMode,
-        syncer: Syncer,
+        recovery_mode: RecoveryMode,
+        syncer: FileSyncer,
         on_progress: &dyn Fn(),
     ) -> Result<Self, LoadError> {
-        let numbers = numbers(dir)?;
+        let numbers = list_segment_numbers(dir)?;
         let are_all_there = numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
-        if mode != RecoveryMode::Salvage && (numbers.is_empty() || !are_all_there) {
+        if recovery_mode != RecoveryMode::Salvage && (numbers.is_empty() || !are_all_there) {
             let detail = format!("journal segments in {} are missing", dir.display());
             return Err(LoadError::Corrupt(detail));
         }
-        let mut replay = Replay {
+        let mut replay = JournalReplayer {
             dir,
-            index: SizedIndex::new(rows),
+            index: SizeTrackingIndex::new(rows),
             segments: VecDeque::new(),
-            mode,
+            recovery_mode,
             on_progress,
         };
-        let has_corruption = replay.replay_all(&numbers)?;
-        let Replay {
+        let has_corruption = replay.replay_segments(&numbers)?;
+        let JournalReplayer {
             index,
             mut segments,
             ..
@@ -100,11 +100,11 @@ impl<R: JournalIndex> Journal<R> {
             false => segments.pop_back(),
         };
         let (last, file) = match last {
-            Some(last) => (last, open_for_append(&path(dir, last.number))?),
+            Some(last) => (last, open_for_append(&segment_path(dir, last.number))?),
             None => {
                 // The directory itself may be missing.
                 create_private_dir(dir)?;
-                syncer.sync_parent(dir);
+                syncer.queue_parent_dir_sync(dir);
                 create_segment(dir, next, &syncer)?
             }
         };
@@ -118,27 +118,27 @@ impl<R: JournalIndex> Journal<R> {
 
 impl<R: JournalIndex> Journal<R> {
     /// Calls the closure with the table, key and value of every live row, in no particular order.
-    pub(crate) fn for_each_live<E: From<io::Error>>(
+    pub(crate) fn for_each_live_row<E: From<io::Error>>(
         &mut self,
         mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.flush()?;
-        for segment in self.sealed.iter().chain([&self.active]) {
-            let path = self.path(segment.number);
+        for segment in self.sealed_segments.iter().chain([&self.active_segment]) {
+            let path = self.segment_path(segment.number);
             let corrupt = || io::Error::other(format!("{} is damaged", path.display()));
             let mut scan = SegmentScanner::open(&path)?.ok_or_else(corrupt)?;
             loop {
-                match scan.next()? {
+                match scan.next_record()? {
                     ScanResult::Record => {}
-                    ScanResult::End => break,
+                    ScanResult::EndOfFile => break,
                     _ => return Err(corrupt().into()),
                 }
-                for (write, position) in scan.writes(segment.number) {
+                for (write, position) in scan.writes_in_current_record(segment.number) {
                     let value = write
                         .value
-                        .filter(|_| self.index.rows.is_live(write, position));
+                        .filter(|_| self.index.row_index.is_live(write, position));
                     if let Some(value) = value {
-                        visit(write.table, write.key, value)?;
+                        visit(write.table_id, write.key, value)?;
                     }
                 }
             }
@@ -147,16 +147,17 @@ impl<R: JournalIndex> Journal<R> {
     }
 }
 
-impl<R: JournalIndex> Replay<'_, R> {
-    /// Replays these segments. Returns whether any corruption was skipped.
-    fn replay_all(&mut self, numbers: &[u32]) -> Result<bool, LoadError> {
+impl<R: JournalIndex> JournalReplayer<'_, R> {
+    /// Replays the segments with these numbers, in order. Returns whether any corruption was
+    /// skipped.
+    fn replay_segments(&mut self, numbers: &[u32]) -> Result<bool, LoadError> {
         let mut has_corruption = numbers.is_empty();
         for (index, number) in numbers.iter().enumerate() {
             let Some((problem, at)) = self.replay_segment(*number)? else {
                 continue;
             };
             let remaining = numbers.len() - index;
-            let is_tolerated = match self.mode {
+            let is_tolerated = match self.recovery_mode {
                 RecoveryMode::Salvage => {
                     has_corruption = true;
                     continue;
@@ -167,11 +168,11 @@ impl<R: JournalIndex> Replay<'_, R> {
                 }
             };
             if !is_tolerated {
-                let path = path(self.dir, *number);
+                let path = segment_path(self.dir, *number);
                 let detail = format!("{} has an invalid record at byte {at}", path.display());
                 return Err(LoadError::Corrupt(detail));
             }
-            self.truncate(&numbers[index..], at)?;
+            self.truncate_journal_at(&numbers[index..], at)?;
             break;
         }
         Ok(has_corruption)
@@ -179,11 +180,11 @@ impl<R: JournalIndex> Replay<'_, R> {
 
     /// Replays one segment. Returns the first problem in it and its offset, if any.
     fn replay_segment(&mut self, number: u32) -> io::Result<Option<(ScanResult, u64)>> {
-        let path = path(self.dir, number);
-        let length = fs::metadata(&path)?.len();
-        self.segments.push_back(Segment { number, length });
+        let path = segment_path(self.dir, number);
+        let size_bytes = fs::metadata(&path)?.len();
+        self.segments.push_back(Segment { number, size_bytes });
         let Some(mut scan) = SegmentScanner::open(&path)? else {
-            let is_torn_header = length < MAGIC.len() as u64;
+            let is_torn_header = size_bytes < MAGIC.len() as u64;
             let problem = if is_torn_header {
                 ScanResult::Truncated
             } else {
@@ -193,37 +194,37 @@ impl<R: JournalIndex> Replay<'_, R> {
         };
         let mut first = None;
         loop {
-            match scan.next()? {
-                ScanResult::End => return Ok(first),
+            match scan.next_record()? {
+                ScanResult::EndOfFile => return Ok(first),
                 ScanResult::Record => {
                     (self.on_progress)();
-                    for (write, position) in scan.writes(number) {
-                        self.index.apply(write, position);
+                    for (write, position) in scan.writes_in_current_record(number) {
+                        self.index.apply_write(write, position);
                     }
                 }
                 problem => {
                     let ends = matches!(problem, ScanResult::Truncated)
-                        || self.mode != RecoveryMode::Salvage;
+                        || self.recovery_mode != RecoveryMode::Salvage;
                     first.get_or_insert((problem, scan.record_start()));
                     if ends {
                         return Ok(first);
                     }
-                    scan.skip();
+                    scan.skip_corrupt_record();
                 }
             }
         }
     }
 
-    /// Truncates the first of these segments at offset `at`, and removes the others.
-    fn truncate(&mut self, numbers: &[u32], at: u64) -> io::Result<()> {
+    /// Truncates the first segment in `numbers` at offset `at`, and removes the others.
+    fn truncate_journal_at(&mut self, numbers: &[u32], at: u64) -> io::Result<()> {
         let Some((first, others)) = numbers.split_first() else {
             return Ok(());
         };
         // Remove the last one first, so that a crash never leaves a gap.
         for number in others.iter().rev() {
-            fs::remove_file(path(self.dir, *number))?;
+            fs::remove_file(segment_path(self.dir, *number))?;
         }
-        let first = path(self.dir, *first);
+        let first = segment_path(self.dir, *first);
         tracing::warn!(file = %first.display(), at, "truncating an incomplete write at the end of the journal");
         if at < MAGIC.len() as u64 {
             fs::remove_file(&first)?;
@@ -235,7 +236,7 @@ impl<R: JournalIndex> Replay<'_, R> {
             self.segments
                 .back_mut()
                 .expect("the segment was replayed")
-                .length = at;
+                .size_bytes = at;
         }
         sync_parent_dir(&first)
     }
@@ -247,7 +248,7 @@ fn open_for_append(path: &Path) -> io::Result<Arc<SyncedFile>> {
 }
 
 /// Returns the sorted numbers of the segments in `dir`.
-fn numbers(dir: &Path) -> Result<Vec<u32>, LoadError> {
+fn list_segment_numbers(dir: &Path) -> Result<Vec<u32>, LoadError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

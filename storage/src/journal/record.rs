@@ -3,8 +3,8 @@
 //! A segment starts with [`MAGIC`], followed by records. A record consists of the length of its
 //! body (4 bytes, big-endian), the CRC-32 of that length and the body (4 bytes), and the body: a
 //! list of writes that are applied atomically. A write consists of its table id (1 byte), the key
-//! length (2 bytes), the value length (4 bytes, [`TOMBSTONE_LEN`] for a deletion), the key and the
-//! value.
+//! length (2 bytes), the value length (4 bytes, [`TOMBSTONE_LENGTH_MARKER`] for a deletion), the
+//! key and the value.
 
 use bytes::{Buf, BufMut};
 use tidings_codec::Decode;
@@ -15,13 +15,13 @@ use crate::codec::MAX_VALUE_BYTES;
 pub(crate) const MAGIC: &[u8; 8] = b"tdjrnl1\n";
 
 /// Size of a record's length and checksum.
-pub(crate) const HEADER_LEN: usize = 8;
+pub(crate) const RECORD_HEADER_LEN: usize = 8;
 
 /// Size of a write's table id and two lengths.
-const WRITE_HEADER_LEN: usize = 7;
+const ROW_WRITE_HEADER_LEN: usize = 7;
 
 /// Value length that marks a deletion.
-const TOMBSTONE_LEN: u32 = u32::MAX;
+const TOMBSTONE_LENGTH_MARKER: u32 = u32::MAX;
 
 /// Maximum key length, which must fit in two bytes.
 const MAX_KEY_BYTES: usize = u16::MAX as usize;
@@ -30,26 +30,26 @@ const MAX_KEY_BYTES: usize = u16::MAX as usize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowWrite<'a> {
     /// The table's id.
-    pub(crate) table: u8,
+    pub(crate) table_id: u8,
     pub(crate) key: &'a [u8],
     /// The new value, or `None` to delete the row.
     pub(crate) value: Option<&'a [u8]>,
 }
 
 /// Returns the on-disk size of a write with these key and value lengths.
-pub(crate) fn encoded_len(key: usize, value: usize) -> u64 {
-    (WRITE_HEADER_LEN + key + value) as u64
+pub(crate) fn encoded_write_len(key: usize, value: usize) -> u64 {
+    (ROW_WRITE_HEADER_LEN + key + value) as u64
 }
 
 /// Starts a record at the end of `to`. Returns its offset.
-pub(crate) fn begin(to: &mut Vec<u8>) -> usize {
+pub(crate) fn begin_record(to: &mut Vec<u8>) -> usize {
     let start = to.len();
-    to.extend_from_slice(&[0; HEADER_LEN]);
+    to.extend_from_slice(&[0; RECORD_HEADER_LEN]);
     start
 }
 
 /// Appends a write to the current record. Returns the offset of its value.
-pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
+pub(crate) fn append_row_write(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
     debug_assert!(
         write.key.len() <= MAX_KEY_BYTES
             && write.value.is_none_or(|it| it.len() <= 2 * MAX_VALUE_BYTES)
@@ -57,8 +57,8 @@ pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
     let value = write.value.unwrap_or_default();
     let length = write
         .value
-        .map_or(TOMBSTONE_LEN, |value| value.len() as u32);
-    to.push(write.table);
+        .map_or(TOMBSTONE_LENGTH_MARKER, |value| value.len() as u32);
+    to.push(write.table_id);
     to.put_u16(write.key.len() as u16);
     to.put_u32(length);
     to.extend_from_slice(write.key);
@@ -68,25 +68,25 @@ pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
 }
 
 /// Completes the record that starts at `start`. An empty record is removed.
-pub(crate) fn end(to: &mut Vec<u8>, start: usize) {
-    if to.len() == start + HEADER_LEN {
+pub(crate) fn finish_record(to: &mut Vec<u8>, start: usize) {
+    if to.len() == start + RECORD_HEADER_LEN {
         to.truncate(start);
         return;
     }
-    let length = ((to.len() - start - HEADER_LEN) as u32).to_be_bytes();
-    let sum = checksum(length, &to[start + HEADER_LEN..]).to_be_bytes();
+    let length = ((to.len() - start - RECORD_HEADER_LEN) as u32).to_be_bytes();
+    let sum = checksum(length, &to[start + RECORD_HEADER_LEN..]).to_be_bytes();
     to[start..start + 4].copy_from_slice(&length);
-    to[start + 4..start + HEADER_LEN].copy_from_slice(&sum);
+    to[start + 4..start + RECORD_HEADER_LEN].copy_from_slice(&sum);
 }
 
 /// Returns the body length from a record's header.
-pub(crate) fn body_length(header: [u8; HEADER_LEN]) -> usize {
+pub(crate) fn body_length(header: [u8; RECORD_HEADER_LEN]) -> usize {
     let [a, b, c, d, ..] = header;
     u32::from_be_bytes([a, b, c, d]) as usize
 }
 
 /// Returns whether `body` matches the checksum in `header`.
-pub(crate) fn is_checksum_valid(header: [u8; HEADER_LEN], body: &[u8]) -> bool {
+pub(crate) fn is_checksum_valid(header: [u8; RECORD_HEADER_LEN], body: &[u8]) -> bool {
     let [a, b, c, d, sum @ ..] = header;
     checksum([a, b, c, d], body) == u32::from_be_bytes(sum)
 }
@@ -100,34 +100,41 @@ fn checksum(length: [u8; 4], body: &[u8]) -> u32 {
 
 /// Iterator over the writes in a verified record body, each with the offset of its value. It stops
 /// at a malformed write, which only a bug can produce.
-pub(crate) struct WriteIter<'a> {
+pub(crate) struct RowWriteIter<'a> {
     body_len: usize,
-    rest: &'a [u8],
+    remaining_bytes: &'a [u8],
 }
 
-impl<'a> WriteIter<'a> {
+impl<'a> RowWriteIter<'a> {
     pub(crate) fn new(body: &'a [u8]) -> Self {
         Self {
             body_len: body.len(),
-            rest: body,
+            remaining_bytes: body,
         }
     }
 }
 
-impl<'a> Iterator for WriteIter<'a> {
+impl<'a> Iterator for RowWriteIter<'a> {
     type Item = (RowWrite<'a>, usize);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let table = self.rest.try_get_u8().ok()?;
-        let key_len = self.rest.try_get_u16().ok()?;
-        let value_len = self.rest.try_get_u32().ok()?;
-        let key = self.rest.take_bytes(key_len.into())?;
-        let at = self.body_len - self.rest.len();
+        let table_id = self.remaining_bytes.try_get_u8().ok()?;
+        let key_len = self.remaining_bytes.try_get_u16().ok()?;
+        let value_len = self.remaining_bytes.try_get_u32().ok()?;
+        let key = self.remaining_bytes.take_bytes(key_len.into())?;
+        let at = self.body_len - self.remaining_bytes.len();
         let value = match value_len {
-            TOMBSTONE_LEN => None,
-            len => Some(self.rest.take_bytes(len as usize)?),
+            TOMBSTONE_LENGTH_MARKER => None,
+            len => Some(self.remaining_bytes.take_bytes(len as usize)?),
         };
-        Some((RowWrite { table, key, value }, at))
+        Some((
+            RowWrite {
+                table_id,
+                key,
+                value,
+            },
+            at,
+        ))
     }
 }
 
@@ -135,7 +142,7 @@ impl<'a> Iterator for WriteIter<'a> {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_test_support::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, with_random_mutations};
 
     use super::super::scan::{ScanResult, SegmentScanner};
     use super::*;
@@ -147,25 +154,25 @@ mod tests {
             rows in vec((any::<u8>(), vec(any::<u8>(), 0..40), any::<Option<Vec<u8>>>()), 1..9),
         ) {
             let mut bytes = before.clone();
-            let start = begin(&mut bytes);
+            let start = begin_record(&mut bytes);
             assert_eq!(start, before.len());
             let write = |(table, key, value): &'_ (u8, Vec<u8>, Option<Vec<u8>>)| (*table, key.clone(), value.clone());
             let mut offsets = Vec::new();
             let mut length = 0;
             for (table, key, value) in &rows {
-                offsets.push(put(&mut bytes, RowWrite { table: *table, key, value: value.as_deref() }));
-                length += encoded_len(key.len(), value.as_ref().map_or(0, Vec::len));
+                offsets.push(append_row_write(&mut bytes, RowWrite { table_id: *table, key, value: value.as_deref() }));
+                length += encoded_write_len(key.len(), value.as_ref().map_or(0, Vec::len));
             }
-            end(&mut bytes, start);
-            let header: [u8; HEADER_LEN] = bytes[start..start + HEADER_LEN].try_into().unwrap();
-            let body = &bytes[start + HEADER_LEN..];
+            finish_record(&mut bytes, start);
+            let header: [u8; RECORD_HEADER_LEN] = bytes[start..start + RECORD_HEADER_LEN].try_into().unwrap();
+            let body = &bytes[start + RECORD_HEADER_LEN..];
             assert_eq!((body_length(header) as u64, body.len() as u64), (length, length));
             assert!(is_checksum_valid(header, body));
-            let back: Vec<_> = WriteIter::new(body).collect();
+            let back: Vec<_> = RowWriteIter::new(body).collect();
             assert_eq!(back.len(), rows.len());
             for (((found, at), offset), row) in back.into_iter().zip(offsets).zip(&rows) {
-                assert_eq!(start + HEADER_LEN + at, offset);
-                assert_eq!((found.table, found.key.to_vec(), found.value.map(<[u8]>::to_vec)), write(row));
+                assert_eq!(start + RECORD_HEADER_LEN + at, offset);
+                assert_eq!((found.table_id, found.key.to_vec(), found.value.map(<[u8]>::to_vec)), write(row));
             }
         }
 
@@ -173,12 +180,12 @@ mod tests {
         /// lengths it claims.
         #[test]
         fn scanning_corrupt_file_uses_bounded_memory(
-            bytes in mutated(vec((any::<u8>(), vec(any::<u8>(), 0..9)), 1..20).prop_map(|rows| {
+            bytes in with_random_mutations(vec((any::<u8>(), vec(any::<u8>(), 0..9)), 1..20).prop_map(|rows| {
                 let mut bytes = MAGIC.to_vec();
-                for (table, key) in rows {
-                    let start = begin(&mut bytes);
-                    put(&mut bytes, RowWrite { table, key: &key, value: Some(&key) });
-                    end(&mut bytes, start);
+                for (table_id, key) in rows {
+                    let start = begin_record(&mut bytes);
+                    append_row_write(&mut bytes, RowWrite { table_id, key: &key, value: Some(&key) });
+                    finish_record(&mut bytes, start);
                 }
                 bytes
             })),
@@ -187,8 +194,8 @@ mod tests {
             std::io::Write::write_all(&mut file, &bytes).unwrap();
             assert_memory_bound_with_base(512 << 10, 4, &bytes, || {
                 let mut scan = SegmentScanner::open(file.path()).unwrap()?;
-                while let Ok(ScanResult::Record) = scan.next() {
-                    scan.writes(1).count();
+                while let Ok(ScanResult::Record) = scan.next_record() {
+                    scan.writes_in_current_record(1).count();
                 }
                 Some(())
             });
@@ -196,30 +203,34 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..80)) {
-            assert!(WriteIter::new(&bytes).count() <= bytes.len());
+            assert!(RowWriteIter::new(&bytes).count() <= bytes.len());
         }
 
         #[test]
         fn bit_flip_fails_checksum(body in vec(any::<u8>(), 1..40), bit: proptest::sample::Index) {
             let mut bytes = Vec::new();
-            let start = begin(&mut bytes);
+            let start = begin_record(&mut bytes);
             bytes.extend(&body);
-            end(&mut bytes, start);
+            finish_record(&mut bytes, start);
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let header = bytes[..HEADER_LEN].try_into().unwrap();
-            assert!(!is_checksum_valid(header, &bytes[HEADER_LEN..]));
+            let header = bytes[..RECORD_HEADER_LEN].try_into().unwrap();
+            assert!(!is_checksum_valid(header, &bytes[RECORD_HEADER_LEN..]));
         }
     }
 
     #[test]
     fn encoding_is_stable() {
-        let write = |table, key, value| RowWrite { table, key, value };
+        let write = |table_id, key, value| RowWrite {
+            table_id,
+            key,
+            value,
+        };
         let mut bytes = Vec::new();
-        let start = begin(&mut bytes);
-        put(&mut bytes, write(3, b"k", Some(b"vw")));
-        put(&mut bytes, write(4, b"xy", None));
-        end(&mut bytes, start);
+        let start = begin_record(&mut bytes);
+        append_row_write(&mut bytes, write(3, b"k", Some(b"vw")));
+        append_row_write(&mut bytes, write(4, b"xy", None));
+        finish_record(&mut bytes, start);
         let expected: [&[u8]; 3] = [
             b"\0\0\0\x13\x68\xd0\xd0\x42",
             b"\x03\0\x01\0\0\0\x02kvw",

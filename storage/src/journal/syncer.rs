@@ -25,17 +25,17 @@ pub(crate) struct SyncedFile {
 }
 
 enum SyncTask {
-    Sync(Arc<SyncedFile>),
+    SyncFile(Arc<SyncedFile>),
     /// Syncs the directory that contains this path.
     SyncParentDir(PathBuf),
-    Remove(PathBuf),
+    RemoveFile(PathBuf),
 }
 
 /// Handle to the syncer thread; clones share it. Tasks run in the order submitted.
 #[derive(Clone)]
-pub(crate) struct Syncer(Sender<SyncTask>);
+pub(crate) struct FileSyncer(Sender<SyncTask>);
 
-/// Join handle of the syncer thread, which exits once every [`Syncer`] is dropped.
+/// Join handle of the syncer thread, which exits once every [`FileSyncer`] is dropped.
 pub(crate) struct SyncThread(JoinHandle<io::Result<()>>);
 
 impl SyncedFile {
@@ -56,32 +56,33 @@ impl SyncedFile {
     }
 }
 
-impl Syncer {
+impl FileSyncer {
     /// Spawns the thread. A failed sync fails the store, because the state on disk is then unknown.
     pub(crate) fn start(health: Arc<StorageHealth>) -> io::Result<(Self, SyncThread)> {
         let (tasks, queue) = channel();
         let thread = Builder::new().name("tidings-store-sync".to_owned());
         let thread = thread.spawn(move || {
-            run(&queue).inspect_err(|error| health.fail(&format!("cannot sync: {error}")))
+            run_sync_thread(&queue)
+                .inspect_err(|error| health.mark_failed(&format!("cannot sync: {error}")))
         })?;
         Ok((Self(tasks), SyncThread(thread)))
     }
 
     /// Requests a sync of a file's data.
-    pub(crate) fn sync(&self, file: &Arc<SyncedFile>) {
+    pub(crate) fn queue_file_sync(&self, file: &Arc<SyncedFile>) {
         if !file.is_sync_queued.swap(true, SeqCst) {
-            self.submit(SyncTask::Sync(file.clone()));
+            self.submit(SyncTask::SyncFile(file.clone()));
         }
     }
 
     /// Requests a sync of the directory that contains `path`.
-    pub(crate) fn sync_parent(&self, path: &Path) {
+    pub(crate) fn queue_parent_dir_sync(&self, path: &Path) {
         self.submit(SyncTask::SyncParentDir(path.to_owned()));
     }
 
     /// Requests the removal of a file after all earlier syncs.
-    pub(crate) fn remove(&self, path: PathBuf) {
-        self.submit(SyncTask::Remove(path));
+    pub(crate) fn queue_file_removal(&self, path: PathBuf) {
+        self.submit(SyncTask::RemoveFile(path));
     }
 
     /// Queues a task. The thread exits early only on a failure, which has already failed the store.
@@ -98,7 +99,7 @@ impl SyncThread {
     }
 }
 
-fn run(queue: &Receiver<SyncTask>) -> io::Result<()> {
+fn run_sync_thread(queue: &Receiver<SyncTask>) -> io::Result<()> {
     let mut due = Instant::now();
     while let Ok(first) = queue.recv() {
         let mut tasks = vec![first];
@@ -107,20 +108,20 @@ fn run(queue: &Receiver<SyncTask>) -> io::Result<()> {
             tasks.push(task);
         }
         due = Instant::now() + SYNC_INTERVAL;
-        tasks.into_iter().try_for_each(execute)?;
+        tasks.into_iter().try_for_each(execute_task)?;
     }
     Ok(())
 }
 
-fn execute(task: SyncTask) -> io::Result<()> {
+fn execute_task(task: SyncTask) -> io::Result<()> {
     match task {
-        SyncTask::Sync(file) => {
+        SyncTask::SyncFile(file) => {
             // Cleared before the sync, so that later writes request another one.
             file.is_sync_queued.store(false, SeqCst);
             file.file.sync_data()
         }
         SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
-        SyncTask::Remove(path) => {
+        SyncTask::RemoveFile(path) => {
             fs::remove_file(&path)?;
             // Sync before the next removal: a tombstone must not disappear before its row.
             sync_parent_dir(&path)

@@ -11,43 +11,50 @@ use proptest::sample::Index;
 
 use super::{
     Journal, JournalIndex, LoadError, MAX_SEGMENT_BYTES, RecoveryMode, RowWrite,
-    index::{ENTRIES_TABLE, HistoryIndex, STATE_TABLE},
-    syncer::{SyncThread, Syncer},
+    index::{ENTRIES_TABLE_ID, HistoryIndex, STATE_TABLE_ID},
+    syncer::{FileSyncer, SyncThread},
 };
 use crate::health::StorageHealth;
 
-type Map = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
+type RowMap = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-/// The writes of one record: table, key and new value.
-type Change = Vec<(u8, u8, Option<Vec<u8>>)>;
+/// The writes of one journal record, each with its table, key and new value.
+type WriteBatch = Vec<(u8, u8, Option<Vec<u8>>)>;
 
-fn change() -> impl Strategy<Value = Change> {
+fn arb_write_batch() -> impl Strategy<Value = WriteBatch> {
     let value = proptest::option::weighted(0.7, vec(any::<u8>(), 0..200));
     vec(
-        (prop_oneof![ENTRIES_TABLE..=STATE_TABLE], 0..20_u8, value),
+        (
+            prop_oneof![ENTRIES_TABLE_ID..=STATE_TABLE_ID],
+            0..20_u8,
+            value,
+        ),
         1..4,
     )
 }
 
-fn key(key: u8) -> Vec<u8> {
+fn padded_key(key: u8) -> Vec<u8> {
     // Padded to the length of an entry key.
     [vec![0; 8], vec![key]].concat()
 }
 
-fn commit<R: JournalIndex>(journal: &mut Journal<R>, change: &Change) {
-    let keys: Vec<_> = change.iter().map(|(_, number, _)| key(*number)).collect();
+fn commit_to_journal<R: JournalIndex>(journal: &mut Journal<R>, change: &WriteBatch) {
+    let keys: Vec<_> = change
+        .iter()
+        .map(|(_, number, _)| padded_key(*number))
+        .collect();
     let writes = change.iter().zip(&keys);
     let writes = writes.map(|((table, _, value), key)| RowWrite {
-        table: *table,
+        table_id: *table,
         key,
         value: value.as_deref(),
     });
     journal.commit(&writes.collect::<Vec<_>>()).unwrap();
 }
 
-fn apply(map: &mut Map, change: &Change) {
+fn apply_to_model(map: &mut RowMap, change: &WriteBatch) {
     for (table, number, value) in change {
-        let row = (*table, key(*number));
+        let row = (*table, padded_key(*number));
         match value {
             Some(value) => map.insert(row, value.clone()),
             None => map.remove(&row),
@@ -56,13 +63,13 @@ fn apply(map: &mut Map, change: &Change) {
 }
 
 /// Returns all live rows, read from the segment files.
-fn rows<R: JournalIndex>(journal: &mut Journal<R>) -> Map {
-    let mut found = Map::new();
+fn read_live_rows<R: JournalIndex>(journal: &mut Journal<R>) -> RowMap {
+    let mut found = RowMap::new();
     let each = |table, key: &[u8], value: &[u8]| {
         found.insert((table, key.to_vec()), value.to_vec());
         Ok::<_, std::io::Error>(())
     };
-    journal.for_each_live(each).unwrap();
+    journal.for_each_live_row(each).unwrap();
     found
 }
 
@@ -70,8 +77,8 @@ fn rows<R: JournalIndex>(journal: &mut Journal<R>) -> Map {
 struct TestJournal<R>(Journal<R>, SyncThread);
 
 impl<R: JournalIndex> TestJournal<R> {
-    fn make<E>(make: impl FnOnce(Syncer) -> Result<Journal<R>, E>) -> Result<Self, E> {
-        let (syncer, syncing) = Syncer::start(Arc::new(StorageHealth::new(0))).unwrap();
+    fn with_syncer<E>(make: impl FnOnce(FileSyncer) -> Result<Journal<R>, E>) -> Result<Self, E> {
+        let (syncer, syncing) = FileSyncer::start(Arc::new(StorageHealth::new(0))).unwrap();
         Ok(Self(make(syncer)?, syncing))
     }
 
@@ -100,20 +107,21 @@ impl<R> std::ops::DerefMut for TestJournal<R> {
 fn new_journal() -> (tempfile::TempDir, TestJournal<HistoryIndex>) {
     let dir = tempfile::tempdir().unwrap();
     let dir_path = dir.path().join("j");
-    let journal =
-        TestJournal::make(|syncer| Journal::create(&dir_path, HistoryIndex::default(), syncer));
+    let journal = TestJournal::with_syncer(|syncer| {
+        Journal::create(&dir_path, HistoryIndex::default(), syncer)
+    });
     (dir, journal.unwrap())
 }
 
-fn open(dir: &Path, mode: RecoveryMode) -> Result<TestJournal<HistoryIndex>, LoadError> {
+fn open_journal(dir: &Path, mode: RecoveryMode) -> Result<TestJournal<HistoryIndex>, LoadError> {
     let dir_path = dir.join("j");
-    TestJournal::make(|syncer| {
+    TestJournal::with_syncer(|syncer| {
         Journal::open(&dir_path, HistoryIndex::default(), mode, syncer, &|| {})
     })
 }
 
 /// Returns the segment files, oldest first.
-fn files(dir: &Path) -> Vec<std::path::PathBuf> {
+fn list_segment_files(dir: &Path) -> Vec<std::path::PathBuf> {
     let files = fs::read_dir(dir.join("j")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     files.sort();
@@ -123,24 +131,24 @@ fn files(dir: &Path) -> Vec<std::path::PathBuf> {
 proptest! {
     #[test]
     fn journal_matches_map_model(
-        changes in vec((change(), any::<bool>()), 1..80),
+        changes in vec((arb_write_batch(), any::<bool>()), 1..80),
         stop: Index,
     ) {
         let (dir, mut journal) = new_journal();
-        let mut map = Map::new();
+        let mut map = RowMap::new();
         let stop = stop.index(changes.len());
         for (number, (change, compacts)) in changes.into_iter().enumerate() {
             if number == stop {
                 journal.close();
-                journal = open(dir.path(), RecoveryMode::ProcessCrash).unwrap();
+                journal = open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap();
             }
-            commit(&mut journal, &change);
-            apply(&mut map, &change);
-            while compacts && journal.compact().unwrap() {}
-            assert_eq!(rows(&mut journal), map);
+            commit_to_journal(&mut journal, &change);
+            apply_to_model(&mut map, &change);
+            while compacts && journal.compact_step_if_needed().unwrap() {}
+            assert_eq!(read_live_rows(&mut journal), map);
             for (row, value) in &map {
-                let stored = journal.rows().get(row.0, &row.1).unwrap();
-                let found = journal.read(stored.position, stored.length as usize);
+                let stored = journal.row_index().get_location(row.0, &row.1).unwrap();
+                let found = journal.read_value(stored.position, stored.length as usize);
                 assert_eq!(&found.unwrap(), value);
             }
         }
@@ -149,49 +157,51 @@ proptest! {
     /// Wherever the last segment is truncated, each record is either complete or absent.
     #[test]
     fn crash_leaves_a_prefix_of_records(
-        changes in vec(change(), 1..30),
+        changes in vec(arb_write_batch(), 1..30),
         at: Index,
     ) {
-        let (dir, _journal, states) = journal_with(&changes);
-        let last = files(dir.path()).pop().unwrap();
+        let (dir, _journal, states) = journal_with_changes(&changes);
+        let last = list_segment_files(dir.path()).pop().unwrap();
         let length = fs::metadata(&last).unwrap().len();
-        truncate(&last, at.index(length as usize + 1) as u64);
-        let found = rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap());
+        truncate_file(&last, at.index(length as usize + 1) as u64);
+        let found = read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap());
         assert!(states.contains(&found));
-        assert_eq!(rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()), found);
+        assert_eq!(read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap()), found);
     }
 
     /// Zeroing a tail of one of the last two segments leaves an earlier consistent state.
     #[test]
     fn power_loss_drops_only_the_tail(
-        changes in vec(change(), 30..80),
+        changes in vec(arb_write_batch(), 30..80),
         at: Index,
     ) {
-        let (dir, _journal, states) = journal_with(&changes);
-        let files = files(dir.path());
+        let (dir, _journal, states) = journal_with_changes(&changes);
+        let files = list_segment_files(dir.path());
         let file = &files[files.len().saturating_sub(2)];
         let mut bytes = fs::read(file).unwrap();
         let at = at.index(bytes.len());
         bytes[at..].fill(0);
         fs::write(file, bytes).unwrap();
-        let found = rows(&mut open(dir.path(), RecoveryMode::PowerLoss).unwrap());
+        let found = read_live_rows(&mut open_journal(dir.path(), RecoveryMode::PowerLoss).unwrap());
         assert!(states.contains(&found));
     }
 }
 
-fn truncate(path: &Path, length: u64) {
+fn truncate_file(path: &Path, length: u64) {
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
     file.set_len(length).unwrap();
 }
 
 /// Writes `changes` to a new journal. Also returns the expected rows after each change.
-fn journal_with(changes: &[Change]) -> (tempfile::TempDir, TestJournal<HistoryIndex>, Vec<Map>) {
+fn journal_with_changes(
+    changes: &[WriteBatch],
+) -> (tempfile::TempDir, TestJournal<HistoryIndex>, Vec<RowMap>) {
     let (dir, mut journal) = new_journal();
-    let mut states = vec![Map::new()];
+    let mut states = vec![RowMap::new()];
     for change in changes {
-        commit(&mut journal, change);
+        commit_to_journal(&mut journal, change);
         let mut next = states.last().unwrap().clone();
-        apply(&mut next, change);
+        apply_to_model(&mut next, change);
         states.push(next);
     }
     journal.flush().unwrap();
@@ -199,59 +209,63 @@ fn journal_with(changes: &[Change]) -> (tempfile::TempDir, TestJournal<HistoryIn
 }
 
 /// Returns a journal with a few long-lived rows at its start, followed by many overwritten ones.
-fn journal_with_garbage() -> (tempfile::TempDir, TestJournal<HistoryIndex>, Map) {
+fn journal_with_overwritten_rows() -> (tempfile::TempDir, TestJournal<HistoryIndex>, RowMap) {
     let changes = (0..400_u32).map(|round| {
         let key = if round < 5 { 50 + round } else { round % 5 };
         vec![(
-            ENTRIES_TABLE,
+            ENTRIES_TABLE_ID,
             key as u8,
             Some(round.to_be_bytes().repeat(20)),
         )]
     });
-    let (dir, journal, mut states) = journal_with(&changes.collect::<Vec<_>>());
+    let (dir, journal, mut states) = journal_with_changes(&changes.collect::<Vec<_>>());
     (dir, journal, states.pop().unwrap())
 }
 
 #[test]
 fn compaction_removes_mostly_dead_segments() {
-    let (dir, mut journal, mut map) = journal_with_garbage();
-    assert!(files(dir.path()).len() > 10);
-    while journal.compact().unwrap() {}
+    let (dir, mut journal, mut map) = journal_with_overwritten_rows();
+    assert!(list_segment_files(dir.path()).len() > 10);
+    while journal.compact_step_if_needed().unwrap() {}
     assert!(
-        journal.length() < 4 * MAX_SEGMENT_BYTES,
+        journal.total_bytes() < 4 * MAX_SEGMENT_BYTES,
         "{}",
-        journal.length()
+        journal.total_bytes()
     );
     // A tombstone must not be compacted away before its row.
-    let removes = vec![(ENTRIES_TABLE, 50, None)];
-    commit(&mut journal, &removes);
-    apply(&mut map, &removes);
+    let removes = vec![(ENTRIES_TABLE_ID, 50, None)];
+    commit_to_journal(&mut journal, &removes);
+    apply_to_model(&mut map, &removes);
     for round in 0..400_u32 {
-        let change = vec![(STATE_TABLE, 1, Some(round.to_be_bytes().repeat(20)))];
-        commit(&mut journal, &change);
-        apply(&mut map, &change);
+        let change = vec![(STATE_TABLE_ID, 1, Some(round.to_be_bytes().repeat(20)))];
+        commit_to_journal(&mut journal, &change);
+        apply_to_model(&mut map, &change);
         journal.flush().unwrap();
-        journal.compact().unwrap();
+        journal.compact_step_if_needed().unwrap();
     }
     journal.close();
-    assert!(files(dir.path()).len() <= 5, "{:?}", files(dir.path()));
+    assert!(
+        list_segment_files(dir.path()).len() <= 5,
+        "{:?}",
+        list_segment_files(dir.path())
+    );
     assert_eq!(
-        rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
+        read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
         map
     );
 }
 
 #[test]
 fn corruption_is_reported_and_salvaged() {
-    let (dir, journal, map) = journal_with_garbage();
+    let (dir, journal, map) = journal_with_overwritten_rows();
     journal.close();
-    let all = files(dir.path());
+    let all = list_segment_files(dir.path());
     // Corrupt the first long-lived row.
     let mut bytes = fs::read(&all[0]).unwrap();
     bytes[40] ^= 1;
     fs::write(&all[0], bytes).unwrap();
     for mode in [RecoveryMode::ProcessCrash, RecoveryMode::PowerLoss] {
-        let Err(LoadError::Corrupt(detail)) = open(dir.path(), mode) else {
+        let Err(LoadError::Corrupt(detail)) = open_journal(dir.path(), mode) else {
             panic!("the corruption was not detected")
         };
         assert!(
@@ -259,26 +273,26 @@ fn corruption_is_reported_and_salvaged() {
             "{detail}"
         );
     }
-    let mut journal = open(dir.path(), RecoveryMode::Salvage).unwrap();
+    let mut journal = open_journal(dir.path(), RecoveryMode::Salvage).unwrap();
     let mut left = map;
-    left.remove(&(ENTRIES_TABLE, key(50))).unwrap();
-    assert_eq!(rows(&mut journal), left);
+    left.remove(&(ENTRIES_TABLE_ID, padded_key(50))).unwrap();
+    assert_eq!(read_live_rows(&mut journal), left);
     journal.close();
     assert_eq!(
-        rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
+        read_live_rows(&mut open_journal(dir.path(), RecoveryMode::ProcessCrash).unwrap()),
         left
     );
 }
 
 #[test]
 fn missing_segment_is_corruption() {
-    let (dir, journal, _) = journal_with_garbage();
+    let (dir, journal, _) = journal_with_overwritten_rows();
     journal.close();
-    let all = files(dir.path());
+    let all = list_segment_files(dir.path());
     let check = || {
-        let opened = open(dir.path(), RecoveryMode::PowerLoss);
+        let opened = open_journal(dir.path(), RecoveryMode::PowerLoss);
         assert!(matches!(opened, Err(LoadError::Corrupt(_))));
-        open(dir.path(), RecoveryMode::Salvage).unwrap();
+        open_journal(dir.path(), RecoveryMode::Salvage).unwrap();
     };
     fs::remove_file(&all[3]).unwrap();
     check();

@@ -10,52 +10,55 @@ use mongodb::change_stream::event::{ChangeStreamEvent, OperationType};
 use mongodb::options::FullDocumentType;
 
 use super::{
-    ChangeEvent, ChangeStep, ChangeStreamError, Mongo, MongoError, READ_CHANGES_OPERATION, Reply,
-    ResumePoint, WatchSpec, filter, primary, to_json, with_timeout,
+    ChangeEvent, ChangeReadOutcome, ChangeStreamError, Mongo, MongoError, MongoFuture,
+    READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec, filter, primary_read_preference, to_json,
+    with_timeout,
 };
 
 /// Time that the server waits for a change before it returns an empty batch.
 const MAX_AWAIT_TIME: Duration = Duration::from_millis(500);
 
-/// Permanent errors: the changes after the token are gone, the token is from another deployment, or
-/// the next change exceeds MongoDB's size limit.
-const HISTORY_LOST_CODES: [i32; 5] = [136, 260, 280, 286, 10334];
+/// Error codes after which a change stream cannot resume: the changes after its token are gone, the
+/// token is from another deployment, or the next change exceeds MongoDB's size limit.
+const HISTORY_LOST_ERROR_CODES: [i32; 5] = [136, 260, 280, 286, 10334];
 
 /// Error code of a standalone server, which has no change streams.
-const NO_REPLICA_SET_CODE: i32 = 40573;
+const NO_REPLICA_SET_ERROR_CODE: i32 = 40573;
 
 /// Error code for a resume token whose own change is not in the stream.
-const TOKEN_NOT_FOUND_CODE: i32 = 280;
+const RESUME_TOKEN_NOT_FOUND_CODE: i32 = 280;
 
-/// Changes in one response. While a backlog is read, the position advances after each.
+/// Maximum changes in one response from the server. While a backlog is read, the resume point
+/// advances after each response.
 const BATCH_SIZE: u32 = 1000;
 
-/// Caps the exponential backoff of the timeout. With the default timeout, a retry waits for about
-/// three minutes at most.
-const MAX_BACKOFF_DOUBLINGS: u32 = 6;
+/// Maximum number of times that a change stream's timeout is doubled on retries. With the default
+/// timeout, a retry waits for about three minutes at most.
+const MAX_TIMEOUT_DOUBLINGS: u32 = 6;
 
-type Cursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
+type ChangeCursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
 
 /// An open change stream.
 pub struct ChangeReader {
-    cursor: Cursor,
-    source: StreamSource,
+    cursor: ChangeCursor,
+    stream_opener: StreamOpener,
     /// Cluster time of the initial resume token, until the stream has returned a change.
-    resumed_at: Option<Timestamp>,
+    resume_cluster_time: Option<Timestamp>,
 }
 
 /// The parameters for opening and reopening a change stream.
-struct StreamSource {
+struct StreamOpener {
     mongo: Mongo,
-    watch: WatchSpec,
-    /// Earlier attempts at the same resume token; 0 once the stream has advanced.
-    retries: u32,
+    watch_spec: WatchSpec,
+    /// Number of earlier attempts to read from the same resume token; 0 once the stream has
+    /// advanced.
+    retry_count: u32,
 }
 
 enum StartPosition {
     Now,
-    After(ResumePoint),
-    At(Timestamp),
+    AfterResumePoint(ResumePoint),
+    AtClusterTime(Timestamp),
 }
 
 /// The document of a change event.
@@ -67,7 +70,7 @@ impl WatchSpec {
     /// a change whose document no longer matches (SERVER-67677).
     fn pipeline(&self) -> [Document; 2] {
         // Always let the end of the stream through.
-        let operations = [&self.operations[..], &["invalidate".to_owned()]].concat();
+        let operations = [&self.operation_types[..], &["invalidate".to_owned()]].concat();
         let operation_filter = doc! { "$match": { "operationType": { "$in": operations } } };
         // The full document already includes the update. With both, a large change would exceed the
         // size limit.
@@ -81,10 +84,10 @@ impl WatchSpec {
         self.filter.iter().all(|(path, value)| {
             let has = |expected: &Bson| {
                 document.is_some_and(|it| {
-                    filter::matches(RawBsonRef::Document(it), Some(path), expected)
+                    filter::matches_at_path(RawBsonRef::Document(it), Some(path), expected)
                 })
             };
-            value.alternatives().iter().any(has)
+            value.matching_bson_values().iter().any(has)
         })
     }
 }
@@ -98,56 +101,56 @@ impl Mongo {
         &'a self,
         watch: &'a WatchSpec,
         after: Option<ResumePoint>,
-        retries: u32,
-    ) -> Reply<'a, ChangeReader, ChangeStreamError> {
+        retry_count: u32,
+    ) -> MongoFuture<'a, ChangeReader, ChangeStreamError> {
         Box::pin(async move {
-            let source = StreamSource {
+            let stream_opener = StreamOpener {
                 mongo: self.clone(),
-                watch: watch.clone(),
-                retries,
+                watch_spec: watch.clone(),
+                retry_count,
             };
-            let mut resumed_at = after.as_ref().and_then(ResumePoint::cluster_time);
-            let mut opened = source
-                .open(after.map_or(StartPosition::Now, StartPosition::After))
+            let mut resume_cluster_time = after.as_ref().and_then(ResumePoint::cluster_time);
+            let mut opened = stream_opener
+                .open(after.map_or(StartPosition::Now, StartPosition::AfterResumePoint))
                 .await;
-            if let Some(time) = resumed_at.take_if(|_| is_token_not_found(&opened)) {
-                opened = source.open(StartPosition::At(time)).await;
+            if let Some(time) = resume_cluster_time.take_if(|_| is_resume_token_missing(&opened)) {
+                opened = stream_opener.open(StartPosition::AtClusterTime(time)).await;
             }
-            self.record_outcome(READ_CHANGES_OPERATION, opened.as_ref().map(|_| ()));
+            self.record_outcome(READ_CHANGES_OPERATION_NAME, opened.as_ref().map(|_| ()));
             Ok(ChangeReader {
                 cursor: opened.map_err(to_stream_error)?,
-                source,
-                resumed_at,
+                stream_opener,
+                resume_cluster_time,
             })
         })
     }
 }
 
-/// Returns whether the resume token was not found, as after a change of `operations`. The stream
-/// then resumes at the token's time, and repeats at most the changes of one transaction, with the
-/// same ids.
-fn is_token_not_found<T>(outcome: &Result<T, MongoError>) -> bool {
+/// Returns whether a request failed because its resume token is not in the stream, as happens after
+/// the watched operation types were changed. The stream then resumes at the token's time, and
+/// repeats at most the changes of one transaction, with the same ids.
+fn is_resume_token_missing<T>(outcome: &Result<T, MongoError>) -> bool {
     outcome
         .as_ref()
-        .is_err_and(|error| error.code() == Some(TOKEN_NOT_FOUND_CODE))
+        .is_err_and(|error| error.code() == Some(RESUME_TOKEN_NOT_FOUND_CODE))
 }
 
-impl StreamSource {
-    async fn open(&self, start: StartPosition) -> Result<Cursor, MongoError> {
-        self.wait_while_running(async {
+impl StreamOpener {
+    async fn open(&self, start: StartPosition) -> Result<ChangeCursor, MongoError> {
+        self.await_while_server_is_working(async {
             let database = self.mongo.database().await?;
-            let collection = database.collection::<RawDocumentBuf>(&self.watch.collection);
+            let collection = database.collection::<RawDocumentBuf>(&self.watch_spec.collection);
             let watching = collection
                 .watch()
-                .pipeline(self.watch.pipeline())
+                .pipeline(self.watch_spec.pipeline())
                 .full_document(FullDocumentType::UpdateLookup)
                 .max_await_time(MAX_AWAIT_TIME)
                 .batch_size(BATCH_SIZE)
-                .selection_criteria(primary());
+                .selection_criteria(primary_read_preference());
             let watching = match start {
                 StartPosition::Now => watching,
-                StartPosition::After(ResumePoint(token)) => watching.start_after(token),
-                StartPosition::At(time) => watching.start_at_operation_time(time),
+                StartPosition::AfterResumePoint(ResumePoint(token)) => watching.start_after(token),
+                StartPosition::AtClusterTime(time) => watching.start_at_operation_time(time),
             };
             Ok(watching.await?)
         })
@@ -156,7 +159,7 @@ impl StreamSource {
 
     /// Waits for a request for as long as the primary is working on it. MongoDB responds only once
     /// it has found a change or the end of the oplog, however many other writes come first.
-    async fn wait_while_running<T>(
+    async fn await_while_server_is_working<T>(
         &self,
         request: impl Future<Output = Result<T, MongoError>>,
     ) -> Result<T, MongoError> {
@@ -165,7 +168,7 @@ impl StreamSource {
             let mut misses = 0;
             loop {
                 tokio::time::sleep(MAX_AWAIT_TIME + timeout / 2).await;
-                let error = match with_timeout(timeout, self.is_running()).await {
+                let error = match with_timeout(timeout, self.is_read_running_on_server()).await {
                     // With these errors the server is reachable, but does not list operations.
                     Ok(true) | Err(MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
                         misses = 0;
@@ -176,7 +179,7 @@ impl StreamSource {
                 };
                 // After one miss, the response may still be in transit.
                 misses += 1;
-                if misses >= 2 << self.retries.min(MAX_BACKOFF_DOUBLINGS) {
+                if misses >= 2 << self.retry_count.min(MAX_TIMEOUT_DOUBLINGS) {
                     return error;
                 }
             }
@@ -187,12 +190,14 @@ impl StreamSource {
         }
     }
 
-    /// Returns whether a read of the collection has run for longer than an idle stream waits. Every
-    /// user may list its own operations. The driver cannot tag them: it puts `comment` into the
-    /// stage.
-    async fn is_running(&self) -> Result<bool, MongoError> {
+    /// Returns whether the server lists a read of the watched collection that has run for longer
+    /// than an idle stream waits.
+    ///
+    /// Every user may list its own operations. This stream's own cannot be singled out, because the
+    /// driver puts `comment` into the pipeline stage.
+    async fn is_read_running_on_server(&self) -> Result<bool, MongoError> {
         let admin = self.mongo.database().await?.client().database("admin");
-        let name = &self.watch.collection;
+        let name = &self.watch_spec.collection;
         let own = doc! { "$match": {
             "$or": [{ "command.aggregate": name }, { "command.collection": name }],
             // The field is missing while the operation waits to begin.
@@ -200,7 +205,7 @@ impl StreamSource {
         } };
         let listing = admin.aggregate([doc! { "$currentOp": {} }, own]);
         Ok(listing
-            .selection_criteria(primary())
+            .selection_criteria(primary_read_preference())
             .await?
             .advance()
             .await?)
@@ -208,32 +213,32 @@ impl StreamSource {
 }
 
 impl ChangeReader {
-    /// Reads the next step. Not cancel-safe: if the future is dropped, the stream must be dropped
-    /// too.
-    pub fn next<'a>(&'a mut self) -> Reply<'a, ChangeStep, ChangeStreamError> {
+    /// Reads the next change, or the stream's progress if there is none. Not cancel-safe: if the
+    /// future is dropped, the stream must be dropped too.
+    pub fn next<'a>(&'a mut self) -> MongoFuture<'a, ChangeReadOutcome, ChangeStreamError> {
         Box::pin(async move {
             let next = self.next_event().await;
-            self.source
+            self.stream_opener
                 .mongo
-                .record_outcome(READ_CHANGES_OPERATION, next.as_ref().map(|_| ()));
+                .record_outcome(READ_CHANGES_OPERATION_NAME, next.as_ref().map(|_| ()));
             let Some(event) = next.map_err(to_stream_error)? else {
                 let token = self.cursor.resume_token();
-                return Ok(token.map_or(ChangeStep::Idle, |token| {
-                    ChangeStep::Advanced(ResumePoint(token))
+                return Ok(token.map_or(ChangeReadOutcome::Idle, |token| {
+                    ChangeReadOutcome::ResumePointAdvanced(ResumePoint(token))
                 }));
             };
-            let token = ResumePoint(event.id);
+            let resume_point = ResumePoint(event.id);
             Ok(match event.operation_type {
-                OperationType::Invalidate => ChangeStep::Invalidated(token),
+                OperationType::Invalidate => ChangeReadOutcome::Invalidated(resume_point),
                 _ if !self
-                    .source
-                    .watch
+                    .stream_opener
+                    .watch_spec
                     .matches_filter(event.full_document.as_ref()) =>
                 {
-                    ChangeStep::Advanced(token)
+                    ChangeReadOutcome::ResumePointAdvanced(resume_point)
                 }
-                _ => ChangeStep::Change(ChangeEvent {
-                    token,
+                _ => ChangeReadOutcome::Change(ChangeEvent {
+                    resume_point,
                     document: event.full_document.map(ChangedDocument),
                 }),
             })
@@ -244,14 +249,20 @@ impl ChangeReader {
         &mut self,
     ) -> Result<Option<ChangeStreamEvent<RawDocumentBuf>>, MongoError> {
         let next = async { Ok(self.cursor.next_if_any().await?) };
-        let next = self.source.wait_while_running(next).await;
-        if let Some(time) = self.resumed_at.take_if(|_| is_token_not_found(&next)) {
-            self.cursor = self.source.open(StartPosition::At(time)).await?;
+        let next = self.stream_opener.await_while_server_is_working(next).await;
+        if let Some(time) = self
+            .resume_cluster_time
+            .take_if(|_| is_resume_token_missing(&next))
+        {
+            self.cursor = self
+                .stream_opener
+                .open(StartPosition::AtClusterTime(time))
+                .await?;
             return Ok(None);
         }
         if let Ok(event) = &next {
-            self.source.retries = 0;
-            self.resumed_at.take_if(|_| event.is_some());
+            self.stream_opener.retry_count = 0;
+            self.resume_cluster_time.take_if(|_| event.is_some());
         }
         next
     }
@@ -259,7 +270,7 @@ impl ChangeReader {
 
 impl ResumePoint {
     /// Returns the token as a string that is the same wherever and whenever the change is read.
-    pub fn text(&self) -> String {
+    pub fn token_string(&self) -> String {
         let token = mongodb::bson::serialize_to_document(&self.0).unwrap_or_default();
         match token.get_str("_data") {
             Ok(data) => data.to_owned(),
@@ -276,7 +287,7 @@ impl ResumePoint {
     /// value, in hexadecimal: see `resume_token.cpp` of the server, and mongosh's
     /// `decodeResumeToken`.
     fn cluster_time(&self) -> Option<Timestamp> {
-        let text = self.text();
+        let text = self.token_string();
         let digits = text.strip_prefix("82")?;
         let hex_u32 = |at: usize| u32::from_str_radix(digits.get(at..at + 8)?, 16).ok();
         Some(Timestamp {
@@ -288,7 +299,7 @@ impl ResumePoint {
 
 impl ChangedDocument {
     /// Returns the document as JSON, limited to `fields` unless that is empty.
-    pub fn json(&self, fields: &[String]) -> Option<String> {
+    pub fn to_json(&self, fields: &[String]) -> Option<String> {
         let mut text = String::new();
         if fields.is_empty() {
             to_json::write_document(&self.0, &mut text).ok()?;
@@ -307,13 +318,13 @@ impl ChangedDocument {
     }
 
     /// Returns the field at the dotted `path` as a string for use in a room name.
-    pub fn text(&self, path: &str) -> Option<String> {
+    pub fn field_as_string(&self, path: &str) -> Option<String> {
         let mut document = &*self.0;
         let mut steps = path.split('.').peekable();
         while let Some(step) = steps.next() {
             let value = document.get(step).ok()??;
             match steps.peek() {
-                None => return to_json::text(value).filter(|text| !text.is_empty()),
+                None => return to_json::scalar_to_string(value).filter(|text| !text.is_empty()),
                 Some(_) => document = value.as_document()?,
             }
         }
@@ -323,8 +334,8 @@ impl ChangedDocument {
 
 fn to_stream_error(error: MongoError) -> ChangeStreamError {
     match error.code() {
-        Some(code) if HISTORY_LOST_CODES.contains(&code) => ChangeStreamError::HistoryLost,
-        Some(NO_REPLICA_SET_CODE) => ChangeStreamError::Unsupported,
+        Some(code) if HISTORY_LOST_ERROR_CODES.contains(&code) => ChangeStreamError::HistoryLost,
+        Some(NO_REPLICA_SET_ERROR_CODE) => ChangeStreamError::Unsupported,
         _ => ChangeStreamError::Mongo(error),
     }
 }
@@ -333,21 +344,23 @@ fn to_stream_error(error: MongoError) -> ChangeStreamError {
 mod tests {
     use super::*;
 
-    fn row(document: Document) -> ChangedDocument {
+    fn to_changed_document(document: Document) -> ChangedDocument {
         ChangedDocument(RawDocumentBuf::try_from(&document).unwrap())
     }
 
     #[test]
     fn projects_fields_and_resolves_paths() {
-        let trade = row(doc! { "userId": "alice", "at": { "desk": 7 }, "price": 190.5, "x": "" });
+        let trade = to_changed_document(
+            doc! { "userId": "alice", "at": { "desk": 7 }, "price": 190.5, "x": "" },
+        );
         assert_eq!(
-            trade.json(&["price".into(), "userId".into()]).unwrap(),
+            trade.to_json(&["price".into(), "userId".into()]).unwrap(),
             r#"{"userId":"alice","price":190.5}"#
         );
-        assert_eq!(trade.text("userId").as_deref(), Some("alice"));
-        assert_eq!(trade.text("at.desk").as_deref(), Some("7"));
+        assert_eq!(trade.field_as_string("userId").as_deref(), Some("alice"));
+        assert_eq!(trade.field_as_string("at.desk").as_deref(), Some("7"));
         for none in ["x", "y", "at", "userId.z", "price"] {
-            assert_eq!(trade.text(none), None, "{none}");
+            assert_eq!(trade.field_as_string(none), None, "{none}");
         }
     }
 }

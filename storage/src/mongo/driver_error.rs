@@ -5,10 +5,10 @@ use mongodb::error::{Error, ErrorKind, WriteFailure};
 use super::error::{ErrorDetail, MongoError};
 
 /// Error codes of a server that is shutting down or starting up.
-const RECOVERING_CODES: [i32; 5] = [91, 189, 11600, 11602, 13436];
+const SERVER_RESTARTING_ERROR_CODES: [i32; 5] = [91, 189, 11600, 11602, 13436];
 
 /// Error codes of a server that is not, or no longer, the primary.
-const NOT_PRIMARY_CODES: [i32; 3] = [10058, 10107, 13435];
+const NOT_PRIMARY_ERROR_CODES: [i32; 3] = [10058, 10107, 13435];
 
 /// Error codes for missing privileges and failed authentication.
 const UNAUTHORIZED_CODES: [i32; 2] = [13, 18];
@@ -18,11 +18,11 @@ const DUPLICATE_KEY_CODE: i32 = 11000;
 
 impl From<Error> for MongoError {
     fn from(error: Error) -> Self {
-        let variant = match (&*error.kind, code(&error)) {
+        let variant = match (&*error.kind, server_error_code(&error)) {
             (_, Some(code)) if UNAUTHORIZED_CODES.contains(&code) => Self::AccessDenied,
-            (_, Some(code)) if RECOVERING_CODES.contains(&code) => Self::Unreachable,
-            (_, Some(code)) if NOT_PRIMARY_CODES.contains(&code) => Self::Unreachable,
-            (_, Some(DUPLICATE_KEY_CODE)) => Self::Duplicate,
+            (_, Some(code)) if SERVER_RESTARTING_ERROR_CODES.contains(&code) => Self::Unreachable,
+            (_, Some(code)) if NOT_PRIMARY_ERROR_CODES.contains(&code) => Self::Unreachable,
+            (_, Some(DUPLICATE_KEY_CODE)) => Self::DuplicateKey,
             (ErrorKind::Authentication { .. }, _) => Self::AccessDenied,
             (
                 ErrorKind::Io(_)
@@ -32,18 +32,18 @@ impl From<Error> for MongoError {
                 | ErrorKind::InvalidTlsConfig { .. },
                 _,
             ) => Self::Unreachable,
-            (ErrorKind::Bson(_), _) => Self::Malformed,
+            (ErrorKind::Bson(_), _) => Self::MalformedDocument,
             _ => Self::Failed,
         };
         variant(ErrorDetail {
-            message: short_message(&error),
-            code: code(&error),
+            message: truncated_error_message(&error),
+            code: server_error_code(&error),
         })
     }
 }
 
 /// Returns the driver's message, truncated because it may quote whole server responses.
-fn short_message(error: &Error) -> String {
+fn truncated_error_message(error: &Error) -> String {
     const MAX_CHARS: usize = 200;
     if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {
         // The parser's message may quote a private key.
@@ -57,7 +57,7 @@ fn short_message(error: &Error) -> String {
     }
 }
 
-fn code(error: &Error) -> Option<i32> {
+fn server_error_code(error: &Error) -> Option<i32> {
     match &*error.kind {
         ErrorKind::Command(command) => Some(command.code),
         ErrorKind::Write(WriteFailure::WriteError(write)) => Some(write.code),

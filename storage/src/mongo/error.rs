@@ -21,10 +21,10 @@ pub enum MongoError {
     AccessDenied(ErrorDetail),
     /// A document has an unexpected structure. MongoDB itself is healthy.
     #[error("cannot decode a document: {0}")]
-    Malformed(ErrorDetail),
+    MalformedDocument(ErrorDetail),
     /// A unique index already contains the value. MongoDB itself is healthy.
     #[error("the document already exists")]
-    Duplicate(ErrorDetail),
+    DuplicateKey(ErrorDetail),
     /// Any other server or driver error.
     #[error("the operation failed: {0}")]
     Failed(ErrorDetail),
@@ -33,7 +33,8 @@ pub enum MongoError {
 /// Message and code of a server or driver error.
 #[derive(Clone, Debug)]
 pub struct ErrorDetail {
-    /// Only the error kind, truncated, because the server's response may quote documents.
+    /// The driver's error kind as text, truncated because the server's response may quote
+    /// documents.
     pub(super) message: String,
     /// The server's error code, if it responded.
     pub(super) code: Option<i32>,
@@ -48,8 +49,11 @@ impl fmt::Display for ErrorDetail {
 impl MongoError {
     /// Returns whether the error indicates a problem with MongoDB, so that a later retry may
     /// succeed.
-    pub fn is_unhealthy(&self) -> bool {
-        !matches!(self, Self::Busy | Self::Malformed(_) | Self::Duplicate(_))
+    pub fn indicates_unhealthy_server(&self) -> bool {
+        !matches!(
+            self,
+            Self::Busy | Self::MalformedDocument(_) | Self::DuplicateKey(_)
+        )
     }
 
     /// Returns the server's error code, if it responded.
@@ -58,8 +62,8 @@ impl MongoError {
             Self::Timeout(_) | Self::Busy => None,
             Self::Unreachable(detail)
             | Self::AccessDenied(detail)
-            | Self::Malformed(detail)
-            | Self::Duplicate(detail)
+            | Self::MalformedDocument(detail)
+            | Self::DuplicateKey(detail)
             | Self::Failed(detail) => detail.code,
         }
     }

@@ -7,10 +7,10 @@ use super::FieldValue;
 
 impl FieldValue {
     /// Returns the BSON values of which a field must equal one. Empty if no document can match.
-    pub(super) fn alternatives(&self) -> Vec<Bson> {
+    pub(super) fn matching_bson_values(&self) -> Vec<Bson> {
         match self {
             FieldValue::String(text) => vec![text.into()],
-            FieldValue::Untyped(text) => {
+            FieldValue::StringOrObjectIdOrInt(text) => {
                 // Only the canonical spelling matches: `007` is not user 7.
                 let id = ObjectId::parse_str(text).ok();
                 let id = id.filter(|id| id.to_hex() == *text).map(Bson::from);
@@ -30,11 +30,14 @@ impl FieldValue {
 
 /// Returns whether `value` has `expected` at `path`, by MongoDB's equality rules: an array matches
 /// if any item does, a path segment may be an index, and numbers compare across types.
-pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson) -> bool {
+pub(super) fn matches_at_path(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson) -> bool {
     let Some(path) = path else {
         return match value {
-            RawBsonRef::Array(items) => items.into_iter().flatten().any(|it| equals(it, expected)),
-            value => equals(value, expected),
+            RawBsonRef::Array(items) => items
+                .into_iter()
+                .flatten()
+                .any(|it| bson_equals(it, expected)),
+            value => bson_equals(value, expected),
         };
     };
     let (step, rest) = match path.split_once('.') {
@@ -44,7 +47,7 @@ pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson
     match value {
         RawBsonRef::Document(document) => {
             let field = document.get(step).ok().flatten();
-            field.is_some_and(|field| matches(field, rest, expected))
+            field.is_some_and(|field| matches_at_path(field, rest, expected))
         }
         RawBsonRef::Array(items) => items
             .into_iter()
@@ -52,15 +55,18 @@ pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson
             .enumerate()
             .any(|(index, item)| {
                 let is_indexed = step == index.to_string()
-                    && rest
-                        .map_or_else(|| equals(item, expected), |_| matches(item, rest, expected));
-                is_indexed || item.as_document().is_some() && matches(item, Some(path), expected)
+                    && rest.map_or_else(
+                        || bson_equals(item, expected),
+                        |_| matches_at_path(item, rest, expected),
+                    );
+                is_indexed
+                    || item.as_document().is_some() && matches_at_path(item, Some(path), expected)
             }),
         _ => false,
     }
 }
 
-fn equals(value: RawBsonRef<'_>, expected: &Bson) -> bool {
+fn bson_equals(value: RawBsonRef<'_>, expected: &Bson) -> bool {
     match (value, expected) {
         (RawBsonRef::String(text) | RawBsonRef::Symbol(text), Bson::String(expected)) => {
             text == expected
@@ -86,8 +92,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn untyped_value_also_matches_object_id_and_integer() {
-        let count = |text: &str| FieldValue::Untyped(text.into()).alternatives().len();
+    fn untyped_filter_string_also_matches_object_id_and_integer() {
+        let count = |text: &str| {
+            FieldValue::StringOrObjectIdOrInt(text.into())
+                .matching_bson_values()
+                .len()
+        };
         assert_eq!(["alice", "42", "042", "+42"].map(count), [1, 2, 1, 1]);
         let ids = ["65f0c0ffee65f0c0ffee65f0", "65F0C0FFEE65F0C0FFEE65F0"];
         assert_eq!(ids.map(count), [2, 1]);

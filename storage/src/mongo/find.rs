@@ -6,17 +6,20 @@ use futures_util::TryStreamExt;
 use mongodb::bson::{Bson, Document, RawBsonRef, RawDocumentBuf, doc};
 use mongodb::options::ReadConcern;
 
-use super::{FindError, FindQuery, Mongo, MongoError, Reply, primary, to_json};
+use super::{
+    FindError, FindQuery, Mongo, MongoError, MongoFuture, primary_read_preference, to_json,
+};
 
-/// Number of newest documents that `has_field` examines. Older ones may have another schema.
-const SAMPLE_SIZE: i64 = 100;
+/// Number of newest documents that `any_recent_document_has_field` examines. Older ones may have
+/// another schema.
+const RECENT_DOCUMENT_SAMPLE_SIZE: i64 = 100;
 
 impl FindQuery {
     /// Builds the MongoDB filter, or returns `None` if no document can match.
-    fn query(&self) -> Option<Document> {
+    fn build_bson_filter(&self) -> Option<Document> {
         let mut query = Document::new();
         for (field, value) in &self.filter {
-            match &value.alternatives()[..] {
+            match &value.matching_bson_values()[..] {
                 [] => return None,
                 [only] => query.insert(field, only),
                 several => query.insert(field, doc! { "$in": several }),
@@ -26,11 +29,11 @@ impl FindQuery {
     }
 
     fn projection(&self) -> Option<Document> {
-        if self.fields.is_empty() {
+        if self.projected_fields.is_empty() {
             return None;
         }
         let mut projection: Document = self
-            .fields
+            .projected_fields
             .iter()
             .map(|field| (field.clone(), Bson::Int32(1)))
             .collect();
@@ -40,7 +43,7 @@ impl FindQuery {
 }
 
 /// Builds a sort or index specification from fields and their descending flags.
-pub(super) fn sort_document(fields: &[(String, bool)]) -> Document {
+pub(super) fn build_sort_spec(fields: &[(String, bool)]) -> Document {
     let sort_order = |descends: bool| Bson::Int32(if descends { -1 } else { 1 });
     let fields = fields.iter();
     fields
@@ -55,7 +58,7 @@ impl Mongo {
         &'a self,
         operation: &'static str,
         find: &'a FindQuery,
-    ) -> Reply<'a, Vec<String>, FindError> {
+    ) -> MongoFuture<'a, Vec<String>, FindError> {
         Box::pin(async move {
             let found = self.find_raw(operation, find).await?;
             let mut strings = Vec::with_capacity(found.len());
@@ -65,8 +68,8 @@ impl Mongo {
                 to_json::write_document(document, &mut text)
                     .map_err(|error| MongoError::from(mongodb::error::Error::from(error)))?;
                 bytes += text.len();
-                if bytes > find.max_bytes {
-                    return Err(FindError::TooLarge(find.max_bytes));
+                if bytes > find.max_result_bytes {
+                    return Err(FindError::ResultTooLarge(find.max_result_bytes));
                 }
                 strings.push(text);
             }
@@ -76,16 +79,20 @@ impl Mongo {
 
     /// Returns the distinct strings at the dotted `path` of the matching documents, in order.
     /// Arrays at any level of the path are flattened.
-    pub fn find_strings<'a>(
+    pub fn find_distinct_strings<'a>(
         &'a self,
         operation: &'static str,
         find: &'a FindQuery,
         path: &'a str,
-    ) -> Reply<'a, Vec<String>, FindError> {
+    ) -> MongoFuture<'a, Vec<String>, FindError> {
         Box::pin(async move {
             let mut strings = Vec::new();
             for document in self.find_raw(operation, find).await? {
-                to_json::collect_strings(RawBsonRef::Document(&document), path, &mut strings);
+                to_json::collect_strings_at_path(
+                    RawBsonRef::Document(&document),
+                    path,
+                    &mut strings,
+                );
             }
             let mut seen = HashSet::new();
             strings.retain(|text| seen.insert(text.clone()));
@@ -95,20 +102,20 @@ impl Mongo {
 
     /// Returns whether any of a collection's newest documents has `field` with one of the `$type`
     /// aliases in `types`, or with any type if that is empty.
-    pub fn has_field<'a>(
+    pub fn any_recent_document_has_field<'a>(
         &'a self,
         collection: &'a str,
         field: &'a str,
         types: &[&str],
-    ) -> Reply<'a, bool> {
+    ) -> MongoFuture<'a, bool> {
         let condition = match types {
             [] => doc! { "$exists": true },
             types => doc! { "$type": types },
         };
-        let operation = self.run("sample documents", move |database| async move {
+        let operation = self.run_operation("sample documents", move |database| async move {
             let pipeline = [
                 doc! { "$sort": { "_id": -1 } },
-                doc! { "$limit": SAMPLE_SIZE },
+                doc! { "$limit": RECENT_DOCUMENT_SAMPLE_SIZE },
                 doc! { "$match": { field: condition } },
                 doc! { "$limit": 1 },
             ];
@@ -123,18 +130,18 @@ impl Mongo {
         operation: &'static str,
         find: &FindQuery,
     ) -> Result<Vec<RawDocumentBuf>, FindError> {
-        let Some(query) = find.query() else {
+        let Some(query) = find.build_bson_filter() else {
             return Ok(Vec::new());
         };
         // JSON is rarely less than half the size of its BSON.
-        let raw_limit = find.max_bytes.saturating_mul(4);
-        let found = self.run(operation, |database| async move {
+        let raw_limit = find.max_result_bytes.saturating_mul(4);
+        let found = self.run_operation(operation, |database| async move {
             let collection = database.collection::<RawDocumentBuf>(&find.collection);
             let mut cursor = collection
                 .find(query)
-                .sort(sort_document(&find.sort))
+                .sort(build_sort_spec(&find.sort))
                 .limit(i64::from(find.limit))
-                .selection_criteria(primary())
+                .selection_criteria(primary_read_preference())
                 .read_concern(ReadConcern::local())
                 .max_time(self.timeout());
             if let Some(projection) = find.projection() {
@@ -151,7 +158,9 @@ impl Mongo {
             }
             Ok(Some(found))
         });
-        found.await?.ok_or(FindError::TooLarge(find.max_bytes))
+        found
+            .await?
+            .ok_or(FindError::ResultTooLarge(find.max_result_bytes))
     }
 }
 
@@ -161,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filter_values_are_never_operators() {
+    fn filter_values_are_not_interpreted_as_query_operators() {
         let mut find = FindQuery {
             collection: "trades".into(),
             filter: vec![
@@ -171,18 +180,22 @@ mod tests {
                 ),
                 ("open".into(), FieldValue::Bool(true)),
             ],
-            fields: vec!["symbol".into()],
+            projected_fields: vec!["symbol".into()],
             sort: vec![("at".into(), true), ("_id".into(), false)],
             limit: 5,
-            max_bytes: 100,
+            max_result_bytes: 100,
         };
         let expected = doc! { "userId": "{\"$ne\": null}", "open": true };
-        assert_eq!(find.query().unwrap(), expected);
+        assert_eq!(find.build_bson_filter().unwrap(), expected);
         assert_eq!(find.projection().unwrap(), doc! { "symbol": 1, "_id": 0 });
-        assert_eq!(sort_document(&find.sort), doc! { "at": -1, "_id": 1 });
-        find.fields = vec!["_id".into()];
+        assert_eq!(build_sort_spec(&find.sort), doc! { "at": -1, "_id": 1 });
+        find.projected_fields = vec!["_id".into()];
         assert_eq!(find.projection().unwrap(), doc! { "_id": 1 });
         find.filter = vec![("owner".into(), FieldValue::ObjectId("no id".into()))];
-        assert_eq!(find.query(), None, "an invalid id matches nothing");
+        assert_eq!(
+            find.build_bson_filter(),
+            None,
+            "an invalid id matches nothing"
+        );
     }
 }

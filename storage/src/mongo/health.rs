@@ -28,21 +28,22 @@ pub enum MongoHealth {
 /// The kinds of operation that are currently failing.
 #[derive(Default)]
 pub(super) struct HealthTracker {
-    failing: BTreeMap<&'static str, Failure>,
-    tried: bool,
+    failures_by_operation: BTreeMap<&'static str, Failure>,
+    has_completed_any_operation: bool,
 }
 
 struct Failure {
-    since_ms: u64,
-    last_ms: u64,
+    first_failed_at_ms: u64,
+    last_failed_at_ms: u64,
     reason: String,
 }
 
 impl HealthTracker {
     /// Records a success. Returns whether health changed to `Up`.
     pub(super) fn record_success(&mut self, operation: &str) -> bool {
-        let first = !std::mem::replace(&mut self.tried, true);
-        let was_last = self.failing.remove(operation).is_some() && self.failing.is_empty();
+        let first = !std::mem::replace(&mut self.has_completed_any_operation, true);
+        let was_last = self.failures_by_operation.remove(operation).is_some()
+            && self.failures_by_operation.is_empty();
         first || was_last
     }
 
@@ -53,33 +54,39 @@ impl HealthTracker {
         reason: &str,
         now_ms: u64,
     ) -> bool {
-        self.tried = true;
-        let was_healthy = self.failing.is_empty();
-        let failing = self.failing.entry(operation).or_insert(Failure {
-            since_ms: now_ms,
-            last_ms: now_ms,
-            reason: String::new(),
-        });
-        failing.last_ms = now_ms;
+        self.has_completed_any_operation = true;
+        let was_healthy = self.failures_by_operation.is_empty();
+        let failing = self
+            .failures_by_operation
+            .entry(operation)
+            .or_insert(Failure {
+                first_failed_at_ms: now_ms,
+                last_failed_at_ms: now_ms,
+                reason: String::new(),
+            });
+        failing.last_failed_at_ms = now_ms;
         reason.clone_into(&mut failing.reason);
         was_healthy
     }
 
-    /// Discards old failures. Called after a successful ping, when those operations may work again
-    /// too.
+    /// Discards failures that have not recurred for `FAILURE_TTL_MS`. Called after a successful
+    /// ping, which suggests that the failed operations work again too.
     pub(super) fn expire_stale_failures(&mut self, now_ms: u64) {
-        self.failing
-            .retain(|_, failing| now_ms.saturating_sub(failing.last_ms) < FAILURE_TTL_MS);
+        self.failures_by_operation
+            .retain(|_, failing| now_ms.saturating_sub(failing.last_failed_at_ms) < FAILURE_TTL_MS);
     }
 
     pub(super) fn health(&self) -> MongoHealth {
-        let oldest = self.failing.iter().min_by_key(|(_, it)| it.since_ms);
+        let oldest = self
+            .failures_by_operation
+            .iter()
+            .min_by_key(|(_, it)| it.first_failed_at_ms);
         match oldest {
             Some((operation, failing)) => MongoHealth::Degraded {
-                since_ms: failing.since_ms,
+                since_ms: failing.first_failed_at_ms,
                 reason: format!("{operation}: {}", failing.reason),
             },
-            None if self.tried => MongoHealth::Up,
+            None if self.has_completed_any_operation => MongoHealth::Up,
             None => MongoHealth::Unknown,
         }
     }
@@ -89,13 +96,13 @@ impl HealthTracker {
 mod tests {
     use super::*;
 
-    fn degraded(since_ms: u64, reason: &str) -> MongoHealth {
+    fn degraded_health(since_ms: u64, reason: &str) -> MongoHealth {
         let reason = reason.to_owned();
         MongoHealth::Degraded { since_ms, reason }
     }
 
     #[test]
-    fn degraded_since_oldest_ongoing_failure() {
+    fn degraded_health_reports_start_of_oldest_ongoing_failure() {
         let mut tracker = HealthTracker::default();
         assert_eq!(tracker.health(), MongoHealth::Unknown);
         assert!(
@@ -105,9 +112,9 @@ mod tests {
         assert!(tracker.record_failure("find", "gone", 5));
         assert!(!tracker.record_failure("find", "still gone", 9));
         assert!(!tracker.record_failure("ping", "gone", 7));
-        assert_eq!(tracker.health(), degraded(5, "find: still gone"));
+        assert_eq!(tracker.health(), degraded_health(5, "find: still gone"));
         assert!(!tracker.record_success("find"), "pings still fail");
-        assert_eq!(tracker.health(), degraded(7, "ping: gone"));
+        assert_eq!(tracker.health(), degraded_health(7, "ping: gone"));
         assert!(tracker.record_success("ping"));
         assert_eq!(tracker.health(), MongoHealth::Up);
         assert!(!tracker.record_success("ping"));
@@ -119,7 +126,7 @@ mod tests {
         tracker.record_failure("find", "gone", 1000);
         tracker.record_success("ping");
         tracker.expire_stale_failures(1000 + FAILURE_TTL_MS - 1);
-        assert_eq!(tracker.health(), degraded(1000, "find: gone"));
+        assert_eq!(tracker.health(), degraded_health(1000, "find: gone"));
         tracker.expire_stale_failures(1000 + FAILURE_TTL_MS);
         assert_eq!(tracker.health(), MongoHealth::Up);
     }

@@ -7,7 +7,7 @@ use mongodb::IndexModel;
 use mongodb::bson::{Bson, Document, doc};
 use mongodb::options::WriteConcern;
 
-use super::{Index, Mongo, Reply, find::sort_document, with_timeout};
+use super::{Index, Mongo, MongoFuture, find::build_sort_spec, with_timeout};
 
 /// Collection that stores the schema version.
 const MIGRATIONS_COLLECTION: &str = "tidings_migrations";
@@ -20,9 +20,9 @@ const NAMESPACE_NOT_FOUND_CODE: i32 = 26;
 
 impl Mongo {
     /// Lists the indexes of a collection; empty if it does not exist.
-    pub fn indexes<'a>(&'a self, collection: &'a str) -> Reply<'a, Vec<Index>> {
+    pub fn list_indexes<'a>(&'a self, collection: &'a str) -> MongoFuture<'a, Vec<Index>> {
         Box::pin(async move {
-            let listed = self.run("list indexes", |database| async move {
+            let listed = self.run_operation("list indexes", |database| async move {
                 let collection = database.collection::<Document>(collection);
                 let models = collection.list_indexes().await?;
                 models.try_collect::<Vec<_>>().await
@@ -36,10 +36,14 @@ impl Mongo {
     }
 
     /// Creates an index, and the collection if necessary. Waits up to an hour for the build.
-    pub fn create_index<'a>(&'a self, collection: &'a str, index: &'a Index) -> Reply<'a, ()> {
+    pub fn create_index<'a>(
+        &'a self,
+        collection: &'a str,
+        index: &'a Index,
+    ) -> MongoFuture<'a, ()> {
         Box::pin(async move {
             let model = IndexModel::builder()
-                .keys(sort_document(&index.keys))
+                .keys(build_sort_spec(&index.keys))
                 .build();
             let database = self.database().await?;
             let build = async {
@@ -54,8 +58,8 @@ impl Mongo {
     }
 
     /// Returns the database's schema version, or 0 if it was never migrated.
-    pub fn schema_version(&self) -> Reply<'_, i64> {
-        let operation = self.run("read the schema version", |database| async move {
+    pub fn schema_version(&self) -> MongoFuture<'_, i64> {
+        let operation = self.run_operation("read the schema version", |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let row = rows.find_one(doc! { "_id": "schema" }).await?;
             Ok(row.map_or(0, |row| row.get_i64("version").unwrap_or(0)))
@@ -64,8 +68,8 @@ impl Mongo {
     }
 
     /// Raises the stored schema version to `version`.
-    pub fn set_schema_version<'a>(&'a self, version: i64, by: &'a str) -> Reply<'a, ()> {
-        let operation = self.run("write the schema version", move |database| async move {
+    pub fn set_schema_version<'a>(&'a self, version: i64, by: &'a str) -> MongoFuture<'a, ()> {
+        let operation = self.run_operation("write the schema version", move |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let change = doc! {
                 "$max": { "version": version }, "$set": { "by": by }, "$currentDate": { "at": true },
@@ -94,7 +98,7 @@ fn index_from_model(model: IndexModel) -> Index {
             .map(|(field, order)| (field.clone(), descends(order)))
             .collect(),
         name: options.name.unwrap_or_default(),
-        expires: options.expire_after.is_some(),
+        is_ttl_index: options.expire_after.is_some(),
         is_partial: options.partial_filter_expression.is_some()
             || options.sparse == Some(true)
             || options.hidden == Some(true),

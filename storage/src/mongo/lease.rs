@@ -6,7 +6,9 @@ use mongodb::change_stream::event::ResumeToken;
 use mongodb::options::{ReturnDocument, WriteConcern};
 use serde::{Deserialize, Serialize};
 
-use super::{LEASES_COLLECTION, LeaseDocument, LeaseUpdate, Mongo, Reply, primary};
+use super::{
+    LEASES_COLLECTION, LeaseDocument, LeaseUpdate, Mongo, MongoFuture, primary_read_preference,
+};
 
 /// A position in a change stream, from which it can be resumed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,11 +16,11 @@ pub struct ResumePoint(pub(super) ResumeToken);
 
 impl Mongo {
     /// Reads a stream's lease, creating it if it does not exist.
-    pub fn read_lease<'a>(&'a self, stream: &'a str) -> Reply<'a, LeaseDocument> {
-        let operation = self.run_priority("read a stream lease", move |database| async move {
+    pub fn read_lease<'a>(&'a self, stream: &'a str) -> MongoFuture<'a, LeaseDocument> {
+        let operation = self.run_priority_operation("read a stream lease", move |database| async move {
             let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
             let find = rows.find_one(doc! { "_id": stream });
-            if let Some(row) = find.selection_criteria(primary()).await? {
+            if let Some(row) = find.selection_criteria(primary_read_preference()).await? {
                 return Ok(row);
             }
             let new = doc! {
@@ -42,39 +44,44 @@ impl Mongo {
         stream: &'a str,
         (fence, renewals): (i64, i64),
         holder: &'a str,
-    ) -> Reply<'a, Option<LeaseDocument>> {
-        let operation = self.run_priority("claim a stream lease", move |database| async move {
-            let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
-            let expected = doc! { "_id": stream, "fence": fence, "beat": renewals };
-            let update = doc! {
-                "$inc": { "fence": 1_i64, "beat": 1_i64 },
-                "$set": { "holder": holder, "free": false },
-                "$currentDate": { "takenAt": true },
-            };
-            rows.find_one_and_update(expected, update)
-                .return_document(ReturnDocument::After)
-                .write_concern(WriteConcern::majority())
-                .await
-        });
+    ) -> MongoFuture<'a, Option<LeaseDocument>> {
+        let operation =
+            self.run_priority_operation("claim a stream lease", move |database| async move {
+                let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
+                let expected = doc! { "_id": stream, "fence": fence, "beat": renewals };
+                let update = doc! {
+                    "$inc": { "fence": 1_i64, "beat": 1_i64 },
+                    "$set": { "holder": holder, "free": false },
+                    "$currentDate": { "takenAt": true },
+                };
+                rows.find_one_and_update(expected, update)
+                    .return_document(ReturnDocument::After)
+                    .write_concern(WriteConcern::majority())
+                    .await
+            });
         Box::pin(operation)
     }
 
     /// Renews or releases a lease. Returns `false` if another node has claimed it since.
-    pub fn renew_lease<'a>(&'a self, stream: &'a str, renewal: LeaseUpdate) -> Reply<'a, bool> {
-        let operation = self.run_priority("renew a stream lease", move |database| async move {
+    pub fn renew_lease<'a>(
+        &'a self,
+        stream: &'a str,
+        renewal: LeaseUpdate,
+    ) -> MongoFuture<'a, bool> {
+        let operation = self.run_priority_operation("renew a stream lease", move |database| async move {
             let rows = database.collection::<Document>(LEASES_COLLECTION);
             let own =
-                doc! { "_id": stream, "fence": renewal.fence, "done": { "$lte": renewal.done } };
-            let mut set = doc! { "done": renewal.done, "free": renewal.free };
-            if let Some(token) = &renewal.token {
+                doc! { "_id": stream, "fence": renewal.fencing_token, "done": { "$lte": renewal.processed_change_count } };
+            let mut set = doc! { "done": renewal.processed_change_count, "free": renewal.should_release };
+            if let Some(token) = &renewal.resume_point {
                 set.insert("token", mongodb::bson::serialize_to_bson(token)?);
             }
             let mut now = doc! { "at": true };
-            if renewal.lost > 0 {
+            if renewal.new_history_loss_count > 0 {
                 now.insert("lostAt", true);
             }
             let change = doc! {
-                "$inc": { "beat": 1_i64, "lost": renewal.lost },
+                "$inc": { "beat": 1_i64, "lost": renewal.new_history_loss_count },
                 "$set": set,
                 "$currentDate": now,
             };

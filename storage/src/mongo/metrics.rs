@@ -6,30 +6,32 @@ use super::MongoError;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MongoMetrics {
     /// Operations that got a response, including malformed documents and duplicate keys.
-    pub answered: u64,
+    pub answered_count: u64,
     /// Operations that timed out.
-    pub timed_out: u64,
+    pub timed_out_count: u64,
     /// Operations for which no server was reachable.
-    pub unreachable: u64,
+    pub unreachable_count: u64,
     /// Operations that were denied access.
-    pub refused: u64,
+    pub access_denied_count: u64,
     /// Operations that failed for another reason.
-    pub failed: u64,
+    pub failed_count: u64,
     /// Operations rejected because too many were in flight.
-    pub busy: u64,
+    pub rejected_as_busy_count: u64,
     /// Operations currently in flight.
-    pub in_flight: usize,
+    pub in_flight_count: usize,
 }
 
 impl MongoMetrics {
-    pub(super) fn count(&mut self, outcome: Result<(), &MongoError>) {
+    pub(super) fn record_outcome(&mut self, outcome: Result<(), &MongoError>) {
         *match outcome {
-            Ok(()) | Err(MongoError::Malformed(_) | MongoError::Duplicate(_)) => &mut self.answered,
-            Err(MongoError::Timeout(_)) => &mut self.timed_out,
-            Err(MongoError::Unreachable(_)) => &mut self.unreachable,
-            Err(MongoError::AccessDenied(_)) => &mut self.refused,
-            Err(MongoError::Failed(_)) => &mut self.failed,
-            Err(MongoError::Busy) => &mut self.busy,
+            Ok(()) | Err(MongoError::MalformedDocument(_) | MongoError::DuplicateKey(_)) => {
+                &mut self.answered_count
+            }
+            Err(MongoError::Timeout(_)) => &mut self.timed_out_count,
+            Err(MongoError::Unreachable(_)) => &mut self.unreachable_count,
+            Err(MongoError::AccessDenied(_)) => &mut self.access_denied_count,
+            Err(MongoError::Failed(_)) => &mut self.failed_count,
+            Err(MongoError::Busy) => &mut self.rejected_as_busy_count,
         } += 1;
     }
 }

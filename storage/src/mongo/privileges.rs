@@ -2,7 +2,7 @@
 
 use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
 
-use super::{Mongo, Reply, ServerInfo};
+use super::{Mongo, MongoFuture, ServerInfo};
 
 /// The privileges of the connected MongoDB user.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -11,7 +11,7 @@ pub struct Privileges(Vec<Document>);
 impl Privileges {
     /// Returns whether any privileges were reported. Without authentication the server reports
     /// none.
-    pub fn is_known(&self) -> bool {
+    pub fn are_reported(&self) -> bool {
         !self.0.is_empty()
     }
 
@@ -40,15 +40,15 @@ impl Privileges {
 
 impl Mongo {
     /// Queries the server's clock and topology.
-    pub fn server_info(&self) -> Reply<'_, ServerInfo> {
+    pub fn server_info(&self) -> MongoFuture<'_, ServerInfo> {
         Box::pin(async move {
-            let response = self.run("hello", |database| async move {
+            let response = self.run_operation("hello", |database| async move {
                 database.run_command(doc! { "hello": 1 }).await
             });
             let response = response.await?;
             let local = response.get_datetime("localTime");
             Ok(ServerInfo {
-                now_ms: local.map_or(0, |it| it.timestamp_millis()),
+                server_time_ms: local.map_or(0, |it| it.timestamp_millis()),
                 has_change_streams: response.contains_key("setName")
                     || response.get_str("msg").is_ok_and(|it| it == "isdbgrid"),
             })
@@ -56,9 +56,9 @@ impl Mongo {
     }
 
     /// Queries the connected user's privileges.
-    pub fn privileges(&self) -> Reply<'_, Privileges> {
+    pub fn privileges(&self) -> MongoFuture<'_, Privileges> {
         Box::pin(async move {
-            let response = self.run("read privileges", |database| async move {
+            let response = self.run_operation("read privileges", |database| async move {
                 let command = doc! { "connectionStatus": 1, "showPrivileges": true };
                 database.run_command(command).await
             });
@@ -73,8 +73,8 @@ impl Mongo {
     }
 
     /// Checks that a collection can be read, by querying for an id that does not exist.
-    pub fn check_readable<'a>(&'a self, collection: &'a str) -> Reply<'a, ()> {
-        let operation = self.run("read a collection", move |database| async move {
+    pub fn check_collection_readable<'a>(&'a self, collection: &'a str) -> MongoFuture<'a, ()> {
+        let operation = self.run_operation("read a collection", move |database| async move {
             let no_match = doc! { "_id": ObjectId::new() };
             let documents = database.collection::<Document>(collection);
             documents.find_one(no_match).await.map(drop)
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn privileges_apply_to_collection_database_or_all() {
+    fn privilege_covers_one_collection_one_database_or_everything() {
         let one = privileges(doc! { "db": "app", "collection": "sessions" }, &["find"]);
         assert!(one.allows("app", "sessions", "find"));
         assert!(!one.allows("app", "sessions", "changeStream"));
@@ -103,9 +103,9 @@ mod tests {
         assert!(all.allows("app", "trades", "insert"));
         assert!(!all.allows("other", "trades", "insert"));
         let root = privileges(doc! { "anyResource": true }, &["anyAction"]);
-        assert!(root.allows("app", "trades", "insert") && root.is_known());
+        assert!(root.allows("app", "trades", "insert") && root.are_reported());
         let cluster = privileges(doc! { "cluster": true }, &["find"]);
         assert!(!cluster.allows("app", "trades", "find"));
-        assert!(!Privileges::default().is_known());
+        assert!(!Privileges::default().are_reported());
     }
 }

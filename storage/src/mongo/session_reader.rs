@@ -11,28 +11,28 @@ use mongodb::change_stream::event::{ChangeStreamEvent, OperationType, UpdateDesc
 
 use super::session::{MalformedSession, SessionFormat, SessionSummary, StoredSession};
 use super::{
-    Mongo, MongoError, MongoSessionError, Reply, ResumePoint, SessionChange, SessionWatchError,
-    primary, with_timeout,
+    Mongo, MongoError, MongoFuture, MongoSessionError, ResumePoint, SessionChange,
+    SessionWatchError, primary_read_preference, with_timeout,
 };
 
 /// Name of a session read in health reports.
-const READ_SESSION_OPERATION: &str = "read a session";
+const READ_SESSION_OPERATION_NAME: &str = "read a session";
 
 /// Time that the server waits for a change before it returns an empty batch.
 const MAX_AWAIT_TIME: Duration = Duration::from_secs(1);
 
 /// Error code of a standalone server, which has no change streams.
-const NO_REPLICA_SET_CODE: i32 = 40573;
+const NO_REPLICA_SET_ERROR_CODE: i32 = 40573;
 
 /// Error codes for a resume point that is expired or invalid, or whose next change exceeds
 /// MongoDB's size limit.
-const HISTORY_LOST_CODES: [i32; 5] = [260, 280, 286, 10334, 50811];
+const HISTORY_LOST_ERROR_CODES: [i32; 5] = [260, 280, 286, 10334, 50811];
 
 /// Handle to an application's sessions collection. Cheap to clone.
 #[derive(Clone)]
 pub struct MongoSessions {
     mongo: Mongo,
-    collection: String,
+    collection_name: String,
     format: SessionFormat,
 }
 
@@ -41,7 +41,7 @@ impl MongoSessions {
     pub fn new(mongo: Mongo, collection: impl Into<String>, format: SessionFormat) -> Self {
         Self {
             mongo,
-            collection: collection.into(),
+            collection_name: collection.into(),
             format,
         }
     }
@@ -60,15 +60,15 @@ impl MongoSessions {
     pub fn read_session<'a>(
         &'a self,
         id: &'a str,
-    ) -> Reply<'a, Option<StoredSession>, MongoSessionError> {
+    ) -> MongoFuture<'a, Option<StoredSession>, MongoSessionError> {
         Box::pin(async move {
-            let found = self
-                .mongo
-                .run(READ_SESSION_OPERATION, |database| async move {
-                    let sessions = database.collection::<RawDocumentBuf>(&self.collection);
-                    let find = sessions.find_one(doc! { "_id": id });
-                    find.selection_criteria(primary()).await
-                });
+            let found =
+                self.mongo
+                    .run_operation(READ_SESSION_OPERATION_NAME, |database| async move {
+                        let sessions = database.collection::<RawDocumentBuf>(&self.collection_name);
+                        let find = sessions.find_one(doc! { "_id": id });
+                        find.selection_criteria(primary_read_preference()).await
+                    });
             let Some(document) = found.await? else {
                 return Ok(None);
             };
@@ -85,24 +85,29 @@ impl MongoSessions {
     }
 
     async fn parse(&self, document: RawDocumentBuf) -> Result<StoredSession, MalformedSession> {
-        if !self.format.is_slow() {
+        if !self.format.is_parsing_cpu_heavy() {
             return self.format.parse(&document);
         }
         let format = self.format.clone();
         let parsed = tokio::task::spawn_blocking(move || format.parse(&document)).await;
         // The task does not panic, and is cancelled only at shutdown.
-        parsed.unwrap_or(Err(MalformedSession::Cipher))
+        parsed.unwrap_or(Err(MalformedSession::DecryptionFailed))
     }
 
     /// Returns summaries of the documents with these `_id`s. Missing documents are omitted.
-    pub fn read_summaries(&self, ids: Vec<String>) -> Reply<'_, HashMap<String, SessionSummary>> {
+    pub fn read_summaries(
+        &self,
+        ids: Vec<String>,
+    ) -> MongoFuture<'_, HashMap<String, SessionSummary>> {
         Box::pin(async move {
-            let parsed = self.mongo.run("check sessions", |database| async move {
-                let sessions = database.collection::<RawDocumentBuf>(&self.collection);
-                let find = sessions.find(doc! { "_id": { "$in": ids } });
-                let found = find.selection_criteria(primary()).await?;
-                found.try_collect::<Vec<_>>().await
-            });
+            let parsed = self
+                .mongo
+                .run_operation("check sessions", |database| async move {
+                    let sessions = database.collection::<RawDocumentBuf>(&self.collection_name);
+                    let find = sessions.find(doc! { "_id": { "$in": ids } });
+                    let found = find.selection_criteria(primary_read_preference()).await?;
+                    found.try_collect::<Vec<_>>().await
+                });
             let named = parsed.await?.into_iter().filter_map(|document| {
                 let id = document.get_str("_id").ok()?.to_owned();
                 Some((id, SessionSummary::from_document(&document)))
@@ -112,12 +117,15 @@ impl MongoSessions {
     }
 
     /// Opens a stream of session changes after a resume point, or from now on.
-    pub fn watch(&self, after: Option<ResumePoint>) -> Reply<'_, SessionStream, SessionWatchError> {
+    pub fn watch(
+        &self,
+        after: Option<ResumePoint>,
+    ) -> MongoFuture<'_, SessionStream, SessionWatchError> {
         Box::pin(async move {
             let timeout = self.mongo.timeout();
             let open = async {
                 let database = self.mongo.database().await?;
-                let sessions = database.collection::<Document>(&self.collection);
+                let sessions = database.collection::<Document>(&self.collection_name);
                 // Omit full documents: most changes concern users who are not connected to this
                 // node.
                 let fields = doc! { "$project": { "fullDocument": 0 } };
@@ -125,7 +133,7 @@ impl MongoSessions {
                     .watch()
                     .pipeline([fields])
                     .max_await_time(MAX_AWAIT_TIME)
-                    .selection_criteria(primary());
+                    .selection_criteria(primary_read_preference());
                 let opened = match after.clone() {
                     Some(ResumePoint(token)) => watch.resume_after(token).await,
                     None => watch.await,
@@ -134,7 +142,7 @@ impl MongoSessions {
             };
             let stream = with_timeout(timeout, open).await?;
             Ok(SessionStream {
-                token: stream.resume_token().map(ResumePoint).or(after),
+                resume_point: stream.resume_token().map(ResumePoint).or(after),
                 stream,
                 timeout: MAX_AWAIT_TIME + timeout,
             })
@@ -145,10 +153,10 @@ impl MongoSessions {
 impl From<MongoError> for SessionWatchError {
     fn from(error: MongoError) -> Self {
         match error.code() {
-            Some(NO_REPLICA_SET_CODE) => Self::Unsupported(
+            Some(NO_REPLICA_SET_ERROR_CODE) => Self::Unsupported(
                 "this MongoDB is not a replica set, so it has no change streams".into(),
             ),
-            Some(code) if HISTORY_LOST_CODES.contains(&code) => Self::HistoryLost,
+            Some(code) if HISTORY_LOST_ERROR_CODES.contains(&code) => Self::HistoryLost,
             // Any other rejection, such as the special code of Atlas' small tiers. Sessions are
             // polled instead meanwhile.
             _ if matches!(error, MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
@@ -162,23 +170,23 @@ impl From<MongoError> for SessionWatchError {
 /// An open change stream of the sessions collection.
 pub struct SessionStream {
     stream: ChangeStream<ChangeStreamEvent<Document>>,
-    token: Option<ResumePoint>,
+    resume_point: Option<ResumePoint>,
     timeout: Duration,
 }
 
 impl SessionStream {
     /// Returns the next change, or `None` if there was none for a second. Not cancel-safe.
     ///
-    /// After an error, a new stream can resume from [`SessionStream::token`].
-    pub fn next<'a>(&'a mut self) -> Reply<'a, Option<SessionChange>, SessionWatchError> {
+    /// After an error, a new stream can resume from [`SessionStream::resume_point`].
+    pub fn next<'a>(&'a mut self) -> MongoFuture<'a, Option<SessionChange>, SessionWatchError> {
         Box::pin(async move {
             let next = async { Ok(self.stream.next_if_any().await?) };
             let event = with_timeout(self.timeout, next).await?;
-            self.token = self
+            self.resume_point = self
                 .stream
                 .resume_token()
                 .map(ResumePoint)
-                .or(self.token.take());
+                .or(self.resume_point.take());
             let Some(event) = event else {
                 // The stream ends when its collection is dropped, and cannot be resumed from there.
                 return match self.stream.is_alive() {
@@ -191,8 +199,8 @@ impl SessionStream {
     }
 
     /// Returns the current resume point.
-    pub fn token(&self) -> Option<ResumePoint> {
-        self.token.clone()
+    pub fn resume_point(&self) -> Option<ResumePoint> {
+        self.resume_point.clone()
     }
 }
 
@@ -203,13 +211,13 @@ fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange
     let id = key.and_then(Bson::as_str).map(str::to_owned);
     match event.operation_type {
         Delete => id.map(SessionChange::Deleted),
-        Insert | Replace => id.map(SessionChange::Changed),
+        Insert | Replace => id.map(SessionChange::InsertedOrModified),
         Update => {
             let update = event.update_description;
-            let new_expiry = update.and_then(|update| touched_expiry(&update));
+            let new_expiry = update.and_then(|update| new_expiry_if_content_unchanged(&update));
             id.map(|id| match new_expiry {
                 Some(expires_ms) => SessionChange::ExpiryChanged(id, expires_ms),
-                None => SessionChange::Changed(id),
+                None => SessionChange::InsertedOrModified(id),
             })
         }
         Drop | DropDatabase | Rename | Invalidate => Some(SessionChange::AllDeleted),
@@ -218,7 +226,7 @@ fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange
 }
 
 /// Returns the new expiry if an update changed only timestamps, as connect-mongo's `touch` does.
-fn touched_expiry(update: &UpdateDescription) -> Option<u64> {
+fn new_expiry_if_content_unchanged(update: &UpdateDescription) -> Option<u64> {
     let truncated = update.truncated_arrays.as_deref().unwrap_or_default();
     if !update.removed_fields.is_empty() || !truncated.is_empty() {
         return None;
@@ -238,12 +246,12 @@ mod tests {
 
     use super::*;
 
-    fn update(document: Document) -> UpdateDescription {
+    fn parse_update_description(document: Document) -> UpdateDescription {
         mongodb::bson::deserialize_from_document(document).unwrap()
     }
 
     #[test]
-    fn touch_is_distinguished_from_change() {
+    fn expiry_only_update_is_distinguished_from_content_change() {
         let at = DateTime::from_millis(5);
         for (fields, expected) in [
             (doc! { "expires": at }, Some(5)),
@@ -256,8 +264,13 @@ mod tests {
             (doc! { "lastModified": at }, None),
             (doc! {}, None),
         ] {
-            let update = update(doc! { "updatedFields": fields, "removedFields": [] });
-            assert_eq!(touched_expiry(&update), expected, "{update:?}");
+            let update =
+                parse_update_description(doc! { "updatedFields": fields, "removedFields": [] });
+            assert_eq!(
+                new_expiry_if_content_unchanged(&update),
+                expected,
+                "{update:?}"
+            );
         }
         for also in [
             doc! { "updatedFields": { "expires": at }, "removedFields": ["session.userId"] },
@@ -266,7 +279,10 @@ mod tests {
                 "truncatedArrays": [{ "field": "session.roles", "newSize": 1 }],
             },
         ] {
-            assert_eq!(touched_expiry(&update(also)), None);
+            assert_eq!(
+                new_expiry_if_content_unchanged(&parse_update_description(also)),
+                None
+            );
         }
     }
 }

@@ -24,9 +24,9 @@ pub use error::MongoError;
 pub use health::MongoHealth;
 pub use metrics::MongoMetrics;
 pub use types::{
-    ChangeEvent, ChangeStep, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
+    ChangeEvent, ChangeReadOutcome, ChangeStreamError, FieldValue, FindError, FindQuery, Index,
     LEASES_COLLECTION, LeaseDocument, LeaseUpdate, MongoConfig, MongoSessionError,
-    READ_CHANGES_OPERATION, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
+    READ_CHANGES_OPERATION_NAME, ServerInfo, SessionChange, SessionWatchError, WatchSpec,
 };
 
 use session::{SessionFormat, SessionSummary, StoredSession};
@@ -60,7 +60,7 @@ pub fn parse_uri(_: &str) -> Result<Option<String>, UriError> {
     Ok(None)
 }
 
-pub fn tls_files(_: &str) -> [Option<std::path::PathBuf>; 2] {
+pub fn tls_file_paths(_: &str) -> [Option<std::path::PathBuf>; 2] {
     [None, None]
 }
 
@@ -72,7 +72,7 @@ pub fn uri_warnings(_: &str) -> Vec<String> {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 enum Never {}
 
-type Reply<T, E = MongoError> = BoxFuture<'static, Result<T, E>>;
+type MongoFuture<T, E = MongoError> = BoxFuture<'static, Result<T, E>>;
 
 /// Declares uninhabited types with unreachable methods.
 macro_rules! never {
@@ -82,7 +82,7 @@ macro_rules! never {
 
         impl $of {
             $(pub fn $does $with -> $gives {
-                unreachable!("no MongoDB was opened")
+                unreachable_count!("no MongoDB was opened")
             })*
         }
     )*};
@@ -90,61 +90,61 @@ macro_rules! never {
 
 never! {
     impl Mongo {
-        fn server_info(&self) -> Reply<ServerInfo>;
-        fn open_change_stream(&self, _: &WatchSpec, _: Option<ResumePoint>, _: u32) -> Reply<ChangeReader, ChangeStreamError>;
-        fn claim_lease(&self, _: &str, _: (i64, i64), _: &str) -> Reply<Option<LeaseDocument>>;
+        fn server_info(&self) -> MongoFuture<ServerInfo>;
+        fn open_change_stream(&self, _: &WatchSpec, _: Option<ResumePoint>, _: u32) -> MongoFuture<ChangeReader, ChangeStreamError>;
+        fn claim_lease(&self, _: &str, _: (i64, i64), _: &str) -> MongoFuture<Option<LeaseDocument>>;
         fn close(self) -> BoxFuture<'static, ()>;
         fn database_name(&self) -> &str;
         fn metrics(&self) -> MongoMetrics;
-        fn find(&self, _: &str, _: &FindQuery) -> Reply<Vec<String>, FindError>;
-        fn has_field(&self, _: &str, _: &str, _: &[&str]) -> Reply<bool>;
+        fn find(&self, _: &str, _: &FindQuery) -> MongoFuture<Vec<String>, FindError>;
+        fn any_recent_document_has_field(&self, _: &str, _: &str, _: &[&str]) -> MongoFuture<bool>;
         fn health(&self) -> MongoHealth;
-        fn indexes(&self, _: &str) -> Reply<Vec<Index>>;
-        fn is_lagging(&self) -> bool;
-        fn renew_lease(&self, _: &str, _: LeaseUpdate) -> Reply<bool>;
-        fn read_lease(&self, _: &str) -> Reply<LeaseDocument>;
-        fn create_index(&self, _: &str, _: &Index) -> Reply<()>;
-        fn check_readable(&self, _: &str) -> Reply<()>;
-        fn schema_version(&self) -> Reply<i64>;
-        fn privileges(&self) -> Reply<Privileges>;
-        fn set_schema_version(&self, _: i64, _: &str) -> Reply<()>;
-        fn find_strings(&self, _: &str, _: &FindQuery, _: &str) -> Reply<Vec<String>, FindError>;
+        fn indexes(&self, _: &str) -> MongoFuture<Vec<Index>>;
+        fn is_majority_lagging(&self) -> bool;
+        fn renew_lease(&self, _: &str, _: LeaseUpdate) -> MongoFuture<bool>;
+        fn read_lease(&self, _: &str) -> MongoFuture<LeaseDocument>;
+        fn create_index(&self, _: &str, _: &Index) -> MongoFuture<()>;
+        fn check_collection_readable(&self, _: &str) -> MongoFuture<()>;
+        fn schema_version(&self) -> MongoFuture<i64>;
+        fn privileges(&self) -> MongoFuture<Privileges>;
+        fn set_schema_version(&self, _: i64, _: &str) -> MongoFuture<()>;
+        fn find_distinct_strings(&self, _: &str, _: &FindQuery, _: &str) -> MongoFuture<Vec<String>, FindError>;
         fn timeout(&self) -> Duration;
         fn record_failure(&self, _: &str, _: &str) -> ();
-        fn watch_health(&self) -> BoxFuture<'static, ()>;
+        fn run_health_pings(&self) -> BoxFuture<'static, ()>;
     }
 
     impl ChangeReader {
-        fn next(&mut self) -> Reply<ChangeStep, ChangeStreamError>;
+        fn next(&mut self) -> MongoFuture<ChangeReadOutcome, ChangeStreamError>;
     }
 
     impl Privileges {
         fn allows(&self, _: &str, _: &str, _: &str) -> bool;
-        fn is_known(&self) -> bool;
+        fn are_reported(&self) -> bool;
     }
 
     impl ChangedDocument {
         fn json(&self, _: &[String]) -> Option<String>;
-        fn text(&self, _: &str) -> Option<String>;
+        fn field_as_string(&self, _: &str) -> Option<String>;
     }
 
     impl ResumePoint {
-        fn text(&self) -> String;
+        fn token_string(&self) -> String;
         fn unix_seconds(&self) -> Option<u32>;
     }
 
     impl MongoSessions {
         fn new(_: Mongo, _: &str, _: SessionFormat) -> MongoSessions;
         fn format(&self) -> &SessionFormat;
-        fn read_summaries(&self, _: Vec<String>) -> Reply<HashMap<String, SessionSummary>>;
+        fn read_summaries(&self, _: Vec<String>) -> MongoFuture<HashMap<String, SessionSummary>>;
         fn mongo(&self) -> &Mongo;
-        fn read_session(&self, _: &str) -> Reply<Option<StoredSession>, MongoSessionError>;
-        fn watch(&self, _: Option<ResumePoint>) -> Reply<SessionStream, SessionWatchError>;
+        fn read_session(&self, _: &str) -> MongoFuture<Option<StoredSession>, MongoSessionError>;
+        fn watch(&self, _: Option<ResumePoint>) -> MongoFuture<SessionStream, SessionWatchError>;
     }
 
     impl SessionStream {
-        fn next(&mut self) -> Reply<Option<SessionChange>, SessionWatchError>;
-        fn token(&self) -> Option<ResumePoint>;
+        fn next(&mut self) -> MongoFuture<Option<SessionChange>, SessionWatchError>;
+        fn resume_point(&self) -> Option<ResumePoint>;
     }
 }
 

@@ -34,17 +34,17 @@ pub(super) fn write_document(document: &RawDocument, out: &mut String) -> Result
 
 /// Appends the strings found at the dotted `path` to `out`, flattening arrays. Values that are
 /// malformed or have no string form are skipped.
-pub(super) fn collect_strings(value: RawBsonRef<'_>, path: &str, out: &mut Vec<String>) {
+pub(super) fn collect_strings_at_path(value: RawBsonRef<'_>, path: &str, out: &mut Vec<String>) {
     if let RawBsonRef::Array(items) = value {
         let items = items.into_iter().flatten();
-        return items.for_each(|item| collect_strings(item, path, out));
+        return items.for_each(|item| collect_strings_at_path(item, path, out));
     }
     let (step, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
-        _ if step.is_empty() => out.extend(text(value)),
+        _ if step.is_empty() => out.extend(scalar_to_string(value)),
         RawBsonRef::Document(document) => {
             if let Ok(Some(value)) = document.get(step) {
-                collect_strings(value, rest, out);
+                collect_strings_at_path(value, rest, out);
             }
         }
         _ => {}
@@ -53,7 +53,7 @@ pub(super) fn collect_strings(value: RawBsonRef<'_>, path: &str, out: &mut Vec<S
 
 /// Returns a value's string form for use in a room name, or `None` unless it is a string, integer,
 /// id or boolean.
-pub(super) fn text(value: RawBsonRef<'_>) -> Option<String> {
+pub(super) fn scalar_to_string(value: RawBsonRef<'_>) -> Option<String> {
     match value {
         RawBsonRef::String(text) => Some(text.to_owned()),
         RawBsonRef::ObjectId(id) => Some(id.to_hex()),
@@ -81,7 +81,7 @@ fn write_object(document: &RawDocument, out: &mut String, depth: usize) -> Resul
         }
         write_string(field.key().as_str(), out);
         out.push(':');
-        element(&field, out, depth + 1)?;
+        write_element(&field, out, depth + 1)?;
     }
     out.push('}');
     Ok(())
@@ -93,7 +93,7 @@ fn write_array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
         if at > 0 {
             out.push(',');
         }
-        element(&item?, out, depth + 1)?;
+        write_element(&item?, out, depth + 1)?;
     }
     out.push(']');
     Ok(())
@@ -101,7 +101,7 @@ fn write_array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
 
 /// Writes one element, replacing invalid UTF-8. MongoDB does not validate strings, and one bad
 /// field should not suppress the others.
-fn element(element: &RawElement<'_>, out: &mut String, depth: usize) -> Result<()> {
+fn write_element(element: &RawElement<'_>, out: &mut String, depth: usize) -> Result<()> {
     match element.value() {
         Ok(value) => write_value(value, out, depth),
         Err(_) => write_value(element.value_utf8_lossy()?.as_raw_bson_ref(), out, depth),
@@ -116,10 +116,12 @@ fn write_value(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<
         RawBsonRef::String(text) | RawBsonRef::Symbol(text) => write_string(text, out),
         RawBsonRef::JavaScriptCode(code) => write_string(code, out),
         RawBsonRef::JavaScriptCodeWithScope(code) => write_string(code.code, out),
-        RawBsonRef::Boolean(flag) => write_display(out, flag),
-        RawBsonRef::Int32(number) => write_display(out, number),
-        RawBsonRef::Int64(number) => write_display(out, number),
-        RawBsonRef::Double(number) if is_safe_integer(number) => write_display(out, number as i64),
+        RawBsonRef::Boolean(flag) => write_display_value(out, flag),
+        RawBsonRef::Int32(number) => write_display_value(out, number),
+        RawBsonRef::Int64(number) => write_display_value(out, number),
+        RawBsonRef::Double(number) if is_safe_integer(number) => {
+            write_display_value(out, number as i64)
+        }
         RawBsonRef::Double(number) => {
             // NaN and the infinities become null.
             out.push_str(&serde_json::Value::from(number).to_string());
@@ -130,15 +132,15 @@ fn write_value(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<
             out.push_str("null");
         }
         RawBsonRef::DateTime(date) => match date.try_to_rfc3339_string() {
-            Ok(text) => write_string(&with_milliseconds(&text), out),
+            Ok(text) => write_string(&pad_to_milliseconds(&text), out),
             Err(_) => out.push_str("null"),
         },
         RawBsonRef::Decimal128(decimal) => write_string(&decimal.to_string(), out),
-        RawBsonRef::Binary(binary) => match text(value) {
+        RawBsonRef::Binary(binary) => match scalar_to_string(value) {
             Some(uuid) if binary.subtype == BinarySubtype::Uuid => write_string(&uuid, out),
-            _ => write_string(&base64(binary.bytes), out),
+            _ => write_string(&encode_base64(binary.bytes), out),
         },
-        RawBsonRef::Timestamp(timestamp) => write_display(out, timestamp.time),
+        RawBsonRef::Timestamp(timestamp) => write_display_value(out, timestamp.time),
         RawBsonRef::RegularExpression(regex) => {
             write_string(&format!("/{}/{}", regex.pattern, regex.options), out);
         }
@@ -158,13 +160,13 @@ fn is_safe_integer(number: f64) -> bool {
 }
 
 /// Pads the fraction of an RFC 3339 time to milliseconds, as JavaScript writes it.
-fn with_milliseconds(text: &str) -> String {
+fn pad_to_milliseconds(text: &str) -> String {
     let text = text.trim_end_matches('Z');
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     format!("{seconds}.{fraction:0<3}Z")
 }
 
-fn write_display(out: &mut String, value: impl std::fmt::Display) {
+fn write_display_value(out: &mut String, value: impl std::fmt::Display) {
     // Writing to a `String` cannot fail.
     let _ = write!(out, "{value}");
 }
@@ -173,7 +175,7 @@ fn write_string(text: &str, out: &mut String) {
     out.push_str(&serde_json::Value::from(text).to_string());
 }
 
-fn base64(bytes: &[u8]) -> String {
+fn encode_base64(bytes: &[u8]) -> String {
     use ::base64::{Engine as _, prelude::BASE64_STANDARD};
     BASE64_STANDARD.encode(bytes)
 }
@@ -185,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    fn json(document: mongodb::bson::Document) -> String {
+    fn to_json_string(document: mongodb::bson::Document) -> String {
         let raw = RawDocumentBuf::try_from(&document).unwrap();
         let mut out = String::new();
         write_document(&raw, &mut out).unwrap();
@@ -241,18 +243,18 @@ mod tests {
             (Bson::from(doc! {"a": {"b": true}}), r#"{"a":{"b":true}}"#),
         ] {
             let expected = format!(r#"{{"v":{expected}}}"#);
-            let found = json(doc! { "v": value });
+            let found = to_json_string(doc! { "v": value });
             assert_eq!(found, expected);
             serde_json::from_str::<serde_json::Value>(&found).unwrap();
         }
-        assert_eq!(json(doc! {}), "{}");
+        assert_eq!(to_json_string(doc! {}), "{}");
     }
 
     #[test]
-    fn only_scalars_form_room_names() {
+    fn only_scalar_values_convert_to_room_names() {
         let text_of = |value: Bson| {
             let raw = RawDocumentBuf::try_from(&doc! { "v": value }).unwrap();
-            text(raw.get("v").unwrap().unwrap())
+            scalar_to_string(raw.get("v").unwrap().unwrap())
         };
         assert_eq!(text_of(Bson::from("alice")).as_deref(), Some("alice"));
         assert_eq!(text_of(Bson::Double(17.0)).as_deref(), Some("17"));
@@ -279,7 +281,7 @@ mod tests {
             ("none", vec![]),
         ] {
             let mut found = Vec::new();
-            collect_strings(RawBsonRef::Document(&list), path, &mut found);
+            collect_strings_at_path(RawBsonRef::Document(&list), path, &mut found);
             assert_eq!(found, expected, "{path}");
         }
     }

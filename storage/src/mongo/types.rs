@@ -8,7 +8,7 @@ use super::session::MalformedSession;
 use super::{ChangedDocument, MongoError, ResumePoint};
 
 /// Name of change stream reads in health reports.
-pub const READ_CHANGES_OPERATION: &str = "read changes";
+pub const READ_CHANGES_OPERATION_NAME: &str = "read changes";
 
 /// Collection that holds the leases of change stream readers.
 pub const LEASES_COLLECTION: &str = "tidings_leases";
@@ -32,13 +32,13 @@ pub struct FindQuery {
     /// Fields and the values that they must equal. A value is never interpreted as an operator.
     pub filter: Vec<(String, FieldValue)>,
     /// Fields to return; all if empty.
-    pub fields: Vec<String>,
+    pub projected_fields: Vec<String>,
     /// Sort fields, each with whether it is descending.
     pub sort: Vec<(String, bool)>,
     /// Maximum number of documents.
     pub limit: u32,
     /// Maximum total size of the documents as JSON.
-    pub max_bytes: usize,
+    pub max_result_bytes: usize,
 }
 
 /// A value that a field must equal in a filter.
@@ -47,7 +47,7 @@ pub enum FieldValue {
     /// A string.
     String(String),
     /// A string, which also matches the ObjectId or integer that is written the same way.
-    Untyped(String),
+    StringOrObjectIdOrInt(String),
     /// An ObjectId in 24 hexadecimal digits. Any other string matches no document.
     ObjectId(String),
     /// An integer, which matches int and long.
@@ -64,7 +64,7 @@ pub enum FindError {
     Mongo(#[from] MongoError),
     /// The result exceeds this size limit in bytes.
     #[error("the documents exceed {0} bytes")]
-    TooLarge(usize),
+    ResultTooLarge(usize),
 }
 
 /// Selects the changes that a change stream reports.
@@ -73,18 +73,18 @@ pub struct WatchSpec {
     /// The collection to watch.
     pub collection: String,
     /// Operation types: `insert`, `update`, `replace`.
-    pub operations: Vec<String>,
+    pub operation_types: Vec<String>,
     /// Fields and the values that they must equal in the document after the change.
     pub filter: Vec<(String, FieldValue)>,
 }
 
 /// Result of one read from a change stream.
 #[derive(Debug)]
-pub enum ChangeStep {
+pub enum ChangeReadOutcome {
     /// A change that matches the filter.
     Change(ChangeEvent),
     /// The stream advanced to this resume point without a matching change.
-    Advanced(ResumePoint),
+    ResumePointAdvanced(ResumePoint),
     /// No change and no new resume point.
     Idle,
     /// The collection was dropped or renamed. The stream ends, and may be reopened from this point.
@@ -95,7 +95,7 @@ pub enum ChangeStep {
 #[derive(Debug)]
 pub struct ChangeEvent {
     /// Resume point after this change.
-    pub token: ResumePoint,
+    pub resume_point: ResumePoint,
     /// The document after the change, or `None` if it was deleted meanwhile.
     pub document: Option<ChangedDocument>,
 }
@@ -115,7 +115,7 @@ pub enum ChangeStreamError {
     Mongo(#[from] MongoError),
 }
 
-/// An existing or required index.
+/// A MongoDB index that exists on a collection, or that a query requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
     /// The indexed fields in order, each with whether it is descending.
@@ -123,18 +123,18 @@ pub struct Index {
     /// The index's name; empty for a required index.
     pub name: String,
     /// Whether this is a TTL index.
-    pub expires: bool,
+    pub is_ttl_index: bool,
     /// Whether the index omits some documents.
     pub is_partial: bool,
 }
 
 impl Index {
     /// Describes a required index on `keys`.
-    pub fn required(keys: Vec<(String, bool)>) -> Self {
+    pub fn required_on_keys(keys: Vec<(String, bool)>) -> Self {
         Self {
             keys,
             name: String::new(),
-            expires: false,
+            is_ttl_index: false,
             is_partial: false,
         }
     }
@@ -142,7 +142,7 @@ impl Index {
     /// Returns whether this index can serve the queries that `required` is for. The first
     /// `equality_fields` fields are compared for equality. The others sort, and may all be reversed
     /// together.
-    pub fn satisfies(&self, required: &Index, equality_fields: usize) -> bool {
+    pub fn satisfies_required_index(&self, required: &Index, equality_fields: usize) -> bool {
         let Some(own) = self.keys.get(..required.keys.len()) else {
             return false;
         };
@@ -157,47 +157,53 @@ impl Index {
     }
 }
 
-/// The lease of a change stream: its current reader and progress.
+/// The MongoDB document of a change stream's lease: which node reads the stream, and how far it has
+/// got.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct LeaseDocument {
     /// Fencing token, incremented each time the lease is claimed.
-    pub fence: i64,
+    #[serde(rename = "fence")]
+    pub fencing_token: i64,
     /// Number of writes to the lease, by which other nodes see that its holder is alive.
     #[serde(rename = "beat")]
-    pub renewals: i64,
+    pub renewal_count: i64,
     /// Name of the lease's holder.
     pub holder: String,
     /// Whether the holder has released the lease.
-    pub free: bool,
+    #[serde(rename = "free")]
+    pub is_released: bool,
     /// Number of changes processed.
-    pub done: i64,
-    /// Number of times that changes were missed.
-    pub lost: i64,
+    #[serde(rename = "done")]
+    pub processed_change_count: i64,
+    /// Number of times that changes were missed because the stream could not be resumed.
+    #[serde(rename = "lost")]
+    pub history_loss_count: i64,
     /// The point from which to resume.
     #[serde(default)]
-    pub token: Option<ResumePoint>,
+    #[serde(rename = "token")]
+    pub resume_point: Option<ResumePoint>,
 }
 
 /// An update that the holder writes when it renews or releases its lease.
 #[derive(Clone, Debug)]
 pub struct LeaseUpdate {
     /// The holder's fencing token. The update applies only if it still matches.
-    pub fence: i64,
+    pub fencing_token: i64,
     /// Number of changes processed; never less than the stored value.
-    pub done: i64,
-    /// Number of additional times that changes were missed.
-    pub lost: i64,
+    pub processed_change_count: i64,
+    /// Number of times since the last update that changes were missed; added to the stored count.
+    pub new_history_loss_count: i64,
     /// Whether to release the lease.
-    pub free: bool,
+    pub should_release: bool,
     /// The new resume point, if it has advanced.
-    pub token: Option<ResumePoint>,
+    pub resume_point: Option<ResumePoint>,
 }
 
 /// Information from a server's `hello` response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
     /// The server's clock, in Unix milliseconds.
-    pub now_ms: i64,
+    pub server_time_ms: i64,
     /// Whether the server supports change streams: it is a replica set member or a `mongos` router.
     pub has_change_streams: bool,
 }
@@ -235,7 +241,7 @@ pub enum SessionChange {
     /// Only the session's expiry changed, to this time in Unix milliseconds.
     ExpiryChanged(String, u64),
     /// The document with this `_id` was inserted or changed in another way.
-    Changed(String),
+    InsertedOrModified(String),
     /// The collection was dropped or renamed, which ends all sessions.
     AllDeleted,
 }
@@ -244,17 +250,17 @@ pub enum SessionChange {
 mod tests {
     use super::*;
 
-    fn index(keys: &[&str]) -> Index {
+    fn index_on_fields(keys: &[&str]) -> Index {
         let key = |key: &&str| {
             let field = key.trim_start_matches('-');
             (field.to_owned(), field != *key)
         };
-        Index::required(keys.iter().map(key).collect())
+        Index::required_on_keys(keys.iter().map(key).collect())
     }
 
     #[test]
     fn index_satisfies_its_prefix_in_either_direction() {
-        let required = index(&["userId", "-at"]);
+        let required = index_on_fields(&["userId", "-at"]);
         for (keys, expected) in [
             (vec!["userId", "-at"], true),
             (vec!["userId", "at"], true),
@@ -263,15 +269,19 @@ mod tests {
             (vec!["userId", "x", "-at"], false),
             (vec!["at", "userId"], false),
         ] {
-            assert_eq!(index(&keys).satisfies(&required, 1), expected, "{keys:?}");
+            assert_eq!(
+                index_on_fields(&keys).satisfies_required_index(&required, 1),
+                expected,
+                "{keys:?}"
+            );
         }
-        let two = index(&["userId", "-at", "n"]);
-        assert!(index(&["userId", "at", "-n"]).satisfies(&two, 1));
-        assert!(!index(&["userId", "at", "n"]).satisfies(&two, 1));
+        let two = index_on_fields(&["userId", "-at", "n"]);
+        assert!(index_on_fields(&["userId", "at", "-n"]).satisfies_required_index(&two, 1));
+        assert!(!index_on_fields(&["userId", "at", "n"]).satisfies_required_index(&two, 1));
         let partial = Index {
             is_partial: true,
             ..required.clone()
         };
-        assert!(!partial.satisfies(&required, 1));
+        assert!(!partial.satisfies_required_index(&required, 1));
     }
 }

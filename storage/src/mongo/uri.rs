@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use mongodb::error::ErrorKind;
 use mongodb::options::{ConnectionString, Tls};
 
-use super::uri_options::{SanitizedUri, sanitize};
+use super::uri_options::{SanitizedUri, sanitize_uri};
 
 /// Error in a connection string. Messages never quote the string, as it may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,20 +23,20 @@ pub enum UriError {
 
 /// Validates a connection string, and returns the database that it names, if any.
 pub fn parse_uri(uri: &str) -> Result<Option<String>, UriError> {
-    let parsed = ConnectionString::parse(sanitize(uri)?.uri.as_str()).map_err(|error| {
+    let parsed = ConnectionString::parse(sanitize_uri(uri)?.uri.as_str()).map_err(|error| {
         let detail = match *error.kind {
             ErrorKind::InvalidArgument { message, .. } => message,
             other => other.to_string(),
         };
-        UriError::Malformed(without_secrets(uri, detail))
+        UriError::Malformed(redact_credentials(uri, detail))
     })?;
     Ok(parsed.default_database)
 }
 
 /// Returns the files named by `tlsCAFile` and `tlsCertificateKeyFile`.
-pub fn tls_files(uri: &str) -> [Option<PathBuf>; 2] {
+pub fn tls_file_paths(uri: &str) -> [Option<PathBuf>; 2] {
     let parse = |sanitized: SanitizedUri| ConnectionString::parse(sanitized.uri.as_str()).ok();
-    match sanitize(uri).ok().and_then(parse).and_then(|it| it.tls) {
+    match sanitize_uri(uri).ok().and_then(parse).and_then(|it| it.tls) {
         Some(Tls::Enabled(options)) => [options.ca_file_path, options.cert_key_file_path],
         _ => [None, None],
     }
@@ -44,11 +44,11 @@ pub fn tls_files(uri: &str) -> [Option<PathBuf>; 2] {
 
 /// Describes the options of a connection string that are ignored or changed.
 pub fn uri_warnings(uri: &str) -> Vec<String> {
-    sanitize(uri).map(|it| it.warnings).unwrap_or_default()
+    sanitize_uri(uri).map(|it| it.warnings).unwrap_or_default()
 }
 
 /// Returns the driver's error message, or a generic one if it quotes the credentials.
-fn without_secrets(uri: &str, detail: String) -> String {
+fn redact_credentials(uri: &str, detail: String) -> String {
     let user_info = uri.split_once("://").map_or(uri, |(_, rest)| rest);
     let user_info = user_info.rsplit_once('@').map_or("", |(user, _)| user);
     let mut secrets = user_info.split(':').filter(|part| part.len() > 1);
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn returns_named_database() {
+    fn parse_uri_returns_database_name() {
         for (uri, database) in [
             ("mongodb://localhost/app", Some("app")),
             (

@@ -23,16 +23,16 @@ pub(super) struct SanitizedUri {
 }
 
 enum OptionPolicy {
-    Use,
-    /// The option requests what the node does anyway.
-    Redundant,
-    Ignore(&'static str),
+    PassToDriver,
+    /// The option only requests what Tidings does anyway, so it is dropped without a warning.
+    DropSilently,
+    DropWithWarning(&'static str),
     Clamp(u64),
     Refuse(&'static str),
     Unknown,
 }
 
-pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
+pub(super) fn sanitize_uri(uri: &str) -> Result<SanitizedUri, UriError> {
     let (base, query) = uri.split_once('?').unwrap_or((uri, ""));
     let (mut used, mut warnings) = (Vec::<(&str, String)>::new(), Vec::new());
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -49,10 +49,10 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
         let refused =
             |reason| UriError::Malformed(format!("the option {name} is refused: {reason}"));
         let key = name.to_ascii_lowercase();
-        let value = match policy_for(&key, value) {
-            OptionPolicy::Use => value.to_owned(),
-            OptionPolicy::Redundant => continue,
-            OptionPolicy::Ignore(reason) => {
+        let value = match policy_for_option(&key, value) {
+            OptionPolicy::PassToDriver => value.to_owned(),
+            OptionPolicy::DropSilently => continue,
+            OptionPolicy::DropWithWarning(reason) => {
                 warnings.push(format!("the option {name} is ignored: {reason}"));
                 continue;
             }
@@ -66,7 +66,7 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
             OptionPolicy::Refuse(reason) => return Err(refused(reason)),
             // This may be the rest of a password that contains `?`, so it must not be quoted.
             OptionPolicy::Unknown if query.contains('@') => return Err(malformed()),
-            OptionPolicy::Unknown if concerns_security(&key) => {
+            OptionPolicy::Unknown if is_security_option(&key) => {
                 return Err(refused("it affects security and is not supported"));
             }
             OptionPolicy::Unknown => {
@@ -80,7 +80,7 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
         {
             None => used.push((name, value)),
             Some((_, earlier)) if *earlier == value => {}
-            Some(_) if concerns_security(&key) => {
+            Some(_) if is_security_option(&key) => {
                 return Err(refused("it has two different values"));
             }
             Some((_, earlier)) => {
@@ -103,21 +103,21 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
 }
 
 /// Decides how to treat an option. `key` must be in lower case.
-fn policy_for(key: &str, value: &str) -> OptionPolicy {
-    use OptionPolicy::{Clamp, Ignore, Redundant, Refuse, Use};
+fn policy_for_option(key: &str, value: &str) -> OptionPolicy {
+    use OptionPolicy::{Clamp, DropSilently, DropWithWarning, PassToDriver, Refuse};
     match (key, value, value.parse::<u64>()) {
         ("authmechanism", "DEFAULT", _)
         | ("readpreference", "primary", _)
         | ("tlsallowinvalidhostnames", "false", _)
         | ("tlsdisableocspendpointcheck" | "tlsdisablecertificaterevocationcheck", "true", _) => {
-            Redundant
+            DropSilently
         }
         ("w", "majority", _)
         | (
             "authmechanism",
             "SCRAM-SHA-1" | "SCRAM-SHA-256" | "MONGODB-X509" | "MONGODB-OIDC" | "PLAIN",
             _,
-        ) => Use,
+        ) => PassToDriver,
         ("authmechanism", ..) => {
             Refuse("use SCRAM-SHA-256, SCRAM-SHA-1, MONGODB-X509, MONGODB-OIDC or PLAIN")
         }
@@ -150,15 +150,17 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
             ..,
         )
         | ("connecttimeoutms" | "serverselectiontimeoutms", _, Ok(0)) => {
-            Ignore("mongodb.timeout bounds every operation")
+            DropWithWarning("mongodb.timeout bounds every operation")
         }
-        ("maxconnecting", _, Ok(0)) => Ignore("it must be positive"),
-        ("compressors" | "zlibcompressionlevel", ..) => Ignore("compression is not supported"),
-        ("w" | "journal", ..) => Ignore("leases are written to a majority"),
+        ("maxconnecting", _, Ok(0)) => DropWithWarning("it must be positive"),
+        ("compressors" | "zlibcompressionlevel", ..) => {
+            DropWithWarning("compression is not supported")
+        }
+        ("w" | "journal", ..) => DropWithWarning("leases are written to a majority"),
         (
             "readpreference" | "readpreferencetags" | "maxstalenessseconds" | "readconcernlevel",
             ..,
-        ) => Ignore("reads always go to the primary"),
+        ) => DropWithWarning("reads always go to the primary"),
         (
             "appname"
             | "authsource"
@@ -188,12 +190,12 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
             | "tlscertificatekeyfile"
             | "tlsinsecure",
             ..,
-        ) => Use,
+        ) => PassToDriver,
         _ => OptionPolicy::Unknown,
     }
 }
 
-fn concerns_security(key: &str) -> bool {
+fn is_security_option(key: &str) -> bool {
     let prefixes = ["auth", "gssapi", "proxy", "ssl", "tls", "autoencryption"];
     prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
@@ -203,15 +205,15 @@ mod tests {
     use super::super::parse_uri;
     use super::*;
 
-    fn outcome(options: &str) -> String {
+    fn diagnostics_for_options(options: &str) -> String {
         let uri = format!("mongodb://user:password@db/app?{options}");
-        let sanitized = parse_uri(&uri).and_then(|_| sanitize(&uri));
+        let sanitized = parse_uri(&uri).and_then(|_| sanitize_uri(&uri));
         sanitized.map_or_else(|error| error.to_string(), |it| it.warnings.join("; "))
     }
 
     /// Covers every option in MongoDB's specification of URI options.
     #[test]
-    fn every_option_is_used_or_reported() {
+    fn every_uri_option_is_accepted_warned_about_or_rejected() {
         let used = "appname=a@b authMechanism=SCRAM-SHA-256 authMechanism=DEFAULT authSource=admin \
             connectTimeoutMS=5000 directConnection=true heartbeatFrequencyMS=10000 loadBalanced=true \
             localThresholdMS=15 maxIdleTimeMS=0 maxPoolSize=0 maxConnecting=2 minPoolSize=100 replicaSet=rs0 \
@@ -220,7 +222,7 @@ mod tests {
             tlsAllowInvalidHostnames=false tlsCertificateKeyFile=key.pem tlsInsecure=true w=majority \
             tlsDisableOCSPEndpointCheck=true tlsDisableCertificateRevocationCheck=true tls=true&tls=true&";
         for option in used.split(' ') {
-            assert_eq!(outcome(option), "", "{option}");
+            assert_eq!(diagnostics_for_options(option), "", "{option}");
         }
         let ignored = "compressors=zlib,zstd journal=true maxStalenessSeconds=120 readConcernLevel=linearizable \
             readPreference=secondary readPreferenceTags=dc:ny serverSelectionTryOnce=true socketTimeoutMS=100 \
@@ -237,7 +239,7 @@ mod tests {
         ] {
             for option in options.split(' ') {
                 let name = option.split('=').next().unwrap();
-                let outcome = outcome(option);
+                let outcome = diagnostics_for_options(option);
                 assert!(
                     outcome.starts_with(&format!("the option {name} {verdict}")),
                     "{outcome}"
@@ -250,7 +252,7 @@ mod tests {
     fn ignored_options_are_not_passed_to_driver() {
         let uri = "mongodb://db/app?w=0&maxPoolSize=1&appName=a&timeoutMS=1&appname=b";
         assert_eq!(
-            sanitize(uri).unwrap().uri,
+            sanitize_uri(uri).unwrap().uri,
             "mongodb://db/app?maxPoolSize=10&appName=b"
         );
     }

@@ -12,14 +12,14 @@ use std::time::Instant;
 use super::{
     StoreConfig, io_error,
     lock::{LOCK_RETRY_DELAY, SLED_LOCK_TIMEOUT, StoreLock},
-    recv_while_progressing,
+    recv_with_stall_timeout,
     upgrade::{self, UpgradeError},
 };
 use crate::{
     embedded::{
-        meta::{self, FORMAT_VERSION, OLDEST_IN_PLACE_FORMAT},
+        meta::{self, FORMAT_VERSION, OLDEST_COMPATIBLE_FORMAT},
         persisted::classify_sled_error,
-        trees::Trees,
+        trees::StoreTables,
     },
     error::{OpenError, StoreError, catch_panic},
     files::StorePaths,
@@ -32,7 +32,7 @@ const SLED_CACHE_BYTES: u64 = 1 << 20;
 
 /// Error of one attempt to open a store.
 #[derive(Debug)]
-pub(crate) enum AttemptError {
+pub(crate) enum OpenAttemptError {
     /// The data is corrupt.
     Corrupt(Corruption),
     /// An error that does not indicate corruption.
@@ -44,18 +44,18 @@ pub(crate) enum AttemptError {
 pub(crate) struct Corruption {
     pub(crate) detail: String,
     /// Whether a read never returned, so that sled still has the store open.
-    pub(crate) hung: bool,
+    pub(crate) is_sled_hung: bool,
 }
 
-impl From<Corruption> for AttemptError {
+impl From<Corruption> for OpenAttemptError {
     fn from(corruption: Corruption) -> Self {
-        AttemptError::Corrupt(corruption)
+        OpenAttemptError::Corrupt(corruption)
     }
 }
 
-impl From<OpenError> for AttemptError {
+impl From<OpenError> for OpenAttemptError {
     fn from(error: OpenError) -> Self {
-        AttemptError::Other(error)
+        OpenAttemptError::Other(error)
     }
 }
 
@@ -63,18 +63,18 @@ impl Corruption {
     pub(crate) fn new(detail: impl ToString) -> Self {
         Self {
             detail: detail.to_string(),
-            hung: false,
+            is_sled_hung: false,
         }
     }
 }
 
 impl From<StoreError> for Corruption {
     fn from(error: StoreError) -> Self {
-        Corruption::new(error.reason())
+        Corruption::new(error.into_reason())
     }
 }
 
-impl From<StoreError> for AttemptError {
+impl From<StoreError> for OpenAttemptError {
     fn from(error: StoreError) -> Self {
         Corruption::from(error).into()
     }
@@ -82,31 +82,31 @@ impl From<StoreError> for AttemptError {
 
 /// A store that was opened and read completely.
 pub(crate) struct LoadedStore {
-    pub(crate) trees: Trees,
+    pub(crate) tables: StoreTables,
     /// Whether the store was empty.
-    pub(crate) fresh: bool,
+    pub(crate) is_newly_created: bool,
 }
 
 enum OpenProgress {
-    Opened,
-    Done(Box<Result<LoadedStore, AttemptError>>),
+    SledOpened,
+    LoadFinished(Box<Result<LoadedStore, OpenAttemptError>>),
 }
 
 /// Expectations about a store, derived from its state file.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Expectations {
+pub(crate) struct ExpectedStoreState {
     /// Whether the store had rows before, so that an empty one is corrupt.
-    pub(crate) has_rows: bool,
+    pub(crate) must_have_rows: bool,
     /// The kind of journal damage to tolerate.
     pub(crate) recovery_mode: RecoveryMode,
 }
 
-pub(crate) fn attempt(
+pub(crate) fn try_open_store(
     config: &StoreConfig,
     files: &StorePaths,
     lock: &Arc<StoreLock>,
-    expected: Expectations,
-) -> Result<LoadedStore, AttemptError> {
+    expected: ExpectedStoreState,
+) -> Result<LoadedStore, OpenAttemptError> {
     let (progress_tx, progress_rx) = sync_channel(2);
     let progress = Arc::new(AtomicU64::new(0));
     let (thread_config, thread_files, lock) = (config.clone(), files.clone(), lock.clone());
@@ -128,31 +128,38 @@ pub(crate) fn attempt(
         // Release the lock before reporting, so that a failed attempt can be retried immediately.
         drop(lock);
         // After a timeout the receiver is gone, and the store is dropped here.
-        let _ = progress_tx.send(OpenProgress::Done(Box::new(outcome)));
+        let _ = progress_tx.send(OpenProgress::LoadFinished(Box::new(outcome)));
     });
     spawned.map_err(io_error("start a thread for", &files.root))?;
-    wait(config, &progress_rx, &progress)
+    wait_for_load(config, &progress_rx, &progress)
 }
 
 /// Waits until sled is open, and then for as long as loading makes progress.
-fn wait(
+fn wait_for_load(
     config: &StoreConfig,
     progress_rx: &Receiver<OpenProgress>,
     progress: &AtomicU64,
-) -> Result<LoadedStore, AttemptError> {
-    match progress_rx.recv_timeout(config.open_deadline) {
-        Ok(OpenProgress::Opened) => {}
-        Ok(OpenProgress::Done(outcome)) => return *outcome,
+) -> Result<LoadedStore, OpenAttemptError> {
+    match progress_rx.recv_timeout(config.open_timeout) {
+        Ok(OpenProgress::SledOpened) => {}
+        Ok(OpenProgress::LoadFinished(outcome)) => return *outcome,
         Err(_) => {
-            let (path, after) = (config.path.clone(), config.open_deadline);
+            let (path, after) = (config.path.clone(), config.open_timeout);
             return Err(OpenError::TimedOut { path, after }.into());
         }
     }
-    match recv_while_progressing(progress_rx, config.check_deadline, progress) {
-        Ok(OpenProgress::Done(outcome)) => *outcome,
+    match recv_with_stall_timeout(progress_rx, config.load_stall_timeout, progress) {
+        Ok(OpenProgress::LoadFinished(outcome)) => *outcome,
         _ => {
-            let detail = format!("a read did not return within {:?}", config.check_deadline);
-            Err(Corruption { detail, hung: true }.into())
+            let detail = format!(
+                "a read did not return within {:?}",
+                config.load_stall_timeout
+            );
+            Err(Corruption {
+                detail,
+                is_sled_hung: true,
+            }
+            .into())
         }
     }
 }
@@ -160,47 +167,50 @@ fn wait(
 fn open_and_load(
     config: &StoreConfig,
     files: &StorePaths,
-    expected: Expectations,
+    expected: ExpectedStoreState,
     progress_tx: &SyncSender<OpenProgress>,
     progress: &dyn Fn(),
-) -> Result<LoadedStore, AttemptError> {
-    let health = Arc::new(StorageHealth::new(config.min_free_bytes));
+) -> Result<LoadedStore, OpenAttemptError> {
+    let health = Arc::new(StorageHealth::new(config.min_free_disk_bytes));
     let mut db = open_sled(files)?;
     // The receiver is gone only after a timeout.
-    let _ = progress_tx.send(OpenProgress::Opened);
-    let format = meta::read_format(&db)?;
+    let _ = progress_tx.send(OpenProgress::SledOpened);
+    let format = meta::read_format_version(&db)?;
     if let Some(newer) = format.filter(|format| *format > u64::from(FORMAT_VERSION)) {
-        return Err(unsupported_format(files, newer.to_string()));
+        return Err(unsupported_format_error(files, newer.to_string()));
     }
-    let fresh = format.is_none();
-    if fresh && expected.has_rows {
+    let is_newly_created = format.is_none();
+    if is_newly_created && expected.must_have_rows {
         return Err(Corruption::new("the store is empty but had rows before").into());
     }
-    match format.filter(|format| *format < OLDEST_IN_PLACE_FORMAT) {
+    match format.filter(|format| *format < OLDEST_COMPATIBLE_FORMAT) {
         Some(earlier) => {
-            let (min_free, recovery_mode) = (config.min_free_bytes, expected.recovery_mode);
-            upgrade::upgrade(db, earlier, files, min_free, recovery_mode, progress)
-                .map_err(|error| upgrade_error(files, error))?;
+            let (min_free, recovery_mode) = (config.min_free_disk_bytes, expected.recovery_mode);
+            upgrade::upgrade_store_format(db, earlier, files, min_free, recovery_mode, progress)
+                .map_err(|error| classify_upgrade_error(files, error))?;
             db = open_sled(files)?;
         }
-        None if fresh => {}
+        None if is_newly_created => {}
         None => upgrade::remove_old_journals(files)
             .map_err(io_error("remove old journals in", &files.root))?,
     }
-    let history = (!fresh).then_some(expected.recovery_mode);
-    let trees = Trees::open(db, files, history, health, progress);
-    let mut trees = trees.map_err(|error| load_error(files, error))?;
+    let history = (!is_newly_created).then_some(expected.recovery_mode);
+    let trees = StoreTables::open(db, files, history, health, progress);
+    let mut tables = trees.map_err(|error| classify_load_error(files, error))?;
     if format != Some(u64::from(FORMAT_VERSION)) {
-        let begun = trees.put_format(progress);
+        let begun = tables.write_format_version(progress);
         begun.map_err(|error| io_error("begin", &files.root)(io::Error::other(error)))?;
     }
-    Ok(LoadedStore { trees, fresh })
+    Ok(LoadedStore {
+        tables,
+        is_newly_created,
+    })
 }
 
-fn upgrade_error(files: &StorePaths, error: UpgradeError) -> AttemptError {
+fn classify_upgrade_error(files: &StorePaths, error: UpgradeError) -> OpenAttemptError {
     match error {
-        UpgradeError::ReadOld(error) => load_error(files, error),
-        UpgradeError::WriteNew(error) => {
+        UpgradeError::ReadOldStore(error) => classify_load_error(files, error),
+        UpgradeError::WriteNewStore(error) => {
             io_error("upgrade the format of", &files.root)(io::Error::other(error)).into()
         }
     }
@@ -208,15 +218,15 @@ fn upgrade_error(files: &StorePaths, error: UpgradeError) -> AttemptError {
 
 /// Opens sled, retrying while its lock is held: threads of an earlier handle in this process may
 /// still be exiting.
-fn open_sled(files: &StorePaths) -> Result<sled::Db, AttemptError> {
+fn open_sled(files: &StorePaths) -> Result<sled::Db, OpenAttemptError> {
     let sled = sled_config(files);
     let started = Instant::now();
     loop {
         match sled.open() {
-            Err(error) if is_locked(&error) && started.elapsed() < SLED_LOCK_TIMEOUT => {
+            Err(error) if is_sled_lock_error(&error) && started.elapsed() < SLED_LOCK_TIMEOUT => {
                 std::thread::sleep(LOCK_RETRY_DELAY);
             }
-            outcome => return outcome.map_err(|error| sled_error(files, error)),
+            outcome => return outcome.map_err(|error| from_sled_error(files, error)),
         }
     }
 }
@@ -224,32 +234,32 @@ fn open_sled(files: &StorePaths) -> Result<sled::Db, AttemptError> {
 /// Returns sled's configuration, with background flushing disabled (see
 /// [`crate::embedded::writer`]).
 pub(crate) fn sled_config(files: &StorePaths) -> sled::Config {
-    let sled = sled::Config::new().path(files.sled());
+    let sled = sled::Config::new().path(files.sled_dir());
     sled.flush_every_ms(None).cache_capacity(SLED_CACHE_BYTES)
 }
 
 /// Converts a `LoadError` into corruption or an I/O error.
-fn load_error(files: &StorePaths, error: LoadError) -> AttemptError {
+fn classify_load_error(files: &StorePaths, error: LoadError) -> OpenAttemptError {
     match error {
         LoadError::Corrupt(detail) => Corruption::new(detail).into(),
         LoadError::Io(error) => io_error("open", &files.root)(error).into(),
     }
 }
 
-fn sled_error(files: &StorePaths, error: sled::Error) -> AttemptError {
-    if is_locked(&error) {
-        let (file, holder) = (files.sled_log(), None);
+fn from_sled_error(files: &StorePaths, error: sled::Error) -> OpenAttemptError {
+    if is_sled_lock_error(&error) {
+        let (file, holder) = (files.sled_log_file(), None);
         return OpenError::Locked { file, holder }.into();
     }
     match error {
         sled::Error::Unsupported(what) if what.contains("pagecache version") => {
-            unsupported_format(files, format!("of another sled version ({what})"))
+            unsupported_format_error(files, format!("of another sled version ({what})"))
         }
-        other => load_error(files, classify_sled_error(other)),
+        other => classify_load_error(files, classify_sled_error(other)),
     }
 }
 
-fn unsupported_format(files: &StorePaths, found: String) -> AttemptError {
+fn unsupported_format_error(files: &StorePaths, found: String) -> OpenAttemptError {
     let path = files.root.clone();
     let supported = FORMAT_VERSION;
     OpenError::UnsupportedFormat {
@@ -262,7 +272,7 @@ fn unsupported_format(files: &StorePaths, found: String) -> AttemptError {
 
 /// Returns whether sled failed to take its own lock, for which it has no error variant. Our lock is
 /// held by now, so the holder is another sled instance or a leftover thread.
-fn is_locked(error: &sled::Error) -> bool {
+fn is_sled_lock_error(error: &sled::Error) -> bool {
     let text = "could not acquire lock";
     matches!(error, sled::Error::Io(error) if error.to_string().starts_with(text))
 }
@@ -276,13 +286,17 @@ mod tests {
     #[test]
     fn hung_read_is_reported_as_corruption() {
         let config = StoreConfig {
-            check_deadline: Duration::from_millis(50),
+            load_stall_timeout: Duration::from_millis(50),
             ..StoreConfig::new("somewhere")
         };
         let (progress_tx, progress_rx) = sync_channel(2);
-        progress_tx.send(OpenProgress::Opened).unwrap();
-        let outcome = wait(&config, &progress_rx, &AtomicU64::new(0));
-        let Err(AttemptError::Corrupt(Corruption { detail, hung: true })) = outcome else {
+        progress_tx.send(OpenProgress::SledOpened).unwrap();
+        let outcome = wait_for_load(&config, &progress_rx, &AtomicU64::new(0));
+        let Err(OpenAttemptError::Corrupt(Corruption {
+            detail,
+            is_sled_hung: true,
+        })) = outcome
+        else {
             panic!("not reported as corruption")
         };
         assert_eq!(detail, "a read did not return within 50ms");

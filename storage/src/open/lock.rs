@@ -20,7 +20,8 @@ const STORE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Held while the store is open. Released on drop, or when the process dies.
+/// Exclusive lock on a store's directory, held while the store is open. Released on drop, or when
+/// the process dies.
 #[derive(Debug)]
 pub(crate) struct StoreLock(Mutex<File>);
 
@@ -28,7 +29,7 @@ pub(crate) struct StoreLock(Mutex<File>);
 #[derive(Debug)]
 pub(crate) enum LockError {
     /// Another handle holds the lock. Contains its process id, if readable.
-    Held(Option<u32>),
+    AlreadyHeld(Option<u32>),
     Io(io::Error),
 }
 
@@ -42,15 +43,16 @@ impl StoreLock {
             .truncate(false)
             .open(path)
             .map_err(LockError::Io)?;
-        if !try_lock_for(&file, STORE_LOCK_TIMEOUT).map_err(LockError::Io)? {
-            return Err(LockError::Held(read_pid(&mut file)));
+        if !try_lock_with_timeout(&file, STORE_LOCK_TIMEOUT).map_err(LockError::Io)? {
+            return Err(LockError::AlreadyHeld(read_pid(&mut file)));
         }
         write_pid(&mut file).map_err(LockError::Io)?;
         Ok(StoreLock(Mutex::new(file)))
     }
 
-    /// Serializes writes to the side files within this process, while the guard is held.
-    pub(crate) fn lock_side_files(&self) -> MutexGuard<'_, File> {
+    /// Serializes writes to the slot table and roster files within this process, while the guard is
+    /// held.
+    pub(crate) fn lock_cluster_state_files(&self) -> MutexGuard<'_, File> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -71,14 +73,14 @@ fn read_pid(file: &mut File) -> Option<u32> {
 pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
     let is_free = match File::open(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-        file => try_lock_for(&file?, SLED_LOCK_TIMEOUT)?,
+        file => try_lock_with_timeout(&file?, SLED_LOCK_TIMEOUT)?,
     };
     let held = || io::Error::other("sled still holds its log");
     is_free.then_some(()).ok_or_else(held)
 }
 
 /// Tries to lock `file` until `timeout`. Returns whether it succeeded.
-fn try_lock_for(file: &File, timeout: Duration) -> io::Result<bool> {
+fn try_lock_with_timeout(file: &File, timeout: Duration) -> io::Result<bool> {
     let started = Instant::now();
     loop {
         match flock(file, FlockOperation::NonBlockingLockExclusive) {

@@ -15,39 +15,39 @@ use std::time::{Duration, SystemTime};
 
 use crate::error::OpenError;
 use crate::files::{
-    StorePaths, create_private_dir, free_bytes, remove_dir_if_exists, sync_parent_dir,
+    StorePaths, create_private_dir, free_disk_bytes, remove_dir_if_exists, sync_parent_dir,
     write_atomically,
 };
-use crate::open::{StoreConfig, io_error, recv_while_progressing};
+use crate::open::{StoreConfig, io_error, recv_with_stall_timeout};
 
-/// Number of copies retained. Older ones are removed.
-const MAX_COPIES: usize = 2;
+/// Number of saved copies of corrupt stores that are retained. Older ones are removed.
+const MAX_RETAINED_COPIES: usize = 2;
 
 /// Bytes copied between two progress updates.
 const COPY_CHUNK_BYTES: u64 = 8 << 20;
 
 /// Returns the copy that an earlier start saved for the current corruption, if it still exists.
-pub(crate) fn existing_copy(files: &StorePaths) -> Option<PathBuf> {
-    let name = fs::read_to_string(files.damaged_marker()).ok()?;
+pub(crate) fn find_existing_copy(files: &StorePaths) -> Option<PathBuf> {
+    let name = fs::read_to_string(files.corruption_marker_file()).ok()?;
     let copy_path = files.root.with_file_name(name.trim());
-    (is_copy_of(files, &copy_path) && copy_path.is_dir()).then_some(copy_path)
+    (is_saved_copy_path(files, &copy_path) && copy_path.is_dir()).then_some(copy_path)
 }
 
 /// Removes the partial copy left by an interrupted start.
-pub(crate) fn remove_unfinished(files: &StorePaths) -> io::Result<()> {
-    remove_dir_if_exists(&files.sibling(".keeping"))
+pub(crate) fn remove_partial_copy(files: &StorePaths) -> io::Result<()> {
+    remove_dir_if_exists(&files.sibling_with_suffix(".keeping"))
 }
 
 /// Copies the store aside, if there is enough disk space, and records the copy's name in the store.
-pub(crate) fn save_copy(
+pub(crate) fn save_quarantine_copy(
     config: &StoreConfig,
     files: &StorePaths,
     detail: &str,
 ) -> Result<PathBuf, OpenError> {
     let root = &files.root;
     let size = dir_size(root).map_err(io_error("measure", root))?;
-    let needed = size.saturating_add(config.min_free_bytes);
-    let free = free_bytes(root).map_err(io_error("read the free space of", root))?;
+    let needed = size.saturating_add(config.min_free_disk_bytes);
+    let free = free_disk_bytes(root).map_err(io_error("read the free space of", root))?;
     if free < needed {
         let (path, detail) = (root.clone(), detail.to_owned());
         return Err(OpenError::DiskFull {
@@ -57,58 +57,58 @@ pub(crate) fn save_copy(
             free,
         });
     }
-    let unfinished = files.sibling(".keeping");
+    let unfinished = files.sibling_with_suffix(".keeping");
     let (from, to) = (root.clone(), unfinished.clone());
-    run_with_stall_timeout(config.open_deadline, move |copied| {
+    run_with_stall_timeout(config.open_timeout, move |copied| {
         copy_dir(&from, &to, copied)
     })
     .map_err(io_error("copy", root))?;
-    finish(files, &unfinished).map_err(io_error("save a copy of", root))
+    finalize_copy(files, &unfinished).map_err(io_error("save a copy of", root))
 }
 
-fn finish(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
-    let copy_path = unused_copy_path(files);
+fn finalize_copy(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
+    let copy_path = new_quarantine_path(files);
     fs::rename(unfinished, &copy_path)?;
     sync_parent_dir(&copy_path)?;
     let name = copy_path.file_name().unwrap_or_default().to_string_lossy();
-    write_atomically(&files.damaged_marker(), name.as_bytes())?;
-    let copies = copies(files)?;
-    let older = copies.len().saturating_sub(MAX_COPIES);
+    write_atomically(&files.corruption_marker_file(), name.as_bytes())?;
+    let copies = list_saved_copies(files)?;
+    let older = copies.len().saturating_sub(MAX_RETAINED_COPIES);
     copies[..older].iter().try_for_each(fs::remove_dir_all)?;
     Ok(copy_path)
 }
 
 /// Returns a timestamped path for a copy. A second copy within one second gets a longer name, which
 /// sorts later.
-fn unused_copy_path(files: &StorePaths) -> PathBuf {
+fn new_quarantine_path(files: &StorePaths) -> PathBuf {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let stamp = now.replace(['-', ':'], "");
-    let mut copy_path = files.sibling(&format!(".kept-{stamp}"));
+    let mut copy_path = files.sibling_with_suffix(&format!(".kept-{stamp}"));
     while copy_path.exists() {
         copy_path.as_mut_os_string().push("+");
     }
     copy_path
 }
 
-/// Returns the saved copies, oldest first.
-pub(crate) fn copies(files: &StorePaths) -> io::Result<Vec<PathBuf>> {
+/// Returns the paths of the saved copies of corrupt stores, oldest first.
+pub(crate) fn list_saved_copies(files: &StorePaths) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for entry in fs::read_dir(files.root.parent().unwrap_or(&files.root))? {
         copies.push(entry?.path());
     }
-    copies.retain(|path| is_copy_of(files, path) && path.is_dir());
+    copies.retain(|path| is_saved_copy_path(files, path) && path.is_dir());
     copies.sort();
     Ok(copies)
 }
 
-fn is_copy_of(files: &StorePaths, path: &Path) -> bool {
-    let prefix = files.sibling(".kept-");
+fn is_saved_copy_path(files: &StorePaths, path: &Path) -> bool {
+    let prefix = files.sibling_with_suffix(".kept-");
     let path = path.as_os_str().as_encoded_bytes();
     path.starts_with(prefix.as_os_str().as_encoded_bytes())
 }
 
 /// Returns whether a file is omitted from the copy.
-fn is_excluded(path: &Path) -> bool {
+fn is_excluded_from_copy(path: &Path) -> bool {
     path.file_name()
         .is_some_and(|name| name == "lock" || name == "damaged")
 }
@@ -141,7 +141,7 @@ fn run_with_stall_timeout(
         // The receiver is gone only after a timeout.
         let _ = done.send(work(&thread_copied));
     })?;
-    match recv_while_progressing(&outcome, timeout, &copied) {
+    match recv_with_stall_timeout(&outcome, timeout, &copied) {
         Ok(outcome) => outcome,
         Err(RecvTimeoutError::Timeout) => Err(io::ErrorKind::TimedOut.into()),
         Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the copying thread panicked")),
@@ -156,7 +156,7 @@ fn copy_dir(from: &Path, to: &Path, copied: &AtomicU64) -> io::Result<()> {
         let metadata = fs::metadata(&source)?;
         if metadata.is_dir() {
             copy_dir(&source, &target, copied)?;
-        } else if metadata.is_file() && !is_excluded(&source) {
+        } else if metadata.is_file() && !is_excluded_from_copy(&source) {
             copy_file(&source, &target, copied)?;
         }
     }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_copy_completes() {
+    fn slow_but_progressing_copy_does_not_time_out() {
         let outcome = run_with_stall_timeout(STALL_TIMEOUT, |copied| {
             for _ in 0..20 {
                 std::thread::sleep(STALL_TIMEOUT / 5);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn marker_without_matching_copy_is_ignored() {
+    fn corruption_marker_without_quarantine_copy_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let files = StorePaths::new(&dir.path().join("store")).unwrap();
         fs::create_dir_all(&files.root).unwrap();
@@ -216,8 +216,8 @@ mod tests {
             ("", false),
             ("..", false),
         ] {
-            fs::write(files.damaged_marker(), mark).unwrap();
-            assert_eq!(existing_copy(&files).is_some(), known, "{mark:?}");
+            fs::write(files.corruption_marker_file(), mark).unwrap();
+            assert_eq!(find_existing_copy(&files).is_some(), known, "{mark:?}");
         }
     }
 }

@@ -22,43 +22,43 @@ use std::io;
 use super::lock::wait_for_sled_unlock;
 use crate::error::StoreError;
 use crate::files::{
-    StorePaths, create_private_dir, free_bytes, remove_dir_if_exists, sync_dir_contents,
+    StorePaths, create_private_dir, free_disk_bytes, remove_dir_if_exists, sync_dir_contents,
     sync_parent_dir,
 };
 use crate::journal::{LoadError, RecoveryMode};
 pub(super) use v2::remove_old_journals;
 
 /// Peak disk usage of migrated rows, as a multiple of their size.
-const SPACE_AMPLIFICATION: u64 = 4;
+const PEAK_DISK_USAGE_FACTOR: u64 = 4;
 
 /// Error migrating a store.
 #[derive(Debug)]
 pub(super) enum UpgradeError {
     /// The old store is corrupt or unreadable.
-    ReadOld(LoadError),
+    ReadOldStore(LoadError),
     /// The new store cannot be written.
-    WriteNew(StoreError),
+    WriteNewStore(StoreError),
 }
 
 impl From<StoreError> for UpgradeError {
     fn from(error: StoreError) -> Self {
-        Self::WriteNew(error)
+        Self::WriteNewStore(error)
     }
 }
 
 impl From<io::Error> for UpgradeError {
     fn from(error: io::Error) -> Self {
-        Self::WriteNew(error.into())
+        Self::WriteNewStore(error.into())
     }
 }
 
 /// Source and destination of a migration.
 struct Migration<'a> {
-    old: &'a sled::Db,
-    from: &'a StorePaths,
-    to: &'a StorePaths,
+    old_db: &'a sled::Db,
+    source_paths: &'a StorePaths,
+    target_paths: &'a StorePaths,
     /// Bytes that must stay free.
-    min_free: u64,
+    min_free_bytes: u64,
     /// The kind of journal damage to tolerate.
     recovery_mode: RecoveryMode,
     /// Called periodically as the migration advances.
@@ -68,10 +68,10 @@ struct Migration<'a> {
 impl Migration<'_> {
     /// Checks that there is enough disk space for `bytes` of rows.
     fn check_free_space(&self, bytes: usize) -> Result<(), StoreError> {
-        let free = free_bytes(&self.to.root)?;
+        let free = free_disk_bytes(&self.target_paths.root)?;
         let needed = self
-            .min_free
-            .saturating_add(SPACE_AMPLIFICATION * bytes as u64);
+            .min_free_bytes
+            .saturating_add(PEAK_DISK_USAGE_FACTOR * bytes as u64);
         match free < needed {
             true => Err(StoreError::DiskFull { free, needed }),
             false => Ok(()),
@@ -80,25 +80,25 @@ impl Migration<'_> {
 }
 
 /// Migrates the store to the current format. Calls `on_progress` as it advances.
-pub(super) fn upgrade(
+pub(super) fn upgrade_store_format(
     old: sled::Db,
     format: u64,
     files: &StorePaths,
-    min_free: u64,
+    min_free_bytes: u64,
     recovery_mode: RecoveryMode,
     on_progress: &dyn Fn(),
 ) -> Result<(), UpgradeError> {
     tracing::info!(path = %files.root.display(), format, "upgrading the store to the current format");
     let unfinished = StorePaths {
-        root: files.upgrading(),
+        root: files.upgrade_staging_dir(),
     };
     remove_dir_if_exists(&unfinished.root)?;
     create_private_dir(&unfinished.root)?;
     let migration = Migration {
-        old: &old,
-        from: files,
-        to: &unfinished,
-        min_free,
+        old_db: &old,
+        source_paths: files,
+        target_paths: &unfinished,
+        min_free_bytes,
         recovery_mode,
         on_progress,
     };
@@ -113,22 +113,22 @@ pub(super) fn upgrade(
         let _ = remove_dir_if_exists(&unfinished.root);
     }
     copied?;
-    wait_for_sled_unlock(&files.sled_log())?;
-    fs::rename(&unfinished.root, files.upgraded())?;
-    sync_parent_dir(&files.upgraded())?;
-    finish(files)?;
+    wait_for_sled_unlock(&files.sled_log_file())?;
+    fs::rename(&unfinished.root, files.finished_upgrade_dir())?;
+    sync_parent_dir(&files.finished_upgrade_dir())?;
+    install_upgraded_files(files)?;
     Ok(remove_old_journals(files)?)
 }
 
 /// Waits until sled has released its files, then syncs them.
 pub(crate) fn sync_sled(files: &StorePaths) -> io::Result<()> {
-    wait_for_sled_unlock(&files.sled_log())?;
-    sync_dir_contents(&files.sled())
+    wait_for_sled_unlock(&files.sled_log_file())?;
+    sync_dir_contents(&files.sled_dir())
 }
 
 /// Moves the files of a committed migration into place, if there is one.
-pub(super) fn finish(files: &StorePaths) -> io::Result<()> {
-    let parts = match fs::read_dir(files.upgraded()) {
+pub(super) fn install_upgraded_files(files: &StorePaths) -> io::Result<()> {
+    let parts = match fs::read_dir(files.finished_upgrade_dir()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         parts => parts?,
     };
@@ -139,6 +139,6 @@ pub(super) fn finish(files: &StorePaths) -> io::Result<()> {
         fs::rename(part.path(), &target)?;
         sync_parent_dir(&target)?;
     }
-    fs::remove_dir(files.upgraded())?;
-    sync_parent_dir(&files.upgraded())
+    fs::remove_dir(files.finished_upgrade_dir())?;
+    sync_parent_dir(&files.finished_upgrade_dir())
 }

@@ -9,12 +9,12 @@
 
 use crate::health::StorageFault;
 
-/// Successful probes during a stall after which a restart is needed. With one probe per check, the
-/// thread has then been stalled for ten seconds.
-const PROBES_BEFORE_RESTART: u32 = 10;
+/// Number of successful disk probes during a stall after which a restart is needed. With one probe
+/// per watchdog check, the storage thread has then been stalled for ten seconds.
+const SUCCESSFUL_PROBES_BEFORE_RESTART: u32 = 10;
 
-/// Checks without a probe result after which the disk is reported as hung.
-const DISK_HANG_CHECKS: u32 = 6;
+/// Number of watchdog checks without a disk probe result after which the disk is reported as hung.
+const CHECKS_BEFORE_DISK_IS_HUNG: u32 = 6;
 
 /// Result of the disk probe since the last check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,19 +40,19 @@ pub(crate) enum Diagnosis {
     NeedsRestart,
 }
 
-/// Probe results accumulated since the fault began.
+/// Diagnoses a stalled or failed store from the disk probe results since the fault began.
 #[derive(Debug, Default)]
 pub(crate) struct StallDiagnoser {
-    successful_probes: u32,
+    successful_probe_count: u32,
     /// Checks since the last probe result.
-    pending_checks: u32,
+    checks_since_probe_result: u32,
     /// Error of the last probe, unless one has succeeded since.
-    probe_error: Option<String>,
+    last_probe_error: Option<String>,
 }
 
 impl StallDiagnoser {
     /// Records one watchdog check and returns the diagnosis.
-    pub(crate) fn update(
+    pub(crate) fn diagnose(
         &mut self,
         fault: Option<StorageFault<'_>>,
         disk: ProbeResult,
@@ -62,15 +62,15 @@ impl StallDiagnoser {
             return Diagnosis::Healthy;
         };
         match disk {
-            ProbeResult::Pending => self.pending_checks += 1,
+            ProbeResult::Pending => self.checks_since_probe_result += 1,
             ProbeResult::Succeeded => {
-                self.successful_probes += 1;
-                self.pending_checks = 0;
-                self.probe_error = None;
+                self.successful_probe_count += 1;
+                self.checks_since_probe_result = 0;
+                self.last_probe_error = None;
             }
             ProbeResult::Failed(reason) => {
                 *self = Self {
-                    probe_error: Some(reason),
+                    last_probe_error: Some(reason),
                     ..Self::default()
                 }
             }
@@ -78,13 +78,13 @@ impl StallDiagnoser {
         let needed = match fault {
             StorageFault::Failed(_) => 1,
             StorageFault::ThreadStalled(_) | StorageFault::WriterStalled(_) => {
-                PROBES_BEFORE_RESTART
+                SUCCESSFUL_PROBES_BEFORE_RESTART
             }
         };
-        match &self.probe_error {
+        match &self.last_probe_error {
             Some(reason) => Diagnosis::DiskFault(format!("cannot be written: {reason}")),
-            None if self.successful_probes >= needed => Diagnosis::NeedsRestart,
-            None if self.pending_checks >= DISK_HANG_CHECKS => {
+            None if self.successful_probe_count >= needed => Diagnosis::NeedsRestart,
+            None if self.checks_since_probe_result >= CHECKS_BEFORE_DISK_IS_HUNG => {
                 Diagnosis::DiskFault("does not answer".to_owned())
             }
             None => Diagnosis::Undetermined,
@@ -98,17 +98,18 @@ mod tests {
 
     use super::*;
 
-    const STALLED: Option<StorageFault<'_>> = Some(StorageFault::ThreadStalled(Duration::ZERO));
-    const FAILED: Option<StorageFault<'_>> = Some(StorageFault::Failed("full"));
+    const STALLED_FAULT: Option<StorageFault<'_>> =
+        Some(StorageFault::ThreadStalled(Duration::ZERO));
+    const FAILED_FAULT: Option<StorageFault<'_>> = Some(StorageFault::Failed("full"));
 
-    /// Returns the resulting diagnoses, run-length encoded.
-    fn diagnose_all(
+    /// Feeds `checks` to a new diagnoser, and returns its diagnoses, run-length encoded.
+    fn diagnose_check_sequence(
         checks: impl IntoIterator<Item = (Option<StorageFault<'static>>, ProbeResult)>,
     ) -> Vec<(Diagnosis, u32)> {
         let mut diagnoser = StallDiagnoser::default();
         let mut diagnoses: Vec<(Diagnosis, u32)> = Vec::new();
         for (fault, disk) in checks {
-            let diagnosis = diagnoser.update(fault, disk);
+            let diagnosis = diagnoser.diagnose(fault, disk);
             match diagnoses.last_mut() {
                 Some((last, count)) if *last == diagnosis => *count += 1,
                 _ => diagnoses.push((diagnosis, 1)),
@@ -117,24 +118,24 @@ mod tests {
         diagnoses
     }
 
-    fn disk_hangs() -> Diagnosis {
+    fn hung_disk_diagnosis() -> Diagnosis {
         Diagnosis::DiskFault("does not answer".to_owned())
     }
 
     #[test]
     fn stall_with_healthy_disk_needs_restart() {
-        let asked = std::iter::once((STALLED, ProbeResult::Pending));
-        let answers = std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 12);
+        let asked = std::iter::once((STALLED_FAULT, ProbeResult::Pending));
+        let answers = std::iter::repeat_n((STALLED_FAULT, ProbeResult::Succeeded), 12);
         let expected = [
-            (Diagnosis::Undetermined, PROBES_BEFORE_RESTART),
+            (Diagnosis::Undetermined, SUCCESSFUL_PROBES_BEFORE_RESTART),
             (Diagnosis::NeedsRestart, 3),
         ];
-        assert_eq!(diagnose_all(asked.chain(answers)), expected);
+        assert_eq!(diagnose_check_sequence(asked.chain(answers)), expected);
     }
 
     #[test]
     fn recovery_resets_diagnosis() {
-        let nearly = || std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 9);
+        let nearly = || std::iter::repeat_n((STALLED_FAULT, ProbeResult::Succeeded), 9);
         let checks = nearly()
             .chain([(None, ProbeResult::Pending)])
             .chain(nearly());
@@ -143,33 +144,39 @@ mod tests {
             (Diagnosis::Healthy, 1),
             (Diagnosis::Undetermined, 9),
         ];
-        assert_eq!(diagnose_all(checks), expected);
+        assert_eq!(diagnose_check_sequence(checks), expected);
     }
 
     #[test]
     fn hung_disk_never_needs_restart() {
-        let checks = std::iter::repeat_n((STALLED, ProbeResult::Pending), 1000);
+        let checks = std::iter::repeat_n((STALLED_FAULT, ProbeResult::Pending), 1000);
         let expected = [
-            (Diagnosis::Undetermined, DISK_HANG_CHECKS - 1),
-            (disk_hangs(), 1001 - DISK_HANG_CHECKS),
+            (Diagnosis::Undetermined, CHECKS_BEFORE_DISK_IS_HUNG - 1),
+            (hung_disk_diagnosis(), 1001 - CHECKS_BEFORE_DISK_IS_HUNG),
         ];
-        assert_eq!(diagnose_all(checks), expected);
+        assert_eq!(diagnose_check_sequence(checks), expected);
     }
 
     #[test]
-    fn slow_disk_delays_restart() {
+    fn slow_disk_delays_needs_restart_diagnosis() {
         let slow = [
             ProbeResult::Pending,
             ProbeResult::Pending,
             ProbeResult::Pending,
             ProbeResult::Succeeded,
         ];
-        let checks = slow.into_iter().cycle().map(|answer| (STALLED, answer));
+        let checks = slow
+            .into_iter()
+            .cycle()
+            .map(|answer| (STALLED_FAULT, answer));
         let expected = [
-            (Diagnosis::Undetermined, 4 * PROBES_BEFORE_RESTART - 1),
+            (
+                Diagnosis::Undetermined,
+                4 * SUCCESSFUL_PROBES_BEFORE_RESTART - 1,
+            ),
             (Diagnosis::NeedsRestart, 1),
         ];
-        assert_eq!(diagnose_all(checks.take(40)), expected);
+        assert_eq!(diagnose_check_sequence(checks.take(40)), expected);
     }
 
     #[test]
@@ -189,18 +196,18 @@ mod tests {
             (Diagnosis::NeedsRestart, 1),
         ];
         assert_eq!(
-            diagnose_all(checks.map(|answer| (FAILED, answer))),
+            diagnose_check_sequence(checks.map(|answer| (FAILED_FAULT, answer))),
             expected
         );
     }
 
     #[test]
     fn failed_probe_resets_success_count() {
-        let nearly = || std::iter::repeat_n((STALLED, ProbeResult::Succeeded), 9);
-        let refused = (STALLED, ProbeResult::Failed("read-only".to_owned()));
+        let nearly = || std::iter::repeat_n((STALLED_FAULT, ProbeResult::Succeeded), 9);
+        let refused = (STALLED_FAULT, ProbeResult::Failed("read-only".to_owned()));
         let checks = nearly().chain([refused]).chain(nearly());
         assert!(
-            diagnose_all(checks)
+            diagnose_check_sequence(checks)
                 .iter()
                 .all(|(it, _)| *it != Diagnosis::NeedsRestart)
         );

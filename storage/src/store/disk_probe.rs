@@ -10,11 +10,11 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread::Builder;
 use std::time::Duration;
 
-use crate::files::free_bytes;
+use crate::files::free_disk_bytes;
 use crate::store::diagnosis::ProbeResult;
 
 /// Name of the probe file in the store's directory. A leftover is overwritten.
-const PROBE_FILE: &str = "probe";
+const PROBE_FILE_NAME: &str = "probe";
 
 /// Interval between checks for threads blocked on the disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,43 +22,43 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Probes the disk of one store.
 pub(crate) struct DiskProbe {
     /// The store's directory.
-    root: PathBuf,
+    store_dir: PathBuf,
     /// Required free space. With less, a restart would not help.
-    min_free: u64,
+    min_free_bytes: u64,
     /// The probe in flight. No other is started until it completes.
-    pending: Option<Receiver<io::Result<()>>>,
+    pending_result_rx: Option<Receiver<io::Result<()>>>,
 }
 
 impl DiskProbe {
-    pub(crate) fn new(root: PathBuf, min_free: u64) -> Self {
+    pub(crate) fn new(store_dir: PathBuf, min_free_bytes: u64) -> Self {
         Self {
-            root,
-            min_free,
-            pending: None,
+            store_dir,
+            min_free_bytes,
+            pending_result_rx: None,
         }
     }
 
     /// Returns the result of the probe in flight, and starts the next one if it has completed.
     pub(crate) fn poll(&mut self) -> ProbeResult {
-        let result = match self.pending.as_ref().map(Receiver::try_recv) {
+        let result = match self.pending_result_rx.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return ProbeResult::Pending,
             // No probe was started, or its thread could not be spawned.
             None | Some(Err(TryRecvError::Disconnected)) => ProbeResult::Pending,
             Some(Ok(Ok(()))) => ProbeResult::Succeeded,
             Some(Ok(Err(error))) => ProbeResult::Failed(error.to_string()),
         };
-        self.pending = self.spawn_probe().ok();
+        self.pending_result_rx = self.spawn_probe().ok();
         result
     }
 
     /// Discards the result of the probe in flight.
     pub(crate) fn cancel(&mut self) {
-        self.pending = None;
+        self.pending_result_rx = None;
     }
 
     fn spawn_probe(&self) -> io::Result<Receiver<io::Result<()>>> {
         let (tx, rx) = channel();
-        let (root, min_free) = (self.root.clone(), self.min_free);
+        let (root, min_free) = (self.store_dir.clone(), self.min_free_bytes);
         let thread = Builder::new().name("tidings-store-disk".to_owned());
         thread.spawn(move || {
             // The probe may have been cancelled.
@@ -70,10 +70,10 @@ impl DiskProbe {
 
 /// Writes and syncs the probe file, then waits until no thread is blocked on the disk.
 fn probe_disk(root: &Path, min_free: u64) -> io::Result<()> {
-    if free_bytes(root)? < min_free {
+    if free_disk_bytes(root)? < min_free {
         return Err(io::ErrorKind::StorageFull.into());
     }
-    let path = root.join(PROBE_FILE);
+    let path = root.join(PROBE_FILE_NAME);
     let mut file = File::create(&path)?;
     file.write_all(b"Does the disk work?\n")?;
     file.sync_all()?;
@@ -136,7 +136,7 @@ mod tests {
             wait_for_result(&mut full),
             ProbeResult::Failed("no storage space".to_owned())
         );
-        fs::create_dir(dir.path().join(PROBE_FILE)).unwrap();
+        fs::create_dir(dir.path().join(PROBE_FILE_NAME)).unwrap();
         let mut broken = DiskProbe::new(dir.path().to_owned(), 0);
         assert!(
             matches!(wait_for_result(&mut broken), ProbeResult::Failed(why) if why.contains("directory"))

@@ -12,48 +12,51 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::embedded::Keyed;
+use crate::embedded::HasKey;
 
-/// Number of lock stripes, as shards read the cache concurrently.
-const STRIPES: usize = 16;
+/// Number of separately locked parts of the cache, which the gateway's shards read concurrently.
+const LOCK_STRIPE_COUNT: usize = 16;
 
 /// Maximum number of cached sessions over all stripes: about 20 MB.
-const CAPACITY: usize = 64 << 10;
+const MAX_CACHED_SESSIONS: usize = 64 << 10;
 
 /// Maximum sessions in one generation of a stripe.
-const GENERATION_CAPACITY: usize = CAPACITY / STRIPES / 2;
+const MAX_SESSIONS_PER_GENERATION: usize = MAX_CACHED_SESSIONS / LOCK_STRIPE_COUNT / 2;
 
-/// One stripe, with two generations that approximate LRU. When the young generation is full, it
-/// replaces the old one, which evicts the sessions not read meanwhile.
-struct Stripe<T> {
-    young: HashMap<String, T>,
-    old: HashMap<String, T>,
+/// One separately locked part of the cache, with two generations that approximate LRU. When the
+/// current generation is full, it replaces the previous one, which evicts the sessions not read
+/// meanwhile.
+struct CacheStripe<T> {
+    recent_entries: HashMap<String, T>,
+    older_entries: HashMap<String, T>,
 }
 
-impl<T> Default for Stripe<T> {
+impl<T> Default for CacheStripe<T> {
     fn default() -> Self {
         Self {
-            young: HashMap::new(),
-            old: HashMap::new(),
+            recent_entries: HashMap::new(),
+            older_entries: HashMap::new(),
         }
     }
 }
 
-impl<T: Keyed> Stripe<T> {
+impl<T: HasKey> CacheStripe<T> {
     fn put(&mut self, session: T) {
         let key = session.key();
-        self.old.remove(key);
-        if self.young.len() >= GENERATION_CAPACITY && !self.young.contains_key(key) {
-            self.old = std::mem::take(&mut self.young);
+        self.older_entries.remove(key);
+        if self.recent_entries.len() >= MAX_SESSIONS_PER_GENERATION
+            && !self.recent_entries.contains_key(key)
+        {
+            self.older_entries = std::mem::take(&mut self.recent_entries);
         }
-        self.young.insert(key.to_owned(), session);
+        self.recent_entries.insert(key.to_owned(), session);
     }
 
     fn find(&mut self, id: &str) -> Option<T> {
-        if let Some(session) = self.young.get(id) {
+        if let Some(session) = self.recent_entries.get(id) {
             return Some(session.clone());
         }
-        let session = self.old.get(id)?.clone();
+        let session = self.older_entries.get(id)?.clone();
         self.put(session.clone());
         Some(session)
     }
@@ -61,7 +64,7 @@ impl<T: Keyed> Stripe<T> {
 
 /// A bounded, lock-striped cache of sessions.
 pub(crate) struct SessionCache<T> {
-    stripes: [Mutex<Stripe<T>>; STRIPES],
+    stripes: [Mutex<CacheStripe<T>>; LOCK_STRIPE_COUNT],
     hasher: RandomState,
 }
 
@@ -74,15 +77,15 @@ impl<T> Default for SessionCache<T> {
     }
 }
 
-impl<T: Keyed> SessionCache<T> {
+impl<T: HasKey> SessionCache<T> {
     /// Creates a cache preloaded with the first of `sessions`, up to one generation per stripe.
-    pub(crate) fn preloaded(sessions: impl Iterator<Item = T>) -> Self {
+    pub(crate) fn with_sessions(sessions: impl Iterator<Item = T>) -> Self {
         let cache = Self::default();
-        for session in sessions.take(GENERATION_CAPACITY * STRIPES) {
-            let mut stripe = cache.stripe(session.key());
+        for session in sessions.take(MAX_SESSIONS_PER_GENERATION * LOCK_STRIPE_COUNT) {
+            let mut stripe = cache.lock_stripe_for(session.key());
             // Some stripes get more than their share. Overfilling would age the first sessions and
             // evict them next.
-            if stripe.young.len() < GENERATION_CAPACITY {
+            if stripe.recent_entries.len() < MAX_SESSIONS_PER_GENERATION {
                 stripe.put(session);
             }
         }
@@ -90,32 +93,32 @@ impl<T: Keyed> SessionCache<T> {
     }
 
     pub(crate) fn put(&self, session: &T) {
-        self.stripe(session.key()).put(session.clone());
+        self.lock_stripe_for(session.key()).put(session.clone());
     }
 
     pub(crate) fn find(&self, id: &str) -> Option<T> {
-        self.stripe(id).find(id)
+        self.lock_stripe_for(id).find(id)
     }
 
     pub(crate) fn remove(&self, id: &str) {
-        let mut stripe = self.stripe(id);
-        stripe.young.remove(id);
-        stripe.old.remove(id);
+        let mut stripe = self.lock_stripe_for(id);
+        stripe.recent_entries.remove(id);
+        stripe.older_entries.remove(id);
     }
 
     /// Empties the cache. Used when it is unknown which sessions were removed.
     pub(crate) fn clear(&self) {
         for stripe in &self.stripes {
-            *lock(stripe) = Stripe::default();
+            *lock_stripe(stripe) = CacheStripe::default();
         }
     }
 
-    fn stripe(&self, id: &str) -> MutexGuard<'_, Stripe<T>> {
-        lock(&self.stripes[self.hasher.hash_one(id) as usize % STRIPES])
+    fn lock_stripe_for(&self, id: &str) -> MutexGuard<'_, CacheStripe<T>> {
+        lock_stripe(&self.stripes[self.hasher.hash_one(id) as usize % LOCK_STRIPE_COUNT])
     }
 }
 
-fn lock<T>(stripe: &Mutex<Stripe<T>>) -> MutexGuard<'_, Stripe<T>> {
+fn lock_stripe<T>(stripe: &Mutex<CacheStripe<T>>) -> MutexGuard<'_, CacheStripe<T>> {
     stripe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -125,28 +128,34 @@ mod tests {
     use crate::embedded::sessions::Session;
 
     #[test]
-    fn preloading_fills_only_young_generation() {
-        let cache =
-            SessionCache::preloaded((0..CAPACITY).map(|number| Session::for_test(number, "u")));
-        assert!(cache.stripes.iter().all(|it| lock(it).old.is_empty()));
+    fn preloading_fills_only_one_cache_generation() {
+        let cache = SessionCache::with_sessions(
+            (0..MAX_CACHED_SESSIONS).map(|number| Session::for_test(number, "u")),
+        );
+        assert!(
+            cache
+                .stripes
+                .iter()
+                .all(|it| lock_stripe(it).older_entries.is_empty())
+        );
     }
 
     #[test]
-    fn hot_sessions_stay_and_size_is_bounded() {
+    fn frequently_read_sessions_stay_cached_and_size_is_bounded() {
         let cache = SessionCache::<Session>::default();
         cache.put(&Session::for_test("mine", "u"));
-        for number in 0..CAPACITY * 2 {
+        for number in 0..MAX_CACHED_SESSIONS * 2 {
             cache.put(&Session::for_test(number, "u"));
             if number % 16 == 0 {
                 assert!(cache.find("mine").is_some());
             }
         }
         assert!(cache.find("0").is_none());
-        let len = |stripe: &Mutex<Stripe<Session>>| {
-            let stripe = lock(stripe);
-            stripe.young.len() + stripe.old.len()
+        let len = |stripe: &Mutex<CacheStripe<Session>>| {
+            let stripe = lock_stripe(stripe);
+            stripe.recent_entries.len() + stripe.older_entries.len()
         };
-        assert!(cache.stripes.iter().map(len).sum::<usize>() <= CAPACITY);
+        assert!(cache.stripes.iter().map(len).sum::<usize>() <= MAX_CACHED_SESSIONS);
         cache.remove("mine");
         assert!(cache.find("mine").is_none());
         cache.clear();

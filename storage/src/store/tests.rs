@@ -8,16 +8,16 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use super::*;
 use crate::{embedded::kinds::TableKind, health::STALL_TIMEOUT};
 
-const DURABLE_PUT: CallKind = CallKind::Put { durable: true };
+const DURABLE_PUT_CALL_KIND: StorageCallKind = StorageCallKind::Put { is_durable: true };
 
-pub(crate) fn open() -> (tempfile::TempDir, Store) {
+pub(crate) fn open_temp_store() -> (tempfile::TempDir, Store) {
     let dir = tempfile::tempdir().unwrap();
-    let store = reopen(&dir);
+    let store = open_store_in(&dir);
     (dir, store)
 }
 
-fn reopen(dir: &tempfile::TempDir) -> Store {
-    let config = StoreConfig::for_any_disk(dir.path().join("store"));
+fn open_store_in(dir: &tempfile::TempDir) -> Store {
+    let config = StoreConfig::without_disk_reserve(dir.path().join("store"));
     Store::open(config).unwrap().0
 }
 
@@ -28,7 +28,7 @@ async fn block_storage_thread(store: &Store) -> mpsc::Sender<()> {
     let store = store.clone();
     tokio::spawn(async move {
         store
-            .call(CallKind::Read, move |_| {
+            .call_storage_thread(StorageCallKind::Read, move |_| {
                 started.send(()).unwrap();
                 let _ = held.recv();
                 Ok(())
@@ -41,16 +41,16 @@ async fn block_storage_thread(store: &Store) -> mpsc::Sender<()> {
 
 #[tokio::test]
 async fn concurrent_durable_calls_share_a_flush() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
     let before = store.stats();
     let puts: Vec<_> = (0..200)
         .map(|number| {
             let store = store.clone();
-            tokio::spawn(async move { store.put_meta(&number.to_string(), vec![1]).await })
+            tokio::spawn(async move { store.put_metadata(&number.to_string(), vec![1]).await })
         })
         .collect();
-    while store.stats().in_flight < 201 {
+    while store.stats().in_flight_calls < 201 {
         tokio::task::yield_now().await;
     }
     drop(release);
@@ -58,39 +58,39 @@ async fn concurrent_durable_calls_share_a_flush() {
         put.await.unwrap().unwrap();
     }
     let after = store.stats();
-    assert_eq!(after.calls - before.calls, 200);
-    assert_eq!(after.flushes - before.flushes, 1);
+    assert_eq!(after.storage_call_count - before.storage_call_count, 200);
+    assert_eq!(after.flush_count - before.flush_count, 1);
     // The in-flight count drops only after the reply is sent.
-    while store.stats().in_flight > 0 {
+    while store.stats().in_flight_calls > 0 {
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
 async fn reads_and_non_durable_writes_do_not_flush() {
-    let (_dir, store) = open();
-    let before = store.stats().flushes;
-    store.meta("k").await.unwrap();
+    let (_dir, store) = open_temp_store();
+    let before = store.stats().flush_count;
+    store.get_metadata("k").await.unwrap();
     store
         .save_counters(vec![(vec![1], vec![2], 3)])
         .await
         .unwrap();
-    assert_eq!(store.stats().flushes, before);
-    store.put_meta("k", vec![1]).await.unwrap();
-    assert_eq!(store.stats().flushes, before + 1);
+    assert_eq!(store.stats().flush_count, before);
+    store.put_metadata("k", vec![1]).await.unwrap();
+    assert_eq!(store.stats().flush_count, before + 1);
 }
 
 #[tokio::test]
 async fn full_queue_applies_backpressure() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
     let calls: Vec<_> = (0..MAX_IN_FLIGHT_CALLS + 10)
         .map(|_| {
             let store = store.clone();
-            tokio::spawn(async move { store.meta("k").await })
+            tokio::spawn(async move { store.get_metadata("k").await })
         })
         .collect();
-    while store.stats().in_flight < MAX_IN_FLIGHT_CALLS {
+    while store.stats().in_flight_calls < MAX_IN_FLIGHT_CALLS {
         tokio::task::yield_now().await;
     }
     assert!(calls.iter().all(|call| !call.is_finished()));
@@ -102,21 +102,21 @@ async fn full_queue_applies_backpressure() {
 
 #[tokio::test]
 async fn cancelled_write_is_still_applied() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
-    let put = tokio::time::timeout(Duration::ZERO, store.put_meta("k", vec![1]));
+    let put = tokio::time::timeout(Duration::ZERO, store.put_metadata("k", vec![1]));
     assert!(put.await.is_err(), "the storage thread is blocked");
     drop(release);
-    assert_eq!(store.meta("k").await, Ok(Some(vec![1])));
+    assert_eq!(store.get_metadata("k").await, Ok(Some(vec![1])));
 }
 
 #[tokio::test]
 async fn stalled_thread_fails_calls_until_it_resumes() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
     let queued = tokio::spawn({
         let store = store.clone();
-        async move { store.meta("k").await }
+        async move { store.get_metadata("k").await }
     });
     let started = Instant::now();
     assert_eq!(queued.await.unwrap(), Err(StoreError::Stalled));
@@ -129,20 +129,20 @@ async fn stalled_thread_fails_calls_until_it_resumes() {
         waited < STALL_TIMEOUT + Duration::from_secs(3),
         "{waited:?}"
     );
-    assert_eq!(store.meta("k").await, Err(StoreError::Stalled));
+    assert_eq!(store.get_metadata("k").await, Err(StoreError::Stalled));
     assert!(matches!(store.health(), Health::Stalled(message) if message.contains("no progress")));
 
     drop(release);
-    while store.meta("k").await == Err(StoreError::Stalled) {
+    while store.get_metadata("k").await == Err(StoreError::Stalled) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(store.health(), Health::Ok);
-    assert_eq!(store.meta("k").await, Ok(None));
+    assert_eq!(store.get_metadata("k").await, Ok(None));
 }
 
 #[tokio::test]
 async fn stall_with_healthy_disk_needs_restart() {
-    let (_dir, store) = open();
+    let (_dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
     let begun = Instant::now();
     store.wait_until_restart_needed().await;
@@ -168,7 +168,7 @@ async fn stall_with_healthy_disk_needs_restart() {
 
 #[tokio::test]
 async fn stall_with_hung_disk_needs_no_restart() {
-    let (dir, store) = open();
+    let (dir, store) = open_temp_store();
     // Opening a FIFO for writing blocks until it has a reader, which simulates a hung disk.
     let probe = dir.path().join("store/probe");
     mkfifoat(CWD, &probe, Mode::RWXU).unwrap();
@@ -184,76 +184,79 @@ async fn stall_with_hung_disk_needs_no_restart() {
 }
 
 #[tokio::test]
-async fn panic_fails_store_but_not_process() {
-    let (dir, store) = open();
-    store.put_meta("k", vec![1]).await.unwrap();
+async fn panic_marks_store_failed_without_crashing_process() {
+    let (dir, store) = open_temp_store();
+    store.put_metadata("k", vec![1]).await.unwrap();
     let outcome = store
-        .call::<()>(DURABLE_PUT, |_| panic!("as sled might"))
+        .call_storage_thread::<()>(DURABLE_PUT_CALL_KIND, |_| panic!("as sled might"))
         .await;
-    let Err(StoreError::Failed { reason }) = &outcome else {
+    let Err(StoreError::Failed { into_reason }) = &outcome else {
         panic!("{outcome:?}")
     };
-    assert!(reason.contains("as sled might"), "{reason}");
-    assert_eq!(store.meta("k").await, Err(StoreError::failed(reason)));
+    assert!(into_reason.contains("as sled might"), "{into_reason}");
+    assert_eq!(
+        store.get_metadata("k").await,
+        Err(StoreError::failed(into_reason))
+    );
     assert!(matches!(store.health(), Health::Failed(message) if message.contains("as sled might")));
     store.wait_until_restart_needed().await;
-    let message = format!("storage failed: {reason}; its disk works, so only a restart helps");
+    let message = format!("storage failed: {into_reason}; its disk works, so only a restart helps");
     assert_eq!(store.health(), Health::Failed(message));
-    assert_eq!(store.close().await, Err(StoreError::failed(reason)));
+    assert_eq!(store.close().await, Err(StoreError::failed(into_reason)));
     // A failed store is leaked, so its lock stays held until the process exits.
     let config = StoreConfig::new(dir.path().join("store"));
     assert!(matches!(Store::open(config), Err(OpenError::Locked { .. })));
 }
 
 #[tokio::test]
-async fn corrupt_row_fails_only_its_reader() {
-    let (_dir, store) = open();
+async fn corrupt_row_fails_only_the_call_that_reads_it() {
+    let (_dir, store) = open_temp_store();
     store
-        .call(DURABLE_PUT, |ctx| {
-            ctx.trees.put(TableKind::Session, b"s", &[9, 9]);
-            ctx.trees.put(TableKind::Meta, b"k", &[]);
+        .call_storage_thread(DURABLE_PUT_CALL_KIND, |ctx| {
+            ctx.tables.put_row(TableKind::Session, b"s", &[9, 9]);
+            ctx.tables.put_row(TableKind::Metadata, b"k", &[]);
             Ok(())
         })
         .await
         .unwrap();
     assert!(matches!(
-        store.session("s").await,
+        store.get_session("s").await,
         Err(StoreError::CorruptRow {
             tree: "sessions",
             ..
         })
     ));
     assert!(matches!(
-        store.meta("k").await,
+        store.get_metadata("k").await,
         Err(StoreError::CorruptRow { tree: "meta", .. })
     ));
     assert_eq!(store.health(), Health::Ok);
-    store.put_meta("k", vec![2]).await.unwrap();
-    assert_eq!(store.meta("k").await, Ok(Some(vec![2])));
+    store.put_metadata("k", vec![2]).await.unwrap();
+    assert_eq!(store.get_metadata("k").await, Ok(Some(vec![2])));
 }
 
 #[tokio::test]
 async fn calls_after_close_fail_with_closed() {
-    let (dir, store) = open();
+    let (dir, store) = open_temp_store();
     let release = block_storage_thread(&store).await;
     let before = tokio::spawn({
         let store = store.clone();
-        async move { store.put_meta("before", vec![1]).await }
+        async move { store.put_metadata("before", vec![1]).await }
     });
-    while store.stats().in_flight < 2 {
+    while store.stats().in_flight_calls < 2 {
         tokio::task::yield_now().await;
     }
     let closing = tokio::spawn({
         let store = store.clone();
         async move { store.close().await }
     });
-    while !store.shared.permits.is_closed() {
+    while !store.shared.non_durable_call_permits.is_closed() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(store.meta("after").await, Err(StoreError::Closed));
+    assert_eq!(store.get_metadata("after").await, Err(StoreError::Closed));
     drop(release);
     assert_eq!(before.await.unwrap(), Ok(()));
     assert_eq!(closing.await.unwrap(), Ok(()));
-    let again = reopen(&dir);
-    assert_eq!(again.meta("before").await, Ok(Some(vec![1])));
+    let again = open_store_in(&dir);
+    assert_eq!(again.get_metadata("before").await, Ok(Some(vec![1])));
 }

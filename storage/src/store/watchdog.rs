@@ -15,15 +15,15 @@ use super::{
 };
 use crate::health::{StorageFault, StorageHealth, WATCHDOG_INTERVAL};
 
-/// Checks after which an unchanged fault is logged again: one minute.
-const LOG_REPEAT_CHECKS: u32 = 120;
+/// Number of watchdog checks (one minute) after which an unchanged fault is logged again.
+const CHECKS_BETWEEN_REPEATED_LOGS: u32 = 120;
 
 /// The status that the watchdog publishes.
 #[derive(Clone, PartialEq, Eq)]
 struct WatchdogStatus {
     diagnosis: Diagnosis,
     /// Whether the storage thread is running, so that calls that do not wait for the disk complete.
-    serves_reads: bool,
+    can_serve_reads: bool,
 }
 
 /// Receives the watchdog's status.
@@ -43,7 +43,7 @@ impl WatchdogHandle {
 
     /// Waits until the store completes no calls at all. Cancel-safe.
     pub(crate) async fn wait_until_unresponsive(&self) {
-        self.wait_until(|status| !status.serves_reads).await;
+        self.wait_until(|status| !status.can_serve_reads).await;
     }
 
     /// Waits until only a restart helps. Cancel-safe.
@@ -60,38 +60,38 @@ impl WatchdogHandle {
     }
 }
 
-/// Held by the storage thread. Dropping it stops the watchdog.
+/// Guard that the storage thread holds. Dropping it stops the watchdog.
 pub(crate) struct WatchdogGuard(#[expect(dead_code, reason = "held for its drop")] Sender<()>);
 
 /// Spawns the watchdog thread.
 pub(crate) fn start(
     health: Arc<StorageHealth>,
-    disk: DiskProbe,
+    disk_probe: DiskProbe,
 ) -> std::io::Result<(WatchdogHandle, WatchdogGuard)> {
-    let (status, status_rx) = watch::channel(WatchdogStatus {
+    let (status_tx, status_rx) = watch::channel(WatchdogStatus {
         diagnosis: Diagnosis::Healthy,
-        serves_reads: true,
+        can_serve_reads: true,
     });
     let (guard, gone) = channel::<()>();
     let mut watchdog = Watchdog {
         health,
-        disk,
+        disk_probe,
         diagnoser: StallDiagnoser::default(),
-        status,
-        checks_since_log: 0,
+        status_tx,
+        checks_since_last_log: 0,
     };
     std::thread::Builder::new()
         .name("tidings-store-watch".to_owned())
         .spawn(move || {
             while gone.recv_timeout(WATCHDOG_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                watchdog.check();
+                watchdog.check_health();
             }
             // The storage thread may have been stalled until it exited.
-            watchdog.check();
+            watchdog.check_health();
             // A failed store may have lost its thread, but its status must still be published.
-            while watchdog.health.failure().is_some() && !watchdog.status.is_closed() {
+            while watchdog.health.failure_reason().is_some() && !watchdog.status_tx.is_closed() {
                 std::thread::sleep(WATCHDOG_INTERVAL);
-                watchdog.check();
+                watchdog.check_health();
             }
         })?;
     Ok((WatchdogHandle(status_rx), WatchdogGuard(guard)))
@@ -99,38 +99,39 @@ pub(crate) fn start(
 
 struct Watchdog {
     health: Arc<StorageHealth>,
-    disk: DiskProbe,
+    disk_probe: DiskProbe,
     diagnoser: StallDiagnoser,
-    status: watch::Sender<WatchdogStatus>,
-    checks_since_log: u32,
+    status_tx: watch::Sender<WatchdogStatus>,
+    checks_since_last_log: u32,
 }
 
 impl Watchdog {
-    fn check(&mut self) {
-        self.health.sample();
-        let fault = self.health.fault();
-        let serves_reads = matches!(fault, None | Some(StorageFault::WriterStalled(_)));
+    fn check_health(&mut self) {
+        self.health.sample_heartbeats();
+        let fault = self.health.current_fault();
+        let can_serve_reads = matches!(fault, None | Some(StorageFault::WriterStalled(_)));
         let disk = match fault {
-            Some(_) => self.disk.poll(),
+            Some(_) => self.disk_probe.poll(),
             None => {
-                self.disk.cancel();
+                self.disk_probe.cancel();
                 ProbeResult::Pending
             }
         };
-        let diagnosis = self.diagnoser.update(fault, disk);
-        let has_changed = self.status.borrow().diagnosis != diagnosis;
-        self.checks_since_log += 1;
+        let diagnosis = self.diagnoser.diagnose(fault, disk);
+        let has_changed = self.status_tx.borrow().diagnosis != diagnosis;
+        self.checks_since_last_log += 1;
         if has_changed
-            || (self.checks_since_log >= LOG_REPEAT_CHECKS && diagnosis != Diagnosis::Healthy)
+            || (self.checks_since_last_log >= CHECKS_BETWEEN_REPEATED_LOGS
+                && diagnosis != Diagnosis::Healthy)
         {
-            self.checks_since_log = 0;
-            log_diagnosis(&diagnosis, fault, serves_reads);
+            self.checks_since_last_log = 0;
+            log_diagnosis(&diagnosis, fault, can_serve_reads);
         }
         let now = WatchdogStatus {
             diagnosis,
-            serves_reads,
+            can_serve_reads,
         };
-        self.status.send_if_modified(|status| {
+        self.status_tx.send_if_modified(|status| {
             let is_new = *status != now;
             *status = now;
             is_new

@@ -7,15 +7,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tidings_storage::{LogBatch, Store, StoreConfig};
+use tidings_storage::{HistoryLogBatch, Store, StoreConfig};
 
-use crate::harness::{durable_batch, session};
+use crate::harness::{durable_log_batch, new_session};
 
 /// Number of entries in a large batch. Together they exceed sled's write buffer.
-pub(crate) const BATCH_ENTRIES: usize = 500;
+pub(crate) const ENTRIES_PER_BATCH: usize = 500;
 
-const ROLE_ENV: &str = "TIDINGS_STORE_TEST_ROLE";
-const STORE_PATH_ENV: &str = "TIDINGS_STORE_TEST_PATH";
+const CHILD_ROLE_ENV_VAR: &str = "TIDINGS_STORE_TEST_ROLE";
+const STORE_PATH_ENV_VAR: &str = "TIDINGS_STORE_TEST_PATH";
 
 /// A running child process, killed on drop.
 pub(crate) struct ChildProcess {
@@ -29,7 +29,7 @@ impl ChildProcess {
     }
 
     /// Starts a child whose writes fail once a file would exceed `bytes`, a multiple of 1,024.
-    pub(crate) fn start_with_file_limit(role: &str, path: &Path, bytes: u64) -> Self {
+    pub(crate) fn start_with_file_size_limit(role: &str, path: &Path, bytes: u64) -> Self {
         let mut shell = Command::new("bash");
         let limit = format!(
             "trap '' XFSZ; ulimit -f {}; exec \"$0\" \"$@\"",
@@ -51,8 +51,8 @@ impl ChildProcess {
                 "--nocapture",
                 "--quiet",
             ])
-            .env(ROLE_ENV, role)
-            .env(STORE_PATH_ENV, path)
+            .env(CHILD_ROLE_ENV_VAR, role)
+            .env(STORE_PATH_ENV_VAR, path)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -69,7 +69,7 @@ impl ChildProcess {
     }
 
     /// Returns the child's next message without its prefix, or `None` at EOF.
-    pub(crate) fn next_line(&mut self) -> Option<String> {
+    pub(crate) fn next_message(&mut self) -> Option<String> {
         loop {
             let line = self.stdout_lines.next()?.unwrap();
             if let Some(message) = line.strip_prefix("child: ") {
@@ -79,7 +79,7 @@ impl ChildProcess {
     }
 
     /// Suspends the child for `time` with SIGSTOP, like a paused virtual machine.
-    pub(crate) fn pause(&self, time: Duration) {
+    pub(crate) fn suspend_for(&self, time: Duration) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::STOP).unwrap();
         std::thread::sleep(time);
@@ -104,12 +104,15 @@ impl Drop for ChildProcess {
 #[test]
 #[ignore = "entry point for child processes; not a test"]
 fn child_main() {
-    let (Ok(role), Ok(path)) = (std::env::var(ROLE_ENV), std::env::var(STORE_PATH_ENV)) else {
+    let (Ok(role), Ok(path)) = (
+        std::env::var(CHILD_ROLE_ENV_VAR),
+        std::env::var(STORE_PATH_ENV_VAR),
+    ) else {
         return;
     };
     let config = StoreConfig {
-        check_deadline: Duration::from_secs(3),
-        min_free_bytes: 0,
+        load_stall_timeout: Duration::from_secs(3),
+        min_free_disk_bytes: 0,
         ..StoreConfig::new(path)
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -118,40 +121,40 @@ fn child_main() {
         .unwrap();
     runtime.block_on(async {
         match role.as_str() {
-            "open" => open_and_report(config).await,
-            "hold" => hold_open(config),
+            "open" => open_store_and_print_report(config).await,
+            "hold" => hold_store_open(config),
             "write" => write_forever(config).await,
-            "write batches" => write_batches(config).await,
+            "write batches" => write_batches_forever(config).await,
             "fill" => fill_disk(config).await,
             other => panic!("unknown role {other}"),
         }
     });
 }
 
-fn print_line(message: impl std::fmt::Display) {
+fn print_to_parent(message: impl std::fmt::Display) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "child: {message}").unwrap();
     out.flush().unwrap();
 }
 
 /// Opens the store, reads the log, and prints both results.
-async fn open_and_report(config: StoreConfig) {
+async fn open_store_and_print_report(config: StoreConfig) {
     match Store::open(config) {
-        Err(error) => print_line(error),
+        Err(error) => print_to_parent(error),
         Ok((store, report)) => {
-            print_line(format!("{report:?}"));
-            match store.load_log().await {
-                Ok(log) => print_line(format!("rows {}", log.entries.len())),
-                Err(error) => print_line(format!("{error:?}")),
+            print_to_parent(format!("{report:?}"));
+            match store.load_history().await {
+                Ok(log) => print_to_parent(format!("rows {}", log.entries.len())),
+                Err(error) => print_to_parent(format!("{error:?}")),
             }
         }
     }
 }
 
 /// Opens the store and holds it for a minute.
-fn hold_open(config: StoreConfig) {
+fn hold_store_open(config: StoreConfig) {
     let store = Store::open(config).unwrap();
-    print_line("open");
+    print_to_parent("open");
     std::thread::sleep(Duration::from_secs(60));
     drop(store);
 }
@@ -159,53 +162,54 @@ fn hold_open(config: StoreConfig) {
 /// Writes forever from several tasks, and prints each acknowledged write.
 async fn write_forever(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
-    let first = store.load_log().await.unwrap().entries.len() as u64;
-    print_line(format!("had {first}"));
+    let first = store.load_history().await.unwrap().entries.len() as u64;
+    print_to_parent(format!("had {first}"));
     let tasks: Vec<_> = (0..4)
-        .map(|slot| tokio::spawn(write_slot(store.clone(), slot)))
+        .map(|slot| tokio::spawn(append_history_forever(store.clone(), slot)))
         .collect();
     for task in tasks {
         task.await.unwrap();
     }
 }
 
-async fn write_slot(store: Store, slot: u8) {
-    let next = |dump: tidings_storage::LogDump| {
+async fn append_history_forever(store: Store, slot: u8) {
+    let next = |dump: tidings_storage::HistoryLogDump| {
         dump.entries
             .iter()
             .filter(|(entry_slot, ..)| *entry_slot == slot)
             .map(|(_, seq, _)| seq + 1)
             .max()
     };
-    let mut seq = next(store.load_log().await.unwrap()).unwrap_or(0);
+    let mut seq = next(store.load_history().await.unwrap()).unwrap_or(0);
     loop {
-        let batch = LogBatch {
-            state: vec![(vec![slot], Some(seq.to_be_bytes().to_vec()))],
-            ..durable_batch(vec![(slot, seq, vec![slot; 200])])
+        let batch = HistoryLogBatch {
+            state_changes: vec![(vec![slot], Some(seq.to_be_bytes().to_vec()))],
+            ..durable_log_batch(vec![(slot, seq, vec![slot; 200])])
         };
-        store.commit_log(batch).await.unwrap();
+        store.commit_history_batch(batch).await.unwrap();
         let id = format!("{slot}-{seq}");
         store
-            .put_session(session(&id, &format!("user-{slot}"), u64::MAX))
+            .put_session(new_session(&id, &format!("user-{slot}"), u64::MAX))
             .await
             .unwrap();
-        print_line(format!("{slot} {seq}"));
+        print_to_parent(format!("{slot} {seq}"));
         seq += 1;
     }
 }
 
-/// Writes batches of `BATCH_ENTRIES` entries forever, without waiting for them to be durable.
-async fn write_batches(config: StoreConfig) {
+/// Writes batches of `ENTRIES_PER_BATCH` entries forever, without waiting for them to be durable.
+async fn write_batches_forever(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
-    let from = store.load_log().await.unwrap().entries.len() as u64;
-    for first in (from..).step_by(BATCH_ENTRIES) {
-        let put = (first..first + BATCH_ENTRIES as u64).map(|seq| (1, seq, vec![seq as u8; 2_000]));
-        let batch = LogBatch {
-            durable: false,
-            ..durable_batch(put.collect())
+    let from = store.load_history().await.unwrap().entries.len() as u64;
+    for first in (from..).step_by(ENTRIES_PER_BATCH) {
+        let put =
+            (first..first + ENTRIES_PER_BATCH as u64).map(|seq| (1, seq, vec![seq as u8; 2_000]));
+        let batch = HistoryLogBatch {
+            is_durable: false,
+            ..durable_log_batch(put.collect())
         };
-        store.commit_log(batch).await.unwrap();
-        print_line(first);
+        store.commit_history_batch(batch).await.unwrap();
+        print_to_parent(first);
     }
 }
 
@@ -213,14 +217,14 @@ async fn write_batches(config: StoreConfig) {
 async fn fill_disk(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     for seq in 0.. {
-        let batch = durable_batch(vec![(1, seq, vec![seq as u8; 10_000])]);
-        if let Err(error) = store.commit_log(batch).await {
-            print_line(format!("{seq} written"));
-            print_line(format!("{error:?}"));
+        let batch = durable_log_batch(vec![(1, seq, vec![seq as u8; 10_000])]);
+        if let Err(error) = store.commit_history_batch(batch).await {
+            print_to_parent(format!("{seq} written"));
+            print_to_parent(format!("{error:?}"));
             break;
         }
     }
-    print_line(format!("{:?}", store.health()));
-    print_line(format!("{:?}", store.put_meta("k", vec![1]).await));
-    print_line(format!("{:?}", store.close().await));
+    print_to_parent(format!("{:?}", store.health()));
+    print_to_parent(format!("{:?}", store.put_metadata("k", vec![1]).await));
+    print_to_parent(format!("{:?}", store.close().await));
 }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, LogBatch, Session, Store, User};
+use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, HistoryLogBatch, Session, Store, User};
 
-use crate::harness::{StoreDir, durable_batch};
+use crate::harness::{TempStoreDir, durable_log_batch};
 
 /// Latency limit for background calls. Far more than a busy machine needs, far less than a stalled
 /// thread.
@@ -17,12 +17,12 @@ const MAX_CALL_LATENCY: Duration = Duration::from_secs(4);
 const CONCURRENT_LOGINS: usize = 1_000;
 
 /// Gap between the session expiry times of consecutive rounds.
-const ROUND_SPACING_MS: u64 = 10_000_000;
+const EXPIRY_GAP_BETWEEN_ROUNDS_MS: u64 = 10_000_000;
 
 /// Maximum number of rows removed per sweep call.
-const SWEEP_LIMIT: usize = 512;
+const MAX_ROWS_PER_SWEEP: usize = 512;
 
-fn session(number: usize, round: u64) -> Session {
+fn session_for_round(number: usize, round: u64) -> Session {
     Session {
         // Ids of realistic length, in pseudo-random order.
         id: format!(
@@ -31,7 +31,7 @@ fn session(number: usize, round: u64) -> Session {
         ),
         user: format!("user{number}"),
         created_ms: round,
-        expires_ms: round * ROUND_SPACING_MS + number as u64,
+        expires_ms: round * EXPIRY_GAP_BETWEEN_ROUNDS_MS + number as u64,
     }
 }
 
@@ -40,7 +40,12 @@ async fn insert_sessions(store: &Store, sessions: usize, round: u64) {
         let store = store.clone();
         tokio::spawn(async move {
             for number in (task..sessions).step_by(CONCURRENT_LOGINS) {
-                assert_eq!(store.merge_session(session(number, round)).await, Ok(true));
+                assert_eq!(
+                    store
+                        .merge_peer_session(session_for_round(number, round))
+                        .await,
+                    Ok(true)
+                );
             }
         })
     });
@@ -53,14 +58,14 @@ async fn sweep_sessions(store: &Store, sessions: usize, round: u64) {
     let mut left = sessions;
     loop {
         let swept = store
-            .sweep(
-                (round + 1) * ROUND_SPACING_MS + EXPIRED_SESSION_RETENTION_MS,
-                SWEEP_LIMIT,
+            .sweep_expired_rows(
+                (round + 1) * EXPIRY_GAP_BETWEEN_ROUNDS_MS + EXPIRED_SESSION_RETENTION_MS,
+                MAX_ROWS_PER_SWEEP,
             )
             .await
             .unwrap();
-        left -= swept.sessions;
-        if !swept.has_more {
+        left -= swept.removed_sessions;
+        if !swept.has_more_expired_rows {
             break;
         }
     }
@@ -68,7 +73,7 @@ async fn sweep_sessions(store: &Store, sessions: usize, round: u64) {
 }
 
 /// Writes sessions, log entries and users until `stop` is set, and asserts their latency.
-async fn background_load(store: Store, stop: Arc<AtomicBool>) {
+async fn run_background_load(store: Store, stop: Arc<AtomicBool>) {
     for seq in 0.. {
         if stop.load(Relaxed) {
             break;
@@ -77,14 +82,14 @@ async fn background_load(store: Store, stop: Arc<AtomicBool>) {
         let own = Session {
             id: "own".to_owned(),
             expires_ms: u64::MAX,
-            ..session(0, seq)
+            ..session_for_round(0, seq)
         };
         store.put_session(own).await.unwrap();
-        let batch = LogBatch {
-            delete: Vec::from_iter(seq.checked_sub(1_000).map(|old| (1, old))),
-            ..durable_batch(vec![(1, seq, vec![1; 300])])
+        let batch = HistoryLogBatch {
+            entries_to_delete: Vec::from_iter(seq.checked_sub(1_000).map(|old| (1, old))),
+            ..durable_log_batch(vec![(1, seq, vec![1; 300])])
         };
-        store.commit_log(batch).await.unwrap();
+        store.commit_history_batch(batch).await.unwrap();
         if seq % 64 == 0 {
             let user = User {
                 name: format!("user{}", seq % 1_000),
@@ -115,12 +120,12 @@ fn dir_size(dir: &Path) -> u64 {
 /// Runs `action` on the store under background load, then closes the store so that all changes are
 /// on disk.
 async fn with_background_load<F: Future<Output = ()>>(
-    dir: &StoreDir,
+    dir: &TempStoreDir,
     action: impl FnOnce(Store) -> F,
 ) {
-    let store = dir.open();
+    let store = dir.open_store();
     let stop = Arc::new(AtomicBool::new(false));
-    let background = tokio::spawn(background_load(store.clone(), stop.clone()));
+    let background = tokio::spawn(run_background_load(store.clone(), stop.clone()));
     action(store.clone()).await;
     stop.store(true, Relaxed);
     background.await.unwrap();
@@ -130,7 +135,7 @@ async fn with_background_load<F: Future<Output = ()>>(
 async fn count_sessions(store: &Store) -> usize {
     let (mut count, mut after) = (0, None);
     loop {
-        let page = store.sessions(after, 1_000).await.unwrap();
+        let page = store.list_sessions(after, 1_000).await.unwrap();
         count += page.len();
         match page.last() {
             Some(last) => after = Some(last.id.clone()),
@@ -142,25 +147,25 @@ async fn count_sessions(store: &Store) -> usize {
 /// Uses enough sessions to stall sled 0.34.7 within a few rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_churn_does_not_stall_calls_or_grow_disk() {
-    const SESSIONS: usize = 30_000;
-    let dir = StoreDir::new();
+    const SESSION_COUNT: usize = 30_000;
+    let dir = TempStoreDir::new();
     let mut first = None;
     for round in 1..=4 {
         with_background_load(&dir, |store| async move {
-            insert_sessions(&store, SESSIONS, round).await;
+            insert_sessions(&store, SESSION_COUNT, round).await;
         })
         .await;
         let max_size = *first.get_or_insert_with(|| 2 * dir_size(&dir.path()));
         with_background_load(&dir, |store| async move {
             // The sessions were reloaded from disk; the extra one belongs to the background load.
-            assert_eq!(count_sessions(&store).await, SESSIONS + 1);
-            sweep_sessions(&store, SESSIONS, round).await;
+            assert_eq!(count_sessions(&store).await, SESSION_COUNT + 1);
+            sweep_sessions(&store, SESSION_COUNT, round).await;
         })
         .await;
         let size = dir_size(&dir.path());
         assert!(size <= max_size, "{size} bytes in round {round}");
     }
-    let store = dir.open();
+    let store = dir.open_store();
     assert_eq!(
         count_sessions(&store).await,
         1,

@@ -10,52 +10,52 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use tidings_storage::{OpenError, OpenReport, Store, StoreConfig};
 
 use crate::child::ChildProcess;
-use crate::harness::{StoreDir, durable_batch, file_name};
+use crate::harness::{TempStoreDir, durable_log_batch, file_name};
 
-const ROWS: u64 = 3_000;
+const LOG_ENTRY_COUNT: u64 = 3_000;
 
-/// Creates a closed store with `ROWS` log entries.
-async fn populated_dir() -> StoreDir {
-    let (dir, store) = StoreDir::with_open_store();
-    for from in (0..ROWS).step_by(100) {
+/// Creates a closed store with `LOG_ENTRY_COUNT` log entries.
+async fn create_populated_store_dir() -> TempStoreDir {
+    let (dir, store) = TempStoreDir::with_open_store();
+    for from in (0..LOG_ENTRY_COUNT).step_by(100) {
         let put = (from..from + 100).map(|seq| (1, seq, vec![seq as u8; 500]));
         store
-            .commit_log(durable_batch(put.collect()))
+            .commit_history_batch(durable_log_batch(put.collect()))
             .await
             .unwrap();
     }
     store.close().await.unwrap();
     // Sled writes a snapshot on open if the log has advanced since the last one.
-    dir.open().close().await.unwrap();
+    dir.open_store().close().await.unwrap();
     dir
 }
 
-async fn count_rows(store: &Store) -> u64 {
-    store.load_log().await.unwrap().entries.len() as u64
+async fn count_log_entries(store: &Store) -> u64 {
+    store.load_history().await.unwrap().entries.len() as u64
 }
 
 /// Opens the store, asserts that it has all rows, and closes it. Returns the path of the quarantine
 /// copy if the store was rebuilt.
-async fn reopen_and_verify(dir: &StoreDir) -> Option<PathBuf> {
-    let (store, report) = dir.try_open().unwrap();
-    assert_eq!(count_rows(&store).await, ROWS);
+async fn reopen_and_verify(dir: &TempStoreDir) -> Option<PathBuf> {
+    let (store, report) = dir.try_open_store().unwrap();
+    assert_eq!(count_log_entries(&store).await, LOG_ENTRY_COUNT);
     store.close().await.unwrap();
-    report.rebuilt
+    report.corrupt_copy_path
 }
 
-fn snapshot(dir: &StoreDir) -> PathBuf {
+fn latest_snapshot_path(dir: &TempStoreDir) -> PathBuf {
     let files = fs::read_dir(dir.path().join("sled")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let is_snapshot = |path: &PathBuf| file_name(path).starts_with("snap.");
     files.filter(is_snapshot).max().unwrap()
 }
 
-fn truncate(path: &Path, len: u64) {
+fn truncate_file(path: &Path, len: u64) {
     let file = fs::OpenOptions::new().write(true).open(path);
     file.unwrap().set_len(len).unwrap();
 }
 
-fn expect_corrupt(outcome: Result<(Store, OpenReport), OpenError>) -> (String, PathBuf) {
+fn expect_corruption_error(outcome: Result<(Store, OpenReport), OpenError>) -> (String, PathBuf) {
     let error = outcome.err().unwrap();
     let text = error.to_string();
     let OpenError::Corrupt {
@@ -70,10 +70,10 @@ fn expect_corrupt(outcome: Result<(Store, OpenReport), OpenError>) -> (String, P
 
 #[tokio::test]
 async fn truncated_snapshot_is_quarantined_and_rebuilt_from_log() {
-    let dir = populated_dir().await;
-    let snapshot = snapshot(&dir);
+    let dir = create_populated_store_dir().await;
+    let snapshot = latest_snapshot_path(&dir);
     let len = fs::metadata(&snapshot).unwrap().len() / 2;
-    truncate(&snapshot, len);
+    truncate_file(&snapshot, len);
     // An unfinished copy is started over.
     let unfinished = dir.path().with_file_name("store.keeping");
     fs::create_dir(&unfinished).unwrap();
@@ -95,38 +95,39 @@ async fn truncated_snapshot_is_quarantined_and_rebuilt_from_log() {
 
 #[tokio::test]
 async fn only_two_latest_quarantine_copies_are_retained() {
-    let dir = populated_dir().await;
+    let dir = create_populated_store_dir().await;
     let mut copies = Vec::new();
     for _ in 0..3 {
-        truncate(&snapshot(&dir), 5);
+        truncate_file(&latest_snapshot_path(&dir), 5);
         copies.extend(reopen_and_verify(&dir).await);
         // Reopen, so that there is a snapshot again.
-        dir.open().close().await.unwrap();
+        dir.open_store().close().await.unwrap();
     }
     assert_eq!(dir.quarantine_copies(), copies[1..]);
 }
 
-/// The copy must be placed next to the store's directory, not inside it.
+/// Checks that the copy of a damaged store goes next to the store's directory, not inside it, when
+/// the configured path ends in a slash.
 #[tokio::test]
-async fn trailing_slash_does_not_move_quarantine_copy() {
-    let dir = populated_dir().await;
-    truncate(&snapshot(&dir), 5);
+async fn quarantine_copy_is_beside_store_even_if_path_ends_in_slash() {
+    let dir = create_populated_store_dir().await;
+    truncate_file(&latest_snapshot_path(&dir), 5);
     let path = dir.path().join("");
     let config = StoreConfig {
         path,
         ..dir.config()
     };
     let (_store, report) = Store::open(config).unwrap();
-    assert_eq!(dir.quarantine_copies(), [report.rebuilt.unwrap()]);
+    assert_eq!(dir.quarantine_copies(), [report.corrupt_copy_path.unwrap()]);
 }
 
 #[tokio::test]
-async fn rebuild_is_skipped_without_space_for_copy() {
-    let dir = populated_dir().await;
-    let snapshot = snapshot(&dir);
-    truncate(&snapshot, 5);
+async fn rebuild_is_skipped_without_space_for_quarantine_copy() {
+    let dir = create_populated_store_dir().await;
+    let snapshot = latest_snapshot_path(&dir);
+    truncate_file(&snapshot, 5);
     let config = StoreConfig {
-        min_free_bytes: u64::MAX,
+        min_free_disk_bytes: u64::MAX,
         ..dir.config()
     };
     let error = Store::open(config).err().unwrap();
@@ -138,28 +139,28 @@ async fn rebuild_is_skipped_without_space_for_copy() {
     assert!(dir.quarantine_copies().is_empty());
 }
 
-/// Simulates a kill between the copy and the end of the rebuild. The next open reports the same
-/// copy.
+/// Simulates a kill after a damaged store was copied aside but before its rebuild finished. The
+/// next open must report that same copy.
 #[tokio::test]
 async fn interrupted_rebuild_resumes_on_next_open() {
-    let dir = populated_dir().await;
+    let dir = create_populated_store_dir().await;
     let quarantined = dir.path().with_file_name("store.kept-20200101T000000Z");
     fs::create_dir(&quarantined).unwrap();
     fs::write(dir.path().join("damaged"), "store.kept-20200101T000000Z").unwrap();
-    fs::remove_file(snapshot(&dir)).unwrap();
+    fs::remove_file(latest_snapshot_path(&dir)).unwrap();
     assert_eq!(reopen_and_verify(&dir).await, Some(quarantined));
     assert_eq!(reopen_and_verify(&dir).await, None);
 }
 
 #[tokio::test]
-async fn garbage_log_fails_every_open_and_is_copied_once() {
-    let dir = populated_dir().await;
+async fn unreadable_sled_log_fails_every_open_and_is_quarantined_once() {
+    let dir = create_populated_store_dir().await;
     let log = dir.path().join("sled/db");
     let len = fs::metadata(&log).unwrap().len();
     fs::write(log, vec![0xa5; len as usize]).unwrap();
     for _ in 0..2 {
         let output = ChildProcess::start("open", &dir.path())
-            .next_line()
+            .next_message()
             .unwrap();
         assert!(output.contains("is damaged"), "{output}");
         assert!(output.contains("to start empty"), "{output}");
@@ -171,12 +172,13 @@ async fn garbage_log_fails_every_open_and_is_copied_once() {
     }
 }
 
-/// Depending on the page hit, sled ignores the damage, returns an error, panics or hangs. In every
-/// case the open must terminate and report the problem.
+/// Overwrites one page of sled's log at a time. Depending on the page, sled ignores the damage,
+/// returns an error, panics or hangs. In every case opening the store must terminate, and report
+/// the problem if rows were lost.
 #[tokio::test]
-async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
+async fn corrupt_sled_log_page_never_loses_rows_silently() {
     for part in 1..8 {
-        let dir = populated_dir().await;
+        let dir = create_populated_store_dir().await;
         let mut options = fs::OpenOptions::new();
         let log = options.write(true).open(dir.path().join("sled/db"));
         let log = log.unwrap();
@@ -184,14 +186,16 @@ async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
         log.write_all_at(&[0xa5; 4096], at).unwrap();
 
         let mut opening = ChildProcess::start("open", &dir.path());
-        let output = opening.next_line().unwrap();
+        let output = opening.next_message().unwrap();
         if output.contains("is damaged") || output.contains("rebuilt: Some") {
             assert_eq!(dir.quarantine_copies().len(), 1);
         } else {
             assert!(output.starts_with("OpenReport"), "{output}");
-            let rows = opening.next_line().unwrap();
+            let rows = opening.next_message().unwrap();
             assert!(
-                rows == format!("rows {ROWS}") || rows.starts_with("Failed") || rows == "Stalled",
+                rows == format!("rows {LOG_ENTRY_COUNT}")
+                    || rows.starts_with("Failed")
+                    || rows == "Stalled",
                 "{rows}"
             );
         }
@@ -201,12 +205,12 @@ async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
 /// Replaces the snapshot with a FIFO, so that opening it blocks forever.
 #[tokio::test]
 async fn hanging_open_times_out() {
-    let dir = populated_dir().await;
-    let snapshot = snapshot(&dir);
+    let dir = create_populated_store_dir().await;
+    let snapshot = latest_snapshot_path(&dir);
     fs::remove_file(&snapshot).unwrap();
     mkfifoat(CWD, &snapshot, Mode::RWXU).unwrap();
     let config = StoreConfig {
-        open_deadline: Duration::from_millis(300),
+        open_timeout: Duration::from_millis(300),
         ..dir.config()
     };
     let error = Store::open(config.clone()).err().unwrap();
@@ -221,9 +225,12 @@ async fn hanging_open_times_out() {
 
 #[tokio::test]
 async fn store_with_lost_data_is_not_treated_as_fresh() {
-    type Loss<'a> = &'a dyn Fn(&Path);
-    let losses: [(Loss<'_>, &str); 3] = [
-        (&|sled| truncate(&sled.join("db"), 0), "missing or empty"),
+    type DataLossInjector<'a> = &'a dyn Fn(&Path);
+    let losses: [(DataLossInjector<'_>, &str); 3] = [
+        (
+            &|sled| truncate_file(&sled.join("db"), 0),
+            "missing or empty",
+        ),
         (&|sled| fs::remove_dir_all(sled).unwrap(), "move"),
         // As if the directory had been replaced with another database.
         (
@@ -235,46 +242,50 @@ async fn store_with_lost_data_is_not_treated_as_fresh() {
         ),
     ];
     for (lose, expected) in losses {
-        let dir = populated_dir().await;
+        let dir = create_populated_store_dir().await;
         let sled = dir.path().join("sled");
         lose(&sled);
         let existed = sled.exists();
         for _ in 0..2 {
-            let (text, quarantined) = expect_corrupt(dir.try_open());
+            let (text, quarantined) = expect_corruption_error(dir.try_open_store());
             assert!(text.contains(expected), "{text}");
             assert_eq!(dir.quarantine_copies(), [quarantined]);
             assert_eq!(sled.exists(), existed);
         }
         fs::rename(dir.path(), dir.path().with_file_name("moved away")).unwrap();
-        let (store, report) = dir.try_open().unwrap();
-        assert!(report.fresh);
-        assert_eq!(count_rows(&store).await, 0);
+        let (store, report) = dir.try_open_store().unwrap();
+        assert!(report.is_newly_created);
+        assert_eq!(count_log_entries(&store).await, 0);
     }
 }
 
 #[tokio::test]
 async fn corrupt_sled_conf_is_rewritten() {
-    let dir = populated_dir().await;
+    let dir = create_populated_store_dir().await;
     for bytes in [&b"garbage that is long enough"[..], b""] {
         fs::write(dir.path().join("sled/conf"), bytes).unwrap();
         assert_eq!(reopen_and_verify(&dir).await.is_some(), !bytes.is_empty());
     }
 }
 
-/// Whether rows are lost depends on how much of its last segment sled had used.
+/// Truncates sled's log file. Whether that loses rows depends on how much of its last segment sled
+/// had used, so both a successful open and a corruption error are accepted.
 #[tokio::test]
-async fn truncated_log_is_tolerated_or_reported() {
-    let dir = populated_dir().await;
+async fn truncated_sled_log_opens_or_fails_with_corruption_error() {
+    let dir = create_populated_store_dir().await;
     let log = dir.path().join("sled/db");
     let len = fs::metadata(&log).unwrap().len() - (300 << 10);
-    truncate(&log, len);
-    match dir.try_open() {
+    truncate_file(&log, len);
+    match dir.try_open_store() {
         Ok((store, _)) => {
-            assert!(count_rows(&store).await <= ROWS);
-            store.put_meta("still", b"writable".to_vec()).await.unwrap();
+            assert!(count_log_entries(&store).await <= LOG_ENTRY_COUNT);
+            store
+                .put_metadata("still", b"writable".to_vec())
+                .await
+                .unwrap();
         }
         refused => {
-            let (_, quarantined) = expect_corrupt(refused);
+            let (_, quarantined) = expect_corruption_error(refused);
             assert!(fs::metadata(quarantined.join("sled/db")).unwrap().len() >= len);
         }
     }

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidings_storage::{LogBatch, OpenError, OpenReport, Session, Store, StoreConfig};
+use tidings_storage::{HistoryLogBatch, OpenError, OpenReport, Session, Store, StoreConfig};
 
 /// A temporary directory that outlives the stores opened in it, and is removed on drop.
-pub(crate) struct StoreDir(tempfile::TempDir);
+pub(crate) struct TempStoreDir(tempfile::TempDir);
 
-impl StoreDir {
+impl TempStoreDir {
     pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -20,39 +20,39 @@ impl StoreDir {
 
     pub(crate) fn config(&self) -> StoreConfig {
         StoreConfig {
-            check_deadline: Duration::from_secs(5),
-            min_free_bytes: 0,
+            load_stall_timeout: Duration::from_secs(5),
+            min_free_disk_bytes: 0,
             ..StoreConfig::new(self.path())
         }
     }
 
-    pub(crate) fn try_open(&self) -> Result<(Store, OpenReport), OpenError> {
+    pub(crate) fn try_open_store(&self) -> Result<(Store, OpenReport), OpenError> {
         Store::open(self.config())
     }
 
-    pub(crate) fn open(&self) -> Store {
-        self.try_open().unwrap().0
+    pub(crate) fn open_store(&self) -> Store {
+        self.try_open_store().unwrap().0
     }
 
     /// Creates a directory and opens a store in it.
     pub(crate) fn with_open_store() -> (Self, Store) {
         let dir = Self::new();
-        let store = dir.open();
+        let store = dir.open_store();
         (dir, store)
     }
 
     /// Closes the store and opens it again.
-    pub(crate) async fn reopen(&self, store: Store) -> Store {
+    pub(crate) async fn reopen_store(&self, store: Store) -> Store {
         store.close().await.unwrap();
-        self.open()
+        self.open_store()
     }
 
     /// Returns the copies of damaged stores next to the store's directory, oldest first.
     pub(crate) fn quarantine_copies(&self) -> Vec<PathBuf> {
-        self.siblings(".kept-")
+        self.list_sibling_paths(".kept-")
     }
 
-    pub(crate) fn siblings(&self, suffix: &str) -> Vec<PathBuf> {
+    pub(crate) fn list_sibling_paths(&self, suffix: &str) -> Vec<PathBuf> {
         let prefix = format!("store{suffix}");
         let names = std::fs::read_dir(self.0.path())
             .unwrap()
@@ -69,15 +69,15 @@ pub(crate) fn file_name(path: &Path) -> String {
 }
 
 /// Builds a log batch that is durable once its commit returns.
-pub(crate) fn durable_batch(put: Vec<(u8, u64, Vec<u8>)>) -> LogBatch {
-    LogBatch {
-        put,
-        durable: true,
-        ..LogBatch::default()
+pub(crate) fn durable_log_batch(entries_to_put: Vec<(u8, u64, Vec<u8>)>) -> HistoryLogBatch {
+    HistoryLogBatch {
+        entries_to_put,
+        is_durable: true,
+        ..HistoryLogBatch::default()
     }
 }
 
-pub(crate) fn session(id: &str, user: &str, expires_ms: u64) -> Session {
+pub(crate) fn new_session(id: &str, user: &str, expires_ms: u64) -> Session {
     Session {
         id: id.to_owned(),
         user: user.to_owned(),

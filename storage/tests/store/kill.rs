@@ -2,31 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::child::{BATCH_ENTRIES, ChildProcess};
-use crate::harness::StoreDir;
+use crate::child::{ChildProcess, ENTRIES_PER_BATCH};
+use crate::harness::TempStoreDir;
 
 /// Number of acknowledged writes to wait for before each kill.
-const WRITES_PER_KILL: usize = 150;
+const ACKED_WRITES_BEFORE_KILL: usize = 150;
 
 const KILL_COUNT: usize = 6;
 
 #[tokio::test]
 async fn acknowledged_writes_survive_being_killed() {
-    let dir = StoreDir::new();
+    let dir = TempStoreDir::new();
     let mut acknowledged: BTreeMap<u8, BTreeSet<u64>> = BTreeMap::new();
     for _ in 0..KILL_COUNT {
         let mut writer = ChildProcess::start("write", &dir.path());
-        let first_line = writer.next_line().unwrap();
+        let first_line = writer.next_message().unwrap();
         assert!(first_line.starts_with("had "), "{first_line}");
         let mut count = 0;
-        while count < WRITES_PER_KILL {
-            record_ack(&mut acknowledged, &writer.next_line().unwrap());
+        while count < ACKED_WRITES_BEFORE_KILL {
+            record_acked_write(&mut acknowledged, &writer.next_message().unwrap());
             count += 1;
         }
         writer.kill();
         // Read the acknowledgements that were still in the pipe.
-        while let Some(line) = writer.next_line() {
-            record_ack(&mut acknowledged, &line);
+        while let Some(line) = writer.next_message() {
+            record_acked_write(&mut acknowledged, &line);
         }
         assert_acked_writes_exist(&dir, &acknowledged).await;
     }
@@ -35,18 +35,18 @@ async fn acknowledged_writes_survive_being_killed() {
 
 /// Kills the writer in the middle of a batch, usually when part of it is on disk.
 #[tokio::test]
-async fn batch_is_atomic_across_kill() {
-    let dir = StoreDir::new();
+async fn history_batch_stays_atomic_when_process_is_killed() {
+    let dir = TempStoreDir::new();
     for _ in 0..KILL_COUNT {
         let mut writer = ChildProcess::start("write batches", &dir.path());
         for _ in 0..3 {
-            writer.next_line().unwrap();
+            writer.next_message().unwrap();
         }
         writer.kill();
-        let store = dir.open();
-        let entries = store.load_log().await.unwrap().entries;
+        let store = dir.open_store();
+        let entries = store.load_history().await.unwrap().entries;
         assert_eq!(
-            entries.len() % BATCH_ENTRIES,
+            entries.len() % ENTRIES_PER_BATCH,
             0,
             "partial batch among {} entries",
             entries.len()
@@ -55,7 +55,7 @@ async fn batch_is_atomic_across_kill() {
     }
 }
 
-fn record_ack(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
+fn record_acked_write(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
     let (slot, seq) = line.split_once(' ').unwrap();
     acknowledged
         .entry(slot.parse().unwrap())
@@ -63,14 +63,14 @@ fn record_ack(acknowledged: &mut BTreeMap<u8, BTreeSet<u64>>, line: &str) {
         .insert(seq.parse().unwrap());
 }
 
-async fn assert_acked_writes_exist(dir: &StoreDir, acknowledged: &BTreeMap<u8, BTreeSet<u64>>) {
-    let (store, report) = dir.try_open().unwrap();
+async fn assert_acked_writes_exist(dir: &TempStoreDir, acknowledged: &BTreeMap<u8, BTreeSet<u64>>) {
+    let (store, report) = dir.try_open_store().unwrap();
     assert!(
-        !report.clean_stop && report.same_boot && !report.fresh,
+        !report.was_closed_cleanly && report.is_same_os_boot && !report.is_newly_created,
         "{report:?}"
     );
-    assert_eq!(report.rebuilt, None);
-    let dump = store.load_log().await.unwrap();
+    assert_eq!(report.corrupt_copy_path, None);
+    let dump = store.load_history().await.unwrap();
     for (slot, acknowledged) in acknowledged {
         let stored: Vec<u64> = dump
             .entries
@@ -88,13 +88,20 @@ async fn assert_acked_writes_exist(dir: &StoreDir, acknowledged: &BTreeMap<u8, B
             (0..=end).collect::<Vec<_>>(),
             "the log must have no gaps"
         );
-        let state = dump.state.iter().find(|(key, _)| key == &[*slot]).unwrap();
+        let state = dump
+            .state_rows
+            .iter()
+            .find(|(key, _)| key == &[*slot])
+            .unwrap();
         assert_eq!(
             state.1,
             end.to_be_bytes(),
             "state and entry must come from the same batch"
         );
-        let sessions = store.sessions_of(&format!("user-{slot}")).await.unwrap();
+        let sessions = store
+            .list_user_sessions(&format!("user-{slot}"))
+            .await
+            .unwrap();
         let ids: BTreeSet<_> = sessions.into_iter().map(|session| session.id).collect();
         for seq in acknowledged {
             assert!(

@@ -5,64 +5,69 @@ use std::fs;
 use tidings_storage::{OpenError, Store, StoreConfig, StoreError};
 
 use crate::child::ChildProcess;
-use crate::harness::{StoreDir, session};
+use crate::harness::{TempStoreDir, new_session};
 
-/// Opens and closes the store. Returns the report's `fresh`, `clean_stop` and `same_boot` flags.
-async fn open_flags(dir: &StoreDir) -> [bool; 3] {
-    let (store, report) = dir.try_open().unwrap();
-    assert_eq!(report.rebuilt, None);
+/// Opens and closes the store, and returns the `fresh`, `was_closed_cleanly` and `is_same_os_boot`
+/// flags of its `OpenReport`.
+async fn read_open_report_flags(dir: &TempStoreDir) -> [bool; 3] {
+    let (store, report) = dir.try_open_store().unwrap();
+    assert_eq!(report.corrupt_copy_path, None);
     store.close().await.unwrap();
-    [report.fresh, report.clean_stop, report.same_boot]
+    [
+        report.is_newly_created,
+        report.was_closed_cleanly,
+        report.is_same_os_boot,
+    ]
 }
 
 #[tokio::test]
 async fn report_distinguishes_clean_stop_from_crash() {
-    let dir = StoreDir::new();
-    assert_eq!(open_flags(&dir).await, [true; 3]);
-    assert_eq!(open_flags(&dir).await, [false, true, true]);
+    let dir = TempStoreDir::new();
+    assert_eq!(read_open_report_flags(&dir).await, [true; 3]);
+    assert_eq!(read_open_report_flags(&dir).await, [false, true, true]);
     let mut holder = ChildProcess::start("hold", &dir.path());
-    assert_eq!(holder.next_line().as_deref(), Some("open"));
+    assert_eq!(holder.next_message().as_deref(), Some("open"));
     holder.kill();
-    assert_eq!(open_flags(&dir).await, [false, false, true]);
+    assert_eq!(read_open_report_flags(&dir).await, [false, false, true]);
 }
 
 #[tokio::test]
-async fn report_detects_reboot() {
-    let dir = StoreDir::new();
-    open_flags(&dir).await;
+async fn open_report_detects_machine_reboot() {
+    let dir = TempStoreDir::new();
+    read_open_report_flags(&dir).await;
     let state = dir.path().join("state");
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let text = fs::read_to_string(&state).unwrap();
     assert!(text.contains(boot_id.trim()));
     fs::write(&state, text.replace(boot_id.trim(), "another")).unwrap();
-    assert_eq!(open_flags(&dir).await, [false, true, false]);
+    assert_eq!(read_open_report_flags(&dir).await, [false, true, false]);
 }
 
-/// Without a state file, as after restoring a backup, all flags are false. They stay false until
-/// the slot table is written, because the log's owner may be killed before it acts on them, and the
-/// store may be opened for account commands in between.
+/// Checks that all `OpenReport` flags are false without a state file, as after restoring a backup.
+/// They stay false until the slot table is written, because the node may be killed before it acts
+/// on them, and the store may be opened for account commands in between.
 #[tokio::test]
 async fn missing_state_file_reports_unclean_until_slot_table_is_written() {
-    let dir = StoreDir::new();
-    open_flags(&dir).await;
+    let dir = TempStoreDir::new();
+    read_open_report_flags(&dir).await;
     fs::remove_file(dir.path().join("state")).unwrap();
     for _ in 0..2 {
-        assert_eq!(open_flags(&dir).await, [false; 3]);
+        assert_eq!(read_open_report_flags(&dir).await, [false; 3]);
     }
-    let store = dir.open();
+    let store = dir.open_store();
     store.put_slot_table(b"table".to_vec()).await.unwrap();
     store.close().await.unwrap();
-    assert_eq!(open_flags(&dir).await, [false, true, true]);
+    assert_eq!(read_open_report_flags(&dir).await, [false, true, true]);
 }
 
 #[tokio::test]
 async fn store_reopens_immediately_after_close() {
-    let dir = StoreDir::new();
+    let dir = TempStoreDir::new();
     for round in 0..10 {
-        let store = dir.open();
-        assert_eq!(store.sessions(None, 99).await.unwrap().len(), round);
+        let store = dir.open_store();
+        assert_eq!(store.list_sessions(None, 99).await.unwrap().len(), round);
         store
-            .put_session(session(&format!("s{round}"), "u", 1))
+            .put_session(new_session(&format!("s{round}"), "u", 1))
             .await
             .unwrap();
         store.close().await.unwrap();
@@ -71,32 +76,32 @@ async fn store_reopens_immediately_after_close() {
 
 #[tokio::test]
 async fn calls_on_closed_store_return_closed() {
-    let (_dir, store) = StoreDir::with_open_store();
+    let (_dir, store) = TempStoreDir::with_open_store();
     let clone = store.clone();
     store.close().await.unwrap();
-    assert_eq!(clone.session("s").await, Err(StoreError::Closed));
+    assert_eq!(clone.get_session("s").await, Err(StoreError::Closed));
     assert_eq!(clone.close().await, Err(StoreError::Closed));
 }
 
 #[test]
-fn dropping_last_handle_unlocks_without_clean_stop() {
-    let dir = StoreDir::new();
-    drop(dir.open());
+fn dropping_last_handle_unlocks_store_and_leaves_it_marked_unclean() {
+    let dir = TempStoreDir::new();
+    drop(dir.open_store());
     let opened = std::iter::repeat_with(|| {
         std::thread::sleep(std::time::Duration::from_millis(20));
-        dir.try_open().ok()
+        dir.try_open_store().ok()
     });
     let (_store, report) = opened.take(250).flatten().next().unwrap();
-    assert!(!report.clean_stop);
+    assert!(!report.was_closed_cleanly);
 }
 
 #[tokio::test]
 async fn a_store_open_in_another_process_is_locked() {
-    let dir = StoreDir::new();
-    dir.open().close().await.unwrap();
+    let dir = TempStoreDir::new();
+    dir.open_store().close().await.unwrap();
     let mut holder = ChildProcess::start("hold", &dir.path());
-    assert_eq!(holder.next_line().as_deref(), Some("open"));
-    let error = dir.try_open().err().unwrap();
+    assert_eq!(holder.next_message().as_deref(), Some("open"));
+    let error = dir.try_open_store().err().unwrap();
     let OpenError::Locked {
         file,
         holder: Some(pid),
@@ -110,22 +115,25 @@ async fn a_store_open_in_another_process_is_locked() {
         "{error}"
     );
     holder.kill();
-    dir.open();
+    dir.open_store();
 }
 
 #[test]
-fn a_store_open_in_this_process_is_locked() {
-    let dir = StoreDir::new();
-    let _store = dir.open();
-    assert!(matches!(dir.try_open(), Err(OpenError::Locked { .. })));
+fn opening_a_store_twice_in_one_process_fails_as_locked() {
+    let dir = TempStoreDir::new();
+    let _store = dir.open_store();
+    assert!(matches!(
+        dir.try_open_store(),
+        Err(OpenError::Locked { .. })
+    ));
 }
 
 /// Simulates a process that opens sled directly and ignores the store's lock file.
 #[test]
-fn a_store_open_in_bare_sled_is_locked() {
-    let dir = StoreDir::new();
+fn opening_fails_as_locked_while_sled_holds_the_store() {
+    let dir = TempStoreDir::new();
     let _sled = sled::open(dir.path().join("sled")).unwrap();
-    let error = dir.try_open().err().unwrap();
+    let error = dir.try_open_store().err().unwrap();
     assert!(
         matches!(&error, OpenError::Locked { file, .. } if file.ends_with("sled/db")),
         "{error}"
@@ -134,8 +142,8 @@ fn a_store_open_in_bare_sled_is_locked() {
 
 #[tokio::test]
 async fn newer_format_is_rejected_and_left_untouched() {
-    let dir = StoreDir::new();
-    dir.open().close().await.unwrap();
+    let dir = TempStoreDir::new();
+    dir.open_store().close().await.unwrap();
     {
         let db = sled::open(dir.path().join("sled")).unwrap();
         let format = [&[1][..], &7_u64.to_be_bytes()].concat();
@@ -146,7 +154,7 @@ async fn newer_format_is_rejected_and_left_untouched() {
         db.flush().unwrap();
     }
     for _ in 0..2 {
-        let error = dir.try_open().err().unwrap();
+        let error = dir.try_open_store().err().unwrap();
         assert!(
             matches!(&error, OpenError::UnsupportedFormat { found, supported: 4, .. } if found == "7"),
             "{error}"
@@ -157,7 +165,7 @@ async fn newer_format_is_rejected_and_left_untouched() {
 
 #[test]
 fn failure_to_create_dir_is_reported() {
-    let dir = StoreDir::new();
+    let dir = TempStoreDir::new();
     fs::write(dir.path(), "a file is in the way").unwrap();
     let error = Store::open(StoreConfig::new(dir.path())).err().unwrap();
     assert!(

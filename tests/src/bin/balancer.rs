@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use tidings_tests::Balancer;
+use tidings_tests::LoadBalancer;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -12,6 +12,6 @@ async fn main() -> ExitCode {
     let Some((listen, servers)) = arguments.split_first() else {
         return ExitCode::from(64);
     };
-    let _balancer = Balancer::listen(listen, servers).await;
+    let _balancer = LoadBalancer::listen(listen, servers).await;
     std::future::pending().await
 }

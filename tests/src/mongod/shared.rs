@@ -9,8 +9,8 @@ use mongodb::{Client, Database};
 use tokio::sync::OnceCell;
 
 use super::{
-    LISTENING_LOG_LINE, Mongod, REPLICA_SET_NAME, STANDALONE, ServerOptions, client, command,
-    initiate, is_primary, new_temp_dir, with_timeout,
+    LISTENING_LOG_LINE, Mongod, REPLICA_SET_NAME, STANDALONE_OPTIONS, ServerOptions,
+    connect_client, initiate_replica_set, is_primary, mongod_command, new_temp_dir, with_timeout,
 };
 use crate::{eventually, port};
 
@@ -24,37 +24,41 @@ wait
 rm -rf "$dir""#;
 
 /// The shared server.
-struct SharedServer {
+struct SharedMongoServer {
     /// Parts of the connection string before and after the database name.
-    uri: (String, String),
+    uri_prefix_and_suffix: (String, String),
     /// The supervisor shell, whose stdin stays open while this process lives.
     _supervisor: Option<Child>,
 }
 
-static SHARED_SERVER: OnceCell<SharedServer> = OnceCell::const_new();
+static SHARED_SERVER: OnceCell<SharedMongoServer> = OnceCell::const_new();
 
 /// A test's private database on the shared server.
-pub struct SharedMongo {
+pub struct PerTestDatabase {
     uri: String,
-    name: String,
+    database_name: String,
     client: Client,
 }
 
 impl Mongod {
     /// Returns a private database on the replica set that all tests of this binary share.
-    pub async fn shared() -> SharedMongo {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let server_handle = SHARED_SERVER.get_or_init(start).await;
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("test-{}-{number}", std::process::id());
-        let (hosts, options) = &server_handle.uri;
-        let uri = format!("{hosts}/{name}{options}");
-        let client = client(&uri).await;
-        SharedMongo { uri, name, client }
+    pub async fn new_database_on_shared_server() -> PerTestDatabase {
+        static NEXT_DATABASE_NUMBER: AtomicU32 = AtomicU32::new(0);
+        let server_handle = SHARED_SERVER.get_or_init(start_shared_server).await;
+        let number = NEXT_DATABASE_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let database_name = format!("test-{}-{number}", std::process::id());
+        let (hosts, options) = &server_handle.uri_prefix_and_suffix;
+        let uri = format!("{hosts}/{database_name}{options}");
+        let client = connect_client(&uri).await;
+        PerTestDatabase {
+            uri,
+            database_name,
+            client,
+        }
     }
 }
 
-impl SharedMongo {
+impl PerTestDatabase {
     /// Returns the database's connection string.
     pub fn uri(&self) -> &str {
         &self.uri
@@ -62,30 +66,30 @@ impl SharedMongo {
 
     /// Returns a handle to the database.
     pub fn database(&self) -> Database {
-        self.client.database(&self.name)
+        self.client.database(&self.database_name)
     }
 }
 
-async fn start() -> SharedServer {
+async fn start_shared_server() -> SharedMongoServer {
     if let Ok(uri) = std::env::var("MONGODB_TEST_URI") {
         let (hosts, options) = uri.split_once('?').unwrap_or((&uri, ""));
         let hosts = hosts.trim_end_matches('/').to_owned();
         let options = format!("?{options}");
         eprintln!("using the MongoDB server in MONGODB_TEST_URI");
-        return SharedServer {
-            uri: (hosts, options),
+        return SharedMongoServer {
+            uri_prefix_and_suffix: (hosts, options),
             _supervisor: None,
         };
     }
     // The supervisor script removes the directory.
     let dir = new_temp_dir().keep();
-    let port = port::free();
+    let port = port::find_free_port();
     let kind = ServerOptions {
-        replica_set: true,
-        ..STANDALONE
+        is_replica_set: true,
+        ..STANDALONE_OPTIONS
     };
-    let server = command(kind, port, &dir);
-    eprintln!("using the MongoDB binary {:?}", super::binary());
+    let server = mongod_command(kind, port, &dir);
+    eprintln!("using the MongoDB binary {:?}", super::mongod_binary_path());
     let supervisor = Command::new("sh")
         .args(["-c", SUPERVISOR_SCRIPT, "sh"])
         .arg(&dir)
@@ -105,16 +109,16 @@ async fn start() -> SharedServer {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let address = format!("127.0.0.1:{port}");
-    let admin = client(&format!("mongodb://{address}/?directConnection=true")).await;
+    let admin = connect_client(&format!("mongodb://{address}/?directConnection=true")).await;
     let admin = admin.database("admin");
     with_timeout(
         "the replica set is initiated",
-        initiate(&admin, vec![doc! { "_id": 0, "host": &address }]),
+        initiate_replica_set(&admin, vec![doc! { "_id": 0, "host": &address }]),
     )
     .await;
     eventually("the server is primary", async || is_primary(&admin).await).await;
-    SharedServer {
-        uri: (
+    SharedMongoServer {
+        uri_prefix_and_suffix: (
             format!("mongodb://{address}"),
             format!("?replicaSet={REPLICA_SET_NAME}"),
         ),

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::SioClient;
 use super::wire::namespace_prefix;
-use crate::engine_ws::{EngineWs, UpgradeError};
+use crate::engine_ws::{EngineWsClient, UpgradeError};
 
 /// Builder for a Socket.IO client connection.
 #[derive(Debug, Clone)]
-pub struct Connector {
+pub struct SioClientBuilder {
     /// Server address, `127.0.0.1:PORT`.
     address: String,
     /// Endpoint path, `/socket.io/` by default.
@@ -31,22 +31,22 @@ pub enum ConnectFailure {
     /// The server sent CONNECT_ERROR, with `message` and `data`.
     ConnectError(Value),
     /// The transport closed before the CONNECT reply, with this close frame if any.
-    Closed(Option<(u16, String)>),
+    TransportClosed(Option<(u16, String)>),
 }
 
 /// The pid and offset that a client presents to recover missed events.
 #[derive(Debug, Clone)]
 pub struct RecoveryToken {
     /// Private id from the CONNECT reply.
-    pub pid: String,
+    pub recovery_id: String,
     /// Last offset received.
-    pub offset: Option<String>,
+    pub last_event_offset: Option<String>,
 }
 
-impl Connector {
+impl SioClientBuilder {
     /// Creates a builder for the namespace `/` at `address`, without credentials.
-    pub fn to(address: &str) -> Connector {
-        Connector {
+    pub fn new(address: &str) -> SioClientBuilder {
+        SioClientBuilder {
             address: address.to_owned(),
             path: "/socket.io/".to_owned(),
             namespace: "/".to_owned(),
@@ -57,55 +57,55 @@ impl Connector {
     }
 
     /// Sets the namespace to join.
-    pub fn namespace(mut self, namespace: &str) -> Connector {
+    pub fn namespace(mut self, namespace: &str) -> SioClientBuilder {
         self.namespace = namespace.to_owned();
         self
     }
 
     /// Sets the CONNECT payload.
-    pub fn auth(mut self, auth: Value) -> Connector {
+    pub fn auth(mut self, auth: Value) -> SioClientBuilder {
         self.auth = auth;
         self
     }
 
     /// Adds the pid and offset of an earlier connection to the CONNECT payload.
-    pub fn recover(mut self, recovery: &RecoveryToken) -> Connector {
+    pub fn with_recovery_token(mut self, recovery: &RecoveryToken) -> SioClientBuilder {
         if self.auth.is_null() {
             self.auth = json!({});
         }
-        self.auth["pid"] = json!(recovery.pid);
-        if let Some(offset) = &recovery.offset {
+        self.auth["pid"] = json!(recovery.recovery_id);
+        if let Some(offset) = &recovery.last_event_offset {
             self.auth["offset"] = json!(offset);
         }
         self
     }
 
     /// Adds `name=value` to the handshake's query.
-    pub fn query(mut self, pair: &str) -> Connector {
+    pub fn query(mut self, pair: &str) -> SioClientBuilder {
         self.query.push('&');
         self.query.push_str(pair);
         self
     }
 
     /// Adds a header to the handshake's request.
-    pub fn header(mut self, name: &str, value: &str) -> Connector {
+    pub fn header(mut self, name: &str, value: &str) -> SioClientBuilder {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
     /// Performs only the Engine.IO handshake, and leaves Socket.IO packets to the test.
-    pub async fn open_engine(&self) -> Result<EngineWs, UpgradeError> {
+    pub async fn open_engine_connection(&self) -> Result<EngineWsClient, UpgradeError> {
         let query = format!("EIO=4&transport=websocket{}", self.query);
         let mut ws =
-            EngineWs::try_connect(&self.address, &self.path, &query, &self.headers).await?;
-        ws.handshake().await;
+            EngineWsClient::try_connect(&self.address, &self.path, &query, &self.headers).await?;
+        ws.read_handshake().await;
         Ok(ws)
     }
 
     /// Connects and waits for the CONNECT reply.
     pub async fn connect(&self) -> Result<SioClient, ConnectFailure> {
         let mut ws = self
-            .open_engine()
+            .open_engine_connection()
             .await
             .map_err(ConnectFailure::UpgradeRejected)?;
         let payload = if self.auth.is_null() {
@@ -116,13 +116,13 @@ impl Connector {
         ws.send(format!("40{}{payload}", namespace_prefix(&self.namespace)))
             .await;
         let presented_pid = self.auth["pid"].as_str().map(str::to_owned);
-        let mut client = SioClient::from_engine(ws, &self.namespace, presented_pid);
-        client.await_connect().await?;
+        let mut client = SioClient::from_engine_connection(ws, &self.namespace, presented_pid);
+        client.wait_for_connect_reply().await?;
         Ok(client)
     }
 
     /// Connects, asserts that the upgrade is rejected, and returns the error response.
-    pub async fn upgrade_error(&self) -> UpgradeError {
+    pub async fn expect_upgrade_error(&self) -> UpgradeError {
         match self.connect().await {
             Err(ConnectFailure::UpgradeRejected(upgrade_error)) => upgrade_error,
             Err(other) => panic!("expected the upgrade to be rejected, got {other:?}"),
@@ -131,7 +131,7 @@ impl Connector {
     }
 
     /// Connects, asserts that the server sends CONNECT_ERROR, and returns its payload.
-    pub async fn connect_error(&self) -> Value {
+    pub async fn expect_connect_error(&self) -> Value {
         match self.connect().await {
             Err(ConnectFailure::ConnectError(error)) => error,
             Err(other) => panic!("expected CONNECT_ERROR, got {other:?}"),

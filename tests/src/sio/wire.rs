@@ -4,11 +4,11 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{SioEvent, SocketEnd};
-use crate::engine_ws::{EngineWs, Incoming};
+use super::{DisconnectKind, SioEvent};
+use crate::engine_ws::{EngineWsClient, IncomingMessage};
 
 /// A message to write to the WebSocket.
-pub(super) enum Outgoing {
+pub(super) enum OutgoingMessage {
     Text(String),
     Binary(Bytes),
 }
@@ -18,28 +18,28 @@ pub(super) enum Outgoing {
 pub(super) enum Packet {
     Event(SioEvent),
     Ack { id: u64, args: Vec<Value> },
-    End(SocketEnd),
+    Disconnected(DisconnectKind),
 }
 
 /// Answers pings, writes queued packets and forwards received ones, until either side closes.
 pub(super) async fn run_connection(
-    mut ws: EngineWs,
-    mut to_write: mpsc::Receiver<Outgoing>,
-    read: mpsc::Sender<Incoming>,
+    mut ws: EngineWsClient,
+    mut to_write: mpsc::Receiver<OutgoingMessage>,
+    read: mpsc::Sender<IncomingMessage>,
 ) {
     loop {
         // Both branches are cancel-safe.
         tokio::select! {
             outgoing = to_write.recv() => match outgoing {
-                Some(Outgoing::Text(text)) => ws.send(text).await,
-                Some(Outgoing::Binary(bytes)) => ws.send_binary(bytes).await,
+                Some(OutgoingMessage::Text(text)) => ws.send(text).await,
+                Some(OutgoingMessage::Binary(bytes)) => ws.send_binary(bytes).await,
                 None => return,
             },
-            incoming = ws.next() => match incoming {
-                Incoming::Text(text) if text == "2" => ws.send("3").await,
-                Incoming::Text(text) if text == "6" => {}
+            incoming = ws.recv_without_timeout() => match incoming {
+                IncomingMessage::Text(text) if text == "2" => ws.send("3").await,
+                IncomingMessage::Text(text) if text == "6" => {}
                 incoming => {
-                    let last = matches!(incoming, Incoming::Closed(_));
+                    let last = matches!(incoming, IncomingMessage::Closed(_));
                     if read.send(incoming).await.is_err() || last {
                         return;
                     }
@@ -49,20 +49,20 @@ pub(super) async fn run_connection(
     }
 }
 
-pub(super) fn event_payload(name: &str, args: Value) -> Value {
+pub(super) fn build_event_payload(name: &str, args: Value) -> Value {
     let mut items = vec![json!(name)];
-    items.extend(into_array(args));
+    items.extend(into_json_array(args));
     Value::Array(items)
 }
 
-pub(super) fn into_array(value: Value) -> Vec<Value> {
+pub(super) fn into_json_array(value: Value) -> Vec<Value> {
     match value {
         Value::Array(items) => items,
         other => panic!("expected an array, got {other}"),
     }
 }
 
-pub(super) fn parse(json: &str) -> Value {
+pub(super) fn parse_json(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_else(|e| panic!("{json:?}: {e}"))
 }
 

@@ -12,12 +12,12 @@ use serde::{
 use serde_json::Value;
 
 /// JSON samples from a golden file, which has one `label JSON` pair on each line.
-pub struct Samples(Vec<String>);
+pub struct GoldenSamples(Vec<String>);
 
-impl Samples {
+impl GoldenSamples {
     /// Loads the samples that have `label` in `tests/golden/{file}.txt`.
     pub fn load(file: &str, label: &str) -> Self {
-        let text = fs::read_to_string(path(file)).expect("the golden file exists");
+        let text = fs::read_to_string(golden_file_path(file)).expect("the golden file exists");
         let samples = text.lines().filter_map(|line| line.split_once(' '));
         let samples = samples.filter(|(found, _)| *found == label);
         let samples: Vec<_> = samples.map(|(_, json)| json.to_owned()).collect();
@@ -29,18 +29,18 @@ impl Samples {
     #[track_caller]
     pub fn assert_round_trip<T: Serialize + DeserializeOwned>(&self) -> &Self {
         for sample in &self.0 {
-            let written = serde_json::to_string(&parse::<T>(sample)).expect("`T` serializes");
-            assert_eq!(parse::<Value>(&written), parse::<Value>(sample));
+            let written = serde_json::to_string(&parse_json::<T>(sample)).expect("`T` serializes");
+            assert_eq!(parse_json::<Value>(&written), parse_json::<Value>(sample));
         }
-        self.assert_covers::<T>()
+        self.assert_covers_fields_and_variants::<T>()
     }
 
     /// Asserts that no field of a `{"variant": {fields}}` sample is ignored, for enums that are
     /// only deserialized. Optional fields in the samples must differ from their defaults.
     #[track_caller]
-    pub fn assert_fields_are_read<T: DeserializeOwned + PartialEq + Debug>(&self) -> &Self {
+    pub fn assert_no_field_is_ignored<T: DeserializeOwned + PartialEq + Debug>(&self) -> &Self {
         for sample in &self.0 {
-            let (complete, json) = (parse::<T>(sample), parse::<Value>(sample));
+            let (complete, json) = (parse_json::<T>(sample), parse_json::<Value>(sample));
             for (variant, fields) in json.as_object().expect("a sample is an object") {
                 let fields = fields.as_object().expect("a variant has named fields");
                 for name in fields.keys() {
@@ -52,14 +52,14 @@ impl Samples {
                 }
             }
         }
-        self.assert_covers::<T>()
+        self.assert_covers_fields_and_variants::<T>()
     }
 
     /// Asserts that every field or variant of `T` occurs in some sample.
     #[track_caller]
-    pub fn assert_covers<T: DeserializeOwned>(&self) -> &Self {
+    pub fn assert_covers_fields_and_variants<T: DeserializeOwned>(&self) -> &Self {
         let mut names: &[&str] = &[];
-        let _ = T::deserialize(NameProbe(&mut names));
+        let _ = T::deserialize(SerdeNameCollector(&mut names));
         for name in names {
             let quoted = format!("\"{name}\"");
             let is_covered = self.0.iter().any(|sample| sample.contains(&quoted));
@@ -71,8 +71,8 @@ impl Samples {
 
 /// Asserts that `actual` equals `tests/golden/{file}.txt`. With `UPDATE_GOLDEN=1`, writes the file.
 #[track_caller]
-pub fn assert_snapshot(file: &str, actual: &str) {
-    let path = path(file);
+pub fn assert_matches_golden_file(file: &str, actual: &str) {
+    let path = golden_file_path(file);
     if env::var_os("UPDATE_GOLDEN").is_some() {
         fs::write(&path, actual).expect("the golden file is writable");
     }
@@ -93,13 +93,13 @@ pub fn assert_snapshot(file: &str, actual: &str) {
 }
 
 /// Lists every subcommand and argument of `command`, one on each line, without help texts.
-pub fn list_arguments(command: &clap::Command) -> String {
+pub fn list_cli_arguments(command: &clap::Command) -> String {
     let mut lines = String::new();
-    write_arguments(&mut lines, command.get_name(), command).expect("a string is writable");
+    write_cli_arguments(&mut lines, command.get_name(), command).expect("a string is writable");
     lines
 }
 
-fn write_arguments(out: &mut String, path: &str, command: &clap::Command) -> std::fmt::Result {
+fn write_cli_arguments(out: &mut String, path: &str, command: &clap::Command) -> std::fmt::Result {
     writeln!(out, "{path}")?;
     for argument in command.get_arguments() {
         match argument.get_long() {
@@ -119,24 +119,24 @@ fn write_arguments(out: &mut String, path: &str, command: &clap::Command) -> std
     }
     for subcommand in command.get_subcommands() {
         let path = format!("{path} {}", subcommand.get_name());
-        write_arguments(out, &path, subcommand)?;
+        write_cli_arguments(out, &path, subcommand)?;
     }
     Ok(())
 }
 
-fn path(file: &str) -> PathBuf {
+fn golden_file_path(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../golden/{file}.txt"))
 }
 
 #[track_caller]
-fn parse<T: DeserializeOwned>(json: &str) -> T {
+fn parse_json<T: DeserializeOwned>(json: &str) -> T {
     serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"))
 }
 
 /// A deserializer that only records the field or variant names that a type asks for.
-struct NameProbe<'a>(&'a mut &'static [&'static str]);
+struct SerdeNameCollector<'a>(&'a mut &'static [&'static str]);
 
-impl<'de> de::Deserializer<'de> for NameProbe<'_> {
+impl<'de> de::Deserializer<'de> for SerdeNameCollector<'_> {
     type Error = de::value::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Self::Error> {

@@ -7,17 +7,17 @@ use proptest::{
     sample::select,
 };
 
-use crate::repeat_capped;
+use crate::repeat_within_size_limit;
 
 /// Maximum depth added by one nesting step.
-const MAX_NESTING: usize = 1500;
+const MAX_NESTING_DEPTH: usize = 1500;
 
 /// Maximum number of repetitions of one value.
-const MAX_RUN_LENGTH: usize = 4000;
+const MAX_VALUE_REPETITIONS: usize = 4000;
 
 /// Generates JSON text, nine times out of ten unmutated. `names` are the keys that the parser under
 /// test knows.
-pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
+pub fn json_text_strategy(names: &'static [&'static str]) -> impl Strategy<Value = String> {
     let name = move || {
         prop_oneof![
             select(names.to_vec()).prop_map(str::to_owned),
@@ -32,7 +32,7 @@ pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
         name().prop_map(|name| format!("\"{name}\"")),
         (
             select(vec![r"\n", r"\u0001", r#"\""#, r"\ud83d", "é"]),
-            0..MAX_RUN_LENGTH
+            0..MAX_VALUE_REPETITIONS
         )
             .prop_map(|(escape, count)| format!("\"{}\"", escape.repeat(count))),
     ];
@@ -44,17 +44,19 @@ pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
             vec(pair, 0..6).prop_map(|pairs| format!("{{{}}}", pairs.join(","))),
             (
                 inner.clone(),
-                0..MAX_NESTING,
+                0..MAX_NESTING_DEPTH,
                 select(vec![("[", "]"), ("{\"a\":", "}")])
             )
                 .prop_map(|(it, levels, (open, close))| open.repeat(levels)
                     + &it
                     + &close.repeat(levels)),
-            (inner, 1..MAX_RUN_LENGTH)
-                .prop_map(|(item, count)| format!("[{}]", repeat_capped(item, count).join(","))),
+            (inner, 1..MAX_VALUE_REPETITIONS).prop_map(|(item, count)| format!(
+                "[{}]",
+                repeat_within_size_limit(item, count).join(",")
+            )),
         ]
     });
-    let corrupted = crate::mutated(valid.clone().prop_map(String::into_bytes))
+    let corrupted = crate::with_random_mutations(valid.clone().prop_map(String::into_bytes))
         .prop_map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     prop_oneof![9 => valid, 1 => corrupted]
 }

@@ -12,20 +12,20 @@ pub mod sim;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-pub use json::json;
-pub use msgpack::msgpack;
-pub use mutate::mutated;
+pub use json::json_text_strategy;
+pub use msgpack::msgpack_bytes_strategy;
+pub use mutate::with_random_mutations;
 
 /// Memory that a parser may use regardless of input size, for buffers and error messages.
-pub const BASE_ALLOWANCE_BYTES: usize = 64 << 10;
+pub const BASE_MEMORY_ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Runs `read` and panics if its peak allocation exceeds `factor` times the input size plus
-/// [`BASE_ALLOWANCE_BYTES`].
+/// [`BASE_MEMORY_ALLOWANCE_BYTES`].
 ///
 /// Only this thread's allocations count, so tests can run in parallel.
 #[track_caller]
 pub fn assert_memory_bound<T>(factor: usize, input: &[u8], read: impl FnOnce() -> T) -> T {
-    assert_memory_bound_with_base(BASE_ALLOWANCE_BYTES, factor, input, read)
+    assert_memory_bound_with_base(BASE_MEMORY_ALLOWANCE_BYTES, factor, input, read)
 }
 
 /// Like [`assert_memory_bound`], with a custom fixed allowance.
@@ -54,7 +54,7 @@ pub fn assert_memory_bound_with_base<T>(
 }
 
 /// Repeats `item` up to `count` times, capping the total size so that tests stay fast.
-fn repeat_capped<T: AsRef<[u8]> + Clone>(item: T, count: usize) -> Vec<T> {
+fn repeat_within_size_limit<T: AsRef<[u8]> + Clone>(item: T, count: usize) -> Vec<T> {
     const MAX_TOTAL_BYTES: usize = 20_000;
     let max_count = 1 + MAX_TOTAL_BYTES / (1 + item.as_ref().len());
     vec![item; count.min(max_count)]
@@ -65,13 +65,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bound_applies_to_peak_allocation() {
+    fn memory_bound_applies_to_peak_allocation() {
         let input = [0; 1000];
         assert_eq!(
             assert_memory_bound(1, &input, || vec![7_u8; 60_000]).len(),
             60_000
         );
-        let greedy = || drop(vec![7_u8; BASE_ALLOWANCE_BYTES + 2000]);
+        let greedy = || drop(vec![7_u8; BASE_MEMORY_ALLOWANCE_BYTES + 2000]);
         assert!(catch_unwind(|| assert_memory_bound(1, &input, greedy)).is_err());
     }
 }

@@ -7,30 +7,30 @@ use proptest::{
     sample::select,
 };
 
-use crate::repeat_capped;
+use crate::repeat_within_size_limit;
 
 /// Maximum depth added by one nesting step.
-const MAX_NESTING: usize = 20;
+const MAX_NESTING_DEPTH: usize = 20;
 
 /// Maximum number of repetitions of one value.
-const MAX_RUN_LENGTH: usize = 4000;
+const MAX_VALUE_REPETITIONS: usize = 4000;
 
 /// Generates an encoded value, nine times out of ten unmutated.
-pub fn msgpack() -> impl Strategy<Value = Vec<u8>> {
-    let valid = leaf().prop_recursive(6, 40, 5, |inner| {
+pub fn msgpack_bytes_strategy() -> impl Strategy<Value = Vec<u8>> {
+    let valid = leaf_value_strategy().prop_recursive(6, 40, 5, |inner| {
         let pair = (inner.clone(), inner.clone());
         prop_oneof![
             vec(inner.clone(), 0..5).prop_map(|items| encode_array(&items)),
             vec(pair, 0..5).prop_map(|pairs| encode_map(&pairs)),
-            (inner.clone(), 0..MAX_NESTING, 0..3_u8).prop_map(nested),
-            (inner, 1..MAX_RUN_LENGTH)
-                .prop_map(|(item, count)| encode_array(&repeat_capped(item, count))),
+            (inner.clone(), 0..MAX_NESTING_DEPTH, 0..3_u8).prop_map(nest_value),
+            (inner, 1..MAX_VALUE_REPETITIONS)
+                .prop_map(|(item, count)| encode_array(&repeat_within_size_limit(item, count))),
         ]
     });
-    prop_oneof![9 => valid.clone(), 1 => crate::mutated(valid)]
+    prop_oneof![9 => valid.clone(), 1 => crate::with_random_mutations(valid)]
 }
 
-fn leaf() -> BoxedStrategy<Vec<u8>> {
+fn leaf_value_strategy() -> BoxedStrategy<Vec<u8>> {
     let byte = select(b"\xc0\xc2\xc3\x00\x7f\xe0\xff\xa0\x90\x80".to_vec()).prop_map(|it| vec![it]);
     let number = (
         select(b"\xca\xcb\xcc\xcd\xce\xcf\xd0\xd1\xd2\xd3".to_vec()),
@@ -86,7 +86,7 @@ fn encode_map(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
 }
 
 /// Nests a value `levels` deep: as a map key, a map value or an array item, depending on `form`.
-fn nested((mut value, levels, form): (Vec<u8>, usize, u8)) -> Vec<u8> {
+fn nest_value((mut value, levels, form): (Vec<u8>, usize, u8)) -> Vec<u8> {
     for _ in 0..levels {
         value = match form {
             0 => [&b"\x81"[..], &value, b"\x01"].concat(),

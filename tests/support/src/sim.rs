@@ -30,18 +30,18 @@ impl SimRng {
     }
 
     /// Returns a number in `0..bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub fn next_below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
     /// Returns true with the given probability in percent.
-    pub fn percent(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
+    pub fn true_with_percent_chance(&mut self, percent: u64) -> bool {
+        self.next_below(100) < percent
     }
 
     /// Returns a random element of `items`.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        &items[self.below(items.len() as u64) as usize]
+        &items[self.next_below(items.len() as u64) as usize]
     }
 }
 
@@ -83,14 +83,14 @@ pub fn env_u64(name: &str, default: u64) -> u64 {
 
 /// Returns the seeds to run. `TIDINGS_SIM_FIRST` and `TIDINGS_SIM_SEEDS` override the first seed
 /// and the count.
-pub fn seeds(default_count: u64) -> Range<u64> {
+pub fn seed_range(default_count: u64) -> Range<u64> {
     let first = env_u64("TIDINGS_SIM_FIRST", 1);
     first..first + env_u64("TIDINGS_SIM_SEEDS", default_count)
 }
 
 /// Runs one simulation per seed on all cores and sums their statistics. Panics with the seed of a
 /// failing run.
-pub fn run_seeds<Stats: Default + Send>(
+pub fn run_seeds_in_parallel<Stats: Default + Send>(
     seeds: Range<u64>,
     run: impl Fn(u64) -> Result<Stats, String> + Sync,
     add: impl Fn(&mut Stats, &Stats) + Sync,

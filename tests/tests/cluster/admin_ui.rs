@@ -1,23 +1,26 @@
 //! Tests of the Admin UI on two nodes: its view, its actions and its logins span both.
 
 use serde_json::{Value, json};
-use tidings_tests::node::password_hash;
-use tidings_tests::{Cluster, RunningNode, SioClient};
+use tidings_tests::node::hash_password;
+use tidings_tests::{ClusterBuilder, RunningNode, SioClient};
 
-const PASSWORD: &str = "of the operator";
+const ADMIN_PASSWORD: &str = "of the operator";
 
 /// Returns the settings for every node.
-fn settings() -> [(&'static str, Value); 4] {
+fn admin_ui_settings() -> [(&'static str, Value); 4] {
     [
         ("auth.secrets", json!(["shared by all nodes"])),
         ("admin_ui.enabled", json!(true)),
-        ("admin_ui.password_hash", json!(password_hash(PASSWORD))),
+        (
+            "admin_ui.password_hash",
+            json!(hash_password(ADMIN_PASSWORD)),
+        ),
         ("admin_ui.mode", json!("development")),
     ]
 }
 
 async fn connect_admin(node: &RunningNode, auth: Value) -> SioClient {
-    let connecting = node.client().namespace("/admin").auth(auth);
+    let connecting = node.client_builder().namespace("/admin").auth(auth);
     connecting.connect().await.expect("admin login failed")
 }
 
@@ -41,23 +44,22 @@ fn socket_ids(sockets: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn admin_ui_spans_all_nodes() {
-    let cluster = settings()
-        .into_iter()
-        .fold(Cluster::of(["a", "b"]), |all, (key, value)| {
-            all.config(key, value)
-        });
+async fn admin_ui_shows_data_from_all_nodes() {
+    let cluster = admin_ui_settings().into_iter().fold(
+        ClusterBuilder::with_nodes(["a", "b"]),
+        |all, (key, value)| all.with_config_value(key, value),
+    );
     let mut cluster = cluster.start().await;
-    let mut alice = cluster["a"].connect_as("alice").await;
-    let mut bob = cluster["b"].connect_as("bob").await;
-    let login = json!({"username": "admin", "password": PASSWORD});
+    let mut alice = cluster["a"].connect_as_user("alice").await;
+    let mut bob = cluster["b"].connect_as_user("bob").await;
+    let login = json!({"username": "admin", "password": ADMIN_PASSWORD});
     let mut admin = connect_admin(&cluster["a"], login).await;
-    let session = admin.expect("session").await.arg().clone();
-    admin.expect("config").await;
-    let all = admin.expect("all_sockets").await;
+    let session = admin.expect_event("session").await.first_arg().clone();
+    admin.expect_event("config").await;
+    let all = admin.expect_event("all_sockets").await;
     for id in [alice.sid(), bob.sid(), admin.sid()] {
         assert!(
-            socket_ids(all.arg()).contains(&id),
+            socket_ids(all.first_arg()).contains(&id),
             "{id} is not in {all:?}"
         );
     }
@@ -67,7 +69,7 @@ async fn admin_ui_spans_all_nodes() {
     }
 
     // Activity on the other node is reported.
-    let carol = cluster["b"].connect_as("carol").await;
+    let carol = cluster["b"].connect_as_user("carol").await;
     let is_carol = |args: &[Value]| args[0]["id"] == carol.sid();
     wait_for_event(&mut admin, "socket_connected", is_carol).await;
     bob.subscribe_news("x").await;
@@ -87,7 +89,7 @@ async fn admin_ui_spans_all_nodes() {
     let gone = wait_for_event(&mut admin, "socket_disconnected", is_bob).await;
     assert_eq!(gone[2], "server namespace disconnect");
     admin.emit("emit", json!(["/", null, "all"])).await;
-    alice.expect("all").await;
+    alice.expect_event("all").await;
 
     // The login is valid on the other node.
     let mut other = connect_admin(&cluster["b"], json!({"sessionId": session})).await;
@@ -95,7 +97,7 @@ async fn admin_ui_spans_all_nodes() {
     assert!(socket_ids(&all[0]).contains(&alice.sid()), "{all:?}");
 
     // The sockets of a dead node disappear.
-    cluster["b"].kill9();
+    cluster["b"].force_kill();
     let again = wait_for_event(&mut admin, "all_sockets", |_| true).await;
     assert!(!socket_ids(&again[0]).contains(&carol.sid()), "{again:?}");
     assert!(socket_ids(&again[0]).contains(&alice.sid()), "{again:?}");
@@ -103,29 +105,29 @@ async fn admin_ui_spans_all_nodes() {
 
 #[tokio::test]
 async fn admin_ui_shows_node_that_joins_later() {
-    let settings = settings();
-    let cluster = Cluster::of(["a"]);
-    let cluster = settings
-        .iter()
-        .fold(cluster, |all, (key, value)| all.config(key, value.clone()));
+    let settings = admin_ui_settings();
+    let cluster = ClusterBuilder::with_nodes(["a"]);
+    let cluster = settings.iter().fold(cluster, |all, (key, value)| {
+        all.with_config_value(key, value.clone())
+    });
     let mut cluster = cluster.start().await;
-    let login = json!({"username": "admin", "password": PASSWORD});
+    let login = json!({"username": "admin", "password": ADMIN_PASSWORD});
     let mut admin = connect_admin(&cluster["a"], login).await;
     let new_node = settings
         .into_iter()
-        .fold(cluster.new_member("b"), |node, (key, value)| {
-            node.config(key, value)
+        .fold(cluster.new_member_builder("b"), |node, (key, value)| {
+            node.with_setting(key, value)
         });
     let new_node = new_node.start().await;
-    let carol = new_node.connect_as("carol").await;
-    cluster.add("b", new_node);
+    let carol = new_node.connect_as_user("carol").await;
+    cluster.add_node("b", new_node);
     let (mut has_stats, mut has_socket) = (false, false);
     while !(has_stats && has_socket) {
         let event = admin.next_event().await;
         match &*event.name {
-            "server_stats" => has_stats |= event.arg()["serverId"] == "b",
-            "all_sockets" => has_socket |= socket_ids(event.arg()).contains(&carol.sid()),
-            "socket_connected" => has_socket |= event.arg()["id"] == carol.sid(),
+            "server_stats" => has_stats |= event.first_arg()["serverId"] == "b",
+            "all_sockets" => has_socket |= socket_ids(event.first_arg()).contains(&carol.sid()),
+            "socket_connected" => has_socket |= event.first_arg()["id"] == carol.sid(),
             _ => {}
         }
     }

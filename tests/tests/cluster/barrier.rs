@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::{Cluster, RunningCluster};
+use tidings_tests::{ClusterBuilder, RunningCluster};
 
 /// Repeatedly subscribes to a new room on one node, and emits on the others as soon as the
 /// acknowledgement arrives.
@@ -14,7 +14,7 @@ async fn assert_no_loss_after_subscribe(
     from: &[&str],
     times: usize,
 ) {
-    let mut client = cluster[on].connect_as("subscriber").await;
+    let mut client = cluster[on].connect_as_user("subscriber").await;
     let mut slowest = Duration::ZERO;
     for n in 0..times {
         let topic = format!("{on}-{n}");
@@ -28,7 +28,7 @@ async fn assert_no_loss_after_subscribe(
         futures_util::future::join_all(emits).await;
         let mut got = Vec::new();
         for _ in from {
-            let event = client.expect("e").await;
+            let event = client.expect_event("e").await;
             assert_eq!(event.args[0][0], n, "{event:?}");
             got.push(event.args[0][1].as_str().expect("a name").to_owned());
         }
@@ -40,9 +40,9 @@ async fn assert_no_loss_after_subscribe(
 
 #[tokio::test]
 async fn emit_right_after_subscribe_ack_is_delivered() {
-    let cluster = Cluster::of(["a", "b", "c"]).start().await;
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"]).start().await;
     assert_no_loss_after_subscribe(&cluster, "b", &["a", "c"], 300).await;
-    for name in cluster.names() {
+    for name in cluster.node_names() {
         let status = cluster[name].cluster_status().await;
         assert_eq!(status["node"]["answeredUnacknowledged"], 0, "{status:#}");
     }
@@ -50,22 +50,22 @@ async fn emit_right_after_subscribe_ack_is_delivered() {
 
 #[tokio::test]
 async fn emit_right_after_connect_is_delivered() {
-    let cluster = Cluster::of(["a", "b"]).start().await;
+    let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     for n in 0..100 {
         let user = format!("user-{n}");
-        let mut client = cluster["b"].connect_as(&user).await;
+        let mut client = cluster["b"].connect_as_user(&user).await;
         cluster["a"]
             .emit(json!({"user": user, "event": "e", "data": n}))
             .await;
-        assert_eq!(client.expect("e").await.args[0], n);
+        assert_eq!(client.expect_event("e").await.args[0], n);
     }
 }
 
 #[tokio::test]
-async fn barrier_holds_while_third_node_joins() {
-    let mut cluster = Cluster::of(["a", "b"]).start().await;
-    let new_node = cluster.new_member("c").launch();
-    cluster.add("c", new_node);
+async fn emit_right_after_subscribe_is_delivered_while_node_joins() {
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let new_node = cluster.new_member_builder("c").start_without_waiting();
+    cluster.add_node("c", new_node);
     let joining = Instant::now();
     while cluster["a"].peer_status("c").await["state"] != "ready" {
         assert!(joining.elapsed() < Duration::from_secs(30));

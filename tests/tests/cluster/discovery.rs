@@ -6,35 +6,35 @@ use std::process::Command;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tidings_tests::cluster::{cluster_node, new_key};
-use tidings_tests::netns::Network;
-use tidings_tests::{Cluster, Node, RunningNode, cases, eventually, port};
+use tidings_tests::cluster::{cluster_node_builder, generate_cluster_key};
+use tidings_tests::netns::VirtualNetwork;
+use tidings_tests::{ClusterBuilder, NodeBuilder, RunningNode, cases, eventually, port};
 
 const CLUSTER_SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
 
 /// Hosts in network namespaces that resolve names only from a hosts file controlled by the test.
-struct Hosts {
-    network: Network,
+struct IsolatedHosts {
+    network: VirtualNetwork,
     hosts_file: NamedTempFile,
-    nsswitch: NamedTempFile,
+    nsswitch_file: NamedTempFile,
 }
 
-impl Hosts {
+impl IsolatedHosts {
     fn new(count: usize) -> Self {
         let file = || NamedTempFile::new().expect("failed to create a temporary file");
-        let nsswitch = file();
-        fs::write(&nsswitch, "hosts: files\n").expect("failed to write nsswitch.conf");
+        let nsswitch_file = file();
+        fs::write(&nsswitch_file, "hosts: files\n").expect("failed to write nsswitch.conf");
         Self {
-            network: Network::of(count),
+            network: VirtualNetwork::with_namespaces(count),
             hosts_file: file(),
-            nsswitch,
+            nsswitch_file,
         }
     }
 
     /// Runs `ip` on a host.
-    fn ip(&self, host: usize, arguments: &str) {
+    fn run_ip_command(&self, host: usize, arguments: &str) {
         let mut ip = Command::new("ip");
-        ip.args(["-n", self.network.namespace(host)]);
+        ip.args(["-n", self.network.namespace_name(host)]);
         let status = ip.args(arguments.split(' ')).status();
         assert!(
             status.expect("failed to run ip").success(),
@@ -44,16 +44,16 @@ impl Hosts {
 
     /// Replaces all addresses of a host with `address`.
     fn set_address(&self, host: usize, address: &str) {
-        self.ip(host, "address flush dev eth0 scope global");
+        self.run_ip_command(host, "address flush dev eth0 scope global");
         let rest = match address.contains(':') {
             true => "64 dev eth0 nodad",
             false => "24 dev eth0",
         };
-        self.ip(host, &format!("address add {address}/{rest}"));
+        self.run_ip_command(host, &format!("address add {address}/{rest}"));
     }
 
     /// Makes `gateway.test` resolve to these addresses.
-    fn publish_seeds(&self, addresses: &[String]) {
+    fn set_seed_dns_addresses(&self, addresses: &[String]) {
         let lines: Vec<_> = addresses
             .iter()
             .map(|it| format!("{it} gateway.test\n"))
@@ -62,27 +62,27 @@ impl Hosts {
     }
 
     /// Returns a builder for a replica on `host`. Replicas differ only in their host names.
-    fn replica(&self, host: usize, size: usize) -> Node {
+    fn replica_builder(&self, host: usize, size: usize) -> NodeBuilder {
         let enter = format!(
             "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && \
              echo pod-{host} > /proc/sys/kernel/hostname && exec \"$@\"",
             self.hosts_file.path().display(),
-            self.nsswitch.path().display(),
+            self.nsswitch_file.path().display(),
         );
-        let namespace = self.network.namespace(host);
-        Node::new()
+        let namespace = self.network.namespace_name(host);
+        NodeBuilder::new()
             .env("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET)
             .env("TIDINGS_CLUSTER__SEEDS", "gateway.test")
             .env("TIDINGS_CLUSTER__SIZE", &size.to_string())
-            .wrapper(&[
+            .wrapper_command(&[
                 "ip", "netns", "exec", namespace, "unshare", "-mu", "sh", "-c", &enter, "sh",
             ])
     }
 }
 
 /// Returns a node's peer list, queried through its admin socket.
-fn peers(node: &RunningNode) -> Vec<Value> {
-    let status = node.command(&["cluster", "status", "--json"], "").1;
+fn list_peers(node: &RunningNode) -> Vec<Value> {
+    let status = node.run_cli(&["cluster", "status", "--json"], "").1;
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
     status["peers"].as_array().cloned().unwrap_or_default()
 }
@@ -91,7 +91,7 @@ async fn wait_for_full_mesh(nodes: &[RunningNode]) {
     let is_up = |peer: &&Value| peer["alive"] == true && peer["state"] == "ready";
     for node in nodes {
         eventually("all nodes are ready peers", async || {
-            peers(node).iter().filter(is_up).count() == nodes.len() - 1
+            list_peers(node).iter().filter(is_up).count() == nodes.len() - 1
         })
         .await;
     }
@@ -99,13 +99,13 @@ async fn wait_for_full_mesh(nodes: &[RunningNode]) {
 
 async fn wait_for_log(node: &RunningNode, text: &str) {
     let what = format!("the log has {text:?}");
-    eventually(&what, async || node.log().contains(text)).await;
+    eventually(&what, async || node.log_output().contains(text)).await;
 }
 
 /// Cold-starts two replicas while the seed name does not resolve yet, then restarts both at new
 /// addresses.
 async fn assert_identical_replicas_form_cluster(prefix: &str) {
-    let hosts = Hosts::new(2);
+    let hosts = IsolatedHosts::new(2);
     let move_to = |first: usize| -> Vec<String> {
         let addresses = [0, 1].map(|host| format!("{prefix}{}", first + host));
         for (host, address) in addresses.iter().enumerate() {
@@ -114,22 +114,22 @@ async fn assert_identical_replicas_form_cluster(prefix: &str) {
         addresses.into()
     };
     let addresses = move_to(1);
-    let mut nodes = [0, 1].map(|host| hosts.replica(host, 2).launch());
+    let mut nodes = [0, 1].map(|host| hosts.replica_builder(host, 2).start_without_waiting());
     for node in &nodes {
         wait_for_log(node, "the seed name gateway.test does not resolve").await;
-        let (status, _, error) = node.command(&["health"], "");
+        let (status, _, error) = node.run_cli(&["health"], "");
         assert!(!status.success() && error.contains("not_joined"), "{error}");
     }
-    hosts.publish_seeds(&addresses);
+    hosts.set_seed_dns_addresses(&addresses);
     wait_for_full_mesh(&nodes).await;
-    assert_eq!(peers(&nodes[0])[0]["name"], "pod-1");
+    assert_eq!(list_peers(&nodes[0])[0]["name"], "pod-1");
 
     for node in &mut nodes {
         node.wait_until_listening().await;
-        assert!(!node.log().contains(CLUSTER_SECRET));
-        node.kill9();
+        assert!(!node.log_output().contains(CLUSTER_SECRET));
+        node.force_kill();
     }
-    hosts.publish_seeds(&move_to(11));
+    hosts.set_seed_dns_addresses(&move_to(11));
     join_all(nodes.iter_mut().map(RunningNode::start_again)).await;
     wait_for_full_mesh(&nodes).await;
 }
@@ -140,30 +140,34 @@ cases! {
 }
 
 #[tokio::test]
-async fn founders_merge_once_the_seed_name_lists_both() {
-    let hosts = Hosts::new(2);
-    let addresses = [0, 1].map(|host| hosts.network.address(host).to_string());
+async fn separate_clusters_merge_once_seed_dns_lists_both() {
+    let hosts = IsolatedHosts::new(2);
+    let addresses = [0, 1].map(|host| hosts.network.namespace_address(host).to_string());
     let mut nodes = Vec::new();
     for host in [0, 1] {
-        hosts.publish_seeds(&addresses[host..=host]);
-        let node = hosts.replica(host, 1);
-        hosts.network.isolate(host);
+        hosts.set_seed_dns_addresses(&addresses[host..=host]);
+        let node = hosts.replica_builder(host, 1);
+        hosts.network.isolate_namespace(host);
         nodes.push(node.start().await);
     }
-    assert!(nodes.iter().all(|node| peers(node).is_empty()));
-    hosts.network.heal();
-    hosts.publish_seeds(&addresses);
+    assert!(nodes.iter().all(|node| list_peers(node).is_empty()));
+    hosts.network.clear_faults();
+    hosts.set_seed_dns_addresses(&addresses);
     wait_for_full_mesh(&nodes).await;
 }
 
 #[tokio::test]
 async fn log_and_doctor_explain_unreachable_seeds() {
-    let hosts = Hosts::new(2);
-    hosts.ip(0, "route add 10.9.8.0/24 dev eth0 mtu 1000");
-    let silent = hosts.network.address(1);
+    let hosts = IsolatedHosts::new(2);
+    hosts.run_ip_command(0, "route add 10.9.8.0/24 dev eth0 mtu 1000");
+    let silent = hosts.network.namespace_address(1);
     let seeds = format!("10.9.8.1,10.9.7.1,[fd00:9::1],{silent}");
-    let node = hosts.replica(0, 3).env("TIDINGS_CLUSTER__SEEDS", &seeds);
-    let node = node.config("cluster.listen", "0.0.0.0:7946").launch();
+    let node = hosts
+        .replica_builder(0, 3)
+        .env("TIDINGS_CLUSTER__SEEDS", &seeds);
+    let node = node
+        .with_setting("cluster.listen", "0.0.0.0:7946")
+        .start_without_waiting();
     let causes = [
         "10.9.8.1:7946: the MTU of the path is 1000 bytes",
         "10.9.7.1:7946: no route",
@@ -174,7 +178,7 @@ async fn log_and_doctor_explain_unreachable_seeds() {
         wait_for_log(&node, cause).await;
     }
     // `doctor` runs outside the namespace, so it is given no seeds to probe from there.
-    let mut doctor = Command::new(tidings_tests::node::binary());
+    let mut doctor = Command::new(tidings_tests::node::tidings_binary_path());
     doctor
         .env_clear()
         .env("TIDINGS_CLUSTER__KEY", CLUSTER_SECRET);
@@ -191,41 +195,44 @@ async fn log_and_doctor_explain_unreachable_seeds() {
 
 #[tokio::test]
 async fn node_logs_unreachable_advertise_address() {
-    let key = new_key();
-    let mut first = cluster_node("a", &key).start().await;
-    let wrong = port::address();
-    let node = cluster_node("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
-    let node = node.config("cluster.advertise", wrong.as_str()).launch();
+    let key = generate_cluster_key();
+    let mut first = cluster_node_builder("a", &key).start().await;
+    let wrong = port::free_loopback_address();
+    let node = cluster_node_builder("b", &key)
+        .with_setting("cluster.seeds", json!([first.cluster_address()]));
+    let node = node
+        .with_setting("cluster.advertise", wrong.as_str())
+        .start_without_waiting();
     wait_for_log(&node, &format!("must reach this one at {wrong}")).await;
     // Kill the node: a drain would wait in vain to replicate its cookie secret to the unreachable
     // peer.
-    first.kill9();
+    first.force_kill();
 }
 
 #[tokio::test]
 async fn killed_node_rejoins_at_new_address() {
-    let mut cluster = Cluster::of(["a", "b"]).start().await;
-    let moved = port::address();
-    cluster["b"].kill9();
-    cluster["b"].reconfigure("cluster.listen", moved.as_str());
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let moved = port::free_loopback_address();
+    cluster["b"].force_kill();
+    cluster["b"].set_config_value("cluster.listen", moved.as_str());
     cluster["b"].start_again().await;
-    cluster.wait_for_sync().await;
+    cluster.wait_until_nodes_synced().await;
     assert_eq!(cluster["a"].peer_status("b").await["address"], moved);
 }
 
 /// Replaces a node's only peer `count` times, each time under a new name.
 async fn replace_peer_repeatedly(count: usize) {
-    let key = new_key();
-    let witness = cluster_node("witness", &key).start().await;
+    let key = generate_cluster_key();
+    let witness = cluster_node_builder("witness", &key).start().await;
     let start = async |number: usize| {
-        let node = cluster_node(&format!("pod-{number}"), &key);
+        let node = cluster_node_builder(&format!("pod-{number}"), &key);
         let seeds = json!([witness.cluster_address()]);
-        node.config("cluster.seeds", seeds).start().await
+        node.with_setting("cluster.seeds", seeds).start().await
     };
     let mut node = start(0).await;
     for number in 1..=count {
         let next = start(number).await;
-        assert!(node.term().await.success());
+        assert!(node.terminate_and_wait().await.success());
         wait_for_log(
             &witness,
             &format!("a peer has left peer=pod-{}", number - 1),
@@ -234,23 +241,23 @@ async fn replace_peer_repeatedly(count: usize) {
         node = next;
     }
     let new_node = start(count + 1).await;
-    let names: Vec<_> = peers(&new_node)
+    let names: Vec<_> = list_peers(&new_node)
         .iter()
         .map(|it| it["name"].clone())
         .collect();
     assert_eq!(names, [format!("pod-{count}"), "witness".to_owned()]);
-    let series = witness.metrics().await;
+    let series = witness.fetch_metrics_page().await;
     let series = series.matches("tidings_cluster_peer_alive{").count();
     assert!(series <= 2 + 8, "{series} peers have metrics");
     assert!(
-        !witness.log().contains("a peer is down"),
+        !witness.log_output().contains("a peer is down"),
         "{}",
-        witness.log()
+        witness.log_output()
     );
 }
 
 #[tokio::test]
-async fn a_new_node_does_not_inherit_departed_ones() {
+async fn new_node_does_not_learn_of_departed_peers() {
     replace_peer_repeatedly(1).await;
 }
 

@@ -5,45 +5,46 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Cluster, RunningCluster, RunningNode, SioClient, Traffic, assert_within, cases,
+    BackgroundTraffic, ClusterBuilder, RunningCluster, RunningNode, SioClient,
+    assert_elapsed_within, cases,
 };
 
 /// Maximum time until peers stop routing to a dead node.
-const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
+const MAX_FAILURE_DETECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Maximum time until the nodes are in sync after a fault ends.
-const CONVERGENCE_LIMIT: Duration = Duration::from_secs(5);
+const MAX_CONVERGENCE_TIME: Duration = Duration::from_secs(5);
 
-async fn three_nodes() -> RunningCluster {
-    Cluster::of(["a", "b", "c"]).start().await
+async fn start_three_nodes() -> RunningCluster {
+    ClusterBuilder::with_nodes(["a", "b", "c"]).start().await
 }
 
 /// Broadcasts from `node` and asserts that `client` receives the event.
 async fn assert_broadcast_reaches(node: &RunningNode, client: &mut SioClient, data: Value) {
     node.emit(json!({"broadcast": true, "event": "e", "data": data}))
         .await;
-    assert_eq!(client.expect("e").await.args[0], data);
+    assert_eq!(client.expect_event("e").await.args[0], data);
 }
 
 #[tokio::test]
-async fn a_killed_node_is_routed_around_and_not_waited_for() {
-    let mut cluster = three_nodes().await;
-    let mut alice = cluster["a"].connect_as("alice").await;
-    let mut bob = cluster["b"].connect_as("bob").await;
-    let _carol = cluster["c"].connect_as("carol").await;
-    cluster["c"].kill9();
+async fn peers_keep_delivering_without_waiting_for_killed_node() {
+    let mut cluster = start_three_nodes().await;
+    let mut alice = cluster["a"].connect_as_user("alice").await;
+    let mut bob = cluster["b"].connect_as_user("bob").await;
+    let _carol = cluster["c"].connect_as_user("carol").await;
+    cluster["c"].force_kill();
     let killed_at = Instant::now();
     // Clients of the other nodes are unaffected meanwhile.
     let mut slowest = Duration::ZERO;
     while cluster["a"].peer_status("c").await["alive"] == true {
         assert!(
-            killed_at.elapsed() < FAILURE_DETECTION_LIMIT,
-            "still routed to after {FAILURE_DETECTION_LIMIT:?}"
+            killed_at.elapsed() < MAX_FAILURE_DETECTION_TIME,
+            "still routed to after {MAX_FAILURE_DETECTION_TIME:?}"
         );
         let started_at = Instant::now();
         assert_broadcast_reaches(&cluster["a"], &mut bob, json!(0)).await;
         slowest = slowest.max(started_at.elapsed());
-        alice.expect("e").await;
+        alice.expect_event("e").await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     eprintln!(
@@ -52,9 +53,11 @@ async fn a_killed_node_is_routed_around_and_not_waited_for() {
     );
     assert!(slowest < Duration::from_secs(1), "an emit took {slowest:?}");
     cluster.wait_for_peer_liveness("b", "c", false).await;
-    assert_within(FAILURE_DETECTION_LIMIT, killed_at);
+    assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, killed_at);
     let started_at = Instant::now();
-    let (status, rooms) = cluster["a"].api("GET", "/api/v1/rooms", Value::Null).await;
+    let (status, rooms) = cluster["a"]
+        .api_request("GET", "/api/v1/rooms", Value::Null)
+        .await;
     assert_eq!(status, 200, "{rooms}");
     assert_eq!(rooms.get("unreachable"), None, "{rooms}");
     assert!(
@@ -66,20 +69,24 @@ async fn a_killed_node_is_routed_around_and_not_waited_for() {
 
 #[tokio::test]
 async fn responses_list_unresponsive_node_as_unreachable() {
-    let cluster = three_nodes().await;
-    let mut alice = cluster["a"].connect_as("alice").await;
-    cluster["b"].freeze();
+    let cluster = start_three_nodes().await;
+    let mut alice = cluster["a"].connect_as_user("alice").await;
+    cluster["b"].suspend();
     // The node is not yet considered dead, so it is queried, with a timeout.
     let started_at = Instant::now();
     let request = json!({"user": "alice", "event": "q", "data": 1, "ack": {"timeoutMs": 400}});
     let (sockets, ended, ()) = tokio::join!(
-        cluster["a"].api("GET", "/api/v1/sockets", Value::Null),
-        cluster["c"].api("DELETE", "/api/v1/users/bob/sessions", Value::Null),
+        cluster["a"].api_request("GET", "/api/v1/sockets", Value::Null),
+        cluster["c"].api_request("DELETE", "/api/v1/users/bob/sessions", Value::Null),
         async {
-            let emitting = cluster["c"].api("POST", "/api/v1/emit", request);
+            let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request);
             let acking = async {
-                let id = alice.expect("q").await.id.expect("event has no ack id");
-                alice.ack(id, json!(["yes"])).await;
+                let id = alice
+                    .expect_event("q")
+                    .await
+                    .ack_id
+                    .expect("event has no ack id");
+                alice.send_ack(id, json!(["yes"])).await;
             };
             let ((status, response), ()) = tokio::join!(emitting, acking);
             assert_eq!((status, &response["responses"]), (200, &json!(["yes"])));
@@ -89,9 +96,9 @@ async fn responses_list_unresponsive_node_as_unreachable() {
     assert_eq!(sockets.1["unreachable"], json!(["b"]), "{}", sockets.1);
     assert_eq!(ended, (200, json!({"unreachable": ["b"]})));
     assert_eq!(sockets.1["sockets"].as_array().map(Vec::len), Some(1));
-    assert_within(Duration::from_secs(4), started_at);
-    cluster["b"].thaw();
-    cluster.wait_for_sync().await;
+    assert_elapsed_within(Duration::from_secs(4), started_at);
+    cluster["b"].resume();
+    cluster.wait_until_nodes_synced().await;
 }
 
 cases! {
@@ -101,17 +108,21 @@ cases! {
 }
 
 async fn assert_resyncs_after_freeze(time: Duration) {
-    let cluster = three_nodes().await;
-    let mut carol = cluster["c"].news_subscriber("carol", "before").await;
-    let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+    let cluster = start_three_nodes().await;
+    let mut carol = cluster["c"]
+        .connect_news_subscriber("carol", "before")
+        .await;
+    let traffic = BackgroundTraffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
     let frozen_at = Instant::now();
-    cluster["c"].freeze();
+    cluster["c"].suspend();
     for name in ["a", "b"] {
         cluster.wait_for_peer_liveness(name, "c", false).await;
     }
-    assert_within(FAILURE_DETECTION_LIMIT, frozen_at);
+    assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, frozen_at);
     // Create state that the frozen node must learn later.
-    let mut late = cluster["b"].news_subscriber("late", "meanwhile").await;
+    let mut late = cluster["b"]
+        .connect_news_subscriber("late", "meanwhile")
+        .await;
     let acked = Instant::now();
     late.subscribe_news("meanwhile-2").await;
     assert!(
@@ -120,28 +131,28 @@ async fn assert_resyncs_after_freeze(time: Duration) {
         acked.elapsed()
     );
     tokio::time::sleep(time.saturating_sub(frozen_at.elapsed())).await;
-    cluster["c"].thaw();
-    let elapsed = cluster.wait_for_sync().await;
+    cluster["c"].resume();
+    let elapsed = cluster.wait_until_nodes_synced().await;
     eprintln!("in sync {elapsed:?} after resuming");
-    assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");
+    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
     cluster["c"].emit_to_room("news:meanwhile", "e", 1).await;
-    late.expect("e").await;
+    late.expect_event("e").await;
     cluster["b"].emit_to_room("news:before", "e", 2).await;
     // Events queued before the freeze was detected may arrive first, but none twice.
-    assert_eq!(carol.expect("e").await.args[0], 2);
+    assert_eq!(carol.expect_event("e").await.args[0], 2);
     traffic.stop().await.assert_exactly_once();
 }
 
 #[tokio::test]
 async fn restarted_node_gets_new_generation() {
-    let mut cluster = three_nodes().await;
-    let mut alice = cluster["a"].news_subscriber("alice", "x").await;
+    let mut cluster = start_three_nodes().await;
+    let mut alice = cluster["a"].connect_news_subscriber("alice", "x").await;
     let old = cluster["b"].peer_status("c").await["generation"].clone();
-    cluster["c"].kill9();
+    cluster["c"].force_kill();
     // Restart before the others have detected the crash.
     cluster["c"].start_again().await;
-    let elapsed = cluster.wait_for_sync().await;
-    assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");
+    let elapsed = cluster.wait_until_nodes_synced().await;
+    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
     for name in ["a", "b"] {
         let new = cluster[name].peer_status("c").await["generation"].clone();
         assert!(new.as_u64() > old.as_u64(), "{old} then {new}");
@@ -150,20 +161,20 @@ async fn restarted_node_gets_new_generation() {
         let alive = peers.iter().filter(|peer| peer["alive"] == true).count();
         assert_eq!(alive, 2, "{status:#}");
     }
-    let mut carol = cluster["c"].news_subscriber("carol", "x").await;
-    for name in cluster.names() {
+    let mut carol = cluster["c"].connect_news_subscriber("carol", "x").await;
+    for name in cluster.node_names() {
         cluster[name].emit_to_room("news:x", "e", name).await;
-        assert_eq!(alice.expect("e").await.args[0], name);
-        assert_eq!(carol.expect("e").await.args[0], name);
+        assert_eq!(alice.expect_event("e").await.args[0], name);
+        assert_eq!(carol.expect_event("e").await.args[0], name);
     }
 }
 
 #[tokio::test]
 async fn graceful_leave_is_detected_immediately() {
-    let mut cluster = three_nodes().await;
-    let mut bob = cluster["b"].news_subscriber("bob", "x").await;
+    let mut cluster = start_three_nodes().await;
+    let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
     let term_sent_at = Instant::now();
-    assert!(cluster["c"].term().await.success());
+    assert!(cluster["c"].terminate_and_wait().await.success());
     let ended = term_sent_at.elapsed();
     for name in ["a", "b"] {
         cluster.wait_for_peer_liveness(name, "c", false).await;
@@ -173,10 +184,10 @@ async fn graceful_leave_is_detected_immediately() {
         term_sent_at.elapsed()
     );
     assert!(
-        term_sent_at.elapsed() < FAILURE_DETECTION_LIMIT + ended,
+        term_sent_at.elapsed() < MAX_FAILURE_DETECTION_TIME + ended,
         "{:?}",
         term_sent_at.elapsed()
     );
     cluster["a"].emit_to_room("news:x", "e", 1).await;
-    bob.expect("e").await;
+    bob.expect_event("e").await;
 }

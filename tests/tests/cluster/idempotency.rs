@@ -1,7 +1,7 @@
 //! Tests that an emit retried on another node with the same idempotency key is not delivered twice.
 
 use serde_json::json;
-use tidings_tests::{Cluster, SILENCE_PERIOD};
+use tidings_tests::{ClusterBuilder, EXPECT_NOTHING_DURATION};
 
 const CHANNELS_CONFIG: &str = "
 [channels.kept]
@@ -13,17 +13,22 @@ rooms = ['chat']
 
 #[tokio::test]
 async fn emit_retried_on_other_nodes_is_delivered_once() {
-    let cluster = Cluster::of(["a", "b", "c"])
-        .tables(CHANNELS_CONFIG)
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .with_toml_tables(CHANNELS_CONFIG)
         .start()
         .await;
-    cluster.wait_for_slot_owners(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.node_names()).await;
     let mut clients = Vec::new();
-    for name in cluster.names() {
+    for name in cluster.node_names() {
         for channel in ["kept", "chat"] {
-            let mut client = cluster[name].connect_as(&format!("{name}-{channel}")).await;
+            let mut client = cluster[name]
+                .connect_as_user(&format!("{name}-{channel}"))
+                .await;
             let subscribe = format!("subscribe:{channel}");
-            assert_eq!(client.call(&subscribe, json!({})).await["ok"], true);
+            assert_eq!(
+                client.emit_and_await_reply(&subscribe, json!({})).await["ok"],
+                true
+            );
             clients.push(client);
         }
     }
@@ -32,9 +37,9 @@ async fn emit_retried_on_other_nodes_is_delivered_once() {
         cluster[name].emit(emit).await;
     }
     for client in &mut clients {
-        client.expect("e").await;
+        client.expect_event("e").await;
     }
     for client in &mut clients {
-        client.assert_silent_for(SILENCE_PERIOD).await;
+        client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     }
 }

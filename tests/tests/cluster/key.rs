@@ -1,16 +1,18 @@
 //! Tests of cluster admission: a node needs the cluster's key and name, and a unique node name.
 
 use serde_json::{Value, json};
-use tidings_tests::cluster::{cluster_node, new_key};
-use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE_PERIOD, eventually};
+use tidings_tests::cluster::{cluster_node_builder, generate_cluster_key};
+use tidings_tests::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, RunningNode, eventually,
+};
 
-async fn single_node() -> RunningCluster {
-    Cluster::of(["a"]).start().await
+async fn start_single_node() -> RunningCluster {
+    ClusterBuilder::with_nodes(["a"]).start().await
 }
 
 async fn wait_for_log(node: &RunningNode, text: &str) {
     eventually(&format!("the log contains {text:?}"), async || {
-        node.log().contains(text)
+        node.log_output().contains(text)
     })
     .await;
 }
@@ -20,7 +22,7 @@ async fn assert_no_peer_admitted(cluster: &RunningCluster) {
     cluster["a"]
         .emit(json!({"broadcast": true, "event": "secret", "data": 1}))
         .await;
-    tokio::time::sleep(SILENCE_PERIOD).await;
+    tokio::time::sleep(EXPECT_NOTHING_DURATION).await;
     let status = cluster["a"].cluster_status().await;
     assert_eq!(status["peers"], json!([]), "{status:#}");
     assert_eq!(status["totals"]["forwarded"], 0, "{status:#}");
@@ -30,7 +32,7 @@ async fn assert_no_peer_admitted(cluster: &RunningCluster) {
 /// Waits until a node logs a key mismatch, asserts that it has no peers, and returns its status.
 async fn expect_key_rejected(node: &RunningNode) -> Value {
     wait_for_log(node, "all nodes need the same cluster.key").await;
-    let status = node.run_ok(&["cluster", "status", "--json"], "");
+    let status = node.run_cli_expecting_success(&["cluster", "status", "--json"], "");
     let status: Value = serde_json::from_str(&status).expect("invalid JSON");
     assert_eq!(status["peers"], json!([]), "{status:#}");
     assert_eq!(status["node"]["state"], "joining", "{status:#}");
@@ -39,10 +41,11 @@ async fn expect_key_rejected(node: &RunningNode) -> Value {
 
 #[tokio::test]
 async fn node_with_wrong_key_receives_nothing() {
-    let cluster = single_node().await;
+    let cluster = start_single_node().await;
     let seed = json!([cluster["a"].cluster_address()]);
-    let outsider = cluster_node("b", &new_key()).config("cluster.seeds", seed);
-    let outsider = outsider.launch();
+    let outsider =
+        cluster_node_builder("b", &generate_cluster_key()).with_setting("cluster.seeds", seed);
+    let outsider = outsider.start_without_waiting();
     wait_for_log(&cluster["a"], "a node was refused").await;
     assert_no_peer_admitted(&cluster).await;
     let status = expect_key_rejected(&outsider).await;
@@ -51,9 +54,11 @@ async fn node_with_wrong_key_receives_nothing() {
 
 #[tokio::test]
 async fn node_with_wrong_cluster_name_is_rejected() {
-    let cluster = single_node().await;
-    let other = cluster.new_member("b").config("cluster.name", "elsewhere");
-    let other = other.launch();
+    let cluster = start_single_node().await;
+    let other = cluster
+        .new_member_builder("b")
+        .with_setting("cluster.name", "elsewhere");
+    let other = other.start_without_waiting();
     wait_for_log(&cluster["a"], "a node was refused").await;
     wait_for_log(&other, "rejected this one").await;
     assert_no_peer_admitted(&cluster).await;
@@ -61,58 +66,58 @@ async fn node_with_wrong_cluster_name_is_rejected() {
 
 #[tokio::test]
 async fn duplicate_node_name_is_rejected_and_logged() {
-    let cluster = Cluster::of(["a", "b"]).start().await;
-    let mut bob = cluster["b"].news_subscriber("bob", "x").await;
-    let second = cluster.new_member("b").launch();
+    let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
+    let second = cluster.new_member_builder("b").start_without_waiting();
     wait_for_log(&second, "rejected this one").await;
     wait_for_log(&cluster["a"], "a node was refused").await;
     assert!(
-        !second.log().contains("version="),
+        !second.log_output().contains("version="),
         "a node whose name is taken serves clients:\n{}",
-        second.log()
+        second.log_output()
     );
     // The original node with that name is unaffected.
-    cluster.wait_for_sync().await;
+    cluster.wait_until_nodes_synced().await;
     for n in 0..20 {
         cluster["a"].emit_to_room("news:x", "n", n).await;
-        assert_eq!(bob.expect("n").await.args[0], n);
+        assert_eq!(bob.expect_event("n").await.args[0], n);
     }
 }
 
 #[tokio::test]
 #[ignore = "half a minute; tests/run --long runs it"]
 async fn node_name_is_reusable_after_owner_dies() {
-    let mut cluster = Cluster::of(["a", "b"]).start().await;
-    let mut second = cluster.new_member("b").launch();
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let mut second = cluster.new_member_builder("b").start_without_waiting();
     wait_for_log(&second, "rejected this one").await;
-    cluster["b"].kill9();
+    cluster["b"].force_kill();
     second.wait_until_listening().await;
-    let mut ben = second.news_subscriber("ben", "x").await;
+    let mut ben = second.connect_news_subscriber("ben", "x").await;
     cluster["a"]
         .emit(json!({"room": "news:x", "event": "n", "data": "again"}))
         .await;
-    assert_eq!(ben.expect("n").await.args[0], "again");
+    assert_eq!(ben.expect_event("n").await.args[0], "again");
 }
 
 #[tokio::test]
 async fn cluster_key_rotates_without_downtime() {
-    let mut cluster = Cluster::of(["a", "b"]).start().await;
-    let old = cluster.key().to_owned();
-    let new = new_key();
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let old = cluster.cluster_key().to_owned();
+    let new = generate_cluster_key();
     // Trust both and sign with the old one, then sign with the new one, then drop the old one.
     for key in [format!("{old}{new}"), format!("{new}{old}"), new.clone()] {
         for name in ["a", "b"] {
-            cluster.change_key(name, &key);
+            cluster.replace_key_file(name, &key);
             cluster[name].restart().await;
         }
-        cluster.wait_for_sync().await;
+        cluster.wait_until_nodes_synced().await;
     }
-    let outsider = cluster_node("c", &old).config(
+    let outsider = cluster_node_builder("c", &old).with_setting(
         "cluster.seeds",
         json!([
             cluster["a"].cluster_address(),
             cluster["b"].cluster_address()
         ]),
     );
-    expect_key_rejected(&outsider.launch()).await;
+    expect_key_rejected(&outsider.start_without_waiting()).await;
 }

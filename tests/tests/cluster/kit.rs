@@ -4,16 +4,18 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
-use tidings_tests::cluster::new_key;
-use tidings_tests::{ConformanceServer, Profile, Script, cases, port};
+use tidings_tests::cluster::generate_cluster_key;
+use tidings_tests::{ClientScript, ConformanceServer, ServerProfile, cases, port};
 
 const NODE_COUNT: usize = 3;
 
 /// Starts a cluster of three conformance servers.
-async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
+async fn start_three_servers(dir: &Path) -> Vec<ConformanceServer> {
     let key = dir.join("cluster.key");
-    std::fs::write(&key, new_key()).expect("failed to write the cluster key");
-    let addresses: Vec<String> = (0..NODE_COUNT).map(|_| port::address()).collect();
+    std::fs::write(&key, generate_cluster_key()).expect("failed to write the cluster key");
+    let addresses: Vec<String> = (0..NODE_COUNT)
+        .map(|_| port::free_loopback_address())
+        .collect();
     let nodes = addresses.iter().enumerate().map(|(n, address)| {
         let file = dir.join(format!("node-{n}.toml"));
         let config = format!(
@@ -24,16 +26,16 @@ async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
         std::fs::write(&file, config).expect("failed to write the configuration");
         async move {
             let file = file.to_str().expect("a path in UTF-8");
-            ConformanceServer::start_with(Profile::Kit, &["--config", file]).await
+            ConformanceServer::start_with_args(ServerProfile::ControlApi, &["--config", file]).await
         }
     });
     join_all(nodes).await
 }
 
-async fn run_driver(transports: &str) {
+async fn run_conformance_client_script(transports: &str) {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
-    let servers = three_servers(dir.path()).await;
-    let mut script = Script::node("kit-cluster.mjs").args(["--transports", transports]);
+    let servers = start_three_servers(dir.path()).await;
+    let mut script = ClientScript::javascript("kit-cluster.mjs").args(["--transports", transports]);
     for server in &servers {
         script = script.arg(server.url());
     }
@@ -41,6 +43,6 @@ async fn run_driver(transports: &str) {
 }
 
 cases! {
-    driver_passes_over_websocket: run_driver("websocket"),
-    driver_passes_with_upgrade: run_driver("polling,websocket"),
+    driver_passes_over_websocket: run_conformance_client_script("websocket"),
+    driver_passes_with_upgrade: run_conformance_client_script("polling,websocket"),
 }

@@ -5,32 +5,37 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::json;
-use tidings_tests::{Cluster, RawHttp, RunningCluster, RunningNode, SioClient};
+use tidings_tests::{ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient};
 
-const EVENT_LIMIT_KEY: &str = "limits.events_per_minute_per_user";
+const EVENT_LIMIT_CONFIG_KEY: &str = "limits.events_per_minute_per_user";
 
 /// Time until all nodes know one node's count. There are three steps of at most 100 ms each: the
 /// node's report, the cluster's forwarding, and the key owner's update. Doubled for a busy machine.
 const COUNTER_SYNC_DELAY: Duration = Duration::from_millis(600);
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Starts three nodes with the setting `key` set to `limit`.
-async fn cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
-    let cluster = Cluster::of(NAMES).config(key, limit).start().await;
-    cluster.wait_for_counter_owners().await;
+async fn start_cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
+    let cluster = ClusterBuilder::with_nodes(NODE_NAMES)
+        .with_config_value(key, limit)
+        .start()
+        .await;
+    cluster.wait_for_rate_limit_owners().await;
     cluster
 }
 
 /// Connects one client of `user` to each node.
 async fn connect_to_each_node(cluster: &RunningCluster, user: &str) -> Vec<SioClient> {
-    let clients = NAMES.map(|name| cluster[name].connect_as(user));
+    let clients = NODE_NAMES.map(|name| cluster[name].connect_as_user(user));
     join_all(clients).await
 }
 
 /// Sends an event and returns whether it passed the rate limit.
 async fn is_event_allowed(client: &mut SioClient) -> bool {
-    let reply = client.call("subscribe:news", json!({"topic": "all"})).await;
+    let reply = client
+        .emit_and_await_reply("subscribe:news", json!({"topic": "all"}))
+        .await;
     if reply["ok"] == false {
         assert_eq!(reply["error"]["code"], "rate_limited", "{reply}");
     }
@@ -38,8 +43,8 @@ async fn is_event_allowed(client: &mut SioClient) -> bool {
 }
 
 #[tokio::test]
-async fn slow_user_across_nodes_gets_exactly_the_limit() {
-    let cluster = cluster_with_limit(EVENT_LIMIT_KEY, 7).await;
+async fn event_limit_is_exact_across_nodes_for_slow_sender() {
+    let cluster = start_cluster_with_limit(EVENT_LIMIT_CONFIG_KEY, 7).await;
     let mut clients = connect_to_each_node(&cluster, "alice").await;
     let mut passed = 0;
     for turn in 0..12 {
@@ -56,9 +61,9 @@ async fn slow_user_across_nodes_gets_exactly_the_limit() {
 
 #[tokio::test]
 async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
-    const LIMIT: usize = 100;
+    const EVENTS_PER_MINUTE_LIMIT: usize = 100;
     const EVENT_INTERVAL: Duration = Duration::from_millis(40);
-    let cluster = cluster_with_limit(EVENT_LIMIT_KEY, LIMIT).await;
+    let cluster = start_cluster_with_limit(EVENT_LIMIT_CONFIG_KEY, EVENTS_PER_MINUTE_LIMIT).await;
     let hammered = connect_to_each_node(&cluster, "alice")
         .await
         .into_iter()
@@ -78,20 +83,21 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
         passed += client.await.expect("client task failed");
     }
     // Three independent nodes would allow 300.
-    let bound = LIMIT + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
-    println!("{passed} events passed; the limit is {LIMIT}, the bound {bound}");
+    let bound = EVENTS_PER_MINUTE_LIMIT
+        + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
+    println!("{passed} events passed; the limit is {EVENTS_PER_MINUTE_LIMIT}, the bound {bound}");
     assert!(
-        (LIMIT..=bound).contains(&passed),
+        (EVENTS_PER_MINUTE_LIMIT..=bound).contains(&passed),
         "{passed} events passed; the bound is {bound}"
     );
 }
 
 #[tokio::test]
 async fn connection_rate_limit_is_cluster_wide() {
-    let cluster = cluster_with_limit("limits.connections_per_minute_per_ip", 6).await;
+    let cluster = start_cluster_with_limit("limits.connections_per_minute_per_ip", 6).await;
     let mut passed = 0;
     for turn in 0..12 {
-        passed += usize::from(is_handshake_allowed(&cluster[NAMES[turn % 3]]).await);
+        passed += usize::from(is_handshake_allowed(&cluster[NODE_NAMES[turn % 3]]).await);
         tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     }
     assert_eq!(passed, 6);
@@ -99,17 +105,19 @@ async fn connection_rate_limit_is_cluster_wide() {
 
 async fn is_handshake_allowed(node: &RunningNode) -> bool {
     let target = "/socket.io/?EIO=4&transport=polling";
-    let status = RawHttp::get(node.public(), target).await.status;
+    let status = RawHttpClient::get(node.public_address(), target)
+        .await
+        .status;
     assert!(status == 200 || status == 429, "{status}");
     status == 200
 }
 
 #[tokio::test]
 async fn login_rate_limit_is_cluster_wide() {
-    let cluster = cluster_with_limit("limits.logins_per_minute_per_user", 4).await;
+    let cluster = start_cluster_with_limit("limits.logins_per_minute_per_user", 4).await;
     let mut statuses = Vec::new();
     for turn in 0..9 {
-        let node = &cluster[NAMES[turn % 3]];
+        let node = &cluster[NODE_NAMES[turn % 3]];
         statuses.push(node.log_in("alice", "wrong").await.status);
         tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     }
@@ -119,18 +127,18 @@ async fn login_rate_limit_is_cluster_wide() {
 mod subscriptions {
     use super::*;
 
-    const SUBSCRIPTION_LIMIT_KEY: &str = "limits.subscriptions_per_user";
+    const SUBSCRIPTION_LIMIT_CONFIG_KEY: &str = "limits.subscriptions_per_user";
 
     /// Subscribes to a topic, and returns the error code if that is rejected.
     async fn try_subscribe(client: &mut SioClient, topic: &str) -> Option<String> {
         let params = json!({"topic": topic});
-        let reply = client.call("subscribe:news", params).await;
+        let reply = client.emit_and_await_reply("subscribe:news", params).await;
         reply["error"]["code"].as_str().map(str::to_owned)
     }
 
     #[tokio::test]
-    async fn limit_is_cluster_wide_and_freed_on_disconnect() {
-        let cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 3).await;
+    async fn subscription_limit_is_cluster_wide_and_freed_on_disconnect() {
+        let cluster = start_cluster_with_limit(SUBSCRIPTION_LIMIT_CONFIG_KEY, 3).await;
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         for (at, topic) in ["A", "B", "C"].iter().enumerate() {
             assert_eq!(try_subscribe(&mut clients[at], topic).await, None);
@@ -151,10 +159,11 @@ mod subscriptions {
         assert!(try_subscribe(third, "E").await.is_some());
     }
 
-    /// Counts are refreshed periodically, so they outlast the expiry of a single report.
+    /// Checks that subscription counts are refreshed periodically, so that they stay in force after
+    /// a single sync between nodes has expired.
     #[tokio::test]
-    async fn counts_do_not_expire_while_subscribed() {
-        let cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
+    async fn subscription_counts_do_not_expire_while_subscribed() {
+        let cluster = start_cluster_with_limit(SUBSCRIPTION_LIMIT_CONFIG_KEY, 2).await;
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
         assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
@@ -162,15 +171,15 @@ mod subscriptions {
         assert!(try_subscribe(&mut clients[1], "C").await.is_some());
     }
 
-    /// A dead node's counts expire after half a minute.
+    /// Checks that the subscription counts of a dead node expire after half a minute.
     #[tokio::test]
-    async fn counts_of_dead_node_expire() {
-        let mut cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
+    async fn subscription_counts_of_dead_node_expire() {
+        let mut cluster = start_cluster_with_limit(SUBSCRIPTION_LIMIT_CONFIG_KEY, 2).await;
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
         assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
         tokio::time::sleep(COUNTER_SYNC_DELAY).await;
-        cluster["a"].kill9();
+        cluster["a"].force_kill();
         assert!(try_subscribe(&mut clients[1], "C").await.is_some());
         tokio::time::sleep(Duration::from_secs(31)).await;
         assert_eq!(try_subscribe(&mut clients[1], "C").await, None);
@@ -180,22 +189,22 @@ mod subscriptions {
 
 #[tokio::test]
 async fn persisted_counts_are_resynced_after_restart() {
-    let mut cluster = cluster_with_limit(EVENT_LIMIT_KEY, 5).await;
+    let mut cluster = start_cluster_with_limit(EVENT_LIMIT_CONFIG_KEY, 5).await;
     let mut clients = connect_to_each_node(&cluster, "alice").await;
     for _ in 0..5 {
         assert!(is_event_allowed(&mut clients[0]).await);
     }
     drop(clients);
     // Stop all nodes, so that the counts survive only on disk.
-    for name in NAMES {
-        assert!(cluster[name].term().await.success());
+    for name in NODE_NAMES {
+        assert!(cluster[name].terminate_and_wait().await.success());
     }
-    for name in NAMES {
+    for name in NODE_NAMES {
         cluster[name].start_again().await;
     }
-    cluster.wait_for_sync().await;
-    cluster.wait_for_counter_owners().await;
-    let mut alice = cluster["b"].connect_as("alice").await;
+    cluster.wait_until_nodes_synced().await;
+    cluster.wait_for_rate_limit_owners().await;
+    let mut alice = cluster["b"].connect_as_user("alice").await;
     // The first event is counted before the other nodes' counts are known.
     is_event_allowed(&mut alice).await;
     tokio::time::sleep(COUNTER_SYNC_DELAY).await;

@@ -3,24 +3,27 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tidings_tests::{Cluster, DelayRelay, Network, RunningCluster, SioClient, Traffic, cases};
+use tidings_tests::{
+    BackgroundTraffic, ClusterBuilder, DelayingUdpRelay, RunningCluster, SioClient, VirtualNetwork,
+    cases,
+};
 
 /// Maximum time until peers stop routing to an isolated node.
-const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
+const MAX_FAILURE_DETECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Maximum time until the nodes are in sync after a partition heals.
-const CONVERGENCE_LIMIT: Duration = Duration::from_secs(5);
+const MAX_CONVERGENCE_TIME: Duration = Duration::from_secs(5);
 
-async fn three_nodes(network: &Network) -> RunningCluster {
-    Cluster::of(["a", "b", "c"])
-        .in_network(network)
+async fn start_three_nodes(network: &VirtualNetwork) -> RunningCluster {
+    ClusterBuilder::with_nodes(["a", "b", "c"])
+        .in_network_namespaces(network)
         .start()
         .await
 }
 
 /// Asserts that an emit on each node reaches the clients on all nodes.
 async fn assert_emits_reach_all_nodes(cluster: &RunningCluster, clients: &mut [SioClient]) {
-    for name in cluster.names() {
+    for name in cluster.node_names() {
         cluster[name].emit_to_room("news:x", "all", name).await;
         for client in &mut *clients {
             let event = loop {
@@ -36,10 +39,10 @@ async fn assert_emits_reach_all_nodes(cluster: &RunningCluster, clients: &mut [S
 
 async fn subscribe_on_each_node(cluster: &RunningCluster) -> Vec<SioClient> {
     let mut clients = Vec::new();
-    for name in cluster.names() {
+    for name in cluster.node_names() {
         clients.push(
             cluster[name]
-                .news_subscriber(&format!("of-{name}"), "x")
+                .connect_news_subscriber(&format!("of-{name}"), "x")
                 .await,
         );
     }
@@ -53,66 +56,70 @@ cases! {
 }
 
 async fn assert_resyncs_after_isolation(time: Duration) {
-    let network = Network::of(3);
-    let cluster = three_nodes(&network).await;
+    let network = VirtualNetwork::with_namespaces(3);
+    let cluster = start_three_nodes(&network).await;
     let mut clients = subscribe_on_each_node(&cluster).await;
-    let steady = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+    let steady = BackgroundTraffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
     let started_at = Instant::now();
-    network.isolate(2);
+    network.isolate_namespace(2);
     for (observer, peer) in [("a", "c"), ("b", "c"), ("c", "a"), ("c", "b")] {
         cluster.wait_for_peer_liveness(observer, peer, false).await;
     }
     let noticed = started_at.elapsed();
-    assert!(noticed < FAILURE_DETECTION_LIMIT, "{noticed:?}");
-    assert!(network.dropped_packets() > 0);
+    assert!(noticed < MAX_FAILURE_DETECTION_TIME, "{noticed:?}");
+    assert!(network.dropped_packet_count() > 0);
     // Both sides keep serving, and their subscriptions diverge.
-    let mut there = cluster["c"].news_subscriber("there", "island").await;
-    let mut here = cluster["a"].news_subscriber("here", "mainland").await;
+    let mut there = cluster["c"]
+        .connect_news_subscriber("there", "island")
+        .await;
+    let mut here = cluster["a"]
+        .connect_news_subscriber("here", "mainland")
+        .await;
     cluster["c"].emit_to_room("news:island", "e", 1).await;
-    there.expect("e").await;
+    there.expect_event("e").await;
     clients.remove(1).disconnect().await;
     tokio::time::sleep(time.saturating_sub(started_at.elapsed())).await;
-    network.heal();
-    let elapsed = cluster.wait_for_sync().await;
+    network.clear_faults();
+    let elapsed = cluster.wait_until_nodes_synced().await;
     eprintln!(
         "isolated for {time:?}: detected after {noticed:?}, in sync {elapsed:?} after healing"
     );
-    assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");
-    clients.push(cluster["b"].news_subscriber("again", "x").await);
+    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
+    clients.push(cluster["b"].connect_news_subscriber("again", "x").await);
     assert_emits_reach_all_nodes(&cluster, &mut clients).await;
     cluster["a"].emit_to_room("news:island", "e", 2).await;
-    assert_eq!(there.expect("e").await.args[0], 2);
+    assert_eq!(there.expect_event("e").await.args[0], 2);
     cluster["c"].emit_to_room("news:mainland", "e", 3).await;
-    assert_eq!(here.expect("e").await.args[0], 3);
+    assert_eq!(here.expect_event("e").await.args[0], 3);
     steady.stop().await.assert_exactly_once();
 }
 
 #[tokio::test]
 async fn delivery_is_exactly_once_under_packet_loss_and_delay() {
-    const DELAY: Duration = Duration::from_millis(20);
-    let network = Network::of(3);
-    let bridge = IpAddr::from(network.bridge());
+    const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
+    let network = VirtualNetwork::with_namespaces(3);
+    let bridge = IpAddr::from(network.bridge_address());
     let mut relays = Vec::new();
     for index in 0..3 {
-        let to = SocketAddr::from((network.address(index), 7946));
-        relays.push(DelayRelay::new(bridge, to, DELAY).await);
+        let to = SocketAddr::from((network.namespace_address(index), 7946));
+        relays.push(DelayingUdpRelay::new(bridge, to, ONE_WAY_DELAY).await);
     }
     let addresses: Vec<String> = relays.iter().map(|it| it.address().to_string()).collect();
-    let cluster = Cluster::of(["a", "b", "c"])
-        .in_network(&network)
-        .advertise(&addresses);
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .in_network_namespaces(&network)
+        .with_advertise_addresses(&addresses);
     let cluster = cluster.start().await;
     network.set_packet_loss(5);
-    let all = cluster.names();
-    let traffic = Traffic::start(&cluster, &all, &all, 150).await;
+    let all = cluster.node_names();
+    let traffic = BackgroundTraffic::start(&cluster, &all, &all, 150).await;
     tokio::time::sleep(Duration::from_secs(8)).await;
     let stats = traffic.stop().await;
     let round_trip = cluster["a"].peer_status("b").await["roundTripMs"].as_f64();
     eprintln!(
         "{stats:?}, {} datagrams lost, round trip {round_trip:?} ms",
-        network.dropped_packets()
+        network.dropped_packet_count()
     );
-    assert!(network.dropped_packets() > 20);
+    assert!(network.dropped_packet_count() > 20);
     assert!(round_trip > Some(39.0), "{round_trip:?}");
     stats.assert_exactly_once();
     for name in all {

@@ -1,17 +1,20 @@
 //! Tests that the disconnect hook reports whether the user still has connections on other nodes.
 
 use serde_json::Value;
-use tidings_tests::{Cluster, HookServer};
+use tidings_tests::{ClusterBuilder, MockWebhookServer};
 
 #[tokio::test]
 async fn disconnect_hook_reports_connections_on_other_nodes() {
-    let server = HookServer::start(|_| Value::Null).await;
+    let server = MockWebhookServer::start(|_| Value::Null).await;
     let tables = server.config_toml(&["connect", "disconnect"]);
-    let cluster = Cluster::of(["a", "b"]).tables(&tables).start().await;
-    let session = cluster["a"].session("ann").await;
-    let one = cluster["a"].connect(&session).await;
-    let two = cluster["b"].connect(&session).await;
-    let _cleo = cluster["b"].connect_new_session("cleo").await;
+    let cluster = ClusterBuilder::with_nodes(["a", "b"])
+        .with_toml_tables(&tables)
+        .start()
+        .await;
+    let session = cluster["a"].create_session("ann").await;
+    let one = cluster["a"].connect_client(&session).await;
+    let two = cluster["b"].connect_client(&session).await;
+    let _cleo = cluster["b"].connect_with_new_session("cleo").await;
     for (client, others) in [(one, true), (two, false)] {
         let socket = client.sid().to_owned();
         client.disconnect().await;

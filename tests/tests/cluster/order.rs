@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, SioClient};
+use tidings_tests::{ClusterBuilder, SioClient};
 
 const CHANNELS_CONFIG: &str = "
 [channels.kept]
@@ -16,23 +16,28 @@ params.topic = {}
 rooms = ['chat']
 ";
 
-/// Enough topics that every node owns some.
+/// Topics of the recoverable rooms: enough that every node owns some of the rooms.
 const TOPICS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 /// Number of events per request, alternating between recoverable and live rooms.
 const EVENTS_PER_BATCH: usize = 40;
 
-const ROUNDS: usize = 10;
+const ROUND_COUNT: usize = 10;
 
-/// Maximum time that a peer holds a live event back. A busy machine occasionally exceeds it.
-const ORDERING_WAIT: Duration = Duration::from_millis(50);
+/// Maximum time that a node holds a live event back for an earlier recoverable event. A busy
+/// machine occasionally exceeds it.
+const MAX_LIVE_EVENT_HOLD_TIME: Duration = Duration::from_millis(50);
 
-/// Receives one round and returns whether it was in order. Asserts that no event overtook another
-/// before `ORDERING_WAIT` had passed.
-async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -> bool {
+/// Receives one batch of events and returns whether it was in order. Asserts that no event overtook
+/// another before `MAX_LIVE_EVENT_HOLD_TIME` had passed.
+async fn receive_batch_and_check_order(
+    client: &mut SioClient,
+    round: usize,
+    sent_at: Instant,
+) -> bool {
     let (mut received, mut is_in_order) = (Vec::new(), true);
     for _ in 0..EVENTS_PER_BATCH {
-        let event = client.expect("e").await;
+        let event = client.expect_event("e").await;
         assert_eq!(event.args[0][0], json!(round));
         let n = event.args[0][1].as_u64().expect("a number");
         let earlier = (0..n)
@@ -40,7 +45,7 @@ async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -
             .all(|recoverable| received.contains(&recoverable));
         if n % 2 == 1 && !earlier {
             assert!(
-                sent_at.elapsed() >= ORDERING_WAIT,
+                sent_at.elapsed() >= MAX_LIVE_EVENT_HOLD_TIME,
                 "event {n} overtook without waiting; received so far: {received:?}"
             );
             is_in_order = false;
@@ -52,14 +57,14 @@ async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -
 
 #[tokio::test]
 async fn emitter_order_is_preserved_on_all_nodes() {
-    let cluster = Cluster::of(["a", "b", "c"])
-        .tables(CHANNELS_CONFIG)
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .with_toml_tables(CHANNELS_CONFIG)
         .start()
         .await;
-    cluster.wait_for_slot_owners(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.node_names()).await;
     let mut clients = Vec::new();
-    for name in cluster.names() {
-        let mut client = cluster[name].connect_as(name).await;
+    for name in cluster.node_names() {
+        let mut client = cluster[name].connect_as_user(name).await;
         for topic in TOPICS {
             client.subscribe("kept", json!({"topic": topic})).await;
         }
@@ -67,7 +72,7 @@ async fn emitter_order_is_preserved_on_all_nodes() {
         clients.push(client);
     }
     let mut overtaken = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..ROUND_COUNT {
         let emits = (0..EVENTS_PER_BATCH).map(|n| {
             let room = match n % 2 {
                 0 => format!("kept:{}", TOPICS[n / 2 % TOPICS.len()]),
@@ -77,10 +82,10 @@ async fn emitter_order_is_preserved_on_all_nodes() {
         });
         let batch: Value = emits.collect();
         let sent_at = Instant::now();
-        let post = cluster["a"].post("emit/batch", batch);
+        let post = cluster["a"].api_post("emit/batch", batch);
         let expected = clients
             .iter_mut()
-            .map(|it| receive_round(it, round, sent_at));
+            .map(|it| receive_batch_and_check_order(it, round, sent_at));
         let (_, in_order) = tokio::join!(post, join_all(expected));
         if in_order.contains(&false) {
             overtaken.push(round);

@@ -3,44 +3,44 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, SioClient};
+use tidings_tests::{ClusterBuilder, SioClient};
 
 const CHAT_CHANNEL_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n";
 
 async fn expect_presence_user(client: &mut SioClient, event: &str) -> Value {
-    client.expect(event).await.args[0]["user"].clone()
+    client.expect_event(event).await.args[0]["user"].clone()
 }
 
 #[tokio::test]
 async fn join_and_leave_fire_once_across_node_crash() {
-    let mut cluster = Cluster::of(["a", "b", "c"])
-        .tables(CHAT_CHANNEL_CONFIG)
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .with_toml_tables(CHAT_CHANNEL_CONFIG)
         .start()
         .await;
     let mut clients = Vec::new();
     for (node, user) in [("a", "ann"), ("b", "bob"), ("c", "cleo"), ("b", "ann")] {
         let node = &cluster[node];
-        let mut client = node.connect_new_session(user).await;
+        let mut client = node.connect_with_new_session(user).await;
         client.subscribe("chat", json!({})).await;
         clients.push(client);
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     let ann = &mut clients[0];
     assert_eq!(expect_presence_user(ann, "presence:join").await, "ann");
-    ann.expect("presence:here").await;
+    ann.expect_event("presence:here").await;
     assert_eq!(expect_presence_user(ann, "presence:join").await, "bob");
     assert_eq!(expect_presence_user(ann, "presence:join").await, "cleo");
     let cleo = &mut clients[2];
     while cleo.next_event().await.name != "presence:here" {}
     let path = "/api/v1/rooms/chat/presence";
-    let response = cluster["c"].get(path).await;
+    let response = cluster["c"].api_get(path).await;
     assert_eq!(response["count"], 3);
     assert_eq!(
         response["users"][0]["connections"].as_array().map(Vec::len),
         Some(2)
     );
 
-    cluster["b"].kill9();
+    cluster["b"].force_kill();
     let started_at = Instant::now();
     for client in [0, 2] {
         assert_eq!(
@@ -51,11 +51,11 @@ async fn join_and_leave_fire_once_across_node_crash() {
         assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
     }
     // No leave for ann, who has another connection.
-    clients[2].assert_silent_for(Duration::from_secs(2)).await;
+    clients[2].assert_no_event_for(Duration::from_secs(2)).await;
     cluster["b"].start_again().await;
     let node = &cluster["b"];
-    let mut bob = node.connect_new_session("bob").await;
-    bob.call("subscribe:chat", json!({})).await;
+    let mut bob = node.connect_with_new_session("bob").await;
+    bob.emit_and_await_reply("subscribe:chat", json!({})).await;
     assert_eq!(
         expect_presence_user(&mut clients[0], "presence:join").await,
         "bob"
@@ -65,6 +65,6 @@ async fn join_and_leave_fire_once_across_node_crash() {
         "bob"
     );
     clients[0]
-        .assert_silent_for(Duration::from_millis(500))
+        .assert_no_event_for(Duration::from_millis(500))
         .await;
 }

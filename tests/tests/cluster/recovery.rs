@@ -4,32 +4,33 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::sio::Connector;
+use tidings_tests::sio::SioClientBuilder;
 use tidings_tests::{
-    Cluster, Incoming, Network, RunningCluster, RunningNode, SILENCE_PERIOD, SioClient, eventually,
+    ClusterBuilder, EXPECT_NOTHING_DURATION, IncomingMessage, RunningCluster, RunningNode,
+    SioClient, VirtualNetwork, eventually,
 };
 
 const USER_COUNT: usize = 12;
 
-async fn three_nodes() -> RunningCluster {
-    start_with_trades(Cluster::of(["a", "b", "c"])).await
+async fn start_three_nodes() -> RunningCluster {
+    start_with_trades_channel(ClusterBuilder::with_nodes(["a", "b", "c"])).await
 }
 
 /// Starts the cluster with a recoverable `trades` channel, and waits until its slots have owners.
-async fn start_with_trades(cluster: Cluster) -> RunningCluster {
-    let cluster = cluster.config("channels.trades.rooms", json!(["trades:{user}"]));
-    let cluster = cluster.config("channels.trades.class", "recoverable");
+async fn start_with_trades_channel(cluster: ClusterBuilder) -> RunningCluster {
+    let cluster = cluster.with_config_value("channels.trades.rooms", json!(["trades:{user}"]));
+    let cluster = cluster.with_config_value("channels.trades.class", "recoverable");
     let cluster = cluster.start().await;
-    cluster.wait_for_slot_owners(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.node_names()).await;
     cluster
 }
 
 /// Connects a client as `user` and subscribes it to the user's trades.
 async fn subscribe_to_trades(node: &RunningNode, user: &str) -> SioClient {
-    let mut client = node.connect_as(user).await;
+    let mut client = node.connect_as_user(user).await;
     client.subscribe("trades", Value::Null).await;
     assert!(
-        client.pid().is_some(),
+        client.recovery_id().is_some(),
         "client must have a pid for recovery"
     );
     client
@@ -44,7 +45,7 @@ async fn emit_trade(node: &RunningNode, user: &str, n: usize) -> Value {
         "id": format!("{user} {n}"),
     });
     for _ in 0..100 {
-        let (status, response) = node.api("POST", "/api/v1/emit", emit.clone()).await;
+        let (status, response) = node.api_request("POST", "/api/v1/emit", emit.clone()).await;
         if status == 202 {
             return response;
         }
@@ -56,25 +57,25 @@ async fn emit_trade(node: &RunningNode, user: &str, n: usize) -> Value {
 
 async fn expect_trades(client: &mut SioClient, trades: std::ops::Range<usize>) {
     for n in trades {
-        let event = client.expect("trade:executed").await;
+        let event = client.expect_event("trade:executed").await;
         assert_eq!(event.args[0], json!({"n": n}));
     }
 }
 
 /// Reconnects a client to `node` with the pid and offset of its previous connection.
-async fn reconnect(
+async fn reconnect_with_recovery_token(
     node: &RunningNode,
     user: &str,
     recovery: &tidings_tests::RecoveryToken,
 ) -> SioClient {
-    let client = node.client().auth(json!({"userId": user}));
-    let client = client.recover(recovery).connect().await;
+    let client = node.client_builder().auth(json!({"userId": user}));
+    let client = client.with_recovery_token(recovery).connect().await;
     client.expect("failed to reconnect")
 }
 
 #[tokio::test]
 async fn emit_reports_replica_count_and_is_idempotent() {
-    let cluster = three_nodes().await;
+    let cluster = start_three_nodes().await;
     for user in 0..USER_COUNT {
         let user = format!("u{user}");
         let first = emit_trade(&cluster["a"], &user, 0).await;
@@ -88,7 +89,7 @@ async fn emit_reports_replica_count_and_is_idempotent() {
             "the idempotency key must be known on every node"
         );
         let path = format!("/api/v1/rooms/trades:{user}/history");
-        let (status, history) = cluster["c"].api("GET", &path, Value::Null).await;
+        let (status, history) = cluster["c"].api_request("GET", &path, Value::Null).await;
         assert_eq!(status, 200, "{history}");
         assert_eq!(history["events"].as_array().expect("a list").len(), 1);
         assert_eq!(history["events"][0]["offset"], first["offset"]);
@@ -97,8 +98,8 @@ async fn emit_reports_replica_count_and_is_idempotent() {
 }
 
 #[tokio::test]
-async fn a_subscriber_anywhere_gets_each_event_once() {
-    let cluster = three_nodes().await;
+async fn subscriber_on_any_node_gets_each_event_once() {
+    let cluster = start_three_nodes().await;
     for user in 0..USER_COUNT {
         let user = format!("u{user}");
         let mut at_a = subscribe_to_trades(&cluster["a"], &user).await;
@@ -113,7 +114,7 @@ async fn a_subscriber_anywhere_gets_each_event_once() {
 
 #[tokio::test]
 async fn client_recovers_on_another_node() {
-    let cluster = three_nodes().await;
+    let cluster = start_three_nodes().await;
     for user in 0..USER_COUNT {
         let user = format!("u{user}");
         let mut client = subscribe_to_trades(&cluster["a"], &user).await;
@@ -124,8 +125,8 @@ async fn client_recovers_on_another_node() {
         for node in ["b", "c", "a"] {
             emit_trade(&cluster["c"], &user, seen).await;
             emit_trade(&cluster["a"], &user, seen + 1).await;
-            let mut client = reconnect(&cluster[node], &user, &recovery).await;
-            assert!(client.recovered(), "at {node}");
+            let mut client = reconnect_with_recovery_token(&cluster[node], &user, &recovery).await;
+            assert!(client.is_recovered(), "at {node}");
             expect_trades(&mut client, seen..seen + 2).await;
             emit_trade(&cluster["b"], &user, seen + 2).await;
             expect_trades(&mut client, seen + 2..seen + 3).await;
@@ -137,7 +138,7 @@ async fn client_recovers_on_another_node() {
 
 #[tokio::test]
 async fn a_client_whose_node_was_killed_misses_nothing() {
-    let mut cluster = three_nodes().await;
+    let mut cluster = start_three_nodes().await;
     let mut clients = Vec::new();
     for user in 0..USER_COUNT {
         let user = format!("u{user}");
@@ -149,12 +150,12 @@ async fn a_client_whose_node_was_killed_misses_nothing() {
     for (user, _) in &clients {
         emit_trade(&cluster["a"], user, 1).await;
     }
-    cluster["a"].kill9();
+    cluster["a"].force_kill();
     for (user, client) in clients {
         let recovery = client.drop_connection();
         emit_trade(&cluster["b"], &user, 2).await;
-        let mut client = reconnect(&cluster["c"], &user, &recovery).await;
-        assert!(client.recovered(), "{user}");
+        let mut client = reconnect_with_recovery_token(&cluster["c"], &user, &recovery).await;
+        assert!(client.is_recovered(), "{user}");
         expect_trades(&mut client, 1..3).await;
         let last = emit_trade(&cluster["b"], &user, 3).await;
         assert_eq!(
@@ -162,7 +163,9 @@ async fn a_client_whose_node_was_killed_misses_nothing() {
             "two of three nodes must be enough to commit: {last}"
         );
         expect_trades(&mut client, 3..4).await;
-        client.assert_silent_for(SILENCE_PERIOD / 3).await;
+        client
+            .assert_no_event_for(EXPECT_NOTHING_DURATION / 3)
+            .await;
     }
     cluster["a"].start_again().await;
     cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
@@ -170,7 +173,7 @@ async fn a_client_whose_node_was_killed_misses_nothing() {
 
 #[tokio::test]
 async fn committed_events_survive_crash_of_all_nodes() {
-    let mut cluster = three_nodes().await;
+    let mut cluster = start_three_nodes().await;
     let mut recoveries = Vec::new();
     for user in 0..USER_COUNT {
         let user = format!("u{user}");
@@ -182,23 +185,23 @@ async fn committed_events_survive_crash_of_all_nodes() {
         recoveries.push((user, client.drop_connection()));
     }
     for name in ["a", "b", "c"] {
-        cluster[name].kill9();
+        cluster[name].force_kill();
     }
     for name in ["a", "b", "c"] {
         cluster[name].start_again().await;
     }
     cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
     for (user, recovery) in recoveries {
-        let mut client = reconnect(&cluster["b"], &user, &recovery).await;
-        assert!(client.recovered(), "{user}");
+        let mut client = reconnect_with_recovery_token(&cluster["b"], &user, &recovery).await;
+        assert!(client.is_recovered(), "{user}");
         emit_trade(&cluster["c"], &user, 2).await;
         expect_trades(&mut client, 1..3).await;
     }
 }
 
 #[tokio::test]
-async fn a_rolling_restart_loses_nothing() {
-    let mut cluster = three_nodes().await;
+async fn rolling_restart_loses_no_events() {
+    let mut cluster = start_three_nodes().await;
     let users: Vec<_> = (0..USER_COUNT).map(|user| format!("u{user}")).collect();
     let mut recoveries = Vec::new();
     for user in &users {
@@ -214,28 +217,29 @@ async fn a_rolling_restart_loses_nothing() {
                 (&response["copies"], &response["kept"]),
                 (&json!(2), &json!(true))
             );
-            let mut client = reconnect(&cluster[name], user, recovery).await;
-            assert!(client.recovered(), "{user} at {name}");
+            let mut client = reconnect_with_recovery_token(&cluster[name], user, recovery).await;
+            assert!(client.is_recovered(), "{user} at {name}");
             expect_trades(&mut client, seen..seen + 1).await;
             *recovery = client.drop_connection();
         }
     }
 }
 
-/// While a peer is frozen, a CONNECT waits at the interest barrier. Meanwhile its recovery record
-/// may be written again because the slot's owner changed.
+/// Checks that a CONNECT gets only one reply. While a peer is frozen, the CONNECT waits for that
+/// peer to confirm the client's rooms. Meanwhile its recovery record may be written again because
+/// the slot's owner changed.
 #[tokio::test]
 async fn connect_gets_one_reply_while_peer_is_frozen() {
-    let cluster = three_nodes().await;
-    cluster["c"].freeze();
+    let cluster = start_three_nodes().await;
+    cluster["c"].suspend();
     let mut clients = tokio::task::JoinSet::new();
     for n in 0..400 {
-        let connector = cluster["a"].client();
-        clients.spawn(async move { connect_reply_count(connector, n).await });
+        let connector = cluster["a"].client_builder();
+        clients.spawn(async move { connect_and_count_replies(connector, n).await });
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let replies = clients.join_all().await;
-    cluster["c"].thaw();
+    cluster["c"].resume();
     let answered = replies.iter().filter(|replies| **replies > 0).count();
     assert!(
         answered > 100,
@@ -246,12 +250,15 @@ async fn connect_gets_one_reply_while_peer_is_frozen() {
 }
 
 /// Sends a CONNECT and counts the replies within five seconds.
-async fn connect_reply_count(connector: Connector, n: usize) -> usize {
-    let mut ws = connector.open_engine().await.expect("an engine connection");
+async fn connect_and_count_replies(connector: SioClientBuilder, n: usize) -> usize {
+    let mut ws = connector
+        .open_engine_connection()
+        .await
+        .expect("an engine connection");
     ws.send(format!("40{{\"userId\":\"user{n}\"}}")).await;
     let mut replies = 0;
     let all = async {
-        while let Incoming::Text(packet) = ws.recv().await {
+        while let IncomingMessage::Text(packet) = ws.recv().await {
             replies += usize::from(packet.starts_with("40"));
         }
     };
@@ -261,35 +268,38 @@ async fn connect_reply_count(connector: Connector, n: usize) -> usize {
 
 #[tokio::test]
 async fn recovery_fails_after_history_is_lost() {
-    let mut cluster = start_with_trades(Cluster::of(["a", "b"])).await;
+    let mut cluster = start_with_trades_channel(ClusterBuilder::with_nodes(["a", "b"])).await;
     let client = subscribe_to_trades(&cluster["a"], "alice").await;
     emit_trade(&cluster["a"], "alice", 0).await;
     let recovery = client.drop_connection();
     for name in ["a", "b"] {
-        cluster[name].kill9();
+        cluster[name].force_kill();
         std::fs::remove_dir_all(cluster[name].data_dir())
             .expect("failed to remove the data directory");
     }
     for name in ["a", "b"] {
-        cluster[name].launch_again();
+        cluster[name].start_again_without_waiting();
     }
     for name in ["a", "b"] {
         cluster[name].wait_until_listening().await;
     }
     cluster.wait_for_slot_owners(&["a", "b"]).await;
-    let mut client = reconnect(&cluster["b"], "alice", &recovery).await;
-    assert!(!client.recovered());
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    let mut client = reconnect_with_recovery_token(&cluster["b"], "alice", &recovery).await;
+    assert!(!client.is_recovered());
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 /// Events accepted during a partition are committed only on the majority side. A client that
 /// received them on the minority side must discard its offset, or it could later claim to have
 /// recovered from a history that no longer exists.
 #[tokio::test]
-async fn minority_offsets_are_void_after_partition_heals() {
-    let network = Network::of(3);
-    let cluster = start_with_trades(Cluster::of(["a", "b", "c"]).in_network(&network)).await;
-    network.isolate(2);
+async fn offsets_from_minority_partition_cannot_recover_after_healing() {
+    let network = VirtualNetwork::with_namespaces(3);
+    let cluster = start_with_trades_channel(
+        ClusterBuilder::with_nodes(["a", "b", "c"]).in_network_namespaces(&network),
+    )
+    .await;
+    network.isolate_namespace(2);
     for (observer, peer) in [("c", "a"), ("c", "b"), ("a", "c"), ("b", "c")] {
         cluster.wait_for_peer_liveness(observer, peer, false).await;
     }
@@ -298,26 +308,27 @@ async fn minority_offsets_are_void_after_partition_heals() {
     let mut client = subscribe_to_trades(&cluster["c"], "alice").await;
     assert_eq!(emit_trade(&cluster["c"], "alice", 0).await["kept"], false);
     expect_trades(&mut client, 0..1).await;
-    network.heal();
+    network.clear_faults();
     // Clients take the name of an event without arguments as their offset. The node sends this
     // event when the client's record is rejected, or earlier if its room is reset.
-    let void = format!("void {}", client.pid().expect("client has no pid"));
-    client.expect(&void).await;
-    assert_eq!(client.offset(), Some(&*void));
-    let recovery = client.recovery();
-    client.wait_for_end().await;
-    cluster.wait_for_sync().await;
+    let void = format!("void {}", client.recovery_id().expect("client has no pid"));
+    client.expect_event(&void).await;
+    assert_eq!(client.recovery_offset(), Some(&*void));
+    let recovery = client.recovery_token();
+    client.wait_for_disconnect().await;
+    cluster.wait_until_nodes_synced().await;
     // Wait for the gap marker of the lost event, which disconnects every client in the room.
     eventually("the loss is reported", async || {
-        cluster["c"].slots().await["figures"]["unconfirmedRooms"] == 0.0
+        cluster["c"].slot_ownership().await["figures"]["unconfirmedRooms"] == 0.0
     })
     .await;
-    let mut client = reconnect(&cluster["a"], "alice", &recovery).await;
-    assert!(!client.recovered());
+    let mut client = reconnect_with_recovery_token(&cluster["a"], "alice", &recovery).await;
+    assert!(!client.is_recovered());
     // Recovery works normally from here on.
     client.subscribe("trades", Value::Null).await;
     emit_trade(&cluster["b"], "alice", 1).await;
     expect_trades(&mut client, 1..2).await;
-    let client = reconnect(&cluster["b"], "alice", &client.drop_connection()).await;
-    assert!(client.recovered());
+    let client =
+        reconnect_with_recovery_token(&cluster["b"], "alice", &client.drop_connection()).await;
+    assert!(client.is_recovered());
 }

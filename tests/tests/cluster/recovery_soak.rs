@@ -9,30 +9,32 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::{Cluster, Network, RunningCluster, RunningScript, Script, cases};
+use tidings_tests::{
+    ClientScript, ClusterBuilder, RunningCluster, RunningScript, VirtualNetwork, cases,
+};
 use tokio::time::sleep;
 
 /// Client load and fault timing of a scenario.
 struct Workload {
-    clients: u32,
+    client_count: u32,
     /// Trades per second, over all users.
-    rate: u32,
+    trades_per_second: u32,
     /// Average time between forced disconnects of one client; 0 disables them.
     disconnect_interval_secs: u32,
     /// Delay before each reconnection attempt.
-    offline_secs: f32,
+    reconnect_delay_secs: f32,
     /// Total duration of the scenario.
     duration: Duration,
     /// Time between faults, or the duration of a single fault.
     fault_interval: Duration,
 }
 
-/// Workload for every run: a few clients with frequent disconnects.
+/// Workload of the scenarios that run without `--long`: a few clients with frequent disconnects.
 const SHORT_WORKLOAD: Workload = Workload {
-    clients: 36,
-    rate: 40,
+    client_count: 36,
+    trades_per_second: 40,
     disconnect_interval_secs: 5,
-    offline_secs: 1.0,
+    reconnect_delay_secs: 1.0,
     duration: Duration::from_secs(20),
     fault_interval: Duration::from_secs(8),
 };
@@ -42,33 +44,34 @@ fn long_workload() -> Workload {
     let duration_secs =
         std::env::var("TIDINGS_SOAK_SECONDS").map(|it| it.parse().expect("seconds"));
     Workload {
-        clients: 500,
-        rate: 100,
+        client_count: 500,
+        trades_per_second: 100,
         disconnect_interval_secs: 15,
-        offline_secs: 2.0,
+        reconnect_delay_secs: 2.0,
         duration: Duration::from_secs(duration_secs.unwrap_or(300)),
         fault_interval: Duration::from_secs(30),
     }
 }
 
-/// Requires every recovery to succeed, which must hold with only one failure at a time.
-const STRICT_ARGS: &[&str] = &["--strict"];
+/// Client script arguments that require every recovery to succeed, as it must with only one failure
+/// at a time.
+const REQUIRE_RECOVERY_SCRIPT_ARGS: &[&str] = &["--strict"];
 
 impl Workload {
     /// Starts the clients and waits until trades flow.
     async fn start_clients(&self, cluster: &RunningCluster, more: &[&str]) -> RunningScript {
-        let mut script = Script::node("nothing-lost.mjs")
+        let mut script = ClientScript::javascript("nothing-lost.mjs")
             .env("TIDINGS_API_KEY", API_KEY)
-            .deadline(self.duration + Duration::from_secs(180));
-        for name in cluster.names() {
+            .run_timeout(self.duration + Duration::from_secs(180));
+        for name in cluster.node_names() {
             let node = &cluster[name];
             script = script.arg(format!("{},{}", node.public_url(), node.private_url()));
         }
         let options = [
-            ("--clients", self.clients.to_string()),
-            ("--rate", self.rate.to_string()),
+            ("--clients", self.client_count.to_string()),
+            ("--rate", self.trades_per_second.to_string()),
             ("--cut", self.disconnect_interval_secs.to_string()),
-            ("--offline", self.offline_secs.to_string()),
+            ("--offline", self.reconnect_delay_secs.to_string()),
         ];
         for (name, value) in &options {
             script = script.args([name, value.as_str()]);
@@ -81,7 +84,7 @@ impl Workload {
 
 /// Stops the clients, asserts that no event was duplicated, reordered or silently lost, and returns
 /// their statistics.
-async fn finish_clients(mut script: RunningScript, label: &str) -> Value {
+async fn stop_clients_and_verify_delivery(mut script: RunningScript, label: &str) -> Value {
     script.send_line("end").await;
     let stats = script.wait_for_line("FIGURES").await;
     eprintln!("{label}: {stats}");
@@ -105,19 +108,19 @@ fn assert_all_delivered(stats: &Value) {
     assert!(stats["recoveries"].as_u64() > Some(0), "{stats}");
 }
 
-async fn start_with_trades(cluster: Cluster) -> RunningCluster {
+async fn start_with_trades_channel(cluster: ClusterBuilder) -> RunningCluster {
     let cluster = cluster
-        .config("channels.trades.rooms", json!(["trades:{user}"]))
-        .config("channels.trades.class", "recoverable")
-        .config("drain.spread", "500ms")
+        .with_config_value("channels.trades.rooms", json!(["trades:{user}"]))
+        .with_config_value("channels.trades.class", "recoverable")
+        .with_config_value("drain.spread", "500ms")
         .start()
         .await;
-    cluster.wait_for_slot_owners(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.node_names()).await;
     cluster
 }
 
-async fn three_nodes() -> RunningCluster {
-    start_with_trades(Cluster::of(["a", "b", "c"])).await
+async fn start_three_nodes() -> RunningCluster {
+    start_with_trades_channel(ClusterBuilder::with_nodes(["a", "b", "c"])).await
 }
 
 mod client_disconnects {
@@ -130,10 +133,12 @@ mod client_disconnects {
     }
 
     async fn run_scenario(workload: Workload) {
-        let cluster = three_nodes().await;
-        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
-        script.while_running(sleep(workload.duration)).await;
-        assert_all_delivered(&finish_clients(script, "cut off").await);
+        let cluster = start_three_nodes().await;
+        let mut script = workload
+            .start_clients(&cluster, REQUIRE_RECOVERY_SCRIPT_ARGS)
+            .await;
+        script.await_or_fail_on_exit(sleep(workload.duration)).await;
+        assert_all_delivered(&stop_clients_and_verify_delivery(script, "cut off").await);
     }
 }
 
@@ -141,20 +146,22 @@ mod node_crashes {
     use super::*;
 
     cases! {
-        node_crashes_lose_no_events: run_scenario(three_nodes().await, SHORT_WORKLOAD),
+        node_crashes_lose_no_events: run_scenario(start_three_nodes().await, SHORT_WORKLOAD),
         #[ignore = "five minutes; tests/run --long runs it"]
-        node_crashes_lose_no_events_long: run_scenario(three_nodes().await, long_workload()),
-        single_node_crash_loses_no_events: run_scenario(start_with_trades(Cluster::of(["a"])).await, SHORT_WORKLOAD),
+        node_crashes_lose_no_events_long: run_scenario(start_three_nodes().await, long_workload()),
+        single_node_crash_loses_no_events: run_scenario(start_with_trades_channel(ClusterBuilder::with_nodes(["a"])).await, SHORT_WORKLOAD),
     }
 
     /// Kills the nodes in turn, each after the previous one's slots are fully replicated again.
     async fn run_scenario(mut cluster: RunningCluster, workload: Workload) {
-        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
+        let mut script = workload
+            .start_clients(&cluster, REQUIRE_RECOVERY_SCRIPT_ARGS)
+            .await;
         let faults = async {
-            let (started_at, names) = (Instant::now(), cluster.names());
+            let (started_at, names) = (Instant::now(), cluster.node_names());
             for name in names.iter().cycle() {
                 let killed = Instant::now();
-                cluster[name].kill9();
+                cluster[name].force_kill();
                 sleep(workload.fault_interval / 4).await;
                 cluster[name].start_again().await;
                 let copied = cluster.wait_for_slot_owners(&names).await;
@@ -165,8 +172,8 @@ mod node_crashes {
                 }
             }
         };
-        script.while_running(faults).await;
-        assert_all_delivered(&finish_clients(script, "killed").await);
+        script.await_or_fail_on_exit(faults).await;
+        assert_all_delivered(&stop_clients_and_verify_delivery(script, "killed").await);
     }
 }
 
@@ -180,10 +187,12 @@ mod rolling_restart {
     }
 
     async fn run_scenario(workload: Workload) {
-        let mut cluster = three_nodes().await;
-        let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
+        let mut cluster = start_three_nodes().await;
+        let mut script = workload
+            .start_clients(&cluster, REQUIRE_RECOVERY_SCRIPT_ARGS)
+            .await;
         let faults = async {
-            let names = cluster.names();
+            let names = cluster.node_names();
             for name in &names {
                 cluster[name].restart().await;
                 let copied = cluster.wait_for_slot_owners(&names).await;
@@ -191,8 +200,8 @@ mod rolling_restart {
                 sleep(workload.fault_interval / 8).await;
             }
         };
-        script.while_running(faults).await;
-        assert_all_delivered(&finish_clients(script, "restarted").await);
+        script.await_or_fail_on_exit(faults).await;
+        assert_all_delivered(&stop_clients_and_verify_delivery(script, "restarted").await);
     }
 }
 
@@ -200,13 +209,13 @@ mod partition {
     use super::*;
 
     #[tokio::test]
-    async fn partition_causes_no_silent_gap() {
+    async fn partition_causes_no_undetected_event_loss() {
         run_scenario(SHORT_WORKLOAD).await;
     }
 
     #[tokio::test]
     #[ignore = "minutes; tests/run --long runs it"]
-    async fn partition_causes_no_silent_gap_long() {
+    async fn partition_causes_no_undetected_event_loss_long() {
         let fault_interval = Duration::from_secs(60);
         run_scenario(Workload {
             fault_interval,
@@ -215,23 +224,27 @@ mod partition {
         .await;
     }
 
-    /// Both sides keep serving, and clients move between them.
+    /// Isolates one node for a while. Both sides of the partition keep serving, and clients move
+    /// between them.
     async fn run_scenario(workload: Workload) {
-        let network = Network::of(3);
-        let cluster = start_with_trades(Cluster::of(["a", "b", "c"]).in_network(&network)).await;
+        let network = VirtualNetwork::with_namespaces(3);
+        let cluster = start_with_trades_channel(
+            ClusterBuilder::with_nodes(["a", "b", "c"]).in_network_namespaces(&network),
+        )
+        .await;
         let mut script = workload.start_clients(&cluster, &[]).await;
         let faults = async {
             sleep(workload.fault_interval / 4).await;
-            network.isolate(2);
+            network.isolate_namespace(2);
             sleep(workload.fault_interval).await;
-            network.heal();
-            let healed = cluster.wait_for_sync().await;
-            let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
+            network.clear_faults();
+            let healed = cluster.wait_until_nodes_synced().await;
+            let copied = cluster.wait_for_slot_owners(&cluster.node_names()).await;
             eprintln!("in sync {healed:?} after healing, replicated {copied:?} later");
             sleep(workload.fault_interval / 4).await;
         };
-        script.while_running(faults).await;
-        let stats = finish_clients(script, "parted").await;
+        script.await_or_fail_on_exit(faults).await;
+        let stats = stop_clients_and_verify_delivery(script, "parted").await;
         assert!(stats["recoveries"].as_u64() > Some(0), "{stats}");
     }
 }
@@ -246,22 +259,22 @@ mod frozen_owner {
     }
 
     async fn run_scenario(workload: Workload) {
-        let cluster = three_nodes().await;
-        let more = [STRICT_ARGS, &["--timeout", "3"]].concat();
+        let cluster = start_three_nodes().await;
+        let more = [REQUIRE_RECOVERY_SCRIPT_ARGS, &["--timeout", "3"]].concat();
         let mut script = workload.start_clients(&cluster, &more).await;
         let faults = async {
             sleep(workload.fault_interval / 4).await;
             // Each node owns a third of all slots.
-            cluster["a"].freeze();
+            cluster["a"].suspend();
             sleep(workload.fault_interval).await;
-            cluster["a"].thaw();
-            let healed = cluster.wait_for_sync().await;
-            let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
+            cluster["a"].resume();
+            let healed = cluster.wait_until_nodes_synced().await;
+            let copied = cluster.wait_for_slot_owners(&cluster.node_names()).await;
             eprintln!("in sync {healed:?} after resuming, replicated {copied:?} later");
             sleep(workload.fault_interval / 4).await;
         };
-        script.while_running(faults).await;
-        assert_all_delivered(&finish_clients(script, "stopped").await);
+        script.await_or_fail_on_exit(faults).await;
+        assert_all_delivered(&stop_clients_and_verify_delivery(script, "stopped").await);
     }
 }
 
@@ -274,24 +287,28 @@ mod reconnect_storm {
         thousands_of_clients_of_killed_node_recover: run_scenario(3000),
     }
 
-    async fn run_scenario(clients: u32) {
-        let mut cluster = three_nodes().await;
+    async fn run_scenario(client_count: u32) {
+        let mut cluster = start_three_nodes().await;
         let workload = Workload {
-            clients,
+            client_count,
             disconnect_interval_secs: 0,
-            offline_secs: 0.2,
+            reconnect_delay_secs: 0.2,
             ..SHORT_WORKLOAD
         };
-        let more = [STRICT_ARGS, &["--together", "--transports", "websocket"]].concat();
+        let more = [
+            REQUIRE_RECOVERY_SCRIPT_ARGS,
+            &["--together", "--transports", "websocket"],
+        ]
+        .concat();
         let mut script = workload.start_clients(&cluster, &more).await;
         let faults = async {
             sleep(workload.fault_interval / 4).await;
-            cluster["a"].kill9();
+            cluster["a"].force_kill();
             sleep(workload.fault_interval).await;
         };
-        script.while_running(faults).await;
-        let stats = finish_clients(script, "all at once").await;
+        script.await_or_fail_on_exit(faults).await;
+        let stats = stop_clients_and_verify_delivery(script, "all at once").await;
         assert_all_delivered(&stats);
-        assert_eq!(stats["recoveries"], clients, "{stats}");
+        assert_eq!(stats["recoveries"], client_count, "{stats}");
     }
 }

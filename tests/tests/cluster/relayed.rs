@@ -5,37 +5,40 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
-    Cluster, DEFAULT_TIMEOUT, EnginePolling, Network, RunningCluster, RunningNode, Traffic,
-    assert_within, cases, eventually,
+    BackgroundTraffic, ClusterBuilder, DEFAULT_TIMEOUT, EnginePollingClient, RunningCluster,
+    RunningNode, VirtualNetwork, assert_elapsed_within, cases, eventually,
 };
 
 /// Maximum time until service is restored after a link fails.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(10);
 
 /// Maximum time until an unreachable node is considered dead.
-const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
+const MAX_FAILURE_DETECTION_TIME: Duration = Duration::from_secs(3);
 
 /// Number of recoverable rooms in use: enough that every node owns some.
 const ROOM_COUNT: usize = 24;
 
-const RELAY_STARTED_LOG: &str = "relaying started";
-const RELAY_STOPPED_LOG: &str = "relaying stopped";
+const RELAY_STARTED_LOG_LINE: &str = "relaying started";
+const RELAY_STOPPED_LOG_LINE: &str = "relaying stopped";
 
 const CHANNELS_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n\
                         [channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
 
-async fn start(cluster: Cluster, network: &Network) -> RunningCluster {
+async fn start_cluster_in_network(
+    cluster: ClusterBuilder,
+    network: &VirtualNetwork,
+) -> RunningCluster {
     let cluster = cluster
-        .tables(CHANNELS_CONFIG)
-        .in_network(network)
+        .with_toml_tables(CHANNELS_CONFIG)
+        .in_network_namespaces(network)
         .start()
         .await;
-    cluster.wait_for_slot_owners(&cluster.names()).await;
+    cluster.wait_for_slot_owners(&cluster.node_names()).await;
     cluster
 }
 
 /// Waits until `a` and `b` reach each other through one of `relays`, or directly if it is empty.
-async fn wait_for_path(cluster: &RunningCluster, relays: &[&str]) {
+async fn wait_for_route_via(cluster: &RunningCluster, relays: &[&str]) {
     for (node, peer) in [("a", "b"), ("b", "a")] {
         let what = format!("{node} reaches {peer} via {relays:?}");
         eventually(&what, async || {
@@ -51,12 +54,12 @@ async fn wait_for_path(cluster: &RunningCluster, relays: &[&str]) {
 }
 
 /// Emits event `id` to each recoverable room at `a` and at `b`, retrying until all are committed.
-async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
+async fn emit_to_recoverable_rooms(cluster: &RunningCluster, id: &str) {
     let emit = async |node: &str, room: usize| {
         let (room, id) = (format!("trades:u{room}"), format!("{id} {node} {room}"));
         let emit = json!({"room": room, "event": "trade", "data": id, "id": id});
         eventually("the emit is committed", async || {
-            let response = cluster[node].api("POST", "/api/v1/emit", emit.clone());
+            let response = cluster[node].api_request("POST", "/api/v1/emit", emit.clone());
             let (status, body) = response.await;
             status == 202 && body["kept"] == true
         })
@@ -68,92 +71,95 @@ async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
 }
 
 /// Uses subscribes, live emits, presence, queries, sessions and proxied polling across two nodes.
-async fn assert_service(here: &RunningNode, there: &RunningNode, user: &str) {
-    let mut client = there.news_subscriber(user, user).await;
+async fn assert_cross_node_features_work(here: &RunningNode, there: &RunningNode, user: &str) {
+    let mut client = there.connect_news_subscriber(user, user).await;
     here.emit_to_room(&format!("news:{user}"), "live", 1).await;
-    client.expect("live").await;
+    client.expect_event("live").await;
 
     client.subscribe("chat", json!({})).await;
     eventually("the user is present", async || {
-        let presence = here.get("/api/v1/rooms/chat/presence").await;
+        let presence = here.api_get("/api/v1/rooms/chat/presence").await;
         presence["users"].to_string().contains(user)
     })
     .await;
-    let sockets = here.get("/api/v1/sockets").await;
+    let sockets = here.api_get("/api/v1/sockets").await;
     assert!(sockets["sockets"].to_string().contains(user), "{sockets}");
 
-    let session = there.session(user).await;
+    let session = there.create_session(user).await;
     let path = format!("/api/v1/sessions/{}", session.session_id);
     eventually("the session is known", async || {
-        here.api("GET", &path, Value::Null).await.0 == 200
+        here.api_request("GET", &path, Value::Null).await.0 == 200
     })
     .await;
 
-    let (polling, _) = EnginePolling::open(there.public(), "/socket.io/").await;
-    let polling = polling.with_address(here.public());
+    let (polling, _) = EnginePollingClient::open(there.public_address(), "/socket.io/").await;
+    let polling = polling.with_address(here.public_address());
     polling.send(&[r#"40{"userId":"polling"}"#]).await;
     assert!(polling.poll().await[0].starts_with("40{"));
 }
 
 cases! {
-    a_link_that_is_cut_is_relayed_until_it_heals: assert_relayed_until_healed(Network::cut),
+    a_link_that_is_cut_is_relayed_until_it_heals: assert_relayed_until_link_heals(VirtualNetwork::cut_link),
     a_link_that_is_cut_one_way_is_relayed_until_it_heals:
-        assert_relayed_until_healed(Network::cut_one_way),
+        assert_relayed_until_link_heals(VirtualNetwork::cut_link_one_way),
 }
 
-async fn assert_relayed_until_healed(cut: fn(&Network, usize, usize)) {
-    let network = Network::of(3);
-    let cluster = start(Cluster::of(["a", "b", "c"]), &network).await;
-    let mut trader = cluster["b"].connect_as("u0").await;
+async fn assert_relayed_until_link_heals(cut: fn(&VirtualNetwork, usize, usize)) {
+    let network = VirtualNetwork::with_namespaces(3);
+    let cluster =
+        start_cluster_in_network(ClusterBuilder::with_nodes(["a", "b", "c"]), &network).await;
+    let mut trader = cluster["b"].connect_as_user("u0").await;
     trader.subscribe("trades", Value::Null).await;
-    let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+    let traffic = BackgroundTraffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
 
     cut(&network, 0, 1);
     let cut_at = Instant::now();
-    emit_recoverable(&cluster, "cut").await;
-    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
-    assert_service(&cluster["b"], &cluster["a"], "at-a").await;
+    emit_to_recoverable_rooms(&cluster, "cut").await;
+    assert_cross_node_features_work(&cluster["a"], &cluster["b"], "at-b").await;
+    assert_cross_node_features_work(&cluster["b"], &cluster["a"], "at-a").await;
     eprintln!("service was back after {:?}", cut_at.elapsed());
-    assert_within(FAILOVER_LIMIT, cut_at);
+    assert_elapsed_within(MAX_FAILOVER_TIME, cut_at);
     for id in ["cut a 0", "cut b 0"] {
-        assert_eq!(trader.expect("trade").await.args[0], id);
+        assert_eq!(trader.expect_event("trade").await.args[0], id);
     }
 
-    wait_for_path(&cluster, &["c"]).await;
+    wait_for_route_via(&cluster, &["c"]).await;
     assert!(
         cluster["a"]
-            .run_ok(&["cluster", "status"], "")
+            .run_cli_expecting_success(&["cluster", "status"], "")
             .contains(" ms via c")
     );
-    let metrics = cluster["a"].metrics().await;
+    let metrics = cluster["a"].fetch_metrics_page().await;
     assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"b\"} 1\n"));
     assert!(metrics.contains("tidings_cluster_peer_relayed{peer=\"c\"} 0\n"));
     assert!(cluster["c"].cluster_status().await["totals"]["relayedBytes"].as_u64() > Some(0));
 
-    network.heal();
-    wait_for_path(&cluster, &[]).await;
-    emit_recoverable(&cluster, "healed").await;
+    network.clear_faults();
+    wait_for_route_via(&cluster, &[]).await;
+    emit_to_recoverable_rooms(&cluster, "healed").await;
     traffic.stop().await.assert_exactly_once();
     for (node, times) in [("a", 1), ("b", 1), ("c", 0)] {
-        let log = cluster[node].log();
-        let counts = [RELAY_STARTED_LOG, RELAY_STOPPED_LOG].map(|text| log.matches(text).count());
+        let log = cluster[node].log_output();
+        let counts =
+            [RELAY_STARTED_LOG_LINE, RELAY_STOPPED_LOG_LINE].map(|text| log.matches(text).count());
         assert_eq!(counts, [times; 2], "{log}");
     }
 }
 
 #[tokio::test]
 async fn a_node_joins_although_one_of_its_links_has_never_worked() {
-    let network = Network::of(3);
-    network.cut(1, 2);
-    let cluster = start(Cluster::of(["c", "a", "b"]), &network).await;
-    wait_for_path(&cluster, &["c"]).await;
-    emit_recoverable(&cluster, "joined").await;
-    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
+    let network = VirtualNetwork::with_namespaces(3);
+    network.cut_link(1, 2);
+    let cluster =
+        start_cluster_in_network(ClusterBuilder::with_nodes(["c", "a", "b"]), &network).await;
+    wait_for_route_via(&cluster, &["c"]).await;
+    emit_to_recoverable_rooms(&cluster, "joined").await;
+    assert_cross_node_features_work(&cluster["a"], &cluster["b"], "at-b").await;
 
     // Relaying must not keep a fully isolated node alive.
-    network.isolate(2);
+    network.isolate_namespace(2);
     let noticed = cluster.wait_for_peer_liveness("a", "b", false).await;
-    assert!(noticed < FAILURE_DETECTION_LIMIT, "{noticed:?}");
+    assert!(noticed < MAX_FAILURE_DETECTION_TIME, "{noticed:?}");
     assert_eq!(
         cluster["a"].peer_status("b").await["relayedVia"],
         Value::Null
@@ -172,26 +178,27 @@ cases! {
 }
 
 async fn assert_relay_failover(drains: bool) {
-    let network = Network::of(4);
-    let mut cluster = start(Cluster::of(["a", "b", "c", "d"]), &network).await;
-    let traffic = Traffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
-    network.cut(0, 1);
-    wait_for_path(&cluster, &["c", "d"]).await;
+    let network = VirtualNetwork::with_namespaces(4);
+    let mut cluster =
+        start_cluster_in_network(ClusterBuilder::with_nodes(["a", "b", "c", "d"]), &network).await;
+    let traffic = BackgroundTraffic::start(&cluster, &["a", "b"], &["a", "b"], 100).await;
+    network.cut_link(0, 1);
+    wait_for_route_via(&cluster, &["c", "d"]).await;
     let (relay, other) = match cluster["a"].peer_status("b").await["relayedVia"] == "c" {
         true => ("c", "d"),
         false => ("d", "c"),
     };
 
     match drains {
-        true => cluster[relay].signal_term(),
-        false => cluster[relay].kill9(),
+        true => cluster[relay].send_sigterm(),
+        false => cluster[relay].force_kill(),
     }
     let stopped_at = Instant::now();
-    wait_for_path(&cluster, &[other]).await;
-    emit_recoverable(&cluster, "replaced").await;
-    assert_service(&cluster["a"], &cluster["b"], "at-b").await;
+    wait_for_route_via(&cluster, &[other]).await;
+    emit_to_recoverable_rooms(&cluster, "replaced").await;
+    assert_cross_node_features_work(&cluster["a"], &cluster["b"], "at-b").await;
     eprintln!("service was back after {:?}", stopped_at.elapsed());
-    assert_within(FAILOVER_LIMIT, stopped_at);
+    assert_elapsed_within(MAX_FAILOVER_TIME, stopped_at);
     traffic.stop().await.assert_exactly_once();
     if drains {
         cluster[relay].wait_for_exit(DEFAULT_TIMEOUT).await;
@@ -199,16 +206,16 @@ async fn assert_relay_failover(drains: bool) {
 }
 
 #[tokio::test]
-async fn a_node_that_stalls_is_not_relayed() {
-    let cluster = Cluster::of(["a", "b", "c"]).start().await;
+async fn brief_node_stall_does_not_start_relaying() {
+    let cluster = ClusterBuilder::with_nodes(["a", "b", "c"]).start().await;
     for stall_ms in [700, 1200, 2500] {
-        cluster["b"].freeze();
+        cluster["b"].suspend();
         tokio::time::sleep(Duration::from_millis(stall_ms)).await;
-        cluster["b"].thaw();
-        cluster.wait_for_sync().await;
+        cluster["b"].resume();
+        cluster.wait_until_nodes_synced().await;
     }
-    for name in cluster.names() {
-        let log = cluster[name].log();
-        assert!(!log.contains(RELAY_STARTED_LOG), "{log}");
+    for name in cluster.node_names() {
+        let log = cluster[name].log_output();
+        assert!(!log.contains(RELAY_STARTED_LOG_LINE), "{log}");
     }
 }

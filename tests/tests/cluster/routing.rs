@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE_PERIOD, SioClient};
+use tidings_tests::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, RunningNode, SioClient,
+};
 
 /// A channel with one recoverable room per item.
 pub(crate) const ALERTS_CHANNEL_CONFIG: &str = "
@@ -15,16 +17,16 @@ class = 'recoverable'
 params.item = {}
 ";
 
-async fn three_nodes() -> RunningCluster {
-    Cluster::of(["a", "b", "c"]).start().await
+async fn start_three_nodes() -> RunningCluster {
+    ClusterBuilder::with_nodes(["a", "b", "c"]).start().await
 }
 
 /// Connects one client per node: alice on a, bob on b, carol on c.
-async fn clients(cluster: &RunningCluster) -> [SioClient; 3] {
+async fn connect_client_per_node(cluster: &RunningCluster) -> [SioClient; 3] {
     [
-        cluster["a"].connect_as("alice").await,
-        cluster["b"].connect_as("bob").await,
-        cluster["c"].connect_as("carol").await,
+        cluster["a"].connect_as_user("alice").await,
+        cluster["b"].connect_as_user("bob").await,
+        cluster["c"].connect_as_user("carol").await,
     ]
 }
 
@@ -33,8 +35,8 @@ mod nodes {
 
     #[tokio::test]
     async fn ready_nodes_know_each_other() {
-        let cluster = three_nodes().await;
-        for name in cluster.names() {
+        let cluster = start_three_nodes().await;
+        for name in cluster.node_names() {
             let status = cluster[name].cluster_status().await;
             assert_eq!(status["clustered"], true);
             assert_eq!(status["node"]["name"], name);
@@ -47,7 +49,7 @@ mod nodes {
                 assert!(peer["roundTripMs"].as_f64().is_some_and(|ms| ms < 1000.0));
             }
         }
-        let table = cluster["a"].run_ok(&["cluster", "status"], "");
+        let table = cluster["a"].run_cli_expecting_success(&["cluster", "status"], "");
         for row in ["a (this node)", "b", "c"] {
             assert!(
                 table.lines().any(|line| line.starts_with(row)),
@@ -58,25 +60,25 @@ mod nodes {
 
     #[tokio::test]
     async fn node_joins_without_restarting_others() {
-        let mut cluster = Cluster::of(["a", "b"]).start().await;
-        let mut alice = cluster["a"].news_subscriber("alice", "x").await;
-        let new_node = cluster.new_member("c").start().await;
+        let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let mut alice = cluster["a"].connect_news_subscriber("alice", "x").await;
+        let new_node = cluster.new_member_builder("c").start().await;
         // A ready node has exchanged room interest with its peers.
-        let mut carol = new_node.news_subscriber("carol", "x").await;
+        let mut carol = new_node.connect_news_subscriber("carol", "x").await;
         new_node.emit_to_room("news:x", "from-c", 1).await;
-        alice.expect("from-c").await;
+        alice.expect_event("from-c").await;
         cluster["a"].emit_to_room("news:x", "from-a", 1).await;
-        carol.expect("from-c").await;
-        carol.expect("from-a").await;
-        cluster.add("c", new_node);
-        cluster.wait_for_sync().await;
+        carol.expect_event("from-c").await;
+        carol.expect_event("from-a").await;
+        cluster.add_node("c", new_node);
+        cluster.wait_until_nodes_synced().await;
     }
 
     #[tokio::test]
     async fn nodes_gossip_connection_counts() {
-        let cluster = three_nodes().await;
-        let _alice = cluster["a"].connect_as("alice").await;
-        let _also = cluster["a"].connect_as("alice").await;
+        let cluster = start_three_nodes().await;
+        let _alice = cluster["a"].connect_as_user("alice").await;
+        let _also = cluster["a"].connect_as_user("alice").await;
         tidings_tests::eventually("b knows of a's two clients", async || {
             cluster["b"].peer_status("a").await["connections"] == 2
         })
@@ -89,11 +91,11 @@ mod emits {
 
     #[tokio::test]
     async fn emits_reach_every_target_kind_from_any_node() {
-        let cluster = three_nodes().await;
-        let [mut alice, mut bob, mut carol] = clients(&cluster).await;
+        let cluster = start_three_nodes().await;
+        let [mut alice, mut bob, mut carol] = connect_client_per_node(&cluster).await;
         alice.subscribe_news("x").await;
         carol.subscribe_news("x").await;
-        for name in cluster.names() {
+        for name in cluster.node_names() {
             for (target, reached) in [
                 (json!({"room": "news:x"}), [true, false, true]),
                 (json!({"user": "bob"}), [false, true, false]),
@@ -124,30 +126,30 @@ mod emits {
                 for (client, reached) in [&mut alice, &mut bob, &mut carol].into_iter().zip(reached)
                 {
                     if reached {
-                        let event = client.expect("e").await;
+                        let event = client.expect_event("e").await;
                         assert_eq!(event.args[0], emit["data"]);
                     }
                 }
             }
         }
         for client in [&mut alice, &mut bob, &mut carol] {
-            client.assert_silent_for(SILENCE_PERIOD).await;
+            client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
         }
     }
 
     #[tokio::test]
-    async fn emit_to_mixed_room_classes_is_delivered_once() {
-        let cluster = Cluster::of(["a", "b"])
-            .config("channels.prices.rooms", json!(["price:{item}"]))
-            .config("channels.prices.class", "conflated")
-            .config("channels.prices.interval", "1ms")
-            .config("channels.prices.params.item", json!({}))
-            .tables(ALERTS_CHANNEL_CONFIG)
+    async fn emit_to_rooms_of_different_classes_is_delivered_once() {
+        let cluster = ClusterBuilder::with_nodes(["a", "b"])
+            .with_config_value("channels.prices.rooms", json!(["price:{item}"]))
+            .with_config_value("channels.prices.class", "conflated")
+            .with_config_value("channels.prices.interval", "1ms")
+            .with_config_value("channels.prices.params.item", json!({}))
+            .with_toml_tables(ALERTS_CHANNEL_CONFIG)
             .start()
             .await;
         let mut clients = [
-            cluster["a"].news_subscriber("alice", "x").await,
-            cluster["b"].news_subscriber("bob", "x").await,
+            cluster["a"].connect_news_subscriber("alice", "x").await,
+            cluster["b"].connect_news_subscriber("bob", "x").await,
         ];
         for client in &mut clients {
             for channel in ["prices", "alerts"] {
@@ -163,18 +165,18 @@ mod emits {
             let emit = json!({"rooms": rooms, "event": "e", "data": rooms});
             cluster["a"].emit(emit).await;
             for client in &mut clients {
-                assert_eq!(client.expect("e").await.args[0], json!(rooms));
+                assert_eq!(client.expect_event("e").await.args[0], json!(rooms));
             }
         }
         for client in &mut clients {
-            client.assert_silent_for(SILENCE_PERIOD).await;
+            client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
         }
     }
 
     #[tokio::test]
     async fn emits_keep_emitter_order() {
-        let cluster = Cluster::of(["a", "b"]).start().await;
-        let mut bob = cluster["b"].news_subscriber("bob", "x").await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
         let count = 500;
         for n in 0..count {
             let target = match n % 3 {
@@ -188,19 +190,20 @@ mod emits {
             cluster["a"].emit(emit).await;
         }
         for n in 0..count {
-            assert_eq!(bob.expect("n").await.args[0], n);
+            assert_eq!(bob.expect_event("n").await.args[0], n);
         }
     }
 
-    /// A node that was frozen receives both events at once, and the live one takes the shorter path
-    /// through it.
+    /// Freezes the subscriber's node, so that on resuming it receives a recoverable event and a
+    /// later live event at once. The live event takes the shorter path through the node, but must
+    /// not be delivered first.
     #[tokio::test]
     async fn live_emit_does_not_overtake_committed_one() {
-        let cluster = Cluster::of(["a", "b", "c"])
-            .tables(ALERTS_CHANNEL_CONFIG)
+        let cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+            .with_toml_tables(ALERTS_CHANNEL_CONFIG)
             .start()
             .await;
-        let mut carol = cluster["c"].connect_as("carol").await;
+        let mut carol = cluster["c"].connect_as_user("carol").await;
         // A third of these rooms commit without the frozen node.
         let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();
         for item in &items {
@@ -216,10 +219,10 @@ mod emits {
         // Retry, since a live event waits only 50 ms for its predecessor and a busy machine may
         // exceed that.
         for _ in 0..4 {
-            cluster["c"].freeze();
+            cluster["c"].suspend();
             tokio::join!(join_all(items.iter().map(both)), async {
                 tokio::time::sleep(Duration::from_millis(400)).await;
-                cluster["c"].thaw();
+                cluster["c"].resume();
             });
             let (mut recoverable, mut is_in_order) = (Vec::new(), true);
             for _ in 0..2 * items.len() {
@@ -238,13 +241,13 @@ mod emits {
 
     #[tokio::test]
     async fn large_arguments_are_forwarded() {
-        let cluster = Cluster::of(["a", "b"]).start().await;
-        let mut bob = cluster["b"].connect_as("bob").await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let mut bob = cluster["b"].connect_as_user("bob").await;
         let large = "x".repeat(500_000);
         cluster["a"]
             .emit(json!({"user": "bob", "event": "large", "data": large}))
             .await;
-        assert_eq!(bob.expect("large").await.args[0], large);
+        assert_eq!(bob.expect_event("large").await.args[0], large);
     }
 }
 
@@ -253,22 +256,22 @@ mod acknowledgements {
 
     #[tokio::test]
     async fn acks_are_collected_from_all_nodes() {
-        let cluster = three_nodes().await;
-        let [mut alice, mut bob, mut carol] = clients(&cluster).await;
+        let cluster = start_three_nodes().await;
+        let [mut alice, mut bob, mut carol] = connect_client_per_node(&cluster).await;
         let request =
             json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 5000}});
-        let emitting = cluster["b"].api("POST", "/api/v1/emit", request);
+        let emitting = cluster["b"].api_request("POST", "/api/v1/emit", request);
         let acking = async {
             for client in [&mut alice, &mut bob, &mut carol] {
-                let event = client.expect("q").await;
-                let id = event.id.expect("event has no ack id");
+                let event = client.expect_event("q").await;
+                let id = event.ack_id.expect("event has no ack id");
                 let sid = client.sid().to_owned();
-                client.ack(id, json!([sid])).await;
+                client.send_ack(id, json!([sid])).await;
             }
         };
         let ((status, response), ()) = tokio::join!(emitting, acking);
         assert_eq!(status, 200, "{response}");
-        let mut sids: Vec<&str> = responses(&response).collect();
+        let mut sids: Vec<&str> = ack_response_strings(&response).collect();
         let mut expected = [alice.sid(), bob.sid(), carol.sid()];
         sids.sort_unstable();
         expected.sort_unstable();
@@ -277,20 +280,24 @@ mod acknowledgements {
     }
 
     #[tokio::test]
-    async fn missing_acks_are_listed_with_received_ones() {
-        let cluster = three_nodes().await;
-        let [mut alice, bob, carol] = clients(&cluster).await;
+    async fn ack_result_lists_both_missing_and_received_acks() {
+        let cluster = start_three_nodes().await;
+        let [mut alice, bob, carol] = connect_client_per_node(&cluster).await;
         let request =
             json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
-        let emitting = cluster["c"].api("POST", "/api/v1/emit", request);
+        let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request);
         let acking = async {
-            let id = alice.expect("q").await.id.expect("event has no ack id");
-            alice.ack(id, json!(["here"])).await;
+            let id = alice
+                .expect_event("q")
+                .await
+                .ack_id
+                .expect("event has no ack id");
+            alice.send_ack(id, json!(["here"])).await;
         };
         let ((status, response), ()) = tokio::join!(emitting, acking);
         assert_eq!(status, 200, "{response}");
         assert_eq!(
-            responses(&response).collect::<Vec<_>>(),
+            ack_response_strings(&response).collect::<Vec<_>>(),
             ["here"],
             "{response}"
         );
@@ -301,7 +308,7 @@ mod acknowledgements {
         assert_eq!(missing.len(), 2, "{response}");
     }
 
-    fn responses(response: &Value) -> impl Iterator<Item = &str> {
+    fn ack_response_strings(response: &Value) -> impl Iterator<Item = &str> {
         let responses = response["responses"].as_array().expect("a list");
         responses
             .iter()
@@ -320,10 +327,10 @@ mod interest {
     }
 
     #[tokio::test]
-    async fn live_emits_go_only_to_interested_nodes() {
-        let cluster = three_nodes().await;
-        let mut bob = cluster["b"].news_subscriber("bob", "x").await;
-        let mut carol = cluster["c"].news_subscriber("carol", "y").await;
+    async fn live_emits_go_only_to_nodes_with_subscribers() {
+        let cluster = start_three_nodes().await;
+        let mut bob = cluster["b"].connect_news_subscriber("bob", "x").await;
+        let mut carol = cluster["c"].connect_news_subscriber("carol", "y").await;
         let before = forwarded_bytes(&cluster["a"], "c").await;
         let total = cluster["c"].cluster_status().await["totals"]["received"].clone();
         for n in 0..50 {
@@ -335,7 +342,7 @@ mod interest {
         }
         for n in 0..50 {
             for _ in 0..3 {
-                assert_eq!(bob.expect("n").await.args[0], n);
+                assert_eq!(bob.expect_event("n").await.args[0], n);
             }
         }
         assert!(forwarded_bytes(&cluster["a"], "b").await > 150 * 20);
@@ -346,15 +353,15 @@ mod interest {
             "emits were forwarded to a node without subscribers"
         );
         cluster["a"].emit_to_room("news:y", "y", 0).await;
-        carol.expect("y").await;
+        carol.expect_event("y").await;
         assert!(forwarded_bytes(&cluster["a"], "c").await > before);
     }
 
     #[tokio::test]
-    async fn interest_expires_after_last_subscriber_leaves() {
-        let cluster = Cluster::of(["a", "b"]).start().await;
-        let bob = cluster["b"].news_subscriber("bob", "x").await;
-        let mut remaining = cluster["b"].news_subscriber("ben", "y").await;
+    async fn forwarding_to_node_stops_after_last_subscriber_leaves() {
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let bob = cluster["b"].connect_news_subscriber("bob", "x").await;
+        let mut remaining = cluster["b"].connect_news_subscriber("ben", "y").await;
         let rooms = || async { cluster["a"].peer_status("b").await["rooms"].as_u64() };
         let with_both = rooms().await.expect("a number");
         bob.disconnect().await;
@@ -367,9 +374,9 @@ mod interest {
         cluster["a"]
             .emit(json!({"user": "bob", "event": "gone", "data": 1}))
             .await;
-        tokio::time::sleep(SILENCE_PERIOD).await;
+        tokio::time::sleep(EXPECT_NOTHING_DURATION).await;
         assert_eq!(forwarded_bytes(&cluster["a"], "b").await, before);
         cluster["a"].emit_to_room("news:y", "y", 1).await;
-        remaining.expect("y").await;
+        remaining.expect_event("y").await;
     }
 }

@@ -5,74 +5,92 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::node::SessionCreds;
-use tidings_tests::sio::{ConnectFailure, SocketEnd};
-use tidings_tests::{Cluster, RawHttp, RunningCluster, RunningNode, SioClient, eventually};
+use tidings_tests::sio::{ConnectFailure, DisconnectKind};
+use tidings_tests::{
+    ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient, eventually,
+};
 
 const PASSWORD: &str = "correct horse battery";
 
 /// Guaranteed maximum time from a revocation until its sockets are closed.
-const REVOCATION_LIMIT: Duration = Duration::from_secs(2);
+const MAX_REVOCATION_TIME: Duration = Duration::from_secs(2);
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Starts three nodes that require sessions.
-async fn cluster() -> RunningCluster {
-    let cluster = Cluster::of(NAMES).config("auth.mode", "session");
+async fn start_three_nodes() -> RunningCluster {
+    let cluster = ClusterBuilder::with_nodes(NODE_NAMES).with_config_value("auth.mode", "session");
     cluster.start().await
 }
 
 /// Starts two nodes that require sessions; see `start_third_node`.
-async fn two_nodes() -> RunningCluster {
-    let cluster = Cluster::of(["a", "b"]).config("auth.mode", "session");
+async fn start_two_nodes() -> RunningCluster {
+    let cluster = ClusterBuilder::with_nodes(["a", "b"]).with_config_value("auth.mode", "session");
     cluster.start().await
 }
 
 /// Adds node `c` and waits until the cluster is in sync.
 async fn start_third_node(cluster: &mut RunningCluster) {
-    let third = cluster.new_member("c").config("auth.mode", "session");
-    cluster.add("c", third.start().await);
-    cluster.wait_for_sync().await;
+    let third = cluster
+        .new_member_builder("c")
+        .with_setting("auth.mode", "session");
+    cluster.add_node("c", third.start().await);
+    cluster.wait_until_nodes_synced().await;
 }
 
 /// Connects one client with `session` to each node.
 async fn connect_to_each_node(cluster: &RunningCluster, session: &SessionCreds) -> Vec<SioClient> {
-    let clients = NAMES.map(|name| cluster[name].connect(session));
+    let clients = NODE_NAMES.map(|name| cluster[name].connect_client(session));
     join_all(clients).await
 }
 
-/// Asserts that all clients get a DISCONNECT within `REVOCATION_LIMIT` of `started_at`.
+/// Asserts that all clients get a DISCONNECT within `MAX_REVOCATION_TIME` of `started_at`.
 async fn assert_all_disconnected(clients: Vec<SioClient>, started_at: Instant) {
     for mut client in clients {
-        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+        assert_eq!(
+            client.wait_for_disconnect().await,
+            DisconnectKind::ServerDisconnect
+        );
     }
     let elapsed = started_at.elapsed();
     assert!(
-        elapsed < REVOCATION_LIMIT,
+        elapsed < MAX_REVOCATION_TIME,
         "the last socket ended after {elapsed:?}"
     );
 }
 
 /// Asserts that every node rejects the session.
 async fn assert_rejected_on_all_nodes(cluster: &RunningCluster, session: &SessionCreds) {
-    for node in NAMES.map(|name| &cluster[name]) {
+    for node in NODE_NAMES.map(|name| &cluster[name]) {
         assert_eq!(connect_error_code(node, session).await, "invalid_session");
     }
 }
 
 async fn connect_error_code(node: &RunningNode, session: &SessionCreds) -> String {
-    let error = node.client().auth(session.auth()).connect_error().await;
+    let error = node
+        .client_builder()
+        .auth(session.auth_payload())
+        .expect_connect_error()
+        .await;
     error["data"]["code"].as_str().expect("a code").to_owned()
 }
 
-async fn session_status(node: &RunningNode, session: &SessionCreds) -> u16 {
+async fn session_lookup_status(node: &RunningNode, session: &SessionCreds) -> u16 {
     let path = format!("/api/v1/sessions/{}", session.session_id);
-    node.api("GET", &path, Value::Null).await.0
+    node.api_request("GET", &path, Value::Null).await.0
 }
 
-async fn post(node: &RunningNode, path: &str, body: Value) -> Value {
+async fn post_to_public_listener(node: &RunningNode, path: &str, body: Value) -> Value {
     let headers = [("Content-Type", "application/json")];
     let body = body.to_string();
-    let response = RawHttp::once(node.public(), "POST", path, &headers, body.as_bytes()).await;
+    let response = RawHttpClient::request_on_new_connection(
+        node.public_address(),
+        "POST",
+        path,
+        &headers,
+        body.as_bytes(),
+    )
+    .await;
     assert!(
         response.status < 300,
         "{} {}",
@@ -83,8 +101,8 @@ async fn post(node: &RunningNode, path: &str, body: Value) -> Value {
 }
 
 /// Creates a user on `node` and logs in there.
-async fn log_in(node: &RunningNode, user: &str) -> SessionCreds {
-    node.run_ok(&["user", "add", user, "--password-stdin"], PASSWORD);
+async fn create_user_and_log_in(node: &RunningNode, user: &str) -> SessionCreds {
+    node.run_cli_expecting_success(&["user", "add", user, "--password-stdin"], PASSWORD);
     let created = node.log_in(user, PASSWORD).await.json();
     SessionCreds {
         session_id: created["sessionID"].as_str().expect("an id").to_owned(),
@@ -94,7 +112,7 @@ async fn log_in(node: &RunningNode, user: &str) -> SessionCreds {
 
 /// Creates a session with `tidings session create`.
 fn create_session_via_cli(node: &RunningNode, user: &str) -> SessionCreds {
-    let out = node.run_ok(&["session", "create", user, "--json"], "");
+    let out = node.run_cli_expecting_success(&["session", "create", user, "--json"], "");
     let created: Value = serde_json::from_str(&out).expect("invalid JSON");
     SessionCreds {
         session_id: created["sessionID"].as_str().expect("an id").to_owned(),
@@ -104,49 +122,57 @@ fn create_session_via_cli(node: &RunningNode, user: &str) -> SessionCreds {
 
 #[tokio::test]
 async fn session_created_on_any_node_is_valid_on_all() {
-    let mut cluster = cluster().await;
-    let alice = cluster["b"].session("alice").await;
-    let bob = log_in(&cluster["a"], "bob").await;
+    let mut cluster = start_three_nodes().await;
+    let alice = cluster["b"].create_session("alice").await;
+    let bob = create_user_and_log_in(&cluster["a"], "bob").await;
     for session in [&alice, &bob] {
         connect_to_each_node(&cluster, session).await;
-        for node in NAMES.map(|name| &cluster[name]) {
-            assert_eq!(session_status(node, session).await, 200);
+        for node in NODE_NAMES.map(|name| &cluster[name]) {
+            assert_eq!(session_lookup_status(node, session).await, 200);
         }
     }
     let auth = json!({"sessionID": alice.session_id, "userId": "mallory"});
-    let error = cluster["c"].client().auth(auth).connect_error().await;
+    let error = cluster["c"]
+        .client_builder()
+        .auth(auth)
+        .expect_connect_error()
+        .await;
     assert_eq!(error["data"]["code"], "user_mismatch");
     // Sessions are replicated eagerly, so they survive the node that created them.
-    let carol = cluster["b"].session("carol").await;
+    let carol = cluster["b"].create_session("carol").await;
     let dave = create_session_via_cli(&cluster["b"], "dave");
-    cluster["b"].kill9();
+    cluster["b"].force_kill();
     for session in [&carol, &dave] {
-        cluster["a"].connect(session).await;
-        cluster["c"].connect(session).await;
+        cluster["a"].connect_client(session).await;
+        cluster["c"].connect_client(session).await;
     }
     cluster["b"].start_again().await;
 }
 
 #[tokio::test]
 async fn late_joining_node_persists_existing_sessions() {
-    let mut cluster = two_nodes().await;
-    let alice = cluster["a"].session("alice").await;
+    let mut cluster = start_two_nodes().await;
+    let alice = cluster["a"].create_session("alice").await;
     start_third_node(&mut cluster).await;
-    cluster["c"].connect(&alice).await;
+    cluster["c"].connect_client(&alice).await;
     // The new node has persisted the session.
-    cluster["a"].kill9();
-    cluster["b"].kill9();
-    cluster["c"].connect(&alice).await;
+    cluster["a"].force_kill();
+    cluster["b"].force_kill();
+    cluster["c"].connect_client(&alice).await;
     cluster["c"].restart().await;
-    cluster["c"].connect(&alice).await;
+    cluster["c"].connect_client(&alice).await;
     cluster["a"].start_again().await;
     cluster["b"].start_again().await;
 }
 
 #[tokio::test]
 async fn concurrent_lookups_of_unknown_session_are_coalesced() {
-    let debug = Cluster::of(NAMES).config("log.level", "info,tidings=debug");
-    let cluster = debug.config("auth.mode", "session").start().await;
+    let debug =
+        ClusterBuilder::with_nodes(NODE_NAMES).with_config_value("log.level", "info,tidings=debug");
+    let cluster = debug
+        .with_config_value("auth.mode", "session")
+        .start()
+        .await;
     let unknown = SessionCreds {
         session_id: "nobodys".to_owned(),
         user_id: "alice".to_owned(),
@@ -156,44 +182,52 @@ async fn concurrent_lookups_of_unknown_session_are_coalesced() {
     for code in join_all(attempts).await {
         assert_eq!(code, "invalid_session");
     }
-    let lookups = node.log().matches("looking up a session on peers").count();
+    let lookups = node
+        .log_output()
+        .matches("looking up a session on peers")
+        .count();
     // More than one if the attempts outlast the negative cache.
     assert!((1..=5).contains(&lookups), "{lookups} peer lookups");
     // A session created meanwhile is valid immediately.
     let body = json!({"userId": "alice", "sessionID": "nobodys"});
-    cluster["b"].session_with(body).await;
-    node.connect(&unknown).await;
+    cluster["b"].create_session_from_body(body).await;
+    node.connect_client(&unknown).await;
 }
 
 #[tokio::test]
 async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
-    let cluster = cluster().await;
+    let cluster = start_three_nodes().await;
     let unknown = SessionCreds {
         session_id: "nobodys".to_owned(),
         user_id: "alice".to_owned(),
     };
-    let known = cluster["a"].session("alice").await;
+    let known = cluster["a"].create_session("alice").await;
     let node = &cluster["a"];
-    cluster["c"].freeze();
+    cluster["c"].suspend();
     let started_at = Instant::now();
-    assert_eq!(session_status(node, &unknown).await, 503);
+    assert_eq!(session_lookup_status(node, &unknown).await, 503);
     assert!(started_at.elapsed() < Duration::from_millis(1_900));
     // The transport closes. Clients would treat a CONNECT_ERROR as final.
-    match node.client().auth(unknown.auth()).connect().await {
-        Err(ConnectFailure::Closed(_)) => {}
+    match node
+        .client_builder()
+        .auth(unknown.auth_payload())
+        .connect()
+        .await
+    {
+        Err(ConnectFailure::TransportClosed(_)) => {}
         Err(other) => panic!("expected the transport to close, got {other:?}"),
         Ok(_) => panic!("expected the transport to close, but the client connected"),
     }
     let started_at = Instant::now();
-    assert_eq!(session_status(node, &known).await, 200);
+    assert_eq!(session_lookup_status(node, &known).await, 200);
     assert!(started_at.elapsed() < Duration::from_millis(500));
-    node.connect(&known).await;
+    node.connect_client(&known).await;
     // Once the peer is considered dead, it is no longer waited for.
     eventually("the frozen node is considered dead", async || {
-        session_status(node, &unknown).await == 404
+        session_lookup_status(node, &unknown).await == 404
     })
     .await;
-    cluster["c"].thaw();
+    cluster["c"].resume();
 }
 
 mod revocation {
@@ -201,64 +235,68 @@ mod revocation {
 
     #[tokio::test]
     async fn api_revocation_reaches_all_nodes() {
-        let cluster = cluster().await;
-        let alice = cluster["a"].session("alice").await;
+        let cluster = start_three_nodes().await;
+        let alice = cluster["a"].create_session("alice").await;
         let clients = connect_to_each_node(&cluster, &alice).await;
         let started_at = Instant::now();
-        cluster["c"].end_session(&alice).await;
+        cluster["c"].delete_session(&alice).await;
         assert_all_disconnected(clients, started_at).await;
         assert_rejected_on_all_nodes(&cluster, &alice).await;
-        for node in NAMES.map(|name| &cluster[name]) {
-            assert_eq!(session_status(node, &alice).await, 404);
+        for node in NODE_NAMES.map(|name| &cluster[name]) {
+            assert_eq!(session_lookup_status(node, &alice).await, 404);
         }
     }
 
     #[tokio::test]
     async fn revoking_user_sessions_covers_all_nodes() {
-        let mut cluster = two_nodes().await;
-        let one = cluster["a"].session("alice").await;
-        let two = cluster["b"].session("alice").await;
-        let bob = cluster["b"].session("bob").await;
+        let mut cluster = start_two_nodes().await;
+        let one = cluster["a"].create_session("alice").await;
+        let two = cluster["b"].create_session("alice").await;
+        let bob = cluster["b"].create_session("bob").await;
         // Revoke on a node that created none of the sessions.
         start_third_node(&mut cluster).await;
-        let mut bob_client = cluster["b"].connect(&bob).await;
+        let mut bob_client = cluster["b"].connect_client(&bob).await;
         let clients = vec![
-            cluster["a"].connect(&one).await,
-            cluster["b"].connect(&two).await,
+            cluster["a"].connect_client(&one).await,
+            cluster["b"].connect_client(&two).await,
         ];
         let started_at = Instant::now();
         let path = "/api/v1/users/alice/sessions";
-        let (status, response) = cluster["c"].api("DELETE", path, Value::Null).await;
+        let (status, response) = cluster["c"].api_request("DELETE", path, Value::Null).await;
         assert_eq!(status, 204, "{response}");
         assert_all_disconnected(clients, started_at).await;
         assert_rejected_on_all_nodes(&cluster, &one).await;
         assert_rejected_on_all_nodes(&cluster, &two).await;
         bob_client
-            .assert_silent_for(Duration::from_millis(100))
+            .assert_no_event_for(Duration::from_millis(100))
             .await;
         // A session created afterwards is valid on all nodes.
-        let new = cluster["b"].session("alice").await;
+        let new = cluster["b"].create_session("alice").await;
         connect_to_each_node(&cluster, &new).await;
     }
 
     #[tokio::test]
     async fn logout_password_change_and_user_removal_reach_all_nodes() {
-        let cluster = cluster().await;
+        let cluster = start_three_nodes().await;
         for method in ["logout", "password", "revoke", "removal"] {
-            let session = log_in(&cluster["a"], method).await;
+            let session = create_user_and_log_in(&cluster["a"], method).await;
             let clients = connect_to_each_node(&cluster, &session).await;
             let started_at = Instant::now();
             let (first, second) = (&cluster["a"], &cluster["b"]);
             match method {
                 "logout" => {
                     let body = json!({"sessionID": session.session_id, "userId": method});
-                    post(second, "/auth/logout", body).await;
+                    post_to_public_listener(second, "/auth/logout", body).await;
                 }
-                "password" => {
-                    drop(first.run_ok(&["user", "passwd", method, "--password-stdin"], "other"))
-                }
-                "revoke" => drop(second.run_ok(&["session", "revoke", &session.session_id], "")),
-                _ => drop(first.run_ok(&["user", "remove", method], "")),
+                "password" => drop(first.run_cli_expecting_success(
+                    &["user", "passwd", method, "--password-stdin"],
+                    "other",
+                )),
+                "revoke" => drop(
+                    second
+                        .run_cli_expecting_success(&["session", "revoke", &session.session_id], ""),
+                ),
+                _ => drop(first.run_cli_expecting_success(&["user", "remove", method], "")),
             }
             assert_all_disconnected(clients, started_at).await;
             assert_rejected_on_all_nodes(&cluster, &session).await;
@@ -267,88 +305,94 @@ mod revocation {
 
     #[tokio::test]
     async fn shortened_expiry_applies_on_all_nodes() {
-        let cluster = cluster().await;
-        let alice = cluster["a"].session("alice").await;
+        let cluster = start_three_nodes().await;
+        let alice = cluster["a"].create_session("alice").await;
         let clients = connect_to_each_node(&cluster, &alice).await;
         let soon = json!({"userId": "alice", "sessionID": alice.session_id, "ttl": 2});
-        cluster["b"].session_with(soon).await;
+        cluster["b"].create_session_from_body(soon).await;
         for mut client in clients {
-            assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+            assert_eq!(
+                client.wait_for_disconnect().await,
+                DisconnectKind::ServerDisconnect
+            );
         }
         assert_eq!(
             connect_error_code(&cluster["c"], &alice).await,
             "expired_session"
         );
         // A session id created on another node cannot be given to a different user.
-        let bob = cluster["a"].session("bob").await;
+        let bob = cluster["a"].create_session("bob").await;
         let body = json!({"userId": "mallory", "sessionID": bob.session_id});
-        let (status, _) = cluster["c"].api("POST", "/api/v1/sessions", body).await;
+        let (status, _) = cluster["c"]
+            .api_request("POST", "/api/v1/sessions", body)
+            .await;
         assert_eq!(status, 409);
     }
 
-    /// The node resumes with sockets and copies of sessions that were revoked meanwhile.
+    /// Freezes a node while sessions are revoked elsewhere, so that it resumes with sockets and
+    /// stored copies of those sessions.
     #[tokio::test]
     async fn revocation_reaches_node_that_was_unreachable() {
-        let cluster = cluster().await;
-        let alice = cluster["a"].session("alice").await;
-        let bob = cluster["a"].session("bob").await;
-        let shorter = cluster["a"].session("carol").await;
+        let cluster = start_three_nodes().await;
+        let alice = cluster["a"].create_session("alice").await;
+        let bob = cluster["a"].create_session("bob").await;
+        let shorter = cluster["a"].create_session("carol").await;
         let mut sockets = Vec::new();
         for session in [&alice, &bob, &shorter] {
-            sockets.push(cluster["c"].connect(session).await);
+            sockets.push(cluster["c"].connect_client(session).await);
         }
-        cluster["c"].freeze();
+        cluster["c"].suspend();
         cluster.wait_for_peer_liveness("a", "c", false).await;
         cluster.wait_for_peer_liveness("b", "c", false).await;
-        cluster["a"].end_session(&alice).await;
+        cluster["a"].delete_session(&alice).await;
         let path = "/api/v1/users/bob/sessions";
-        cluster["b"].api("DELETE", path, Value::Null).await;
+        cluster["b"].api_request("DELETE", path, Value::Null).await;
         let body = json!({"userId": "carol", "sessionID": shorter.session_id, "ttl": 60});
-        cluster["a"].session_with(body).await;
-        cluster["c"].thaw();
+        cluster["a"].create_session_from_body(body).await;
+        cluster["c"].resume();
         cluster.wait_for_peer_liveness("a", "c", true).await;
         let linked = Instant::now();
         assert_all_disconnected(sockets, linked).await;
-        cluster.wait_for_sync().await;
+        cluster.wait_until_nodes_synced().await;
         assert_rejected_on_all_nodes(&cluster, &alice).await;
         assert_rejected_on_all_nodes(&cluster, &bob).await;
         connect_to_each_node(&cluster, &shorter).await;
     }
 
-    /// The revocation must be persisted: every node restarts before it reaches the one that was
-    /// down.
+    /// Checks that a revocation is persisted: both running nodes restart before it can reach the
+    /// node that was down.
     #[tokio::test]
     async fn revocation_reaches_offline_node_after_peers_restart() {
-        let mut cluster = cluster().await;
-        let alice = cluster["a"].session("alice").await;
-        let bob = cluster["a"].session("bob").await;
-        cluster["c"].connect(&alice).await;
+        let mut cluster = start_three_nodes().await;
+        let alice = cluster["a"].create_session("alice").await;
+        let bob = cluster["a"].create_session("bob").await;
+        cluster["c"].connect_client(&alice).await;
         // Give the node time to persist its copy.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        cluster["c"].kill9();
+        cluster["c"].force_kill();
         cluster.wait_for_peer_liveness("a", "c", false).await;
-        cluster["a"].end_session(&alice).await;
+        cluster["a"].delete_session(&alice).await;
         cluster["b"].restart().await;
         cluster["a"].restart().await;
         cluster["c"].start_again().await;
-        cluster.wait_for_sync().await;
+        cluster.wait_until_nodes_synced().await;
         assert_rejected_on_all_nodes(&cluster, &alice).await;
         connect_to_each_node(&cluster, &bob).await;
     }
 
-    /// The command writes directly to the stopped node's store; the peers learn of it when the node
-    /// starts.
+    /// Runs `tidings session revoke` on a stopped node, which writes directly to its store. The
+    /// peers learn of the revocation when the node starts.
     #[tokio::test]
     async fn offline_cli_revocation_propagates_on_start() {
-        let mut cluster = cluster().await;
-        let alice = cluster["a"].session("alice").await;
+        let mut cluster = start_three_nodes().await;
+        let alice = cluster["a"].create_session("alice").await;
         let clients = vec![
-            cluster["b"].connect(&alice).await,
-            cluster["c"].connect(&alice).await,
+            cluster["b"].connect_client(&alice).await,
+            cluster["c"].connect_client(&alice).await,
         ];
-        assert!(cluster["a"].term().await.success());
+        assert!(cluster["a"].terminate_and_wait().await.success());
         let args = ["session", "revoke", &alice.session_id];
-        cluster["a"].run_ok(&args, "");
+        cluster["a"].run_cli_expecting_success(&args, "");
         cluster["a"].start_again().await;
         let started_at = Instant::now();
         assert_all_disconnected(clients, started_at).await;

@@ -2,21 +2,28 @@
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::{Cluster, RawHttp, RunningNode, eventually};
+use tidings_tests::{ClusterBuilder, RawHttpClient, RunningNode, eventually};
 
 /// Returns a node's entries for `peer` in the API, in `tidings cluster status`, and in the metrics.
-async fn peer_listings(
+async fn fetch_peer_status_entries(
     observer: &RunningNode,
     peer: &str,
 ) -> (Vec<Value>, Vec<String>, Vec<String>) {
     let status = observer.cluster_status().await;
     let peers = status["peers"].as_array().cloned().unwrap_or_default();
-    let out = observer.run_ok(&["cluster", "status"], "");
+    let out = observer.run_cli_expecting_success(&["cluster", "status"], "");
     let is_peer = |line: &&str| line.split_whitespace().next() == Some(peer);
     let rows = out.lines().filter(is_peer).map(str::to_owned).collect();
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
-    let metrics = RawHttp::once(observer.private(), "GET", "/metrics", &headers, b"").await;
+    let metrics = RawHttpClient::request_on_new_connection(
+        observer.private_address(),
+        "GET",
+        "/metrics",
+        &headers,
+        b"",
+    )
+    .await;
     let alive = format!("tidings_cluster_peer_alive{{peer=\"{peer}\"}}");
     let series = metrics
         .text()
@@ -27,15 +34,15 @@ async fn peer_listings(
 
 #[tokio::test]
 async fn restarted_node_is_listed_once() {
-    let mut cluster = Cluster::of(["a", "b"]).start().await;
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
     let mut states = Vec::new();
     for dies in [true, false, true] {
         match dies {
-            true => cluster["b"].kill9(),
-            false => assert!(cluster["b"].term().await.success()),
+            true => cluster["b"].force_kill(),
+            false => assert!(cluster["b"].terminate_and_wait().await.success()),
         }
         cluster.wait_for_peer_liveness("a", "b", false).await;
-        let (peers, rows, series) = peer_listings(&cluster["a"], "b").await;
+        let (peers, rows, series) = fetch_peer_status_entries(&cluster["a"], "b").await;
         assert_eq!(
             (peers.len(), rows.len(), series.len()),
             (1, 1, 1),
@@ -49,8 +56,8 @@ async fn restarted_node_is_listed_once() {
         assert_eq!([clients, rooms, in_step], ["-"; 3], "{rows:?}");
         states.push(state.to_owned());
         cluster["b"].start_again().await;
-        cluster.wait_for_sync().await;
-        let (peers, rows, series) = peer_listings(&cluster["a"], "b").await;
+        cluster.wait_until_nodes_synced().await;
+        let (peers, rows, series) = fetch_peer_status_entries(&cluster["a"], "b").await;
         assert_eq!(
             (peers.len(), rows.len(), series.len()),
             (1, 1, 1),
@@ -65,20 +72,24 @@ async fn restarted_node_is_listed_once() {
     assert_eq!(states, ["dead", "left", "dead"]);
 
     // A node that will not return can be removed from the listings.
-    let slots = cluster["a"].slots().await;
+    let slots = cluster["a"].slot_ownership().await;
     let counted = slots["counted"].as_array().cloned().unwrap_or_default();
     let b = counted.iter().find(|node| node["name"] == "b");
     let id = b
         .and_then(|node| node["id"].as_str())
         .expect("node b is not in the roster");
-    assert!(cluster["b"].term().await.success());
+    assert!(cluster["b"].terminate_and_wait().await.success());
     cluster.wait_for_peer_liveness("a", "b", false).await;
-    let mistyped = cluster["a"].run_ok(&["cluster", "forget", "0123456789abcdef"], "");
+    let mistyped =
+        cluster["a"].run_cli_expecting_success(&["cluster", "forget", "0123456789abcdef"], "");
     assert!(mistyped.contains("was not a quorum member"), "{mistyped}");
-    cluster["a"].run_ok(&["cluster", "forget", id], "");
+    cluster["a"].run_cli_expecting_success(&["cluster", "forget", id], "");
     eventually("node b is forgotten", async || {
         cluster["a"].cluster_status().await["peers"] == json!([])
     })
     .await;
-    assert_eq!(peer_listings(&cluster["a"], "b").await.2, [""; 0]);
+    assert_eq!(
+        fetch_peer_status_entries(&cluster["a"], "b").await.2,
+        [""; 0]
+    );
 }

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::{Balancer, Cluster, RawHttp, RunningCluster, Script, Traffic, eventually};
+use tidings_tests::{
+    BackgroundTraffic, ClientScript, ClusterBuilder, LoadBalancer, RawHttpClient, RunningCluster,
+    eventually,
+};
 use tokio::sync::watch;
 
 mod events {
@@ -25,16 +28,16 @@ mod events {
     }
 
     async fn assert_exactly_once_delivery(rate: u32, time: Duration, min_rate_fraction: f64) {
-        let cluster = Cluster::of(["a", "b", "c"]).start().await;
-        let all = cluster.names();
-        let traffic = Traffic::start(&cluster, &all, &all, rate).await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b", "c"]).start().await;
+        let all = cluster.node_names();
+        let traffic = BackgroundTraffic::start(&cluster, &all, &all, rate).await;
         tokio::time::sleep(time).await;
         let stats = traffic.stop().await;
         eprintln!("{stats:?}");
         stats.assert_exactly_once();
         let target = f64::from(rate) * time.as_secs_f64();
         assert!(
-            stats.sent as f64 > target * min_rate_fraction,
+            stats.sent_events as f64 > target * min_rate_fraction,
             "{stats:?} of {target}"
         );
         for name in all {
@@ -47,22 +50,22 @@ mod events {
 mod frozen_peer {
     use super::*;
 
-    const CLIENTS: usize = 30;
-    const RUNS: usize = 5;
-    const EMITS: u32 = 1000;
+    const CLIENT_COUNT: usize = 30;
+    const MEASUREMENT_RUN_COUNT: usize = 5;
+    const EMITS_PER_RUN: u32 = 1000;
     const EMIT_INTERVAL: Duration = Duration::from_millis(5);
 
     #[tokio::test]
     #[ignore = "two minutes; tests/run --long runs it"]
     async fn frozen_peer_does_not_slow_local_clients() {
-        let cluster = Cluster::of(["a", "b"]).start().await;
-        let _far = cluster["b"].news_subscriber("far", "x").await;
+        let cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+        let _far = cluster["b"].connect_news_subscriber("far", "x").await;
         let latencies = Arc::new(Mutex::new(Vec::new()));
         let started_at = Instant::now();
         let mut readers = Vec::new();
-        for n in 0..CLIENTS {
+        for n in 0..CLIENT_COUNT {
             let mut client = cluster["a"]
-                .news_subscriber(&format!("near-{n}"), "x")
+                .connect_news_subscriber(&format!("near-{n}"), "x")
                 .await;
             let latencies = latencies.clone();
             readers.push(tokio::spawn(async move {
@@ -75,12 +78,12 @@ mod frozen_peer {
             }));
         }
         let (mut with, mut without) = (Vec::new(), Vec::new());
-        for _ in 0..RUNS {
-            without.push(p99(&cluster, &latencies, started_at).await);
-            cluster["b"].freeze();
-            with.push(p99(&cluster, &latencies, started_at).await);
-            cluster["b"].thaw();
-            cluster.wait_for_sync().await;
+        for _ in 0..MEASUREMENT_RUN_COUNT {
+            without.push(measure_p99_latency(&cluster, &latencies, started_at).await);
+            cluster["b"].suspend();
+            with.push(measure_p99_latency(&cluster, &latencies, started_at).await);
+            cluster["b"].resume();
+            cluster.wait_until_nodes_synced().await;
         }
         readers.iter().for_each(tokio::task::JoinHandle::abort);
         let mut ratios: Vec<f64> = with
@@ -90,23 +93,23 @@ mod frozen_peer {
             .collect();
         ratios.sort_by(f64::total_cmp);
         eprintln!("p99 in µs: baseline {without:?}, with a frozen peer {with:?}: {ratios:.2?}");
-        assert!(ratios[RUNS / 2] <= 1.25, "{ratios:?}");
+        assert!(ratios[MEASUREMENT_RUN_COUNT / 2] <= 1.25, "{ratios:?}");
     }
 
     /// Runs one round of emits, and returns the p99 latency of node `a`'s clients in microseconds.
-    async fn p99(
+    async fn measure_p99_latency(
         cluster: &RunningCluster,
         latencies: &Mutex<Vec<u64>>,
         started_at: Instant,
     ) -> u64 {
-        let all = CLIENTS * EMITS as usize;
+        let all = CLIENT_COUNT * EMITS_PER_RUN as usize;
         latencies.lock().expect("mutex poisoned").clear();
-        let mut http = RawHttp::connect(cluster["a"].private()).await;
+        let mut http = RawHttpClient::connect(cluster["a"].private_address()).await;
         let mut pace = tokio::time::interval(EMIT_INTERVAL);
-        for _ in 0..EMITS {
+        for _ in 0..EMITS_PER_RUN {
             pace.tick().await;
             let now = started_at.elapsed().as_micros() as u64;
-            emit(
+            post_emit(
                 &mut http,
                 &json!({"room": "news:x", "event": "t", "data": now}),
             )
@@ -124,26 +127,30 @@ mod frozen_peer {
 
 #[tokio::test]
 async fn all_clients_reconnect_during_rolling_restart() {
-    const CLIENTS: u64 = 30;
-    let mut cluster = Cluster::of(["a", "b", "c"])
-        .config("drain.spread", "500ms")
+    const CLIENT_COUNT: u64 = 30;
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"])
+        .with_config_value("drain.spread", "500ms")
         .start()
         .await;
-    let publics = ["a", "b", "c"].map(|name| cluster[name].public().to_owned());
+    let publics = ["a", "b", "c"].map(|name| cluster[name].public_address().to_owned());
     let balancer =
-        Balancer::round_robin(&publics.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    let script = Script::node("rolling.mjs")
+        LoadBalancer::start_round_robin(&publics.iter().map(String::as_str).collect::<Vec<_>>())
+            .await;
+    let script = ClientScript::javascript("rolling.mjs")
         .arg(balancer.url())
-        .args(["--clients", &CLIENTS.to_string()])
-        .deadline(Duration::from_secs(90));
+        .args(["--clients", &CLIENT_COUNT.to_string()])
+        .run_timeout(Duration::from_secs(90));
     let script = tokio::spawn(script.run());
-    wait_for_connection_count(&cluster, CLIENTS).await;
+    wait_for_connection_count(&cluster, CLIENT_COUNT).await;
     for (name, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
         let (stop, stopped) = watch::channel(false);
-        let ticks = tokio::spawn(emit_ticks(cluster[other].private().to_owned(), stopped));
+        let ticks = tokio::spawn(emit_ticks_until_stopped(
+            cluster[other].private_address().to_owned(),
+            stopped,
+        ));
         cluster[name].restart().await;
-        cluster.wait_for_sync().await;
-        wait_for_connection_count(&cluster, CLIENTS).await;
+        cluster.wait_until_nodes_synced().await;
+        wait_for_connection_count(&cluster, CLIENT_COUNT).await;
         let _ = stop.send(true);
         assert!(ticks.await.expect("an emit failed") > 10);
     }
@@ -164,14 +171,14 @@ async fn all_clients_reconnect_during_rolling_restart() {
     };
     let summary: Value = serde_json::from_str(printed.trim()).expect("a line of JSON");
     eprintln!("{summary}");
-    assert!(summary["moves"].as_u64() >= Some(CLIENTS), "{summary}");
-    assert!(summary["ticks"].as_u64() > Some(CLIENTS), "{summary}");
+    assert!(summary["moves"].as_u64() >= Some(CLIENT_COUNT), "{summary}");
+    assert!(summary["ticks"].as_u64() > Some(CLIENT_COUNT), "{summary}");
 }
 
 async fn wait_for_connection_count(cluster: &RunningCluster, clients: u64) {
     eventually("all clients are connected", async || {
         let mut connected = 0;
-        for name in cluster.names() {
+        for name in cluster.node_names() {
             let status = cluster[name].cluster_status().await;
             connected += status["node"]["connections"].as_u64().expect("a number");
         }
@@ -181,11 +188,11 @@ async fn wait_for_connection_count(cluster: &RunningCluster, clients: u64) {
 }
 
 /// Emits until `stopped` is set, and returns the number of emits.
-async fn emit_ticks(private: String, stopped: watch::Receiver<bool>) -> u32 {
-    let mut http = RawHttp::connect(&private).await;
+async fn emit_ticks_until_stopped(private: String, stopped: watch::Receiver<bool>) -> u32 {
+    let mut http = RawHttpClient::connect(&private).await;
     let mut count = 0;
     while !*stopped.borrow() {
-        emit(
+        post_emit(
             &mut http,
             &json!({"room": "news:all", "event": "tick", "data": count}),
         )
@@ -196,7 +203,7 @@ async fn emit_ticks(private: String, stopped: watch::Receiver<bool>) -> u32 {
     count
 }
 
-async fn emit(http: &mut RawHttp, emit: &Value) {
+async fn post_emit(http: &mut RawHttpClient, emit: &Value) {
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
     let body = emit.to_string();

@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{HookServer, Node, port};
+use tidings_tests::{MockWebhookServer, NodeBuilder, port};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 /// Makes `address` drop connection attempts by filling its accept queue. Lasts until the returned
 /// guard is dropped.
-async fn black_hole(address: SocketAddr) -> impl Sized {
+async fn make_address_unresponsive(address: SocketAddr) -> impl Sized {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(address).expect("a free port");
     let listener = socket.listen(0).expect("socket is bound");
@@ -26,9 +26,9 @@ async fn black_hole(address: SocketAddr) -> impl Sized {
 
 #[tokio::test]
 async fn hook_is_reached_when_first_address_is_unresponsive() {
-    let application = HookServer::start(|_| json!(null)).await;
-    let port = port::free();
-    let _dead = black_hole(([127, 0, 0, 2], port).into()).await;
+    let application = MockWebhookServer::start(|_| json!(null)).await;
+    let port = port::find_free_port();
+    let _dead = make_address_unresponsive(([127, 0, 0, 2], port).into()).await;
     let alive = TcpListener::bind(format!("127.0.0.3:{port}")).await;
     let alive = alive.expect("a free port");
     let url = application.url();
@@ -44,9 +44,9 @@ async fn hook_is_reached_when_first_address_is_unresponsive() {
             tokio::spawn(async move { copy_bidirectional(&mut stream, &mut application).await });
         }
     });
-    let node = Node::new();
+    let node = NodeBuilder::new();
     let hosts = "127.0.0.1 localhost\n127.0.0.2 two.test\n127.0.0.3 two.test\n";
-    let hosts = node.file("hosts", hosts);
+    let hosts = node.write_file("hosts", hosts);
     // A private mount namespace makes the host name resolve for this node only.
     let mount = format!("mount --bind {hosts} /etc/hosts && exec \"$@\"");
     let private_mounts = [
@@ -59,8 +59,12 @@ async fn hook_is_reached_when_first_address_is_unresponsive() {
         &mount,
         "sh",
     ];
-    let node = node.tables(&hook).wrapper(&private_mounts).start().await;
-    let session = node.session("ann").await;
-    node.connect(&session).await;
-    assert_eq!(application.events().len(), 1);
+    let node = node
+        .toml_tables(&hook)
+        .wrapper_command(&private_mounts)
+        .start()
+        .await;
+    let session = node.create_session("ann").await;
+    node.connect_client(&session).await;
+    assert_eq!(application.received_events().len(), 1);
 }

@@ -5,84 +5,93 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::raw_http::Response;
-use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE_PERIOD, eventually};
+use tidings_tests::{
+    Certificate, EXPECT_NOTHING_DURATION, NodeBuilder, RawHttpClient, RunningNode, eventually,
+};
 
-const PASSWORD: &str = "correct horse battery staple";
+const ADMIN_PASSWORD: &str = "correct horse battery staple";
 
 fn run_admin_command(node: &RunningNode, args: &[&str], input: &str) -> (bool, String) {
-    let (status, out, errors) = node.command(&[&["admin"], args].concat(), input);
+    let (status, out, errors) = node.run_cli(&[&["admin"], args].concat(), input);
     (status.success(), out + &errors)
 }
 
-async fn node_with_root() -> RunningNode {
-    let node = Node::new().start().await;
+async fn start_node_with_root_admin() -> RunningNode {
+    let node = NodeBuilder::new().start().await;
     let args = ["add", "root", "--password-stdin"];
-    let (added, output) = run_admin_command(&node, &args, PASSWORD);
+    let (added, output) = run_admin_command(&node, &args, ADMIN_PASSWORD);
     assert!(added, "{output}");
     node
 }
 
-/// A logged-in admin, holding the session cookie and CSRF token (`proof`) as a browser would.
+/// A logged-in admin, holding the session cookie and CSRF token as a browser would.
 struct AdminSession<'n> {
     node: &'n RunningNode,
-    cookie: String,
-    proof: String,
+    session_cookie: String,
+    csrf_token: String,
 }
 
 impl<'n> AdminSession<'n> {
     async fn log_in_as_root(node: &'n RunningNode) -> AdminSession<'n> {
-        let response = log_in(node, "root", PASSWORD, &[]).await;
+        let response = post_admin_login(node, "root", ADMIN_PASSWORD, &[]).await;
         assert_eq!(response.status, 200, "{}", response.text());
-        AdminSession::from_response(node, &response)
+        AdminSession::from_login_response(node, &response)
     }
 
-    fn from_response(node: &'n RunningNode, response: &Response) -> AdminSession<'n> {
+    fn from_login_response(node: &'n RunningNode, response: &Response) -> AdminSession<'n> {
         AdminSession {
             node,
-            cookie: response.cookie(),
-            proof: response.json()["proof"]
+            session_cookie: response.cookie(),
+            csrf_token: response.json()["proof"]
                 .as_str()
                 .expect("CSRF token")
                 .to_owned(),
         }
     }
 
-    async fn request(&self, method: &str, path: &str) -> Response {
-        let origin = origin(self.node);
-        let headers = [("Origin", &*origin), ("X-Admin-Proof", &self.proof)];
-        self.request_with_headers(method, path, &headers).await
+    async fn send_request(&self, method: &str, path: &str) -> Response {
+        let origin = admin_page_origin(self.node);
+        let headers = [("Origin", &*origin), ("X-Admin-Proof", &self.csrf_token)];
+        self.send_request_with_headers(method, path, &headers).await
     }
 
-    async fn request_with_headers(
+    async fn send_request_with_headers(
         &self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
     ) -> Response {
-        let headers = [&[("Cookie", &*self.cookie)], headers].concat();
-        RawHttp::once(self.node.private(), method, path, &headers, b"").await
+        let headers = [&[("Cookie", &*self.session_cookie)], headers].concat();
+        RawHttpClient::request_on_new_connection(
+            self.node.private_address(),
+            method,
+            path,
+            &headers,
+            b"",
+        )
+        .await
     }
 }
 
-fn origin(node: &RunningNode) -> String {
+fn admin_page_origin(node: &RunningNode) -> String {
     node.private_url()
 }
 
-async fn log_in(
+async fn post_admin_login(
     node: &RunningNode,
     name: &str,
     password: &str,
     headers: &[(&str, &str)],
 ) -> Response {
-    let origin = origin(node);
+    let origin = admin_page_origin(node);
     let own = [
         ("Origin", origin.as_str()),
         ("Content-Type", "application/json"),
     ];
     let body = json!({"username": name, "password": password}).to_string();
     let headers = [&own, headers].concat();
-    RawHttp::once(
-        node.private(),
+    RawHttpClient::request_on_new_connection(
+        node.private_address(),
         "POST",
         "/admin/login",
         &headers,
@@ -91,14 +100,14 @@ async fn log_in(
     .await
 }
 
-fn error_code(response: &Response) -> Value {
+fn parse_error_code(response: &Response) -> Value {
     response.json()["error"]["code"].take()
 }
 
 #[tokio::test]
 async fn admin_actions_work_and_are_audit_logged() {
-    let node = node_with_root().await;
-    let response = log_in(&node, "root", PASSWORD, &[]).await;
+    let node = start_node_with_root_admin().await;
+    let response = post_admin_login(&node, "root", ADMIN_PASSWORD, &[]).await;
     let cookie = response
         .header("set-cookie")
         .expect("a login sets a cookie");
@@ -107,19 +116,22 @@ async fn admin_actions_work_and_are_audit_logged() {
         cookie.ends_with("; Path=/; Max-Age=28800; HttpOnly; SameSite=Strict"),
         "{cookie}"
     );
-    let admin = AdminSession::from_response(&node, &response);
-    let session = admin.request("GET", "/admin/session").await.json();
+    let admin = AdminSession::from_login_response(&node, &response);
+    let session = admin.send_request("GET", "/admin/session").await.json();
     assert_eq!(
         (&session["name"], &session["proof"]),
-        (&json!("root"), &json!(admin.proof))
+        (&json!("root"), &json!(admin.csrf_token))
     );
 
-    let mut alice = node.connect_new_session("alice").await;
-    let mut bob = node.connect_new_session("bob").await;
-    let overview = admin.request("GET", "/api/v1/overview").await.json();
+    let mut alice = node.connect_with_new_session("alice").await;
+    let mut bob = node.connect_with_new_session("bob").await;
+    let overview = admin.send_request("GET", "/api/v1/overview").await.json();
     assert_eq!(overview["now"]["sockets"], 2, "{overview}");
     assert_eq!(overview["totals"]["connectsAccepted"], 2, "{overview}");
-    let user = admin.request("GET", "/api/v1/users/alice").await.json();
+    let user = admin
+        .send_request("GET", "/api/v1/users/alice")
+        .await
+        .json();
     let socket = &user["sockets"][0];
     let since = socket["since"].as_str().expect("a time");
     assert!(since.starts_with("20"), "{socket}");
@@ -138,25 +150,36 @@ async fn admin_actions_work_and_are_audit_logged() {
         ("POST", "/api/v1/cluster/forget/x"),
         ("GET", "/api/openapi.json"),
     ] {
-        let response = admin.request(method, path).await;
+        let response = admin.send_request(method, path).await;
         assert_eq!(response.status, 403, "{method} {path}: {}", response.text());
     }
 
     let id = socket["id"].as_str().expect("an id");
     let done = admin
-        .request("POST", &format!("/api/v1/sockets/{id}/disconnect"))
+        .send_request("POST", &format!("/api/v1/sockets/{id}/disconnect"))
         .await;
     assert_eq!((done.status, done.json()), (202, json!({"sockets": 1})));
-    alice.wait_for_end().await;
-    let done = admin.request("DELETE", "/api/v1/users/bob/sessions").await;
+    alice.wait_for_disconnect().await;
+    let done = admin
+        .send_request("DELETE", "/api/v1/users/bob/sessions")
+        .await;
     assert_eq!(done.status, 204);
-    bob.wait_for_end().await;
+    bob.wait_for_disconnect().await;
     let log_injection_path = "/api/v1/users/a%0A2026%20ERROR%20x/disconnect";
-    assert_eq!(admin.request("POST", log_injection_path).await.status, 202);
+    assert_eq!(
+        admin.send_request("POST", log_injection_path).await.status,
+        202
+    );
 
-    assert_eq!(admin.request("POST", "/admin/logout").await.status, 204);
-    assert_eq!(admin.request("GET", "/api/v1/overview").await.status, 401);
-    let log = node.log();
+    assert_eq!(
+        admin.send_request("POST", "/admin/logout").await.status,
+        204
+    );
+    assert_eq!(
+        admin.send_request("GET", "/api/v1/overview").await.status,
+        401
+    );
+    let log = node.log_output();
     let audit: Vec<_> = log
         .lines()
         .filter(|line| line.contains("tidings::audit"))
@@ -173,17 +196,17 @@ async fn admin_actions_work_and_are_audit_logged() {
             "{expected} is not in {audit:#?}"
         );
     }
-    let token = admin.cookie.split('=').nth(1).expect("a token");
-    for secret in [PASSWORD, token, &admin.proof] {
+    let token = admin.session_cookie.split('=').nth(1).expect("a token");
+    for secret in [ADMIN_PASSWORD, token, &admin.csrf_token] {
         assert!(!log.contains(secret), "a secret is in the log:\n{log}");
     }
 }
 
 #[tokio::test]
 async fn cross_site_requests_are_rejected() {
-    let node = node_with_root().await;
+    let node = start_node_with_root_admin().await;
     let admin = AdminSession::log_in_as_root(&node).await;
-    let (own, proof) = (origin(&node), admin.proof.as_str());
+    let (own, proof) = (admin_page_origin(&node), admin.csrf_token.as_str());
     let own = own.as_str();
     let other = "http://127.0.0.1:1";
     let write_request = ("POST", "/api/v1/users/alice/disconnect");
@@ -223,8 +246,8 @@ async fn cross_site_requests_are_rejected() {
             &[("Sec-Fetch-Site", "cross-site")],
         ),
     ] {
-        let response = admin.request_with_headers(method, path, headers).await;
-        let actual = (response.status, error_code(&response));
+        let response = admin.send_request_with_headers(method, path, headers).await;
+        let actual = (response.status, parse_error_code(&response));
         assert_eq!(
             actual,
             (403, json!("forbidden")),
@@ -233,7 +256,7 @@ async fn cross_site_requests_are_rejected() {
         assert!(response.header("access-control-allow-origin").is_none());
     }
     // Login CSRF is rejected too.
-    let body = json!({"username": "root", "password": PASSWORD}).to_string();
+    let body = json!({"username": "root", "password": ADMIN_PASSWORD}).to_string();
     for (origin, kind, status) in [
         (other, "application/json", 403),
         (own, "text/plain", 415),
@@ -241,28 +264,38 @@ async fn cross_site_requests_are_rejected() {
     ] {
         let headers = [("Origin", origin), ("Content-Type", kind)];
         let path = "/admin/login";
-        let response = RawHttp::once(node.private(), "POST", path, &headers, body.as_bytes()).await;
+        let response = RawHttpClient::request_on_new_connection(
+            node.private_address(),
+            "POST",
+            path,
+            &headers,
+            body.as_bytes(),
+        )
+        .await;
         assert_eq!(response.status, status, "{origin} {kind}");
         assert!(response.header("set-cookie").is_none());
     }
-    assert_eq!(admin.request("GET", "/api/v1/overview").await.status, 200);
+    assert_eq!(
+        admin.send_request("GET", "/api/v1/overview").await.status,
+        200
+    );
     let proved = [("X-Admin-Proof", proof), ("Sec-Fetch-Site", "same-origin")];
     let response = admin
-        .request_with_headers("GET", "/api/v1/overview", &proved)
+        .send_request_with_headers("GET", "/api/v1/overview", &proved)
         .await;
     assert_eq!(response.status, 200);
 }
 
 #[tokio::test]
 async fn failed_logins_lock_out_without_revealing_names() {
-    let node = node_with_root().await;
+    let node = start_node_with_root_admin().await;
     let mut outcomes = Vec::new();
     for name in ["root", "nobody"] {
         let mut refused = Vec::new();
         // On a busy machine an attempt can outlast the first lockout. The backoff doubles, so keep
         // trying.
         let locked = loop {
-            let response = log_in(&node, name, "a wrong password", &[]).await;
+            let response = post_admin_login(&node, name, "a wrong password", &[]).await;
             assert!(response.header("set-cookie").is_none());
             if response.status == 429 {
                 break response.json();
@@ -284,7 +317,7 @@ async fn failed_logins_lock_out_without_revealing_names() {
     );
     // The lockout also applies to the correct password, which works once it expires.
     let start = Instant::now();
-    let locked = log_in(&node, "root", PASSWORD, &[]).await;
+    let locked = post_admin_login(&node, "root", ADMIN_PASSWORD, &[]).await;
     if locked.status == 429 {
         let wait = locked.header("retry-after");
         let wait: u64 = wait.and_then(|it| it.parse().ok()).expect("seconds");
@@ -296,10 +329,13 @@ async fn failed_logins_lock_out_without_revealing_names() {
         );
     }
     eventually("the lockout expires", async || {
-        log_in(&node, "root", PASSWORD, &[]).await.status == 200
+        post_admin_login(&node, "root", ADMIN_PASSWORD, &[])
+            .await
+            .status
+            == 200
     })
     .await;
-    let log = node.log();
+    let log = node.log_output();
     assert!(log.contains("an admin's login failed admin=\"root\" ip=127.0.0.1 why=\"locked\""));
     assert!(log.contains("admin=\"(unknown)\""), "{log}");
     assert!(
@@ -308,52 +344,69 @@ async fn failed_logins_lock_out_without_revealing_names() {
     );
 }
 
-/// Bounds the memory that an unauthenticated caller can make the node allocate.
+/// Checks that an oversized login body gets a 413. The limit bounds the memory that an
+/// unauthenticated caller can make the node allocate.
 #[tokio::test]
 async fn login_body_size_is_limited() {
-    let node = node_with_root().await;
+    let node = start_node_with_root_admin().await;
     let long = "x".repeat(8 << 10);
-    let response = log_in(&node, "root", &long, &[]).await;
+    let response = post_admin_login(&node, "root", &long, &[]).await;
     assert_eq!(
-        (response.status, error_code(&response)),
+        (response.status, parse_error_code(&response)),
         (413, json!("too_large"))
     );
-    assert_eq!(log_in(&node, "root", &long[..4096], &[]).await.status, 401);
-    assert_eq!(log_in(&node, "root", PASSWORD, &[]).await.status, 200);
+    assert_eq!(
+        post_admin_login(&node, "root", &long[..4096], &[])
+            .await
+            .status,
+        401
+    );
+    assert_eq!(
+        post_admin_login(&node, "root", ADMIN_PASSWORD, &[])
+            .await
+            .status,
+        200
+    );
 }
 
-/// Browsers send a host's cookies to all of its ports, so another program may have set one with the
-/// same name.
+/// Checks that the admin session works when the request has a second cookie of the same name.
+/// Browsers send a host's cookies to all of its ports, so another program may have set one.
 #[tokio::test]
-async fn same_named_cookie_does_not_shadow_session() {
-    let node = node_with_root().await;
+async fn duplicate_cookie_name_does_not_hide_session_cookie() {
+    let node = start_node_with_root_admin().await;
     let mut admin = AdminSession::log_in_as_root(&node).await;
-    let own = admin.cookie.clone();
+    let own = admin.session_cookie.clone();
     for cookies in [
         format!("tidings-admin=of-another-port; {own}"),
         format!("{own}; tidings-admin=of-another-port"),
         format!("theme=dark; tidings-admin=; {own}"),
     ] {
-        admin.cookie.clone_from(&cookies);
-        let response = admin.request("GET", "/admin/session").await;
+        admin.session_cookie.clone_from(&cookies);
+        let response = admin.send_request("GET", "/admin/session").await;
         assert_eq!(response.status, 200, "{cookies}");
-        let response = admin.request("GET", "/api/v1/overview").await;
+        let response = admin.send_request("GET", "/api/v1/overview").await;
         assert_eq!(response.status, 200, "{cookies}");
     }
 }
 
 #[tokio::test]
 async fn session_ends_on_relogin_password_change_or_removal() {
-    let mut node = node_with_root().await;
+    let mut node = start_node_with_root_admin().await;
     let before = AdminSession::log_in_as_root(&node).await;
-    let response = log_in(&node, "root", PASSWORD, &[("Cookie", &before.cookie)]).await;
-    let admin = AdminSession::from_response(&node, &response);
+    let response = post_admin_login(
+        &node,
+        "root",
+        ADMIN_PASSWORD,
+        &[("Cookie", &before.session_cookie)],
+    )
+    .await;
+    let admin = AdminSession::from_login_response(&node, &response);
     assert_ne!(
-        admin.cookie, before.cookie,
+        admin.session_cookie, before.session_cookie,
         "a login must issue a new token"
     );
     let overview_status =
-        async |admin: &AdminSession<'_>| admin.request("GET", "/api/v1/overview").await.status;
+        async |admin: &AdminSession<'_>| admin.send_request("GET", "/api/v1/overview").await.status;
     assert_eq!(
         (
             overview_status(&before).await,
@@ -361,7 +414,7 @@ async fn session_ends_on_relogin_password_change_or_removal() {
         ),
         (401, 200)
     );
-    let renewed = admin.request("POST", "/admin/session").await;
+    let renewed = admin.send_request("POST", "/admin/session").await;
     assert_eq!(
         (renewed.status, &renewed.json()["name"]),
         (200, &json!("root"))
@@ -372,8 +425,16 @@ async fn session_ends_on_relogin_password_change_or_removal() {
     let (changed, output) = run_admin_command(&node, &passwd, new);
     assert!(changed && output.contains("1 session ended"), "{output}");
     assert_eq!(overview_status(&admin).await, 401);
-    assert_eq!(admin.request("GET", "/admin/session").await.status, 204);
-    assert_eq!(log_in(&node, "root", PASSWORD, &[]).await.status, 401);
+    assert_eq!(
+        admin.send_request("GET", "/admin/session").await.status,
+        204
+    );
+    assert_eq!(
+        post_admin_login(&node, "root", ADMIN_PASSWORD, &[])
+            .await
+            .status,
+        401
+    );
 
     let (added, output) = run_admin_command(&node, &["add", "eve", "--password-stdin"], "short");
     assert!(!added && output.contains("12 to 1024 bytes"), "{output}");
@@ -382,31 +443,38 @@ async fn session_ends_on_relogin_password_change_or_removal() {
     let (listed, output) = run_admin_command(&node, &["list"], "");
     assert!(listed && output.contains("root"), "{output}");
 
-    let response = log_in(&node, "root", new, &[]).await;
-    let cookie = AdminSession::from_response(&node, &response).cookie;
+    let response = post_admin_login(&node, "root", new, &[]).await;
+    let cookie = AdminSession::from_login_response(&node, &response).session_cookie;
     node.restart().await;
     // The account survives a restart, but its sessions do not.
     let headers = [("Cookie", cookie.as_str())];
     let path = "/admin/session";
-    let old = RawHttp::once(node.private(), "GET", path, &headers, b"").await;
+    let old = RawHttpClient::request_on_new_connection(
+        node.private_address(),
+        "GET",
+        path,
+        &headers,
+        b"",
+    )
+    .await;
     assert_eq!(old.status, 204);
-    let response = log_in(&node, "root", new, &[]).await;
-    let admin = AdminSession::from_response(&node, &response);
+    let response = post_admin_login(&node, "root", new, &[]).await;
+    let admin = AdminSession::from_login_response(&node, &response);
     let (removed, output) = run_admin_command(&node, &["remove", "root"], "");
     assert!(removed && output.contains("1 session ended"), "{output}");
     assert_eq!(overview_status(&admin).await, 401);
-    assert_eq!(log_in(&node, "root", new, &[]).await.status, 401);
+    assert_eq!(post_admin_login(&node, "root", new, &[]).await.status, 401);
 }
 
 #[tokio::test]
 async fn page_has_strict_csp_and_is_not_public() {
-    let node = Node::new().start().await;
-    let moved = RawHttp::get(node.private(), "/admin").await;
+    let node = NodeBuilder::new().start().await;
+    let moved = RawHttpClient::get(node.private_address(), "/admin").await;
     assert_eq!(
         (moved.status, moved.header("location")),
         (308, Some("/admin/"))
     );
-    let page = RawHttp::get(node.private(), "/admin/").await;
+    let page = RawHttpClient::get(node.private_address(), "/admin/").await;
     let html = page.text().to_owned();
     let files = html
         .split('"')
@@ -414,7 +482,7 @@ async fn page_has_strict_csp_and_is_not_public() {
     let paths: Vec<_> = files.map(|file| format!("/admin/{file}")).collect();
     assert!(paths.len() >= 2, "{html}");
     for path in paths.iter().map(String::as_str).chain(["/admin/"]) {
-        let file = RawHttp::get(node.private(), path).await;
+        let file = RawHttpClient::get(node.private_address(), path).await;
         assert_eq!(file.status, 200, "{path}");
         let policy = file.header("content-security-policy").unwrap_or_default();
         assert!(
@@ -440,7 +508,7 @@ async fn page_has_strict_csp_and_is_not_public() {
         }
     }
     let overview = node
-        .api_response("GET", "/api/v1/overview", &Value::Null)
+        .api_request_full_response("GET", "/api/v1/overview", &Value::Null)
         .await;
     assert_eq!(
         overview.status, 200,
@@ -455,7 +523,7 @@ async fn page_has_strict_csp_and_is_not_public() {
         "/api/v1/overview",
     ] {
         assert_eq!(
-            RawHttp::get(node.public(), path).await.status,
+            RawHttpClient::get(node.public_address(), path).await.status,
             404,
             "{path}"
         );
@@ -465,17 +533,21 @@ async fn page_has_strict_csp_and_is_not_public() {
 #[tokio::test]
 async fn cookie_is_secure_over_tls() {
     let certificate = Certificate::new();
-    let node = Node::new().tls(&certificate);
-    let node = node.config("listen.private", "0.0.0.0:0").start().await;
-    let (added, output) = run_admin_command(&node, &["add", "root", "--password-stdin"], PASSWORD);
+    let node = NodeBuilder::new().with_tls(&certificate);
+    let node = node
+        .with_setting("listen.private", "0.0.0.0:0")
+        .start()
+        .await;
+    let (added, output) =
+        run_admin_command(&node, &["add", "root", "--password-stdin"], ADMIN_PASSWORD);
     assert!(added, "{output}");
-    let stream = certificate.connect(node.private()).await;
-    let body = json!({"username": "root", "password": PASSWORD}).to_string();
+    let stream = certificate.open_tls_stream(node.private_address()).await;
+    let body = json!({"username": "root", "password": ADMIN_PASSWORD}).to_string();
     let headers = [
         ("Origin", "https://localhost"),
         ("Content-Type", "application/json"),
     ];
-    let response = RawHttp::from_stream(stream, "localhost")
+    let response = RawHttpClient::from_stream(stream, "localhost")
         .request("POST", "/admin/login", &headers, body.as_bytes())
         .await;
     let cookie = response
@@ -489,16 +561,18 @@ async fn cookie_is_secure_over_tls() {
 }
 
 #[tokio::test]
-async fn overview_counts_limit_hits() {
-    let node = Node::new()
-        .config("limits.subscriptions_per_user", 1)
+async fn admin_overview_counts_exceeded_limits() {
+    let node = NodeBuilder::new()
+        .with_setting("limits.subscriptions_per_user", 1)
         .start()
         .await;
-    let mut alice = node.connect_new_session("alice").await;
+    let mut alice = node.connect_with_new_session("alice").await;
     let both = json!({"symbols": ["AAPL", "TSLA"]});
-    let response = alice.call("subscribe:watchlist", both).await;
+    let response = alice
+        .emit_and_await_reply("subscribe:watchlist", both)
+        .await;
     assert_eq!(response["joined"], json!(["AAPL"]), "{response}");
-    let overview = node.get("/api/v1/overview").await;
+    let overview = node.api_get("/api/v1/overview").await;
     let limits = overview["limits"].as_array().expect("JSON array");
     let limit = limits
         .iter()
@@ -506,19 +580,19 @@ async fn overview_counts_limit_hits() {
     let limit = limit.expect("limit is listed");
     assert_eq!(limit["value"], 1);
     assert!(limit["held"].as_u64() >= Some(1), "{limit}");
-    let metrics = node.metrics().await;
+    let metrics = node.fetch_metrics_page().await;
     let line = format!(
         "tidings_limited_total{{limit=\"subscriptions_per_user\"}} {}",
         limit["held"]
     );
     assert!(metrics.contains(&line), "{line}");
-    alice.assert_silent_for(SILENCE_PERIOD).await;
+    alice.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn rooms_can_be_sorted_by_size() {
-    let node = Node::new()
-        .tables("[channels.news]\nrooms = [\"news:{topic}\"]\n")
+    let node = NodeBuilder::new()
+        .toml_tables("[channels.news]\nrooms = [\"news:{topic}\"]\n")
         .start()
         .await;
     let mut clients = Vec::new();
@@ -527,14 +601,16 @@ async fn rooms_can_be_sorted_by_size() {
         ("b", &["tea", "rum"]),
         ("c", &["tea", "gin"]),
     ] {
-        let mut client = node.connect_new_session(user).await;
+        let mut client = node.connect_with_new_session(user).await;
         for topic in topics {
-            client.call("subscribe:news", json!({"topic": topic})).await;
+            client
+                .emit_and_await_reply("subscribe:news", json!({"topic": topic}))
+                .await;
         }
         clients.push(client);
     }
     let path = "/api/v1/rooms?contains=news%3A&order=sockets&limit=2";
-    let found = node.get(path).await;
+    let found = node.api_get(path).await;
     let expected = json!({
         "rooms": [{"room": "news:tea", "sockets": 3}, {"room": "news:gin", "sockets": 2}],
         "count": 3,
@@ -543,7 +619,7 @@ async fn rooms_can_be_sorted_by_size() {
     assert_eq!(found, expected);
     for query in ["order=size", "order=sockets&after=x"] {
         let (status, _) = node
-            .api("GET", &format!("/api/v1/rooms?{query}"), Value::Null)
+            .api_request("GET", &format!("/api/v1/rooms?{query}"), Value::Null)
             .await;
         assert_eq!(status, 400, "{query}");
     }

@@ -4,38 +4,44 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::trader::{Exchange, Trader};
-use tidings_tests::{Cluster, Script, eventually};
+use tidings_tests::trader::{MockExchange, RunningTrader};
+use tidings_tests::{ClientScript, ClusterBuilder, eventually};
 
-use crate::trader_orders::wait_for_state;
+use crate::trader_orders::wait_for_order_state;
 
-const PASSWORD: &str = "correct horse battery staple";
+const ADMIN_PASSWORD: &str = "correct horse battery staple";
 
 /// Timeout for the browser script, generous because the machine may be busy.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[tokio::test]
 async fn admin_page_shows_cluster_and_acts_on_clients() {
-    let cluster = Cluster::of(["north", "south"])
-        .config("auth.mode", "session")
+    let cluster = ClusterBuilder::with_nodes(["north", "south"])
+        .with_config_value("auth.mode", "session")
         .start()
         .await;
     let node = &cluster["north"];
-    node.run_ok(&["admin", "add", "root", "--password-stdin"], PASSWORD);
-    let (alice, bob) = (node.session("alice").await, node.session("bob").await);
-    let mut north_client = node.connect(&alice).await;
-    let mut south_client = cluster["south"].connect(&alice).await;
-    let mut bob_client = cluster["south"].connect(&bob).await;
+    node.run_cli_expecting_success(
+        &["admin", "add", "root", "--password-stdin"],
+        ADMIN_PASSWORD,
+    );
+    let (alice, bob) = (
+        node.create_session("alice").await,
+        node.create_session("bob").await,
+    );
+    let mut north_client = node.connect_client(&alice).await;
+    let mut south_client = cluster["south"].connect_client(&alice).await;
+    let mut bob_client = cluster["south"].connect_client(&bob).await;
     north_client
-        .call("subscribe:news", json!({"topic": "alice"}))
+        .emit_and_await_reply("subscribe:news", json!({"topic": "alice"}))
         .await;
     let north_sid = north_client.sid().to_owned();
 
-    let exchange = Exchange::start(&["--rate", "0"]).await;
-    exchange.set_price(100).await;
-    let trader = Trader::start(node, &exchange).await;
-    trader.order("waits", "buy 1 AAPL --limit 1");
-    wait_for_state(&trader, "waits", "working").await;
+    let exchange = MockExchange::start(&["--rate", "0"]).await;
+    exchange.set_aapl_price(100).await;
+    let trader = RunningTrader::start(node, &exchange).await;
+    trader.place_order("waits", "buy 1 AAPL --limit 1");
+    wait_for_order_state(&trader, "waits", "working").await;
 
     let mut page = start_browser(node.private_url());
     let load = async {
@@ -51,15 +57,15 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
     };
     let verify_actions = async {
         page.wait_for_line("CANCELED ann").await;
-        wait_for_state(&trader, "waits", "canceled").await;
+        wait_for_order_state(&trader, "waits", "canceled").await;
         // New orders are rejected until the account action has finished.
         eventually("orders are accepted again", async || {
-            trader.command("order buy 1 AAPL --account ann --id held").0
+            trader.run_cli("order buy 1 AAPL --account ann --id held").0
         })
         .await;
-        wait_for_state(&trader, "held", "filled").await;
+        wait_for_order_state(&trader, "held", "filled").await;
         page.wait_for_line("CLOSED ann").await;
-        exchange.wait_until_flat().await;
+        exchange.wait_until_no_positions().await;
 
         let id = page.wait_for_line("DISCONNECTED").await;
         let (first, second) = if id == north_sid {
@@ -67,11 +73,11 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
         } else {
             (&mut south_client, &mut north_client)
         };
-        first.wait_for_end().await;
+        first.wait_for_disconnect().await;
         page.wait_for_line("GONE alice").await;
-        second.wait_for_end().await;
+        second.wait_for_disconnect().await;
         page.wait_for_line("REVOKED bob").await;
-        bob_client.wait_for_end().await;
+        bob_client.wait_for_disconnect().await;
         page.wait_for_success().await;
     };
     // `load` loops forever, so this returns when the checks are done.
@@ -84,11 +90,11 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
 fn start_browser(url: String) -> tidings_tests::RunningScript {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     let screenshots = tests.join("../target/screenshots");
-    let mut script = Script::node("browser/admin.mjs")
+    let mut script = ClientScript::javascript("browser/admin.mjs")
         .arg(format!("{url}/admin/"))
-        .args(["root", PASSWORD])
+        .args(["root", ADMIN_PASSWORD])
         .arg(screenshots.to_str().expect("UTF-8 path"))
-        .deadline(BROWSER_TIMEOUT);
+        .run_timeout(BROWSER_TIMEOUT);
     if let Ok(dir) = std::env::var("ADMIN_PAGE") {
         script = script.arg(dir);
     }

@@ -20,11 +20,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::raw_http::Response;
-use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE_PERIOD, SioClient};
+use tidings_tests::{
+    Certificate, EXPECT_NOTHING_DURATION, NodeBuilder, RawHttpClient, RunningNode, SioClient,
+};
 
 /// Opens an emit stream and waits until its first event has reached `client`.
-async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> RawHttp {
-    let mut http = RawHttp::connect(node.private()).await;
+async fn open_emit_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> RawHttpClient {
+    let mut http = RawHttpClient::connect(node.private_address()).await;
     let head = format!(
         "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {key}\r\n\
          Transfer-Encoding: chunked\r\n\r\n"
@@ -37,14 +39,14 @@ async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> R
     http.send_bytes(chunk.as_bytes())
         .await
         .expect("connection is open");
-    client.expect("e").await;
+    client.expect_event("e").await;
     http
 }
 
-/// Asserts that the stream acknowledged the emit from `open_stream` and then ended with error
-/// `code`.
+/// Asserts that the response of a stream from `open_emit_stream` acknowledges its one emit and then
+/// ends with error `code`.
 #[track_caller]
-fn assert_stream_ended(response: &Response, code: &str) {
+fn assert_stream_ended_with_error(response: &Response, code: &str) {
     let text = response.text();
     let lines = text.lines().map(serde_json::from_str);
     let lines: Vec<Value> = lines.collect::<Result<_, _>>().expect("JSON");
@@ -54,12 +56,12 @@ fn assert_stream_ended(response: &Response, code: &str) {
 }
 
 /// Creates an API key through the admin socket. Returns its id and the key.
-fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
+fn create_api_key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
     let mut args = vec!["key", "create", "test", "--json"];
     for scope in scopes {
         args.extend(["--scope", scope]);
     }
-    let out = node.run_ok(&args, "");
+    let out = node.run_cli_expecting_success(&args, "");
     let created: Value = serde_json::from_str(&out).expect("JSON");
     let text = |name: &str| created[name].as_str().expect("string value").to_owned();
     (text("id"), text("key"))
@@ -68,24 +70,29 @@ fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
 #[tokio::test]
 async fn private_listener_uses_tls_on_non_loopback_address() {
     let certificate = Certificate::new();
-    let node = Node::new().tls(&certificate);
-    let mut node = node.config("listen.private", "0.0.0.0:0").start().await;
-    let port = node.private().rsplit_once(':').expect("a port").1;
-    let stream = certificate.connect(&format!("127.0.0.1:{port}")).await;
-    let mut http = RawHttp::from_stream(stream, "localhost");
+    let node = NodeBuilder::new().with_tls(&certificate);
+    let mut node = node
+        .with_setting("listen.private", "0.0.0.0:0")
+        .start()
+        .await;
+    let port = node.private_address().rsplit_once(':').expect("a port").1;
+    let stream = certificate
+        .open_tls_stream(&format!("127.0.0.1:{port}"))
+        .await;
+    let mut http = RawHttpClient::from_stream(stream, "localhost");
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
     let body = br#"{"broadcast":true,"event":"e"}"#;
     let response = http.request("POST", "/api/v1/emit", &headers, body).await;
     assert_eq!(response.status, 202, "{}", response.text());
-    let mut plain = RawHttp::connect(&format!("127.0.0.1:{port}")).await;
+    let mut plain = RawHttpClient::connect(&format!("127.0.0.1:{port}")).await;
     plain
         .send_bytes(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
         .expect("send request");
-    let response = plain.response().await;
+    let response = plain.read_response_with_timeout().await;
     assert!(response.is_err(), "a plaintext request got a response");
-    node.term().await;
+    node.terminate_and_wait().await;
     let (mut stream, mut rest) = http.into_parts();
     let end = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;
     end.expect("clean TLS shutdown");

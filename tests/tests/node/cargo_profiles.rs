@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Returns the per-package `opt-level` overrides of a Cargo profile.
-fn opt_levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
+fn read_opt_level_overrides(profile: &str) -> BTreeMap<&'static str, &'static str> {
     let text = include_str!("../../../Cargo.toml");
     let section = text.split_once(&format!("[profile.{profile}.package]\n"));
     let lines = section.expect("profile has package overrides").1.lines();
@@ -15,8 +15,8 @@ fn opt_levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
 
 #[test]
 fn dist_profile_fully_optimizes_every_package() {
-    let shipped = opt_levels("dist");
-    for name in opt_levels("release").keys() {
+    let shipped = read_opt_level_overrides("dist");
+    for name in read_opt_level_overrides("release").keys() {
         let level = shipped.get(name);
         assert_eq!(
             level,

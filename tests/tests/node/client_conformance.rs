@@ -5,11 +5,11 @@
 //!
 //! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node client_conformance::`.
 
-use tidings_tests::{ConformanceServer, Profile, Script, cases};
+use tidings_tests::{ClientScript, ConformanceServer, ServerProfile, cases};
 
 async fn run_javascript_client(transports: &str) {
-    let server = ConformanceServer::start(Profile::Kit).await;
-    Script::node("kit.mjs")
+    let server = ConformanceServer::start(ServerProfile::ControlApi).await;
+    ClientScript::javascript("kit.mjs")
         .arg(server.url())
         .args(["--transports", transports])
         .run()
@@ -17,8 +17,8 @@ async fn run_javascript_client(transports: &str) {
 }
 
 async fn run_python_client(client: &str, transports: &str) {
-    let server = ConformanceServer::start(Profile::Kit).await;
-    Script::python("kit.py")
+    let server = ConformanceServer::start(ServerProfile::ControlApi).await;
+    ClientScript::python("kit.py")
         .arg(server.url())
         .args(["--client", client, "--transports", transports])
         .run()

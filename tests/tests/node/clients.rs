@@ -1,23 +1,23 @@
 //! Runs the unmodified JavaScript and Python clients over each transport, with session
 //! authentication.
 
-use tidings_tests::{Node, Script, cases};
+use tidings_tests::{ClientScript, NodeBuilder, cases};
 
-async fn run(script: Script, transports: &str) {
-    let node = Node::new().start().await;
-    let session = node.session("alice").await;
+async fn run_client_against_new_node(script: ClientScript, transports: &str) {
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
     let script = script.arg(node.public_url());
     let script = script.args(["--transports", transports]);
     script.with_session(&node, &session).run().await;
 }
 
 async fn run_javascript_client(transports: &str) {
-    run(Script::node("session.mjs"), transports).await;
+    run_client_against_new_node(ClientScript::javascript("session.mjs"), transports).await;
 }
 
 async fn run_python_client(client: &str, transports: &str) {
-    let script = Script::python("session.py").args(["--client", client]);
-    run(script, transports).await;
+    let script = ClientScript::python("session.py").args(["--client", client]);
+    run_client_against_new_node(script, transports).await;
 }
 
 cases! {

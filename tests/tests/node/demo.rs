@@ -9,10 +9,10 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-use tidings_tests::node::binary;
+use tidings_tests::node::tidings_binary_path;
 use tidings_tests::process::Process;
-use tidings_tests::sio::Connector;
-use tidings_tests::{RawHttp, Script};
+use tidings_tests::sio::SioClientBuilder;
+use tidings_tests::{ClientScript, RawHttpClient};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -21,54 +21,54 @@ use tokio::time::timeout;
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A `tidings demo` process running in a temporary directory.
-struct Demo {
+struct RunningDemo {
     process: Process,
-    home: TempDir,
+    temp_dir: TempDir,
     /// Port of the demo page. The API listens on the next one.
-    port: u16,
+    page_port: u16,
 }
 
-impl Demo {
-    async fn start() -> Demo {
-        Demo::start_binary(&binary()).await
+impl RunningDemo {
+    async fn start() -> RunningDemo {
+        RunningDemo::start_from_binary(&tidings_binary_path()).await
     }
 
     /// Starts the demo from the binary at `program`.
-    async fn start_binary(program: &Path) -> Demo {
-        let home = tempfile::tempdir().expect("create temp dir");
-        let port = free_port_pair();
-        let process = spawn(program, &home, port);
-        let mut demo = Demo {
+    async fn start_from_binary(program: &Path) -> RunningDemo {
+        let temp_dir = tempfile::tempdir().expect("create temp dir");
+        let page_port = find_free_port_pair();
+        let process = spawn_demo_process(program, &temp_dir, page_port);
+        let mut demo = RunningDemo {
             process,
-            home,
-            port,
+            temp_dir,
+            page_port,
         };
-        assert_eq!(demo.wait_for_port().await, port);
+        assert_eq!(demo.wait_for_public_port().await, page_port);
         demo
     }
 
     async fn restart(&mut self) {
         assert!(
-            self.process.term().await.success(),
+            self.process.terminate_and_wait().await.success(),
             "{}",
             self.process.log()
         );
-        self.process = spawn(&binary(), &self.home, self.port);
-        assert_eq!(self.wait_for_port().await, self.port);
+        self.process = spawn_demo_process(&tidings_binary_path(), &self.temp_dir, self.page_port);
+        assert_eq!(self.wait_for_public_port().await, self.page_port);
     }
 
     /// Kills the trader through its pid file, as the demo instructs users to.
     fn kill_trader(&self) {
-        let path = self.home.path().join("tidings-demo/trader/pid");
+        let path = self.temp_dir.path().join("tidings-demo/trader/pid");
         let pid = std::fs::read_to_string(path).expect("read trader pid file");
         let pid = Pid::from_raw(pid.parse().expect("a number")).expect("valid pid");
         kill_process(pid, Signal::KILL).expect("process is running");
     }
 
-    async fn wait_for_port(&mut self) -> u16 {
-        let path = self.home.path().join("tidings-demo/listening.json");
+    async fn wait_for_public_port(&mut self) -> u16 {
+        let path = self.temp_dir.path().join("tidings-demo/listening.json");
         self.process
-            .wait_for("listening.json", Duration::from_secs(30), |_| {
+            .wait_for_log_match("listening.json", Duration::from_secs(30), |_| {
                 let file: Value = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
                 file["public"].as_str()?.rsplit_once(':')?.1.parse().ok()
             })
@@ -76,7 +76,7 @@ impl Demo {
     }
 }
 
-fn spawn(program: &Path, home: &TempDir, port: u16) -> Process {
+fn spawn_demo_process(program: &Path, home: &TempDir, port: u16) -> Process {
     let _ = std::fs::remove_file(home.path().join("tidings-demo/listening.json"));
     let mut command = StdCommand::new(program);
     command.args(["demo", "--port", &port.to_string()]);
@@ -88,12 +88,12 @@ fn spawn(program: &Path, home: &TempDir, port: u16) -> Process {
 
 /// Finds two adjacent free ports below the ephemeral range, so that they are still free when the
 /// demo restarts.
-fn free_port_pair() -> u16 {
-    static DEMOS: AtomicU16 = AtomicU16::new(0);
+fn find_free_port_pair() -> u16 {
+    static STARTED_DEMO_COUNT: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("offset fits in u16");
     // Start each demo at a different offset, since another test may be about to bind the ports that
     // it found.
-    let first = first + 100 * DEMOS.fetch_add(1, Relaxed);
+    let first = first + 100 * STARTED_DEMO_COUNT.fetch_add(1, Relaxed);
     (first..32_000)
         .step_by(2)
         .find(|&port| {
@@ -112,27 +112,32 @@ fn tests_dir() -> PathBuf {
 async fn demo_runs_without_trader_binary() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let program = dir.path().join("tidings");
-    std::fs::copy(binary(), &program).expect("copy binary");
-    let demo = Demo::start_binary(&program).await;
+    std::fs::copy(tidings_binary_path(), &program).expect("copy binary");
+    let demo = RunningDemo::start_from_binary(&program).await;
     let log = demo.process.log();
     assert!(
         log.contains("cargo build --release -p tidings-trader"),
         "{log}"
     );
-    let address = format!("127.0.0.1:{}", demo.port);
+    let address = format!("127.0.0.1:{}", demo.page_port);
     let login = br#"{"username": "alice", "password": "alice-demo"}"#;
     let headers = [("Content-Type", "application/json")];
-    let login = RawHttp::once(&address, "POST", "/auth/login", &headers, login).await;
-    let client = Connector::to(&address).auth(login.json()).connect().await;
+    let login =
+        RawHttpClient::request_on_new_connection(&address, "POST", "/auth/login", &headers, login)
+            .await;
+    let client = SioClientBuilder::new(&address)
+        .auth(login.json())
+        .connect()
+        .await;
     let mut client = client.expect("connect");
     // The page treats this error as "no trader".
-    let ack = client.call("order:list", Value::Null).await;
+    let ack = client.emit_and_await_reply("order:list", Value::Null).await;
     assert_eq!(ack["error"]["code"], "unknown_event", "{ack}");
 }
 
 #[tokio::test]
 async fn demo_page_survives_restart() {
-    let mut demo = Demo::start().await;
+    let mut demo = RunningDemo::start().await;
     let log = demo.process.log();
     assert!(
         log.contains("alice") && log.contains("alice-demo"),
@@ -140,7 +145,7 @@ async fn demo_page_survives_restart() {
     );
     let screenshots = tests_dir().join("../target/screenshots");
     let screenshots = screenshots.to_str().expect("UTF-8 path");
-    let url = format!("http://127.0.0.1:{}/", demo.port);
+    let url = format!("http://127.0.0.1:{}/", demo.page_port);
     let mut child = Command::new("node")
         .arg(Path::new("browser/demo.mjs"))
         .args([url.as_str(), "alice-demo", screenshots])
@@ -180,8 +185,8 @@ async fn demo_page_survives_restart() {
 
 #[tokio::test]
 async fn demo_client_conforms_to_protocol() {
-    Script::node("browser/client.mjs")
-        .deadline(BROWSER_TIMEOUT)
+    ClientScript::javascript("browser/client.mjs")
+        .run_timeout(BROWSER_TIMEOUT)
         .run()
         .await;
 }

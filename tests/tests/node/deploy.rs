@@ -9,11 +9,12 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const VALID_ENV: &str = "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
+const VALID_ENV_FILE: &str =
+    "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
 
 /// A temporary directory that holds the stub programs and files for one deployment.
 struct FakeHost {
-    home: TempDir,
+    temp_dir: TempDir,
 }
 
 /// Stub for `systemd-run`. Loads the environment file and passes on credentials from `credstore`.
@@ -40,13 +41,14 @@ exec "${@//\$\$/\$}"
 "#;
 
 /// Stub that records each call, and fails if the call is listed in the `fails` file.
-const RECORDING_STUB: &str = r#"#!/bin/sh
+const CALL_RECORDING_STUB: &str = r#"#!/bin/sh
 echo "$(basename $0) $*" >>"$CALLS"
 if grep -qxF "$(basename $0) $1" "$FAILS"; then echo broken; exit 1; fi
 "#;
 
-/// Suffix for `RECORDING_STUB` that makes `systemctl` report the unit state in the `state` file.
-const SYSTEMCTL_STUB: &str = r#"
+/// Shell code appended to `CALL_RECORDING_STUB` to make the fake `systemctl` report the unit state
+/// in the `state` file.
+const SYSTEMCTL_STUB_SUFFIX: &str = r#"
 case $1 in
     show) cat "$(dirname "$CALLS")/state" ;;
     cat) cat "$UNIT" ;;
@@ -57,67 +59,71 @@ impl FakeHost {
     /// Creates a host with a healthy node and an existing environment file.
     fn new() -> FakeHost {
         let host = FakeHost {
-            home: tempfile::tempdir().expect("create temp dir"),
+            temp_dir: tempfile::tempdir().expect("create temp dir"),
         };
         for dir in ["bin", "data/store", "backups", "credstore"] {
-            fs::create_dir_all(host.path(dir)).expect("create dir");
+            fs::create_dir_all(host.file_path(dir)).expect("create dir");
         }
         host.write_file("config", "");
         host.write_file("environment", "BEFORE=1\n");
         host.write_file("calls", "");
         host.write_file("fails", "");
         host.write_file("state", "active\n");
-        host.install_stub("tidings", RECORDING_STUB);
-        host.install_stub("systemctl", &format!("{RECORDING_STUB}{SYSTEMCTL_STUB}"));
+        host.install_stub("tidings", CALL_RECORDING_STUB);
+        host.install_stub(
+            "systemctl",
+            &format!("{CALL_RECORDING_STUB}{SYSTEMCTL_STUB_SUFFIX}"),
+        );
         host.install_stub("systemd-run", SYSTEMD_RUN_STUB);
         host
     }
 
-    /// Makes the restart with the new environment send `signal` to the script's process group, as a
-    /// terminal would.
-    fn signal_on_restart(&self, signal: &str) {
+    /// Makes the fake `systemctl restart` send `signal` to the deploy script's process group, as a
+    /// terminal would, once the new environment file is in place.
+    fn inject_signal_on_restart(&self, signal: &str) {
         let once = format!(
             "case $1 in restart) grep -q BEFORE \"$(dirname \"$CALLS\")/environment\" \
              || kill -{signal} 0 ;; esac\n"
         );
         self.install_stub(
             "systemctl",
-            &format!("{RECORDING_STUB}{SYSTEMCTL_STUB}{once}"),
+            &format!("{CALL_RECORDING_STUB}{SYSTEMCTL_STUB_SUFFIX}{once}"),
         );
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.home.path().join(name)
+    fn file_path(&self, name: &str) -> PathBuf {
+        self.temp_dir.path().join(name)
     }
 
     fn write_file(&self, name: &str, text: &str) {
-        fs::write(self.path(name), text).expect("write file");
+        fs::write(self.file_path(name), text).expect("write file");
     }
 
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap_or_default()
+    fn read_file(&self, name: &str) -> String {
+        fs::read_to_string(self.file_path(name)).unwrap_or_default()
     }
 
     fn install_stub(&self, name: &str, text: &str) {
         let path = format!("bin/{name}");
         self.write_file(&path, text);
         let mode = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path(&path), mode).expect("set permissions");
+        fs::set_permissions(self.file_path(&path), mode).expect("set permissions");
     }
 
-    /// Deploys `env_file` while the calls in `fails` fail. Returns the exit code and output.
-    fn deploy(&self, env_file: &str, fails: &[&str]) -> (i32, String) {
+    /// Runs the deploy script with `env_file` as the new environment, making the stub calls listed
+    /// in `fails` fail. Returns the exit code and output.
+    fn deploy_env_file(&self, env_file: &str, fails: &[&str]) -> (i32, String) {
         self.write_file("new", env_file);
         self.write_file("fails", &(fails.join("\n") + "\n"));
         // Reset signal dispositions: the test runner may ignore signals, and a shell inherits that.
         let mut script = Command::new("env");
         script.arg("--default-signal");
-        script.arg(root().join("packaging/deploy"));
-        self.run(script)
+        script.arg(repo_root().join("packaging/deploy"));
+        self.run_deploy_script(script)
     }
 
     /// Runs the deploy script. Returns its exit code (-1 if a signal killed it) and output.
-    fn run(&self, mut script: Command) -> (i32, String) {
+    fn run_deploy_script(&self, mut script: Command) -> (i32, String) {
         for (option, name) in [
             ("--env-file", "new"),
             ("--config", "config"),
@@ -125,17 +131,20 @@ impl FakeHost {
             ("--backups", "backups"),
             ("--data-dir", "data"),
         ] {
-            script.arg(option).arg(self.path(name));
+            script.arg(option).arg(self.file_path(name));
         }
         let path = std::env::var("PATH").expect("PATH is set");
         let output = script
             .arg("--required")
-            .arg(root().join("packaging/environment.example"))
+            .arg(repo_root().join("packaging/environment.example"))
             .args(["--timeout", "1"])
-            .env("PATH", format!("{}:{path}", self.path("bin").display()))
-            .env("CALLS", self.path("calls"))
-            .env("FAILS", self.path("fails"))
-            .env("UNIT", root().join("systemd/tidings.service"))
+            .env(
+                "PATH",
+                format!("{}:{path}", self.file_path("bin").display()),
+            )
+            .env("CALLS", self.file_path("calls"))
+            .env("FAILS", self.file_path("fails"))
+            .env("UNIT", repo_root().join("systemd/tidings.service"))
             .process_group(0)
             .output()
             .expect("run deploy script");
@@ -144,10 +153,11 @@ impl FakeHost {
         (code, printed + &String::from_utf8_lossy(&output.stderr))
     }
 
-    /// Returns the recorded calls as program and first argument, omitting queries and wrappers.
-    fn calls(&self) -> Vec<String> {
+    /// Returns the recorded calls of the stub programs, each as program and first argument. Omits
+    /// `systemd-run`, and `systemctl show`, `cat` and `reset-failed`.
+    fn recorded_calls(&self) -> Vec<String> {
         let brief = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
-        let calls = self.read("calls");
+        let calls = self.read_file("calls");
         let calls = calls.lines().map(brief);
         let is_mutating = |call: &String| {
             let ignored = ["systemctl show", "systemctl cat", "systemctl reset-failed"];
@@ -157,21 +167,21 @@ impl FakeHost {
     }
 
     /// Asserts that the original environment file is in place and no temporary files remain.
-    fn assert_unchanged(&self) {
-        assert_eq!(self.read("environment"), "BEFORE=1\n");
-        assert!(!self.path("environment.before").exists());
-        assert!(!self.path("environment.new").exists());
+    fn assert_env_file_unchanged(&self) {
+        assert_eq!(self.read_file("environment"), "BEFORE=1\n");
+        assert!(!self.file_path("environment.before").exists());
+        assert!(!self.file_path("environment.new").exists());
     }
 }
 
-fn root() -> PathBuf {
+fn repo_root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 #[test]
 fn successful_deploy_runs_all_steps() {
     let host = FakeHost::new();
-    let (code, printed) = host.deploy(VALID_ENV, &[]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
     assert_eq!(code, 0, "{printed}");
     assert_eq!(printed.matches('✓').count(), 7, "{printed}");
     assert!(!printed.contains('✗'), "{printed}");
@@ -182,18 +192,18 @@ fn successful_deploy_runs_all_steps() {
         "systemctl restart",
         "tidings health",
     ];
-    assert_eq!(host.calls(), calls);
-    assert_eq!(host.read("environment"), VALID_ENV);
-    let mode = fs::metadata(host.path("environment")).expect("file exists");
+    assert_eq!(host.recorded_calls(), calls);
+    assert_eq!(host.read_file("environment"), VALID_ENV_FILE);
+    let mode = fs::metadata(host.file_path("environment")).expect("file exists");
     assert_eq!(
         mode.permissions().mode() & 0o777,
         0o600,
         "the environment file holds secrets"
     );
-    assert!(!host.path("environment.before").exists());
-    assert!(!host.path("environment.new").exists());
+    assert!(!host.file_path("environment.before").exists());
+    assert!(!host.file_path("environment.new").exists());
     // Command lines are world-readable, so they must not contain secrets.
-    let calls = host.read("calls");
+    let calls = host.read_file("calls");
     assert!(!calls.contains("0123456789abcdef"), "{calls}");
     assert!(!calls.contains("fedcba"), "{calls}");
 }
@@ -201,13 +211,13 @@ fn successful_deploy_runs_all_steps() {
 #[test]
 fn trader_is_deployed_with_its_own_environment() {
     let host = FakeHost::new();
-    host.install_stub("tidings-trader", RECORDING_STUB);
+    host.install_stub("tidings-trader", CALL_RECORDING_STUB);
     let deploy = |environment: &str, fails: &str| {
         host.write_file("new", environment);
         host.write_file("fails", fails);
-        let mut script = Command::new(root().join("packaging/deploy"));
+        let mut script = Command::new(repo_root().join("packaging/deploy"));
         script.arg("--trader");
-        host.run(script)
+        host.run_deploy_script(script)
     };
     let (code, printed) = deploy("ALPACA_API_KEY=one\n", "");
     assert_eq!((code, printed.matches('✓').count()), (0, 5), "{printed}");
@@ -216,10 +226,10 @@ fn trader_is_deployed_with_its_own_environment() {
         "systemctl restart",
         "tidings-trader check",
     ];
-    assert_eq!(host.calls(), calls);
+    assert_eq!(host.recorded_calls(), calls);
     let (code, printed) = deploy("ALPACA_API_KEY=two\n", "tidings-trader check\n");
     assert_eq!(code, 1, "{printed}");
-    assert_eq!(host.read("environment"), "ALPACA_API_KEY=one\n");
+    assert_eq!(host.read_file("environment"), "ALPACA_API_KEY=one\n");
 }
 
 #[test]
@@ -234,15 +244,19 @@ fn missing_required_variable_aborts_before_any_change() {
         ("what is this\n", "line 1"),
     ] {
         let host = FakeHost::new();
-        let (code, printed) = host.deploy(env_file, &[]);
+        let (code, printed) = host.deploy_env_file(env_file, &[]);
         assert_eq!(code, 1, "{printed}");
         assert!(
             printed.contains('✗') && printed.contains(missing),
             "{printed}"
         );
         assert!(printed.contains("nothing was changed"), "{printed}");
-        assert!(host.calls().is_empty(), "{:?}", host.calls());
-        host.assert_unchanged();
+        assert!(
+            host.recorded_calls().is_empty(),
+            "{:?}",
+            host.recorded_calls()
+        );
+        host.assert_env_file_unchanged();
     }
 }
 
@@ -252,7 +266,7 @@ fn required_variable_is_found_in_large_env_file() {
     // Larger than a pipe buffer.
     let many = (0..300).map(|n| format!("APP_VARIABLE_{n}={}\n", "x".repeat(400)));
     let many = many.collect::<Vec<_>>().concat();
-    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + &many), &[]);
+    let (code, printed) = host.deploy_env_file(&(VALID_ENV_FILE.to_owned() + &many), &[]);
     assert_eq!(code, 0, "{printed}");
 }
 
@@ -261,12 +275,15 @@ fn env_file_may_have_multiline_values_and_crlf() {
     let host = FakeHost::new();
     let multiline =
         "# a comment \\\nthat goes on\nA=\"one\ntwo \\\" three\"\nB='four\nfive'\nC=six\\\nseven\n";
-    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + multiline), &["tidings check"]);
+    let (code, printed) =
+        host.deploy_env_file(&(VALID_ENV_FILE.to_owned() + multiline), &["tidings check"]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("✓ "), "env file was not parsed: {printed}");
-    let (_, printed) = host.deploy(&VALID_ENV.replace('\n', "\r\n"), &["tidings check"]);
+    let (_, printed) =
+        host.deploy_env_file(&VALID_ENV_FILE.replace('\n', "\r\n"), &["tidings check"]);
     assert!(printed.contains("✓ "), "env file was not parsed: {printed}");
-    let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + "A=\"one\ntwo\n"), &[]);
+    let (code, printed) =
+        host.deploy_env_file(&(VALID_ENV_FILE.to_owned() + "A=\"one\ntwo\n"), &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("line 3"), "{printed}");
 }
@@ -277,90 +294,95 @@ fn systemd_credential_satisfies_required_variable() {
     for name in ["tidings.auth.api_key", "tidings.auth.secrets"] {
         host.write_file(&format!("credstore/{name}"), "0123456789abcdef\n");
     }
-    let (code, printed) = host.deploy("PORT=8080\n", &[]);
+    let (code, printed) = host.deploy_env_file("PORT=8080\n", &[]);
     assert_eq!(code, 0, "{printed}");
-    assert!(!host.read("calls").contains("0123456789abcdef"));
+    assert!(!host.read_file("calls").contains("0123456789abcdef"));
 }
 
 #[test]
 fn directory_is_rejected_as_env_file() {
     let host = FakeHost::new();
-    fs::create_dir(host.path("new")).expect("create dir");
-    let (code, printed) = host.run(Command::new(root().join("packaging/deploy")));
+    fs::create_dir(host.file_path("new")).expect("create dir");
+    let (code, printed) =
+        host.run_deploy_script(Command::new(repo_root().join("packaging/deploy")));
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("is a folder"), "{printed}");
-    host.assert_unchanged();
+    host.assert_env_file_unchanged();
 }
 
 #[test]
 fn signal_triggers_rollback() {
     for signal in ["HUP", "INT", "TERM"] {
         let host = FakeHost::new();
-        host.signal_on_restart(signal);
-        let (code, printed) = host.deploy(VALID_ENV, &[]);
+        host.inject_signal_on_restart(signal);
+        let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
         assert_eq!(code, 1, "{signal}: {printed}");
         assert!(
             printed.contains(&format!("✗ interrupted by SIG{signal}"))
                 && printed.contains("✓ the node runs as before"),
             "{printed}"
         );
-        host.assert_unchanged();
+        host.assert_env_file_unchanged();
     }
 }
 
 #[test]
-fn killed_deploy_keeps_its_backup_and_blocks_the_next() {
+fn killed_deploy_keeps_backup_and_blocks_next_deploy() {
     for before in ["BEFORE=1\n", ""] {
         let host = FakeHost::new();
         if before.is_empty() {
-            fs::remove_file(host.path("environment")).expect("file exists");
+            fs::remove_file(host.file_path("environment")).expect("file exists");
         }
-        host.signal_on_restart("KILL");
-        assert_eq!(host.deploy(VALID_ENV, &[]).0, -1);
-        assert_eq!(host.read("environment"), VALID_ENV);
+        host.inject_signal_on_restart("KILL");
+        assert_eq!(host.deploy_env_file(VALID_ENV_FILE, &[]).0, -1);
+        assert_eq!(host.read_file("environment"), VALID_ENV_FILE);
         host.write_file("calls", "");
-        let (code, printed) = host.deploy("TIDINGS_API_KEY=another\n", &[]);
+        let (code, printed) = host.deploy_env_file("TIDINGS_API_KEY=another\n", &[]);
         assert_eq!(code, 1, "{printed}");
         assert!(printed.contains("environment.before is there"), "{printed}");
-        assert!(host.calls().is_empty(), "{:?}", host.calls());
-        assert!(host.path("environment.before").exists());
-        assert_eq!(host.read("environment.before"), before);
-        assert_eq!(host.read("environment"), VALID_ENV);
+        assert!(
+            host.recorded_calls().is_empty(),
+            "{:?}",
+            host.recorded_calls()
+        );
+        assert!(host.file_path("environment.before").exists());
+        assert_eq!(host.read_file("environment.before"), before);
+        assert_eq!(host.read_file("environment"), VALID_ENV_FILE);
     }
 }
 
 #[test]
 fn concurrent_deploy_is_rejected() {
     let host = FakeHost::new();
-    host.write_file("new", VALID_ENV);
+    host.write_file("new", VALID_ENV_FILE);
     let mut script = Command::new("flock");
-    script.arg(host.home.path());
-    script.arg(root().join("packaging/deploy"));
-    let (code, printed) = host.run(script);
+    script.arg(host.temp_dir.path());
+    script.arg(repo_root().join("packaging/deploy"));
+    let (code, printed) = host.run_deploy_script(script);
     assert_eq!(code, 75, "{printed}");
     assert!(
         printed.contains("another deployment is under way"),
         "{printed}"
     );
-    host.assert_unchanged();
+    host.assert_env_file_unchanged();
 }
 
 #[test]
 fn rollback_does_not_stop_activating_node() {
     let host = FakeHost::new();
     host.write_file("state", "activating\n");
-    let (_, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
+    let (_, printed) = host.deploy_env_file(VALID_ENV_FILE, &["systemctl restart"]);
     assert!(printed.contains("the node runs as before"), "{printed}");
-    assert!(!host.calls().contains(&"systemctl stop".to_owned()));
+    assert!(!host.recorded_calls().contains(&"systemctl stop".to_owned()));
 }
 
 #[test]
 fn failed_unit_is_reset_before_restart() {
     let host = FakeHost::new();
     host.write_file("state", "failed\n");
-    let (code, printed) = host.deploy(VALID_ENV, &[]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
     assert_eq!(code, 0, "{printed}");
-    let calls = host.read("calls");
+    let calls = host.read_file("calls");
     let position = |call| calls.find(call).unwrap_or_else(|| panic!("no {call}"));
     assert!(position("systemctl reset-failed") < position("systemctl restart"));
 }
@@ -369,10 +391,10 @@ fn failed_unit_is_reset_before_restart() {
 fn environment_is_not_replaced_if_it_cannot_be_backed_up() {
     let host = FakeHost::new();
     host.install_stub("ln", "#!/bin/sh\necho full >&2\nexit 1\n");
-    let (code, printed) = host.deploy(VALID_ENV, &[]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("nothing was changed"), "{printed}");
-    host.assert_unchanged();
+    host.assert_env_file_unchanged();
 }
 
 #[test]
@@ -383,14 +405,18 @@ fn failed_preflight_step_changes_nothing() {
         ("tidings migrate", "✗ migrations"),
     ] {
         let host = FakeHost::new();
-        let (code, printed) = host.deploy(VALID_ENV, &[fails]);
+        let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[fails]);
         assert_eq!(code, 1, "{printed}");
         assert!(
             printed.contains(failure_line) && printed.contains("broken"),
             "{printed}"
         );
-        assert!(!host.calls().contains(&"systemctl restart".to_owned()));
-        host.assert_unchanged();
+        assert!(
+            !host
+                .recorded_calls()
+                .contains(&"systemctl restart".to_owned())
+        );
+        host.assert_env_file_unchanged();
     }
 }
 
@@ -403,7 +429,7 @@ fn unhealthy_node_is_rolled_back() {
         "#!/bin/sh\necho \"tidings $1\" >>\"$CALLS\"\n\
          [ \"$1\" != health ] || grep -q BEFORE \"$(dirname \"$CALLS\")/environment\"\n",
     );
-    let (code, printed) = host.deploy(VALID_ENV, &[]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("✗ healthy within 1 s"), "{printed}");
     assert!(
@@ -411,9 +437,9 @@ fn unhealthy_node_is_rolled_back() {
         "{printed}"
     );
     assert!(printed.contains("✓ the node runs as before"), "{printed}");
-    host.assert_unchanged();
+    host.assert_env_file_unchanged();
     let restarts = host
-        .calls()
+        .recorded_calls()
         .iter()
         .filter(|it| *it == "systemctl restart")
         .count();
@@ -423,10 +449,10 @@ fn unhealthy_node_is_rolled_back() {
 #[test]
 fn failed_first_deploy_leaves_no_files() {
     let host = FakeHost::new();
-    fs::remove_dir(host.path("data/store")).expect("file exists");
-    fs::remove_file(host.path("environment")).expect("file exists");
+    fs::remove_dir(host.file_path("data/store")).expect("file exists");
+    fs::remove_file(host.file_path("environment")).expect("file exists");
     host.write_file("state", "inactive\n");
-    let (code, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &["systemctl restart"]);
     assert_eq!(code, 1, "{printed}");
     assert!(
         printed.contains("✓ backup: nothing is there yet"),
@@ -437,16 +463,16 @@ fn failed_first_deploy_leaves_no_files() {
         "{printed}"
     );
     for left in ["environment", "environment.before", "environment.new"] {
-        assert!(!host.path(left).exists(), "{left}");
+        assert!(!host.file_path(left).exists(), "{left}");
     }
 }
 
 #[test]
 fn failed_rollback_is_reported() {
     let host = FakeHost::new();
-    let (code, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
+    let (code, printed) = host.deploy_env_file(VALID_ENV_FILE, &["systemctl restart"]);
     assert_eq!(code, 2, "{printed}");
     assert!(printed.contains("✗ the node runs as before"), "{printed}");
     assert!(printed.contains("the backup is "), "{printed}");
-    host.assert_unchanged();
+    host.assert_env_file_unchanged();
 }

@@ -17,14 +17,15 @@ use tempfile::TempDir;
 
 use tidings_tests::node::API_KEY;
 use tidings_tests::{
-    DEFAULT_TIMEOUT, EngineWs, Node, RawHttp, RunningNode, SessionCreds, cases, eventually, port,
+    DEFAULT_TIMEOUT, EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, SessionCreds, cases,
+    eventually, port,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLES: [&str; 20] = [
+const TESTED_EXAMPLE_NAMES: [&str; 20] = [
     "backend",
     "backend-python",
     "chat-nginx",
@@ -48,15 +49,15 @@ const TESTED_EXAMPLES: [&str; 20] = [
 ];
 
 #[test]
-fn every_example_is_run() {
-    let blocks = blocks();
+fn every_doc_example_is_run_by_a_test() {
+    let blocks = read_code_blocks();
     let named = |key: &str| -> BTreeSet<String> {
         blocks
             .iter()
-            .filter_map(|block| block.attribute(key))
+            .filter_map(|block| block.attribute_value(key))
             .collect()
     };
-    let run = TESTED_EXAMPLES
+    let run = TESTED_EXAMPLE_NAMES
         .iter()
         .map(|name| (*name).to_owned())
         .collect();
@@ -67,17 +68,17 @@ fn every_example_is_run() {
 #[test]
 fn no_link_is_broken() {
     let mut dead = Vec::new();
-    for page in pages() {
-        let text = read(&page);
-        for link in links(&text) {
+    for page in markdown_page_paths() {
+        let text = read_file(&page);
+        for link in extract_local_links(&text) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let dir = page.parent().expect("page has a parent dir");
             let target = match file {
                 "" => page.clone(),
                 file => dir.join(file),
             };
-            let found =
-                target.exists() && (anchor.is_empty() || anchors(&read(&target)).contains(anchor));
+            let found = target.exists()
+                && (anchor.is_empty() || extract_anchors(&read_file(&target)).contains(anchor));
             if !found {
                 dead.push(format!("{}: {link}", page.display()));
             }
@@ -88,113 +89,128 @@ fn no_link_is_broken() {
 
 #[tokio::test]
 async fn quick_start_channels_are_valid_config() {
-    let tables = block("test", "quick-start-channels").text;
-    let node = Node::new().tables(&tables).start().await;
-    let mut alice = node.connect_new_session("alice").await;
-    let response = alice.call("subscribe:orders", Value::Null).await;
+    let tables = find_code_block_or_panic("test", "quick-start-channels").text;
+    let node = NodeBuilder::new().toml_tables(&tables).start().await;
+    let mut alice = node.connect_with_new_session("alice").await;
+    let response = alice
+        .emit_and_await_reply("subscribe:orders", Value::Null)
+        .await;
     assert_eq!(response["joined"], json!(["orders:alice"]));
     let response = alice
-        .call("subscribe:prices", json!({"items": ["tea"]}))
+        .emit_and_await_reply("subscribe:prices", json!({"items": ["tea"]}))
         .await;
     assert_eq!(response["joined"], json!(["tea"]));
-    let response = alice.call("subscribe:trades", Value::Null).await;
+    let response = alice
+        .emit_and_await_reply("subscribe:trades", Value::Null)
+        .await;
     assert_eq!(response["error"]["code"], "unknown_event");
 }
 
 cases! {
-    javascript_subscribe_example: run_subscribe_example("subscribe"),
-    python_subscribe_example: run_subscribe_example("subscribe-python"),
+    javascript_subscribe_example: assert_subscribe_example_output("subscribe"),
+    python_subscribe_example: assert_subscribe_example_output("subscribe-python"),
 }
 
-async fn run_subscribe_example(name: &str) {
-    let node = Node::new().start().await;
-    let mut example = Example::start(name, &node, &node.session("alice").await);
-    example.expect_lines(1).await;
-    node.post("quotes/AAPL", json!({"price": 190.5})).await;
-    node.post("users/alice/portfolio", json!({"cash": 1200}))
+async fn assert_subscribe_example_output(name: &str) {
+    let node = NodeBuilder::new().start().await;
+    let mut example = RunningExample::start(name, &node, &node.create_session("alice").await);
+    example.expect_output_up_to_line(1).await;
+    node.api_post("quotes/AAPL", json!({"price": 190.5})).await;
+    node.api_post("users/alice/portfolio", json!({"cash": 1200}))
         .await;
-    node.post_trade("alice", json!({"orderId": "o-1"})).await;
+    node.report_executed_trade("alice", json!({"orderId": "o-1"}))
+        .await;
     let failed = json!({"orderId": "o-2", "reason": "insufficient funds"});
-    node.post("users/alice/trades/failed", failed).await;
+    node.api_post("users/alice/trades/failed", failed).await;
     example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
 async fn error_example_distinguishes_transient_from_fatal() {
-    let mut node = Node::new().start().await;
-    let session = node.session("alice").await;
-    let mut example = Example::start("errors", &node, &session);
-    example.expect_lines(3).await;
-    wait_for_upgrade(&node).await;
+    let mut node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    let mut example = RunningExample::start("errors", &node, &session);
+    example.expect_output_up_to_line(3).await;
+    wait_for_websocket_upgrade(&node).await;
     node.restart().await;
-    example.expect_lines(7).await;
-    node.end_session(&session).await;
+    example.expect_output_up_to_line(7).await;
+    node.delete_session(&session).await;
     example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
 async fn python_error_example_prints_rejection_reason() {
-    let node = Node::new().start().await;
-    let session = node.session("alice").await;
-    Example::start("errors-python", &node, &session)
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    RunningExample::start("errors-python", &node, &session)
         .expect_remaining_lines()
         .await;
 }
 
 #[tokio::test]
 async fn recovery_example_receives_missed_events() {
-    let mut node = Node::new().start().await;
-    let mut example = Example::start("recovery", &node, &node.session("alice").await);
-    example.expect_lines(1).await;
+    let mut node = NodeBuilder::new().start().await;
+    let mut example = RunningExample::start("recovery", &node, &node.create_session("alice").await);
+    example.expect_output_up_to_line(1).await;
     eventually("alice has subscribed", async || {
-        let room = node.get("/api/v1/rooms/trades%3Aalice").await;
+        let room = node.api_get("/api/v1/rooms/trades%3Aalice").await;
         room["count"] == 1
     })
     .await;
-    node.post_trade("alice", json!({"orderId": "o-1"})).await;
-    example.expect_lines(2).await;
-    wait_for_upgrade(&node).await;
-    assert!(node.term().await.success());
+    node.report_executed_trade("alice", json!({"orderId": "o-1"}))
+        .await;
+    example.expect_output_up_to_line(2).await;
+    wait_for_websocket_upgrade(&node).await;
+    assert!(node.terminate_and_wait().await.success());
     node.start_again().await;
-    node.post_trade("alice", json!({"orderId": "o-2"})).await;
+    node.report_executed_trade("alice", json!({"orderId": "o-2"}))
+        .await;
     example.expect_remaining_lines().await;
 }
 
 #[tokio::test]
-async fn backend_examples_emit() {
-    let node = Node::new().start().await;
-    let session = node.session("somebody").await;
+async fn backend_examples_print_documented_output() {
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("somebody").await;
     for name in ["backend", "backend-python"] {
-        let mut example = Example::start(name, &node, &session);
+        let mut example = RunningExample::start(name, &node, &session);
         example.expect_remaining_lines().await;
-        example.expect_success().await;
+        example.expect_successful_exit().await;
     }
 }
 
 #[tokio::test]
 async fn python_linked_server_example_acks_events() {
-    let linked = Node::new().tables("[[namespaces]]\nname = '/'\nlinked = true");
-    let node = linked.config("auth.mode", "backend").start().await;
-    let mut server = Example::start("link-python", &node, &node.session("alice").await);
+    let linked = NodeBuilder::new().toml_tables("[[namespaces]]\nname = '/'\nlinked = true");
+    let node = linked.with_setting("auth.mode", "backend").start().await;
+    let mut server =
+        RunningExample::start("link-python", &node, &node.create_session("alice").await);
     server.expect_remaining_lines().await;
-    let mut client = EngineWs::open(node.public(), "/socket.io/").await.0;
+    let mut client = EngineWsClient::open(node.public_address(), "/socket.io/")
+        .await
+        .0;
     client.send("40").await;
-    assert!(client.text_skipping_pings().await.starts_with("40{\"sid\""));
+    assert!(
+        client
+            .recv_text_skipping_pings()
+            .await
+            .starts_with("40{\"sid\"")
+    );
     client.send("427[\"echo\",\"hi\",{\"n\":[1]}]").await;
     assert_eq!(
-        client.text_skipping_pings().await,
+        client.recv_text_skipping_pings().await,
         "437[\"hi\", {\"n\": [1]}]"
     );
 }
 
 #[tokio::test]
 async fn emitter_examples_print_documented_output() {
-    let node = Node::new().start().await;
-    let session = node.session("alice").await;
+    let node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
     for name in ["emitter-node", "emitter-python"] {
-        let mut example = Example::start(name, &node, &session);
+        let mut example = RunningExample::start(name, &node, &session);
         example.expect_remaining_lines().await;
-        example.expect_success().await;
+        example.expect_successful_exit().await;
     }
 }
 
@@ -202,32 +218,38 @@ async fn emitter_examples_print_documented_output() {
 async fn hook_server_examples_respond_and_verify_signatures() {
     const SECRET: &str = "what both sides know";
     for name in ["hook-express", "hook-fastapi", "hook-php"] {
-        let port = port::free().to_string();
+        let port = port::find_free_port().to_string();
         let address = format!("127.0.0.1:{port}");
         let hook = format!(
             "[[hooks]]\nurl = 'http://{address}/tidings'\nsecret = '{SECRET}'\n\
              events = ['connect', 'subscribe:trades', 'order:*']\n"
         );
-        let node = Node::new().tables(&hook).start().await;
-        let session = node.session("alice").await;
+        let node = NodeBuilder::new().toml_tables(&hook).start().await;
+        let session = node.create_session("alice").await;
         let env = [("PORT", &*port), ("HOOK_SECRET", SECRET)];
-        let _server = Example::start_with(name, &node, &session, &env);
+        let _server = RunningExample::start_with_env(name, &node, &session, &env);
         eventually("the server listens", async || {
             tokio::net::TcpStream::connect(&address).await.is_ok()
         })
         .await;
-        let mut alice = node.connect(&session).await;
+        let mut alice = node.connect_client(&session).await;
         let order = json!({"symbol": "AAPL"});
         assert_eq!(
-            alice.call("order:place", order.clone()).await,
+            alice
+                .emit_and_await_reply("order:place", order.clone())
+                .await,
             json!({"ok": true}),
             "{name}"
         );
-        assert_eq!(alice.expect("order:placed").await.args[0], order);
-        let response = alice.call("subscribe:trades", Value::Null).await;
+        assert_eq!(alice.expect_event("order:placed").await.args[0], order);
+        let response = alice
+            .emit_and_await_reply("subscribe:trades", Value::Null)
+            .await;
         assert_eq!(response["ok"], true, "{name}");
-        let mut eve = node.connect_new_session("eve").await;
-        let response = eve.call("subscribe:trades", Value::Null).await;
+        let mut eve = node.connect_with_new_session("eve").await;
+        let response = eve
+            .emit_and_await_reply("subscribe:trades", Value::Null)
+            .await;
         assert_eq!(response["error"]["message"], "no trades for you", "{name}");
 
         let body = br#"{"events":[]}"#;
@@ -235,8 +257,8 @@ async fn hook_server_examples_respond_and_verify_signatures() {
             .duration_since(UNIX_EPOCH)
             .expect("clock is after the Unix epoch")
             .as_secs();
-        let replayed = signature(SECRET, now - 301, body);
-        let good = signature(SECRET, now, body);
+        let replayed = compute_hook_signature(SECRET, now - 301, body);
+        let good = compute_hook_signature(SECRET, now, body);
         for (signature, status) in [
             (&*good, 200),
             (&*replayed, 401),
@@ -245,14 +267,17 @@ async fn hook_server_examples_respond_and_verify_signatures() {
         ] {
             let json = ("Content-Type", "application/json");
             let headers = [("Tidings-Signature", signature), json];
-            let response = RawHttp::once(&address, "POST", "/tidings", &headers, body).await;
+            let response = RawHttpClient::request_on_new_connection(
+                &address, "POST", "/tidings", &headers, body,
+            )
+            .await;
             assert_eq!(response.status, status, "{name} {signature}");
         }
     }
 }
 
 /// Computes a hook signature in Python, independently of the node's implementation.
-fn signature(secret: &str, at: u64, body: &[u8]) -> String {
+fn compute_hook_signature(secret: &str, at: u64, body: &[u8]) -> String {
     let code = "import hashlib, hmac, sys; a = [x.encode() for x in sys.argv[1:]]; \
                 print(hmac.new(a[0], a[1] + b'.' + a[2], hashlib.sha256).hexdigest())";
     let output = std::process::Command::new("python3")
@@ -265,52 +290,53 @@ fn signature(secret: &str, at: u64, body: &[u8]) -> String {
 }
 
 /// Waits until the only client has upgraded from polling to WebSocket.
-async fn wait_for_upgrade(node: &RunningNode) {
+async fn wait_for_websocket_upgrade(node: &RunningNode) {
     eventually("the client has upgraded", async || {
-        let sockets = node.get("/api/v1/sockets").await;
+        let sockets = node.api_get("/api/v1/sockets").await;
         sockets["sockets"][0]["transport"] == "websocket"
     })
     .await;
 }
 
 /// A running documentation example. The process is killed on drop.
-struct Example {
+struct RunningExample {
     name: String,
-    child: Child,
-    output: Lines<BufReader<ChildStdout>>,
-    /// Output lines as documented.
-    expected: Vec<String>,
+    process: Child,
+    stdout_lines: Lines<BufReader<ChildStdout>>,
+    /// Lines that the documentation says the example prints.
+    expected_lines: Vec<String>,
     /// Number of expected lines matched so far.
-    printed: usize,
-    /// Holds the script and a symlink to `node_modules`.
-    _dir: TempDir,
+    matched_line_count: usize,
+    /// Temporary directory that holds the example's script and a symlink to `node_modules`.
+    _temp_dir: TempDir,
 }
 
-impl Example {
-    fn start(name: &str, node: &RunningNode, session: &SessionCreds) -> Example {
-        Example::start_with(name, node, session, &[])
+impl RunningExample {
+    fn start(name: &str, node: &RunningNode, session: &SessionCreds) -> RunningExample {
+        RunningExample::start_with_env(name, node, session, &[])
     }
 
-    /// Like `start`, with additional environment variables.
-    fn start_with(
+    /// Starts the documentation example `name` against `node`, with the additional environment
+    /// variables in `env`.
+    fn start_with_env(
         name: &str,
         node: &RunningNode,
         session: &SessionCreds,
         env: &[(&str, &str)],
-    ) -> Example {
-        let code = block("test", name);
-        let expected = find_block("prints", name).map(|block| block.text);
+    ) -> RunningExample {
+        let code = find_code_block_or_panic("test", name);
+        let expected = find_code_block("prints", name).map(|block| block.text);
         let expected = expected.unwrap_or_default();
         let dir = tempfile::tempdir().expect("create temp dir");
         let (interpreter, file) = match code.language() {
             "js" => (PathBuf::from("node"), "example.mjs"),
-            "python" => (root().join(".tools/venv/bin/python"), "example.py"),
+            "python" => (repo_root().join(".tools/venv/bin/python"), "example.py"),
             "php" => (PathBuf::from("php"), "example.php"),
             other => panic!("{name} is in {other}, which no test can run"),
         };
         let packages = match code.text.contains("@tidings/") {
-            true => root().join("target/npm/node_modules"),
-            false => root().join("tests/node_modules"),
+            true => repo_root().join("target/npm/node_modules"),
+            false => repo_root().join("tests/node_modules"),
         };
         assert!(
             packages.is_dir(),
@@ -323,15 +349,15 @@ impl Example {
         let server_args = port.filter(|_| file.ends_with(".php"));
         let server_args =
             server_args.map(|(_, port)| ["-S".to_owned(), format!("127.0.0.1:{port}")]);
-        let mut child = Command::new(&interpreter)
+        let mut process = Command::new(&interpreter)
             .args(server_args.into_iter().flatten())
             .arg(file)
             .envs(env.iter().copied())
             .current_dir(dir.path())
-            .env("GATEWAY", format!("http://{}", node.public()))
-            .env("API", format!("http://{}", node.private()))
+            .env("GATEWAY", format!("http://{}", node.public_address()))
+            .env("API", format!("http://{}", node.private_address()))
             .env("API_KEY", API_KEY)
-            .env("TIDINGS_URL", format!("http://{}", node.private()))
+            .env("TIDINGS_URL", format!("http://{}", node.private_address()))
             .env("TIDINGS_API_KEY", API_KEY)
             .env("SESSION_ID", &session.session_id)
             .stdin(Stdio::null())
@@ -340,40 +366,47 @@ impl Example {
             .kill_on_drop(true)
             .spawn()
             .unwrap_or_else(|e| panic!("cannot run {}: {e}", interpreter.display()));
-        let stdout = child.stdout.take().expect("standard output is piped");
-        Example {
+        let stdout = process.stdout.take().expect("standard output is piped");
+        RunningExample {
             name: name.to_owned(),
-            child,
-            output: BufReader::new(stdout).lines(),
-            expected: expected
+            process,
+            stdout_lines: BufReader::new(stdout).lines(),
+            expected_lines: expected
                 .lines()
                 .map(|line| line.trim_end().to_owned())
                 .collect(),
-            printed: 0,
-            _dir: dir,
+            matched_line_count: 0,
+            _temp_dir: dir,
         }
     }
 
     /// Waits until the example has printed `lines` lines in total, checking each against the
     /// documentation.
-    async fn expect_lines(&mut self, lines: usize) {
-        while self.printed < lines {
-            let expected = self.expected[self.printed].clone();
-            match timeout(DEFAULT_TIMEOUT, self.output.next_line()).await {
-                Ok(Ok(Some(line))) if line.trim_end() == expected => self.printed += 1,
+    async fn expect_output_up_to_line(&mut self, lines: usize) {
+        while self.matched_line_count < lines {
+            let expected = self.expected_lines[self.matched_line_count].clone();
+            match timeout(DEFAULT_TIMEOUT, self.stdout_lines.next_line()).await {
+                Ok(Ok(Some(line))) if line.trim_end() == expected => self.matched_line_count += 1,
                 Ok(Ok(Some(line))) => panic!("{} printed {line:?}, not {expected:?}", self.name),
-                Ok(_) => self.fail(&format!("ended before {expected:?}")).await,
-                Err(_) => self.fail(&format!("did not print {expected:?}")).await,
+                Ok(_) => {
+                    self.panic_with_stderr(&format!("ended before {expected:?}"))
+                        .await
+                }
+                Err(_) => {
+                    self.panic_with_stderr(&format!("did not print {expected:?}"))
+                        .await
+                }
             }
         }
     }
 
     async fn expect_remaining_lines(&mut self) {
-        self.expect_lines(self.expected.len()).await;
+        self.expect_output_up_to_line(self.expected_lines.len())
+            .await;
     }
 
-    async fn expect_success(mut self) {
-        let status = timeout(DEFAULT_TIMEOUT, self.child.wait())
+    async fn expect_successful_exit(mut self) {
+        let status = timeout(DEFAULT_TIMEOUT, self.process.wait())
             .await
             .expect("example exits before timeout");
         assert!(
@@ -384,10 +417,10 @@ impl Example {
     }
 
     /// Fails the test, including the example's stderr in the message.
-    async fn fail(&mut self, problem: &str) {
-        let _ = self.child.start_kill();
+    async fn panic_with_stderr(&mut self, problem: &str) {
+        let _ = self.process.start_kill();
         let mut errors = String::new();
-        if let Some(stderr) = &mut self.child.stderr {
+        if let Some(stderr) = &mut self.process.stderr {
             let _ = stderr.read_to_string(&mut errors).await;
         }
         panic!("{} {problem}; its errors:\n{errors}", self.name);
@@ -397,20 +430,20 @@ impl Example {
 /// A fenced code block in a Markdown page.
 pub(super) struct CodeBlock {
     /// Path of the page, relative to the repository root.
-    pub(super) page: String,
+    pub(super) page_path: String,
     /// Info string after the opening fence.
-    pub(super) info: String,
+    pub(super) fence_info_string: String,
     pub(super) text: String,
 }
 
 impl CodeBlock {
     pub(super) fn language(&self) -> &str {
-        self.info.split(' ').next().unwrap_or_default()
+        self.fence_info_string.split(' ').next().unwrap_or_default()
     }
 
     /// Returns the value of `key=VALUE` in the info string.
-    pub(super) fn attribute(&self, key: &str) -> Option<String> {
-        let words = self.info.split(' ').skip(1);
+    pub(super) fn attribute_value(&self, key: &str) -> Option<String> {
+        let words = self.fence_info_string.split(' ').skip(1);
         let mut pairs = words.filter_map(|word| word.split_once('='));
         pairs
             .find(|(found, _)| *found == key)
@@ -418,20 +451,20 @@ impl CodeBlock {
     }
 }
 
-pub(super) fn block(key: &str, name: &str) -> CodeBlock {
-    find_block(key, name).unwrap_or_else(|| panic!("no page has a block {key}={name}"))
+pub(super) fn find_code_block_or_panic(key: &str, name: &str) -> CodeBlock {
+    find_code_block(key, name).unwrap_or_else(|| panic!("no page has a block {key}={name}"))
 }
 
-fn find_block(key: &str, name: &str) -> Option<CodeBlock> {
-    let mut blocks = blocks().into_iter();
-    blocks.find(|block| block.attribute(key).as_deref() == Some(name))
+fn find_code_block(key: &str, name: &str) -> Option<CodeBlock> {
+    let mut blocks = read_code_blocks().into_iter();
+    blocks.find(|block| block.attribute_value(key).as_deref() == Some(name))
 }
 
 /// Returns all code blocks in the README and `docs/`.
-pub(super) fn blocks() -> Vec<CodeBlock> {
+pub(super) fn read_code_blocks() -> Vec<CodeBlock> {
     let mut blocks = Vec::new();
-    let root = root();
-    for path in pages() {
+    let root = repo_root();
+    for path in markdown_page_paths() {
         let page = path
             .strip_prefix(&root)
             .expect("page is inside the repository")
@@ -440,14 +473,14 @@ pub(super) fn blocks() -> Vec<CodeBlock> {
         if page != "README.md" && !page.starts_with("docs/") {
             continue;
         }
-        let text = read(&path);
+        let text = read_file(&path);
         let mut lines = text.lines();
         while let Some(line) = lines.next() {
             if let Some(info) = line.strip_prefix("```") {
                 let inside: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
                 blocks.push(CodeBlock {
-                    page: page.clone(),
-                    info: info.to_owned(),
+                    page_path: page.clone(),
+                    fence_info_string: info.to_owned(),
                     text: inside.join("\n") + "\n",
                 });
             }
@@ -457,8 +490,8 @@ pub(super) fn blocks() -> Vec<CodeBlock> {
 }
 
 /// Returns the paths of all Markdown pages to check.
-fn pages() -> Vec<PathBuf> {
-    let root = root();
+fn markdown_page_paths() -> Vec<PathBuf> {
+    let root = repo_root();
     let mut pages: Vec<PathBuf> = [
         "README.md",
         "CHANGELOG.md",
@@ -477,7 +510,7 @@ fn pages() -> Vec<PathBuf> {
 }
 
 /// Returns the page's links to files and headings in this repository, skipping code blocks.
-fn links(text: &str) -> Vec<&str> {
+fn extract_local_links(text: &str) -> Vec<&str> {
     let prose = text.split("\n```").step_by(2);
     let targets = prose.flat_map(|text| text.split("](").skip(1));
     targets
@@ -488,7 +521,7 @@ fn links(text: &str) -> Vec<&str> {
 
 /// Returns the page's anchors: heading slugs (lower case, hyphens for spaces, most punctuation
 /// removed) and the explicit `<a id>` anchors of moved sections.
-fn anchors(text: &str) -> BTreeSet<String> {
+fn extract_anchors(text: &str) -> BTreeSet<String> {
     let prose = text.split("\n```").step_by(2);
     let headings = prose
         .flat_map(str::lines)
@@ -511,11 +544,11 @@ fn anchors(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-fn read(path: &Path) -> String {
+fn read_file(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-pub(super) fn root() -> PathBuf {
+pub(super) fn repo_root() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     tests.parent().expect("tests dir has a parent").to_owned()
 }

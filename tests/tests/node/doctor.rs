@@ -8,12 +8,13 @@ use std::process::ExitStatus;
 
 use mongodb::bson::doc;
 use serde_json::{Value, json};
-use tidings_tests::cluster::{cluster_node, new_key};
+use tidings_tests::cluster::{cluster_node_builder, generate_cluster_key};
 use tidings_tests::port;
-use tidings_tests::{Certificate, Mongod, Node, RunningNode, eventually};
+use tidings_tests::{Certificate, Mongod, NodeBuilder, RunningNode, eventually};
 
-/// Formats each finding of a JSON report as `mark about what → advice`.
-fn lines(report: &str) -> Vec<String> {
+/// Parses the output of `tidings doctor --json` into one line per finding:
+/// `severity topic message → advice`. Asserts that every finding other than `ok` has advice.
+fn parse_finding_lines(report: &str) -> Vec<String> {
     let report: Value = serde_json::from_str(report).unwrap_or_else(|e| panic!("{e}: {report}"));
     let findings = report["findings"].as_array().expect("findings array");
     let text = |it: &Value, key: &str| it[key].as_str().unwrap_or_default().to_owned();
@@ -28,10 +29,10 @@ fn lines(report: &str) -> Vec<String> {
     lines
 }
 
-fn run_doctor(node: &Node) -> (ExitStatus, Vec<String>) {
-    let (status, out, err) = node.command(&["doctor", "--json"], "");
+fn run_doctor(node: &NodeBuilder) -> (ExitStatus, Vec<String>) {
+    let (status, out, err) = node.run_cli(&["doctor", "--json"], "");
     assert_eq!(err, "");
-    (status, lines(&out))
+    (status, parse_finding_lines(&out))
 }
 
 /// Asserts that a finding matches `pattern`: a prefix, then fragments separated by ` … ` that may
@@ -53,25 +54,26 @@ fn chmod(path: &Path, mode: u32) {
 
 #[tokio::test]
 async fn healthy_node_has_no_problems() {
-    let node = Node::new().start().await;
-    let out = node.run_ok(&["doctor"], "");
+    let node = NodeBuilder::new().start().await;
+    let out = node.run_cli_expecting_success(&["doctor"], "");
     assert!(out.starts_with("ok "), "{out}");
     assert!(!out.contains("problem "), "{out}");
-    let (_, out, _) = node.command(&["doctor", "--json"], "");
-    let lines = lines(&out);
+    let (_, out, _) = node.run_cli(&["doctor", "--json"], "");
+    let lines = parse_finding_lines(&out);
     assert_finding(&lines, "ok node running and healthy");
     assert_finding(&lines, "ok store the node reports it as healthy");
     assert_finding(
         &lines,
-        &format!("ok ports listen.public … {}", node.public()),
+        &format!("ok ports listen.public … {}", node.public_address()),
     );
     assert_finding(&lines, "ok clock");
 }
 
-/// The config file may be half edited, or lack secrets that systemd passes only to the service.
+/// Checks that CLI commands reach a running node even if the config file is invalid. The file may
+/// be half edited, or lack secrets that systemd passes only to the service.
 #[tokio::test]
 async fn commands_reach_running_node_despite_invalid_config() {
-    let mut node = Node::new().start().await;
+    let mut node = NodeBuilder::new().start().await;
     let temp_dir = tempfile::tempdir().expect("create temp dir");
     let path = |name: &str| {
         temp_dir
@@ -92,26 +94,27 @@ async fn commands_reach_running_node_despite_invalid_config() {
         &["reload"],
     ];
     for args in commands {
-        node.run_ok(&[args, &["--config", &file]].concat(), "");
+        node.run_cli_expecting_success(&[args, &["--config", &file]].concat(), "");
     }
     let args = ["doctor", "--json", "--config", &file];
-    let (status, out, _) = node.command(&args, "");
+    let (status, out, _) = node.run_cli(&args, "");
     assert_eq!(status.code(), Some(1), "{out}");
-    let found = lines(&out);
+    let found = parse_finding_lines(&out);
     assert_finding(&found, "problem settings … cluster.seeds … /etc/credstore");
     assert_finding(&found, "ok node");
-    node.kill9();
+    node.force_kill();
     for args in commands {
-        let (status, out, error) = node.command(&[args, &["--config", &file]].concat(), "");
+        let (status, out, error) = node.run_cli(&[args, &["--config", &file]].concat(), "");
         assert_eq!(status.code(), Some(64), "{args:?}: {out}{error}");
         assert!(error.contains("cluster.seeds"), "{args:?}: {error}");
     }
 }
 
-/// Falling back to the default data directory could reach a different node.
+/// Checks that CLI commands fail if the given config file is missing. Falling back to the default
+/// data directory could reach a different node.
 #[tokio::test]
 async fn commands_fail_when_config_file_is_missing() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let dir = node.data_dir();
     let dir = dir.to_str().expect("UTF-8");
     let missing_config = "/nowhere/tidings.toml";
@@ -124,25 +127,25 @@ async fn commands_fail_when_config_file_is_missing() {
     ];
     for args in commands {
         let (status, out, error) =
-            node.command(&[args, &["--config", missing_config]].concat(), "");
+            node.run_cli(&[args, &["--config", missing_config]].concat(), "");
         assert_eq!(status.code(), Some(64), "{args:?}: {out}{error}");
         assert!(error.contains(missing_config), "{args:?}: {error}");
     }
-    let (_, out, _) = node.command(&["doctor", "--json", "--config", missing_config], "");
-    let found = lines(&out);
+    let (_, out, _) = node.run_cli(&["doctor", "--json", "--config", missing_config], "");
+    let found = parse_finding_lines(&out);
     assert_eq!(found.len(), 1, "{found:?}");
     assert_finding(&found, "problem settings … /nowhere/tidings.toml");
-    node.run_ok(
+    node.run_cli_expecting_success(
         &["health", "--config", missing_config, "--data-dir", dir],
         "",
     );
 }
 
 #[tokio::test]
-async fn reports_used_ports_writable_dir_and_store_leftovers() {
+async fn reports_busy_ports_dir_permissions_and_leftover_store_files() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("bind to a free port");
     let address = taken.local_addr().expect("socket is bound").to_string();
-    let node = Node::new().config("listen.private", address.as_str());
+    let node = NodeBuilder::new().with_setting("listen.private", address.as_str());
     let dir = node.data_dir();
     fs::create_dir_all(dir.join("store/sled")).expect("create dir");
     chmod(&dir, 0o777);
@@ -170,55 +173,57 @@ async fn reports_used_ports_writable_dir_and_store_leftovers() {
 
 /// Runs `doctor` with a config that has only the node's data directory and a different listen
 /// address.
-fn findings_with_other_config(node: &RunningNode) -> Vec<String> {
+fn run_doctor_with_other_config(node: &RunningNode) -> Vec<String> {
     let dir = node.data_dir();
     let text = format!("listen.public = '127.0.0.1:1'\nnode.data_dir = {dir:?}\n");
     let edited = tempfile::NamedTempFile::new().expect("create temp file");
     fs::write(edited.path(), text).expect("write file");
     let edited = edited.path().to_str().expect("UTF-8");
-    let (_, out, _) = node.command(&["doctor", "--json", "--config", edited], "");
-    lines(&out)
+    let (_, out, _) = node.run_cli(&["doctor", "--json", "--config", edited], "");
+    parse_finding_lines(&out)
 }
 
-/// A hung node still owns its ports and store, so they must not be reported as conflicts.
+/// Checks that `doctor` reports a hung node, and a config that differs from the running node's. A
+/// hung node still owns its ports and store, so they must not be reported as conflicts.
 #[tokio::test]
 async fn reports_hung_node_and_config_drift() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let warning = "warning ports listen.public = 127.0.0.1:1, but the node listens on";
-    let warning = format!("{warning} … {} … restart the node", node.public());
-    assert_finding(&findings_with_other_config(&node), &warning);
-    node.freeze();
-    let (status, out, _) = node.command(&["doctor", "--json"], "");
+    let warning = format!("{warning} … {} … restart the node", node.public_address());
+    assert_finding(&run_doctor_with_other_config(&node), &warning);
+    node.suspend();
+    let (status, out, _) = node.run_cli(&["doctor", "--json"], "");
     assert_eq!(status.code(), Some(1), "{out}");
-    let found = lines(&out);
+    let found = parse_finding_lines(&out);
     assert_finding(&found, "problem node … did not answer … systemctl restart");
     assert_finding(&found, "ok ports listen.public: the node listens on");
     assert_finding(&found, "ok store in use by a running node");
     assert!(!out.contains("as the node's user"), "{out}");
-    node.thaw();
+    node.resume();
 }
 
 #[tokio::test]
 async fn recognizes_advertised_cluster_address() {
-    let cluster_port = port::free();
+    let cluster_port = port::find_free_port();
     let advertised = format!("127.0.0.1:{cluster_port}");
-    let node = cluster_node("a", &new_key())
-        .config("cluster.listen", format!("0.0.0.0:{cluster_port}"))
-        .config("cluster.advertise", advertised.as_str())
+    let node = cluster_node_builder("a", &generate_cluster_key())
+        .with_setting("cluster.listen", format!("0.0.0.0:{cluster_port}"))
+        .with_setting("cluster.advertise", advertised.as_str())
         .start()
         .await;
-    let (_, out, _) = node.command(&["doctor", "--json"], "");
-    let found = lines(&out);
+    let (_, out, _) = node.run_cli(&["doctor", "--json"], "");
+    let found = parse_finding_lines(&out);
     assert_finding(
         &found,
         &format!("ok ports cluster.advertise: the node listens on … {advertised}"),
     );
 }
 
-/// A `listening.json` left by an earlier run says nothing about the addresses of this one.
+/// Checks that `doctor` ignores the addresses in a `listening.json` left by an earlier run while
+/// the node is still starting.
 #[tokio::test]
 async fn ignores_stale_addresses_while_node_starts() {
-    let node = cluster_node("a", &new_key());
+    let node = cluster_node_builder("a", &generate_cluster_key());
     let dir = node.data_dir();
     fs::create_dir_all(&dir).expect("create dir");
     let file = dir.join("listening.json");
@@ -227,12 +232,12 @@ async fn ignores_stale_addresses_while_node_starts() {
     let wrapper = format!("echo '{stale}' > \"$0\"; exec \"$@\"");
     // An unreachable seed delays startup.
     let node = node
-        .config("cluster.seeds", json!([port::address()]))
-        .wrapper(&["sh", "-c", &wrapper, file])
-        .launch();
+        .with_setting("cluster.seeds", json!([port::free_loopback_address()]))
+        .wrapper_command(&["sh", "-c", &wrapper, file])
+        .start_without_waiting();
     eventually("doctor reports that the node is starting", async || {
         // Omit the cluster settings, or `doctor` would also wait for the unreachable seed.
-        let found = findings_with_other_config(&node);
+        let found = run_doctor_with_other_config(&node);
         let stale = "listens on 127.0.0.1:1 ";
         assert!(!found.iter().any(|line| line.contains(stale)), "{found:#?}");
         let starting = "has not reported its listeners yet";
@@ -241,10 +246,11 @@ async fn ignores_stale_addresses_while_node_starts() {
     .await;
 }
 
-/// Without access to the data directory, `doctor` cannot know whether a node is running.
+/// Checks that `doctor` skips the port and store checks if it cannot access the data directory,
+/// since it then cannot know whether a node is running.
 #[tokio::test]
 async fn skips_port_and_store_checks_without_data_dir_access() {
-    let node = Node::new();
+    let node = NodeBuilder::new();
     let dir = node.data_dir();
     fs::write(&dir, "no folder").expect("write file");
     let (status, found) = run_doctor(&node);
@@ -255,11 +261,11 @@ async fn skips_port_and_store_checks_without_data_dir_access() {
 
 #[tokio::test]
 async fn reports_unclean_shutdown() {
-    let mut node = Node::new().start().await;
-    node.kill9();
-    let out = node.run_ok(&["doctor", "--json"], "");
+    let mut node = NodeBuilder::new().start().await;
+    node.force_kill();
+    let out = node.run_cli_expecting_success(&["doctor", "--json"], "");
     assert_finding(
-        &lines(&out),
+        &parse_finding_lines(&out),
         "warning store not closed cleanly by the last run",
     );
     node.start_again().await;
@@ -268,53 +274,54 @@ async fn reports_unclean_shutdown() {
 #[tokio::test]
 async fn reports_expiring_certificates_and_world_readable_keys() {
     let with = |certificate: &Certificate, key: &str| {
-        let node = Node::new();
-        let cert = node.file("chain.pem", &certificate.chain);
-        let key = node.file("key.pem", key);
+        let node = NodeBuilder::new();
+        let cert = node.write_file("chain.pem", &certificate.chain_pem);
+        let key = node.write_file("key.pem", key);
         chmod(Path::new(&key), 0o600);
-        node.config("tls.cert", cert).config("tls.key", key)
+        node.with_setting("tls.cert", cert)
+            .with_setting("tls.key", key)
     };
     let good = Certificate::new();
-    let node = with(&good, &good.key);
+    let node = with(&good, &good.key_pem);
     assert_finding(&run_doctor(&node).1, "ok certificate valid until");
-    chmod(Path::new(&node.file("key.pem", &good.key)), 0o644);
+    chmod(Path::new(&node.write_file("key.pem", &good.key_pem)), 0o644);
     assert_finding(
         &run_doctor(&node).1,
         "warning certificate tls.key … accessible to all users … chmod o-rwx",
     );
     let expiring = Certificate::valid_for_days(80, 3);
     assert_finding(
-        &run_doctor(&with(&expiring, &expiring.key)).1,
+        &run_doctor(&with(&expiring, &expiring.key_pem)).1,
         "warning certificate expires at",
     );
     let expired = Certificate::valid_between(-80, -1);
-    let (status, found) = run_doctor(&with(&expired, &expired.key));
+    let (status, found) = run_doctor(&with(&expired, &expired.key_pem));
     assert_finding(&found, "problem certificate expired at");
     assert_eq!(status.code(), Some(1));
     let early = Certificate::valid_between(1, 80);
-    let (status, found) = run_doctor(&with(&early, &early.key));
+    let (status, found) = run_doctor(&with(&early, &early.key_pem));
     assert_finding(&found, "problem certificate not valid before … clock");
     assert_eq!(status.code(), Some(1));
-    let found = run_doctor(&with(&good, &expired.key)).1;
+    let found = run_doctor(&with(&good, &expired.key_pem)).1;
     assert_finding(
         &found,
         "problem certificate tls.cert and tls.key cannot be used together",
     );
-    let acme_node = Node::new()
-        .config("acme.domains", json!(["a.example"]))
-        .config("acme.terms_agreed", true);
+    let acme_node = NodeBuilder::new()
+        .with_setting("acme.domains", json!(["a.example"]))
+        .with_setting("acme.terms_agreed", true);
     assert_finding(&run_doctor(&acme_node).1, "ok certificate none yet");
 }
 
 #[tokio::test]
 async fn probes_cluster_seeds_without_side_effects() {
-    let (key, unused_port) = (new_key(), port::free());
-    let one = cluster_node("a", &key).start().await;
+    let (key, unused_port) = (generate_cluster_key(), port::find_free_port());
+    let one = cluster_node_builder("a", &key).start().await;
     let seeds = json!([one.cluster_address(), format!("127.0.0.1:{unused_port}")]);
     let joining_node = |key: &str| {
-        cluster_node("b", key)
-            .config("cluster.listen", "127.0.0.1:7946")
-            .config("cluster.seeds", seeds.clone())
+        cluster_node_builder("b", key)
+            .with_setting("cluster.listen", "127.0.0.1:7946")
+            .with_setting("cluster.seeds", seeds.clone())
     };
     let (status, found) = run_doctor(&joining_node(&key));
     assert_eq!(status.code(), Some(1));
@@ -325,15 +332,19 @@ async fn probes_cluster_seeds_without_side_effects() {
         "problem cluster 127.0.0.1 … no answer within 3 s … UDP",
     );
     assert_finding(&found, "ok net.core.");
-    assert!(!one.log().contains("was refused"), "{}", one.log());
-    let found = run_doctor(&joining_node(&key).config("cluster.name", "other")).1;
+    assert!(
+        !one.log_output().contains("was refused"),
+        "{}",
+        one.log_output()
+    );
+    let found = run_doctor(&joining_node(&key).with_setting("cluster.name", "other")).1;
     assert_finding(
         &found,
         &format!("problem cluster … {address} … another cluster … cluster.name"),
     );
-    let found = run_doctor(&joining_node(&key).config("cluster.seeds", json!(["[::1]:1"]))).1;
+    let found = run_doctor(&joining_node(&key).with_setting("cluster.seeds", json!(["[::1]:1"]))).1;
     assert_finding(&found, "problem cluster [::1]:1 … address family");
-    let found = run_doctor(&joining_node(&new_key())).1;
+    let found = run_doctor(&joining_node(&generate_cluster_key())).1;
     assert_finding(
         &found,
         &format!("problem cluster … {address} … handshake failed … cluster.key"),
@@ -342,13 +353,14 @@ async fn probes_cluster_seeds_without_side_effects() {
 
 #[tokio::test]
 async fn reports_unreachable_mongodb_and_missing_privileges() {
-    let unreachable = Node::new().config("mongodb.uri", "mongodb://u:secret-word@127.0.0.1:1/app");
+    let unreachable =
+        NodeBuilder::new().with_setting("mongodb.uri", "mongodb://u:secret-word@127.0.0.1:1/app");
     let (status, found) = run_doctor(&unreachable);
     assert_eq!(status.code(), Some(1));
     assert_finding(&found, "problem mongodb … cannot be reached … no firewall");
     assert!(!found.join("").contains("secret-word"));
 
-    let mongod = Mongod::with_users().await;
+    let mongod = Mongod::start_with_auth().await;
     let roles = vec![doc! { "role": "read", "db": "app" }];
     mongod
         .add_user("app", "reader", "reader-password", roles)
@@ -359,11 +371,11 @@ async fn reports_unreachable_mongodb_and_missing_privileges() {
             mongod.address()
         )
     };
-    let node = |uri: String| Node::new().config("mongodb.uri", uri);
+    let node = |uri: String| NodeBuilder::new().with_setting("mongodb.uri", uri);
     let found = run_doctor(&node(uri("reader:reader-password", "app"))).1;
     assert_finding(&found, "ok mongodb all  … privileges");
     let streams = "[[mongodb.streams]]\nname = 's'\ncollection = 'c'\nevent = 'e'\nroom = 'r'\n";
-    let found = run_doctor(&node(uri("reader:reader-password", "app")).tables(streams)).1;
+    let found = run_doctor(&node(uri("reader:reader-password", "app")).toml_tables(streams)).1;
     let missing =
         "problem mongodb missing privilege insert on app.tidings_leases … streams … readWrite";
     assert_finding(&found, missing);
@@ -384,7 +396,7 @@ async fn reports_unreachable_mongodb_and_missing_privileges() {
 
 #[tokio::test]
 async fn reports_snapshot_filters_that_match_no_document() {
-    let mongod = Mongod::standalone().await;
+    let mongod = Mongod::start_standalone().await;
     let database = mongod.database("app").await;
     let put = async |collection: &str, document| {
         let documents = database.collection(collection);
@@ -395,7 +407,8 @@ async fn reports_snapshot_filters_that_match_no_document() {
     };
     put("portfolios", doc! { "user_id": "alice", "cash": 5 }).await;
     put("trades", doc! { "userId": "alice" }).await;
-    let node = Node::new().config("mongodb.uri", format!("mongodb://{}/app", mongod.address()));
+    let node = NodeBuilder::new()
+        .with_setting("mongodb.uri", format!("mongodb://{}/app", mongod.address()));
     let (status, found) = run_doctor(&node);
     assert!(status.success(), "{found:#?}");
     let missing = "warning mongodb no document in app.portfolios has the field userId";

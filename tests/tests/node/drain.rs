@@ -4,15 +4,15 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::sio::SocketEnd;
-use tidings_tests::{Node, RawHttp, assert_within};
+use tidings_tests::sio::DisconnectKind;
+use tidings_tests::{NodeBuilder, RawHttpClient, assert_elapsed_within};
 
 #[tokio::test]
 async fn drain_closes_transports_so_clients_reconnect() {
-    let mut node = Node::new().start().await;
-    let mut client = node.connect_new_session("alice").await;
-    node.signal_term();
-    let SocketEnd::Closed(frame) = client.wait_for_end().await else {
+    let mut node = NodeBuilder::new().start().await;
+    let mut client = node.connect_with_new_session("alice").await;
+    node.send_sigterm();
+    let DisconnectKind::TransportClosed(frame) = client.wait_for_disconnect().await else {
         panic!("got DISCONNECT, after which clients do not reconnect")
     };
     if let Some((code, reason)) = frame {
@@ -23,33 +23,42 @@ async fn drain_closes_transports_so_clients_reconnect() {
 
 #[tokio::test]
 async fn drain_delivers_accepted_emits() {
-    let mut node = Node::new().config("drain.spread", "500ms").start().await;
-    let alice = node.session("alice").await;
-    let mut client = node.connect(&alice).await;
+    let mut node = NodeBuilder::new()
+        .with_setting("drain.spread", "500ms")
+        .start()
+        .await;
+    let alice = node.create_session("alice").await;
+    let mut client = node.connect_client(&alice).await;
     for n in 0..50 {
         node.emit(json!({"user": "alice", "event": "e", "args": [n]}))
             .await;
     }
-    node.signal_term();
+    node.send_sigterm();
     for n in 0..50 {
-        assert_eq!(client.expect("e").await.args[0], n);
+        assert_eq!(client.expect_event("e").await.args[0], n);
     }
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
 #[tokio::test]
 async fn drain_rejects_new_clients_with_retry_after() {
-    let mut node = Node::new().config("drain.spread", "3s").start().await;
-    let alice = node.session("alice").await;
+    let mut node = NodeBuilder::new()
+        .with_setting("drain.spread", "3s")
+        .start()
+        .await;
+    let alice = node.create_session("alice").await;
     let mut clients = Vec::new();
     for _ in 0..20 {
-        clients.push(node.connect(&alice).await);
+        clients.push(node.connect_client(&alice).await);
     }
-    let (public, private) = (node.public().to_owned(), node.private().to_owned());
-    node.signal_term();
+    let (public, private) = (
+        node.public_address().to_owned(),
+        node.private_address().to_owned(),
+    );
+    node.send_sigterm();
     let start = Instant::now();
     loop {
-        let health = RawHttp::get(&private, "/health").await;
+        let health = RawHttpClient::get(&private, "/health").await;
         if health.status == 503 {
             assert_eq!(health.json(), json!({"status": "draining"}));
             break;
@@ -60,11 +69,15 @@ async fn drain_rejects_new_clients_with_retry_after() {
             health.text()
         );
     }
-    let refused = node.client().auth(alice.auth()).upgrade_error().await;
+    let refused = node
+        .client_builder()
+        .auth(alice.auth_payload())
+        .expect_upgrade_error()
+        .await;
     assert_eq!(refused.status, 503);
     assert!(refused.body.contains("shutting_down"), "{}", refused.body);
     assert!(refused.retry_after.is_some());
-    let polled = RawHttp::get(&public, "/socket.io/?EIO=4&transport=polling").await;
+    let polled = RawHttpClient::get(&public, "/socket.io/?EIO=4&transport=polling").await;
     assert_eq!(polled.status, 503);
     assert_eq!(polled.json()["code"], "shutting_down");
     assert!(polled.header("retry-after").is_some());
@@ -74,30 +87,36 @@ async fn drain_rejects_new_clients_with_retry_after() {
 
 #[tokio::test]
 async fn drain_meets_deadline_despite_stalled_client() {
-    let mut node = Node::new().config("drain.deadline", "2s").start().await;
-    let alice = node.session("alice").await;
+    let mut node = NodeBuilder::new()
+        .with_setting("drain.deadline", "2s")
+        .start()
+        .await;
+    let alice = node.create_session("alice").await;
     let mut stuck = node
-        .client()
-        .open_engine()
+        .client_builder()
+        .open_engine_connection()
         .await
         .expect("Engine.IO handshake");
-    stuck.send(format!("40{}", alice.auth())).await;
-    stuck.text().await;
+    stuck.send(format!("40{}", alice.auth_payload())).await;
+    stuck.recv_text().await;
     let filler = "x".repeat(100_000);
     for _ in 0..8 {
         node.emit(json!({"user": "alice", "event": "e", "args": [filler]}))
             .await;
     }
     let start = Instant::now();
-    node.signal_term();
+    node.send_sigterm();
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
-    assert_within(Duration::from_secs(6), start);
+    assert_elapsed_within(Duration::from_secs(6), start);
 }
 
 #[tokio::test]
 async fn idle_node_drains_quickly() {
-    let mut node = Node::new().config("drain.spread", "5s").start().await;
+    let mut node = NodeBuilder::new()
+        .with_setting("drain.spread", "5s")
+        .start()
+        .await;
     let start = Instant::now();
-    assert!(node.term().await.success());
-    assert_within(Duration::from_secs(3), start);
+    assert!(node.terminate_and_wait().await.success());
+    assert_elapsed_within(Duration::from_secs(3), start);
 }

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::{Certificate, EngineWs, Node, RawHttp, RunningNode, Script, node::API_KEY};
+use tidings_tests::{
+    Certificate, ClientScript, EngineWsClient, NodeBuilder, RawHttpClient, RunningNode,
+    node::API_KEY,
+};
 use tokio::time::sleep;
 
 /// Prepares a JavaScript or Python script (by file extension) to run against `node`.
-fn script(file: &str, node: &RunningNode) -> Script {
+fn build_emitter_script(file: &str, node: &RunningNode) -> ClientScript {
     let script = match file.ends_with(".py") {
-        true => Script::python(file),
-        false => Script::node(file),
+        true => ClientScript::python(file),
+        false => ClientScript::javascript(file),
     };
     script
         .env("TIDINGS_URL", &node.private_url())
@@ -20,18 +23,18 @@ fn script(file: &str, node: &RunningNode) -> Script {
 #[tokio::test]
 async fn trades_arrive_once_and_in_order_across_node_crashes() {
     for file in ["emitter/trades.mjs", "emitter/trades.py"] {
-        let mut node = Node::new().start().await;
-        let mut backend = script(file, &node).start();
+        let mut node = NodeBuilder::new().start().await;
+        let mut backend = build_emitter_script(file, &node).start();
         backend.wait_for_line("begins").await;
         for _ in 0..2 {
             sleep(Duration::from_millis(300)).await;
-            node.kill9();
+            node.force_kill();
             sleep(Duration::from_millis(200)).await;
             node.start_again().await;
         }
         backend.wait_for_line("all there true troubles true").await;
         let path = "/api/v1/rooms/trades:ann/history?limit=1000";
-        let history = node.get(path).await;
+        let history = node.api_get(path).await;
         let events = history["events"].as_array().expect("JSON array");
         let numbers: Vec<_> = events.iter().map(|it| it["args"][0]["n"].clone()).collect();
         let expected: Vec<_> = (0..1000).map(Value::from).collect();
@@ -42,19 +45,23 @@ async fn trades_arrive_once_and_in_order_across_node_crashes() {
 #[tokio::test]
 async fn each_emitter_method_reaches_its_targets() {
     let news = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/news'\n";
-    let node = Node::new().tables(news).config("limits.api_body", "1MB");
+    let node = NodeBuilder::new()
+        .toml_tables(news)
+        .with_setting("limits.api_body", "1MB");
     let node = node.start().await;
     for file in ["emitter/whom.mjs", "emitter/whom.py"] {
-        let mut client = EngineWs::open(node.public(), "/socket.io/").await.0;
-        let session = node.session("ann").await;
+        let mut client = EngineWsClient::open(node.public_address(), "/socket.io/")
+            .await
+            .0;
+        let session = node.create_session("ann").await;
         for namespace in ["", "/news,"] {
             client
-                .send(&format!("40{namespace}{}", session.auth()))
+                .send(&format!("40{namespace}{}", session.auth_payload()))
                 .await;
-            let packet = client.text_skipping_pings().await;
+            let packet = client.recv_text_skipping_pings().await;
             assert!(packet.starts_with(&format!("40{namespace}")), "{packet}");
         }
-        let printed = script(file, &node).run().await;
+        let printed = build_emitter_script(file, &node).run().await;
         let expected = [
             json!(["to all", 1, [2], {"three": "3"}]),
             json!(["to ann"]),
@@ -64,7 +71,7 @@ async fn each_emitter_method_reaches_its_targets() {
             json!(["last"]),
         ];
         for expected in expected {
-            let packet = client.text_skipping_pings().await;
+            let packet = client.recv_text_skipping_pings().await;
             let start = packet.find('[').expect("an event");
             let mut event: Value = serde_json::from_str(&packet[start..]).expect("JSON");
             // Strip the offset that recoverable clients get after the arguments.
@@ -90,10 +97,10 @@ async fn each_emitter_method_reaches_its_targets() {
 
 #[tokio::test]
 async fn forked_processes_deliver_all_their_emits() {
-    let node = Node::new().start().await;
-    let names = script("emitter/forks.py", &node).run().await;
+    let node = NodeBuilder::new().start().await;
+    let names = build_emitter_script("emitter/forks.py", &node).run().await;
     let path = "/api/v1/rooms/trades:ann/history?limit=1000";
-    let history = node.get(path).await;
+    let history = node.api_get(path).await;
     let events = history["events"].as_array().expect("JSON array").iter();
     let mut arrived: Vec<_> = events.map(|it| it["args"][0]["id"].clone()).collect();
     let trades = |name| (0..10).map(move |n| Value::from(format!("{name} {n}")));
@@ -107,8 +114,8 @@ async fn forked_processes_deliver_all_their_emits() {
 
 #[tokio::test]
 async fn addresses_are_normalized_or_rejected_with_reason() {
-    let node = Node::new().start().await;
-    let (private, public) = (node.private(), node.public_url());
+    let node = NodeBuilder::new().start().await;
+    let (private, public) = (node.private_address(), node.public_url());
     let reachable = [
         private.to_owned(),
         format!("\"http://{private}\""),
@@ -129,7 +136,10 @@ async fn addresses_are_normalized_or_rejected_with_reason() {
     let cases: Vec<_> = reachable.into_iter().chain(others).collect();
     for file in ["emitter/address.mjs", "emitter/address.py"] {
         let addresses = cases.iter().map(|(address, _)| &**address);
-        let output = script(file, &node).args(addresses).run().await;
+        let output = build_emitter_script(file, &node)
+            .args(addresses)
+            .run()
+            .await;
         assert_eq!(output.lines().count(), cases.len(), "{file}: {output}");
         for (output, (address, expected)) in output.lines().zip(&cases) {
             assert!(output.contains(expected), "{file}: {address}: {output}");
@@ -140,15 +150,15 @@ async fn addresses_are_normalized_or_rejected_with_reason() {
 #[tokio::test]
 async fn tls_connection_requires_trusted_ca() {
     let certificate = Certificate::new();
-    let node = Node::new().tls(&certificate);
-    let ca_file = node.file("authority.pem", &certificate.ca_pem);
+    let node = NodeBuilder::new().with_tls(&certificate);
+    let ca_file = node.write_file("authority.pem", &certificate.ca_pem);
     let node = node.start().await;
     // On loopback only the public listener uses TLS. The "wrong listener" error proves that the
     // handshake succeeded.
-    let address = format!("https://{}", node.public());
+    let address = format!("https://{}", node.public_address());
     for file in ["emitter/address.mjs", "emitter/address.py"] {
-        let address_script = || script(file, &node).arg(&address);
-        let output = address_script().arg(node.public()).run().await;
+        let address_script = || build_emitter_script(file, &node).arg(&address);
+        let output = address_script().arg(node.public_address()).run().await;
         assert!(output.contains("certificate"), "{file}: {output}");
         assert!(output.contains("it speaks TLS"), "{file}: {output}");
         let output = address_script().env("AUTHORITY", &ca_file).run().await;
@@ -160,7 +170,7 @@ async fn tls_connection_requires_trusted_ca() {
 
 #[tokio::test]
 async fn trading_routes_can_be_batched_and_are_idempotent() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let path = "/api/v1/users/ann/trades/executed";
     let batch = json!([
         {"path": path, "data": {"n": 1}, "id": "one"},
@@ -169,7 +179,7 @@ async fn trading_routes_can_be_batched_and_are_idempotent() {
         {"path": "/api/v1/emit", "data": {}},
         {"path": "/api/v1/nowhere"},
     ]);
-    let response = node.post("emit/batch", batch).await;
+    let response = node.api_post("emit/batch", batch).await;
     let results = response["results"].as_array().expect("JSON array");
     assert_eq!(results[0]["id"], "one");
     assert_eq!(
@@ -186,11 +196,18 @@ async fn trading_routes_can_be_batched_and_are_idempotent() {
     ] {
         let key = format!("Bearer {API_KEY}");
         let headers = [("Authorization", &*key), ("Idempotency-Key", id)];
-        let response = RawHttp::once(node.private(), "POST", path, &headers, b"{\"n\":1}").await;
+        let response = RawHttpClient::request_on_new_connection(
+            node.private_address(),
+            "POST",
+            path,
+            &headers,
+            b"{\"n\":1}",
+        )
+        .await;
         let code = &response.json()["error"]["code"];
         assert_eq!((response.status, code), (status, &error));
     }
     let path = "/api/v1/rooms/trades:ann/history";
-    let history = node.get(path).await;
+    let history = node.api_get(path).await;
     assert_eq!(history["events"].as_array().map(Vec::len), Some(1));
 }

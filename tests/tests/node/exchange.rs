@@ -1,11 +1,11 @@
 //! Tests the mock exchange against third-party broker client libraries.
 
-use tidings_tests::{Script, cases, trader::Exchange};
+use tidings_tests::{ClientScript, cases, trader::MockExchange};
 
 /// Runs a Python client script against a fresh mock exchange.
 async fn run_client_script(script: &str) {
-    let exchange = Exchange::start(&["--rate", "1000"]).await;
-    let script = Script::python(script);
+    let exchange = MockExchange::start(&["--rate", "1000"]).await;
+    let script = ClientScript::python(script);
     script.env("EXCHANGE_URL", &exchange.url()).run().await;
 }
 

@@ -3,47 +3,47 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::{cases, eventually, trader::Trader};
+use tidings_tests::{cases, eventually, trader::RunningTrader};
 
-use crate::{brokers, trader_orders::expect_fills, trader_orders::setup_with_cash};
+use crate::{brokers, trader_orders::expect_fills, trader_orders::start_trading_stack_with_cash};
 
-/// Returns the trade statement of ann's account.
-async fn trades(trader: &Trader) -> Value {
-    trader.get("accounts/ann/trades").await
+/// Fetches the trade statement of the test account `ann` from the trader.
+async fn fetch_trade_statement(trader: &RunningTrader) -> Value {
+    trader.api_get("accounts/ann/trades").await
 }
 
 /// Waits until all fees are known, then returns the trade statement.
-async fn trades_with_fees(trader: &Trader) -> Value {
+async fn wait_for_statement_with_fees(trader: &RunningTrader) -> Value {
     eventually("all fees are known", async || {
-        trades(trader).await["fee"].is_number()
+        fetch_trade_statement(trader).await["fee"].is_number()
     })
     .await;
-    trades(trader).await
+    fetch_trade_statement(trader).await
 }
 
-fn number(value: &Value) -> f64 {
+fn json_to_f64(value: &Value) -> f64 {
     value
         .as_f64()
         .unwrap_or_else(|| panic!("no number: {value}"))
 }
 
 /// Sums the field `name` over all trades.
-fn sum(statement: &Value, name: &str) -> f64 {
+fn sum_trade_field(statement: &Value, name: &str) -> f64 {
     let trades = statement["trades"].as_array().expect("JSON array");
-    trades.iter().map(|trade| number(&trade[name])).sum()
+    trades.iter().map(|trade| json_to_f64(&trade[name])).sum()
 }
 
-fn columns(row: &str) -> Vec<&str> {
+fn split_csv_row(row: &str) -> Vec<&str> {
     row.split(',').collect()
 }
 
 /// Buys and sells two shares at a broker that reports per-trade fees, and checks that the total fee
 /// is in the given range.
 async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
-    let (_node, exchange, mut trader, mut ann) = brokers::setup_broker(broker).await;
-    trader.order("in", "buy 2 AAPL");
+    let (_node, exchange, mut trader, mut ann) = brokers::start_trader_for_broker(broker).await;
+    trader.place_order("in", "buy 2 AAPL");
     expect_fills(&mut ann, "in", 2.0).await;
-    let statement = trades(&trader).await;
+    let statement = fetch_trade_statement(&trader).await;
     assert_eq!(
         (
             &statement["trades"][0]["fee"],
@@ -55,18 +55,21 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
     );
     // Wait until the trader has polled for fees once without a result.
     tokio::time::sleep(Duration::from_secs(6)).await;
-    trader.order("out", "sell 2 AAPL");
+    trader.place_order("out", "sell 2 AAPL");
     expect_fills(&mut ann, "out", 2.0).await;
     exchange
-        .request("POST", "/exchange/fees", Value::Null)
+        .api_request("POST", "/exchange/fees", Value::Null)
         .await;
-    let statement = trades_with_fees(&trader).await;
-    let fee = number(&statement["fee"]);
+    let statement = wait_for_statement_with_fees(&trader).await;
+    let fee = json_to_f64(&statement["fee"]);
     assert!((min_fee..=max_fee).contains(&fee), "{statement}");
-    assert!((sum(&statement, "fee") - fee).abs() < 1e-6, "{statement}");
-    let net = number(&statement["profit"]) - fee;
     assert!(
-        (number(&statement["netProfit"]) - net).abs() < 1e-5,
+        (sum_trade_field(&statement, "fee") - fee).abs() < 1e-6,
+        "{statement}"
+    );
+    let net = json_to_f64(&statement["profit"]) - fee;
+    assert!(
+        (json_to_f64(&statement["netProfit"]) - net).abs() < 1e-5,
         "{statement}"
     );
     assert_eq!(statement["charges"], json!([]));
@@ -74,14 +77,14 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
     // Fees are persisted, so they survive a restart with the broker gone.
     drop(exchange);
     trader.kill_and_restart().await;
-    assert_eq!(trades(&trader).await, statement);
-    let table = trader.run_ok("trades --account ann --csv");
-    let rows: Vec<Vec<&str>> = table.lines().map(columns).collect();
+    assert_eq!(fetch_trade_statement(&trader).await, statement);
+    let table = trader.run_cli_expecting_success("trades --account ann --csv");
+    let rows: Vec<Vec<&str>> = table.lines().map(split_csv_row).collect();
     assert_eq!(rows[0][12..15], ["fee", "net_profit", "charge"], "{table}");
     let fees = rows[1..].iter().map(|row| row[12].parse::<f64>());
     let fees: f64 = fees.map(|fee| fee.expect("a number")).sum();
     assert!((fees - fee).abs() < 1e-6, "{table}");
-    let output = trader.run_ok("trades --account ann");
+    let output = trader.run_cli_expecting_success("trades --account ann");
     assert!(output.contains("after fees: "), "{output}");
 }
 
@@ -93,30 +96,31 @@ cases! {
     schwab_reports_fees_with_transactions: assert_per_trade_fees("schwab", (0.0, 0.02)),
 }
 
-/// Alpaca charges fees once per trading day, after the day has ended.
+/// Checks that Alpaca's fees are reported as rows of their own, not per trade. Alpaca charges fees
+/// once per trading day, after the day has ended.
 #[tokio::test]
 async fn alpaca_daily_fees_get_separate_rows() {
-    let (_node, exchange, trader, mut ann) = setup_with_cash("100000").await;
-    trader.order("in", "buy 2 AAPL");
+    let (_node, exchange, trader, mut ann) = start_trading_stack_with_cash("100000").await;
+    trader.place_order("in", "buy 2 AAPL");
     expect_fills(&mut ann, "in", 2.0).await;
-    trader.order("out", "sell 2 AAPL");
+    trader.place_order("out", "sell 2 AAPL");
     expect_fills(&mut ann, "out", 2.0).await;
-    assert_eq!(trades(&trader).await["charges"], json!([]));
+    assert_eq!(fetch_trade_statement(&trader).await["charges"], json!([]));
     exchange
-        .request("POST", "/exchange/fees", Value::Null)
+        .api_request("POST", "/exchange/fees", Value::Null)
         .await;
     eventually("the charges are known", async || {
-        trades(&trader).await["charges"] != json!([])
+        fetch_trade_statement(&trader).await["charges"] != json!([])
     })
     .await;
-    let statement = trades(&trader).await;
+    let statement = fetch_trade_statement(&trader).await;
     let charges = statement["charges"].as_array().expect("JSON array");
     let mut kinds: Vec<(&str, f64)> = charges
         .iter()
         .map(|charge| {
             (
                 charge["kind"].as_str().expect("string value"),
-                number(&charge["fee"]),
+                json_to_f64(&charge["fee"]),
             )
         })
         .collect();
@@ -127,8 +131,8 @@ async fn alpaca_daily_fees_get_separate_rows() {
     for value in [&statement["netProfit"], &statement["trades"][0]["fee"]] {
         assert_eq!(value, &Value::Null, "{statement}");
     }
-    let table = trader.run_ok("trades --account ann --csv");
-    let last = columns(table.lines().last().expect("a row"));
+    let table = trader.run_cli_expecting_success("trades --account ann --csv");
+    let last = split_csv_row(table.lines().last().expect("a row"));
     assert_eq!(last.len(), 19, "{table}");
     assert_eq!((last[2], last[4], last[12]), ("ann", "", "0.01"), "{table}");
 }

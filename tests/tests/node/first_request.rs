@@ -4,25 +4,28 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{DEFAULT_TIMEOUT, EnginePolling, Node, RunningNode};
+use tidings_tests::{DEFAULT_TIMEOUT, EnginePollingClient, NodeBuilder, RunningNode};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     time::timeout,
 };
 
-const UPGRADE_REQUEST: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: node\r\n\
+const UPGRADE_REQUEST_HEAD: &str = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: node\r\n\
     Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGlkaW5ncy1sb2FkLWtleQ==\r\n";
 
-async fn open() -> (RunningNode, TcpStream) {
-    let node = Node::new().config("auth.mode", "none").start().await;
-    let stream = connect(&node).await;
+async fn start_node_and_connect() -> (RunningNode, TcpStream) {
+    let node = NodeBuilder::new()
+        .with_setting("auth.mode", "none")
+        .start()
+        .await;
+    let stream = connect_tcp(&node).await;
     (node, stream)
 }
 
-async fn connect(node: &RunningNode) -> TcpStream {
-    let stream = TcpStream::connect(node.public())
+async fn connect_tcp(node: &RunningNode) -> TcpStream {
+    let stream = TcpStream::connect(node.public_address())
         .await
         .expect("TCP connect");
     stream.set_nodelay(true).expect("set TCP_NODELAY");
@@ -30,7 +33,7 @@ async fn connect(node: &RunningNode) -> TcpStream {
 }
 
 /// Reads until all `parts` have arrived, in order.
-async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
+async fn read_until_substrings_arrive(stream: &mut TcpStream, parts: &[&str]) -> String {
     let mut text = String::new();
     let has_all_parts = |text: &str| {
         let mut rest = text;
@@ -57,7 +60,7 @@ async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
 }
 
 /// Encodes a short client text frame with an all-zero mask.
-fn frame(text: &str) -> Vec<u8> {
+fn encode_text_frame(text: &str) -> Vec<u8> {
     let mut frame = vec![0x81, 0x80 | text.len() as u8, 0, 0, 0, 0];
     frame.extend_from_slice(text.as_bytes());
     frame
@@ -65,11 +68,11 @@ fn frame(text: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn request_may_arrive_in_chunks() {
-    let (_node, mut stream) = open().await;
+    let (_node, mut stream) = start_node_and_connect().await;
     for chunk in [
-        &UPGRADE_REQUEST[..20],
-        &UPGRADE_REQUEST[20..70],
-        &UPGRADE_REQUEST[70..],
+        &UPGRADE_REQUEST_HEAD[..20],
+        &UPGRADE_REQUEST_HEAD[20..70],
+        &UPGRADE_REQUEST_HEAD[70..],
         "\r\n",
     ] {
         stream
@@ -78,20 +81,20 @@ async fn request_may_arrive_in_chunks() {
             .expect("write to socket");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
     stream
-        .write_all(&frame("40"))
+        .write_all(&encode_text_frame("40"))
         .await
         .expect("write to socket");
-    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
+    read_until_substrings_arrive(&mut stream, &["40{\"sid\":"]).await;
 }
 
 #[tokio::test]
 async fn frames_may_be_pipelined_after_request() {
-    let (_node, mut stream) = open().await;
-    let mut bytes = format!("{UPGRADE_REQUEST}\r\n").into_bytes();
-    bytes.extend(frame("3"));
-    bytes.extend(frame("40"));
+    let (_node, mut stream) = start_node_and_connect().await;
+    let mut bytes = format!("{UPGRADE_REQUEST_HEAD}\r\n").into_bytes();
+    bytes.extend(encode_text_frame("3"));
+    bytes.extend(encode_text_frame("40"));
     // Split the last frame, sending its first part with the request.
     let split = bytes.len() - 3;
     stream
@@ -104,49 +107,50 @@ async fn frames_may_be_pipelined_after_request() {
         .await
         .expect("write to socket");
     let expected = ["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":", "40{\"sid\":"];
-    expect_in_order(&mut stream, &expected).await;
+    read_until_substrings_arrive(&mut stream, &expected).await;
 }
 
 #[tokio::test]
-async fn other_requests_fall_back_to_http_server() {
-    let (_node, mut stream) = open().await;
-    let cross_origin = format!("{UPGRADE_REQUEST}Origin: https://elsewhere.example\r\n\r\n");
+async fn non_upgrade_requests_fall_back_to_http_server() {
+    let (_node, mut stream) = start_node_and_connect().await;
+    let cross_origin = format!("{UPGRADE_REQUEST_HEAD}Origin: https://elsewhere.example\r\n\r\n");
     stream
         .write_all(cross_origin.as_bytes())
         .await
         .expect("write to socket");
-    let response = expect_in_order(&mut stream, &["HTTP/1.1 403 ", "\r\n\r\n"]).await;
+    let response = read_until_substrings_arrive(&mut stream, &["HTTP/1.1 403 ", "\r\n\r\n"]).await;
     assert!(
         response.to_lowercase().contains("content-length:"),
         "{response}"
     );
 
-    let (node, mut stream) = open().await;
-    let health_request = UPGRADE_REQUEST.replace("/socket.io/", "/health");
+    let (node, mut stream) = start_node_and_connect().await;
+    let health_request = UPGRADE_REQUEST_HEAD.replace("/socket.io/", "/health");
     stream
         .write_all(format!("{health_request}\r\n").as_bytes())
         .await
         .expect("write to socket");
-    expect_in_order(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
     // The connection can still be upgraded afterwards, through hyper.
     stream
-        .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
+        .write_all(format!("{UPGRADE_REQUEST_HEAD}\r\n").as_bytes())
         .await
         .expect("write to socket");
-    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
     drop(node);
 }
 
-/// A new TCP connection goes to the least loaded shard, which is not the one that owns the session.
+/// Checks that a polling session can be upgraded over a TCP connection that another shard accepted.
+/// A new connection goes to the least loaded shard, which here is not the session's.
 #[tokio::test]
 async fn upgrade_reaches_session_on_another_shard() {
-    let node = Node::new()
-        .config("auth.mode", "none")
-        .config("node.shards", 2)
+    let node = NodeBuilder::new()
+        .with_setting("auth.mode", "none")
+        .with_setting("node.shards", 2)
         .start()
         .await;
-    let (first, mut one) = upgraded_session(&node).await;
-    let (second, mut other) = upgraded_session(&node).await;
+    let (first, mut one) = open_upgraded_session(&node).await;
+    let (second, mut other) = open_upgraded_session(&node).await;
     // A session id starts with its node and shard.
     assert_ne!(
         first.sid()[..8],
@@ -155,28 +159,28 @@ async fn upgrade_reaches_session_on_another_shard() {
     );
     node.emit(json!({"broadcast": true, "event": "e"})).await;
     for stream in [&mut one, &mut other] {
-        expect_in_order(stream, &["42[\"e\""]).await;
+        read_until_substrings_arrive(stream, &["42[\"e\""]).await;
     }
 }
 
 /// Opens a polling session and upgrades it to a WebSocket.
-async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
-    let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
-    let mut stream = connect(node).await;
+async fn open_upgraded_session(node: &RunningNode) -> (EnginePollingClient, TcpStream) {
+    let (session, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
+    let mut stream = connect_tcp(node).await;
     let query = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
+    let request = UPGRADE_REQUEST_HEAD.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
-    bytes.extend(frame("2probe"));
+    bytes.extend(encode_text_frame("2probe"));
     stream.write_all(&bytes).await.expect("write to socket");
-    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
     assert_eq!(
         session.poll().await,
         ["6"],
         "expected a noop that ends polling"
     );
-    let packets = [frame("5"), frame("40")].concat();
+    let packets = [encode_text_frame("5"), encode_text_frame("40")].concat();
     stream.write_all(&packets).await.expect("write to socket");
-    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
+    read_until_substrings_arrive(&mut stream, &["40{\"sid\":"]).await;
     (session, stream)
 }
 
@@ -184,51 +188,53 @@ async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
 /// as an error.
 #[tokio::test]
 async fn no_ack_is_sent_after_close_frame() {
-    let (_node, mut stream) = open().await;
+    let (_node, mut stream) = start_node_and_connect().await;
     stream
-        .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
+        .write_all(format!("{UPGRADE_REQUEST_HEAD}\r\n").as_bytes())
         .await
         .expect("write to socket");
     stream
-        .write_all(&frame("40"))
+        .write_all(&encode_text_frame("40"))
         .await
         .expect("write to socket");
-    expect_in_order(&mut stream, &["40{\"sid\":"]).await;
-    let event = frame("421[\"subscribe:none\",{}]");
+    read_until_substrings_arrive(&mut stream, &["40{\"sid\":"]).await;
+    let event = encode_text_frame("421[\"subscribe:none\",{}]");
     assert_clean_close(&mut stream, event).await;
 }
 
-/// Packets queued for the next poll during an upgrade must not follow the close frame either.
+/// Checks that packets queued for a client's next poll during its WebSocket upgrade are not sent
+/// after the close frame.
 #[tokio::test]
-async fn close_during_upgrade_is_clean() {
-    let (node, mut stream) = open().await;
-    let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
+async fn nothing_follows_close_frame_during_upgrade() {
+    let (node, mut stream) = start_node_and_connect().await;
+    let (session, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
     session.send(&["40"]).await;
     assert!(session.poll().await[0].starts_with("40"));
     let query = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
+    let request = UPGRADE_REQUEST_HEAD.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
-    bytes.extend(frame("2probe"));
+    bytes.extend(encode_text_frame("2probe"));
     stream.write_all(&bytes).await.expect("write to socket");
-    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
     node.emit(json!({"broadcast": true, "event": "e"})).await;
-    assert_clean_close(&mut stream, frame("5")).await;
+    assert_clean_close(&mut stream, encode_text_frame("5")).await;
 }
 
-/// Simulates a page that is closed during its upgrade.
+/// Checks that nothing follows the close frame when a client closes right after its upgrade probe,
+/// like a page that is closed during its WebSocket upgrade.
 #[tokio::test]
-async fn close_during_probe_is_clean() {
-    let (node, mut stream) = open().await;
-    let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
+async fn nothing_follows_close_frame_during_upgrade_probe() {
+    let (node, mut stream) = start_node_and_connect().await;
+    let (session, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
     let query = format!("transport=websocket&sid={}", session.sid());
-    let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
+    let request = UPGRADE_REQUEST_HEAD.replace("transport=websocket", &query);
     let request = format!("{request}\r\n");
     stream
         .write_all(request.as_bytes())
         .await
         .expect("write to socket");
-    expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n"]).await;
-    assert_clean_close(&mut stream, frame("2probe")).await;
+    read_until_substrings_arrive(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n"]).await;
+    assert_clean_close(&mut stream, encode_text_frame("2probe")).await;
 }
 
 /// Sends `packets` followed by a close frame, and asserts that nothing follows the server's close
@@ -246,15 +252,15 @@ async fn assert_clean_close(stream: &mut TcpStream, mut packets: Vec<u8>) {
     assert!(after.is_empty(), "data after the close frame: {after:?}");
 }
 
-/// Simple clients send CONNECT and their first event together. Without recovery, the CONNECT is
-/// accepted before the event is handled.
+/// Checks that a client may send CONNECT and its first event together, as simple clients do. With
+/// recovery turned off, the CONNECT is accepted before the event is handled.
 #[tokio::test]
 async fn event_may_be_pipelined_after_connect() {
-    let (_node, mut stream) = open().await;
-    let simple = UPGRADE_REQUEST.replace("websocket HTTP", "websocket&recovery=0 HTTP");
+    let (_node, mut stream) = start_node_and_connect().await;
+    let simple = UPGRADE_REQUEST_HEAD.replace("websocket HTTP", "websocket&recovery=0 HTTP");
     let mut bytes = format!("{simple}\r\n").into_bytes();
-    bytes.extend(frame("40"));
-    bytes.extend(frame("421[\"subscribe:none\",{}]"));
+    bytes.extend(encode_text_frame("40"));
+    bytes.extend(encode_text_frame("421[\"subscribe:none\",{}]"));
     stream.write_all(&bytes).await.expect("write to socket");
-    expect_in_order(&mut stream, &["40{\"sid\":", "431["]).await;
+    read_until_substrings_arrive(&mut stream, &["40{\"sid\":", "431["]).await;
 }

@@ -2,16 +2,17 @@
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
-use tidings_tests::{EnginePolling, Node, RunningNode, SioClient};
+use tidings_tests::{EnginePollingClient, NodeBuilder, RunningNode, SioClient};
 
-const LIVE_CHANNELS: &str =
+const LIVE_CHANNELS_TOML: &str =
     "[channels.news]\nrooms = [\"news\"]\n[channels.sport]\nrooms = [\"sport\"]\n";
-const RECOVERABLE_CHANNELS: &str = "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
+const RECOVERABLE_CHANNEL_TOML: &str =
+    "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
 
-const FLOOD_EVENTS: usize = 4000;
+const FLOOD_EVENT_COUNT: usize = 4000;
 
-async fn connect_subscribed(node: &RunningNode, user: &str, channels: &[&str]) -> SioClient {
-    let mut client = node.connect_new_session(user).await;
+async fn connect_and_subscribe(node: &RunningNode, user: &str, channels: &[&str]) -> SioClient {
+    let mut client = node.connect_with_new_session(user).await;
     for channel in channels {
         client.subscribe(channel, json!({})).await;
     }
@@ -19,24 +20,26 @@ async fn connect_subscribed(node: &RunningNode, user: &str, channels: &[&str]) -
 }
 
 /// Sends all `lines` in one streaming request, so that the node processes them at full speed.
-async fn emit_stream(node: &RunningNode, lines: Vec<Value>) {
+async fn post_emit_stream(node: &RunningNode, lines: Vec<Value>) {
     let body: String = lines.iter().map(|line| format!("{line}\n")).collect();
     let path = "/api/v1/emit/stream";
-    let response = node.request_with_key(API_KEY, "POST", path, &body).await;
+    let response = node
+        .request_with_api_key(API_KEY, "POST", path, &body)
+        .await;
     assert_eq!(response.status, 200);
     assert_eq!(response.text().lines().count(), lines.len());
     assert!(!response.text().contains("error"), "{}", response.text());
 }
 
-fn emit(room: &str, args: Value) -> Value {
+fn room_emit_body(room: &str, args: Value) -> Value {
     json!({"room": room, "event": "e", "args": args})
 }
 
 /// Receives `count` events and returns their first arguments.
-async fn numbers(client: &mut SioClient, count: usize) -> Vec<u64> {
+async fn receive_event_numbers(client: &mut SioClient, count: usize) -> Vec<u64> {
     let mut numbers = Vec::new();
     while numbers.len() < count {
-        let event = client.expect("e").await;
+        let event = client.expect_event("e").await;
         numbers.push(event.args[0].as_u64().expect("a number"));
     }
     numbers
@@ -44,58 +47,71 @@ async fn numbers(client: &mut SioClient, count: usize) -> Vec<u64> {
 
 #[tokio::test]
 async fn flood_is_delivered_once_and_in_order() {
-    let node = Node::new().tables(LIVE_CHANNELS).start().await;
-    let mut one = connect_subscribed(&node, "one", &["news"]).await;
-    let mut both = connect_subscribed(&node, "both", &["news", "sport"]).await;
-    let polling = PollingClient::connect_subscribed(&node, "polling", "news").await;
+    let node = NodeBuilder::new()
+        .toml_tables(LIVE_CHANNELS_TOML)
+        .start()
+        .await;
+    let mut one = connect_and_subscribe(&node, "one", &["news"]).await;
+    let mut both = connect_and_subscribe(&node, "both", &["news", "sport"]).await;
+    let polling = PollingClient::connect_and_subscribe(&node, "polling", "news").await;
     // Start with a long run to one room, then alternate between rooms.
     let room = |n: usize| {
-        if n < FLOOD_EVENTS / 2 || n.is_multiple_of(3) {
+        if n < FLOOD_EVENT_COUNT / 2 || n.is_multiple_of(3) {
             "news"
         } else {
             "sport"
         }
     };
-    let lines = (0..FLOOD_EVENTS)
-        .map(|n| emit(room(n), json!([n])))
+    let lines = (0..FLOOD_EVENT_COUNT)
+        .map(|n| room_emit_body(room(n), json!([n])))
         .collect();
-    let news: Vec<u64> = (0..FLOOD_EVENTS)
+    let news: Vec<u64> = (0..FLOOD_EVENT_COUNT)
         .filter(|n| room(*n) == "news")
         .map(|n| n as u64)
         .collect();
-    let (_, polled) = tokio::join!(emit_stream(&node, lines), polling.numbers(news.len()));
-    assert_eq!(numbers(&mut one, news.len()).await, news);
+    let (_, polled) = tokio::join!(
+        post_emit_stream(&node, lines),
+        polling.receive_event_numbers(news.len())
+    );
+    assert_eq!(receive_event_numbers(&mut one, news.len()).await, news);
     assert_eq!(polled, news);
-    let all: Vec<u64> = (0..FLOOD_EVENTS as u64).collect();
+    let all: Vec<u64> = (0..FLOOD_EVENT_COUNT as u64).collect();
     assert_eq!(
-        numbers(&mut both, FLOOD_EVENTS).await,
+        receive_event_numbers(&mut both, FLOOD_EVENT_COUNT).await,
         all,
         "order must hold across rooms"
     );
 }
 
-/// A client with a `pid` treats a trailing string argument as its offset, so live events get a
-/// trailing `null`, coalesced or not.
+/// Checks that an event ending in a string gets a trailing `null` for clients that use connection
+/// state recovery, whether or not emits are coalesced. Such a client would take the string for its
+/// recovery offset.
 #[tokio::test]
-async fn trailing_string_is_padded_for_recoverable_clients() {
-    let node = Node::new()
-        .tables(LIVE_CHANNELS)
-        .tables(RECOVERABLE_CHANNELS)
+async fn trailing_string_argument_is_not_mistaken_for_recovery_offset() {
+    let node = NodeBuilder::new()
+        .toml_tables(LIVE_CHANNELS_TOML)
+        .toml_tables(RECOVERABLE_CHANNEL_TOML)
         .start()
         .await;
-    let mut with = connect_subscribed(&node, "with", &["news"]).await;
-    assert!(with.pid().is_some());
-    let session = node.session("without").await;
-    let connector = node.client().auth(session.auth()).query("recovery=0");
+    let mut with = connect_and_subscribe(&node, "with", &["news"]).await;
+    assert!(with.recovery_id().is_some());
+    let session = node.create_session("without").await;
+    let connector = node
+        .client_builder()
+        .auth(session.auth_payload())
+        .query("recovery=0");
     let mut without = connector.connect().await.expect("connect");
     without.subscribe("news", json!({})).await;
     let lines = (0..1000).map(|n| match n % 2 {
-        0 => emit("news", json!([n, "text"])),
-        _ => emit("news", json!([n])),
+        0 => room_emit_body("news", json!([n, "text"])),
+        _ => room_emit_body("news", json!([n])),
     });
-    emit_stream(&node, lines.collect()).await;
+    post_emit_stream(&node, lines.collect()).await;
     for n in 0..1000 {
-        let (plain, guarded) = (without.expect("e").await.args, with.expect("e").await.args);
+        let (plain, guarded) = (
+            without.expect_event("e").await.args,
+            with.expect_event("e").await.args,
+        );
         match n % 2 {
             0 => {
                 assert_eq!(plain, [json!(n), json!("text")]);
@@ -104,71 +120,76 @@ async fn trailing_string_is_padded_for_recoverable_clients() {
             _ => assert_eq!((plain, guarded), (vec![json!(n)], vec![json!(n)])),
         }
     }
-    assert_eq!(with.offset(), None);
+    assert_eq!(with.recovery_offset(), None);
 }
 
-/// One shard turn can produce more than an outbox holds. That must not mark an active reader as
-/// slow.
+/// Checks that a client that keeps reading is not closed as slow, even if its shard produces more
+/// in one event loop turn than the client's send queue (`limits.outbox`) holds.
 #[tokio::test]
 async fn flood_of_large_events_does_not_close_active_readers() {
-    let node = Node::new()
-        .tables(LIVE_CHANNELS)
-        .config("limits.outbox", "64KiB")
-        .config("limits.payload", "64KiB")
+    let node = NodeBuilder::new()
+        .toml_tables(LIVE_CHANNELS_TOML)
+        .with_setting("limits.outbox", "64KiB")
+        .with_setting("limits.payload", "64KiB")
         .start()
         .await;
-    let mut one = connect_subscribed(&node, "one", &["news"]).await;
-    let mut both = connect_subscribed(&node, "both", &["news", "sport"]).await;
+    let mut one = connect_and_subscribe(&node, "one", &["news"]).await;
+    let mut both = connect_and_subscribe(&node, "both", &["news", "sport"]).await;
     let filler = "x".repeat(2000);
     let room = |n: usize| match n % 4 {
         0 => "sport",
         _ => "news",
     };
-    let lines = (0..FLOOD_EVENTS).map(|n| emit(room(n), json!([n, {"filler": filler}])));
+    let lines =
+        (0..FLOOD_EVENT_COUNT).map(|n| room_emit_body(room(n), json!([n, {"filler": filler}])));
     let lines: Vec<Value> = lines.collect();
-    let news: Vec<u64> = (0..FLOOD_EVENTS as u64).filter(|n| n % 4 != 0).collect();
-    let all: Vec<u64> = (0..FLOOD_EVENTS as u64).collect();
+    let news: Vec<u64> = (0..FLOOD_EVENT_COUNT as u64)
+        .filter(|n| n % 4 != 0)
+        .collect();
+    let all: Vec<u64> = (0..FLOOD_EVENT_COUNT as u64).collect();
     let (_, first, second) = tokio::join!(
-        emit_stream(&node, lines),
-        numbers(&mut one, news.len()),
-        numbers(&mut both, FLOOD_EVENTS)
+        post_emit_stream(&node, lines),
+        receive_event_numbers(&mut one, news.len()),
+        receive_event_numbers(&mut both, FLOOD_EVENT_COUNT)
     );
     assert_eq!(first, news);
     assert_eq!(second, all);
 }
 
-/// The shard handles its mailbox in order, and the emit was accepted before the leave was
-/// requested.
+/// Checks that an emit accepted before a request to leave the room still reaches the leaving
+/// client, because the shard handles its messages in order.
 #[tokio::test]
 async fn emit_before_leave_is_delivered() {
-    let node = Node::new()
-        .tables(LIVE_CHANNELS)
-        .config("limits.events_per_minute_per_user", 0)
+    let node = NodeBuilder::new()
+        .toml_tables(LIVE_CHANNELS_TOML)
+        .with_setting("limits.events_per_minute_per_user", 0)
         .start()
         .await;
-    let mut client = connect_subscribed(&node, "leaves", &["news"]).await;
+    let mut client = connect_and_subscribe(&node, "leaves", &["news"]).await;
     let leave = json!({"sockets": [client.sid()]});
     for n in 0..300 {
-        node.emit(emit("news", json!([n]))).await;
+        node.emit(room_emit_body("news", json!([n]))).await;
         let (status, response) = node
-            .api("POST", "/api/v1/rooms/news/leave", leave.clone())
+            .api_request("POST", "/api/v1/rooms/news/leave", leave.clone())
             .await;
         assert!(status < 300, "{status} {response}");
         // Flushing this ack starts a cooldown, during which the next emit and leave queue up
         // together.
         client.subscribe("news", json!({})).await;
-        assert_eq!(client.expect("e").await.args[0], n);
+        assert_eq!(client.expect_event("e").await.args[0], n);
     }
 }
 
 /// A minimal Socket.IO client over HTTP long polling.
-struct PollingClient(EnginePolling);
+struct PollingClient(EnginePollingClient);
 
 impl PollingClient {
-    async fn connect_subscribed(node: &RunningNode, user: &str, channel: &str) -> Self {
-        let session = node.session(user).await;
-        let (engine, _) = EnginePolling::open(node.public(), "/socket.io/").await;
-        engine.send(&[&format!("40{}", session.auth())]).await;
+    async fn connect_and_subscribe(node: &RunningNode, user: &str, channel: &str) -> Self {
+        let session = node.create_session(user).await;
+        let (engine, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
+        engine
+            .send(&[&format!("40{}", session.auth_payload())])
+            .await;
         assert!(engine.poll().await[0].starts_with("40"));
         engine
             .send(&[&format!("420[\"subscribe:{channel}\"]")])
@@ -177,7 +198,7 @@ impl PollingClient {
         Self(engine)
     }
 
-    async fn numbers(&self, count: usize) -> Vec<u64> {
+    async fn receive_event_numbers(&self, count: usize) -> Vec<u64> {
         let mut numbers = Vec::new();
         while numbers.len() < count {
             for packet in self.0.poll().await {

@@ -5,8 +5,8 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    DEFAULT_TIMEOUT, Node, RunningNode, SILENCE_PERIOD, Script, SioClient, eventually,
-    node::API_KEY, port,
+    ClientScript, DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, NodeBuilder, RunningNode, SioClient,
+    eventually, node::API_KEY, port,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,7 +14,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const CHANNELS: &str = "
+const CHANNELS_TOML: &str = "
 [channels.news]
 rooms = ['news']
 [channels.quotes]
@@ -26,41 +26,45 @@ class = 'recoverable'
 ";
 
 /// Shell wrapper that mounts a small tmpfs on the store directory, visible only to the node.
-const MOUNT_SMALL_DISK: &str =
+const MOUNT_SMALL_DISK_SCRIPT: &str =
     "mkdir -p data/store && mount -t tmpfs -o size=100m none data/store &&
                           exec \"$0\" \"$@\"";
 
 /// Minimum free space below which the store stops writing.
-const DISK_RESERVE_BYTES: u64 = 64 << 20;
+const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
 
 /// A node whose disk is full, with one subscriber each in a live, a conflated and a recoverable
 /// room.
 struct FullDiskFixture {
     node: RunningNode,
-    live: SioClient,
-    conflated: SioClient,
-    recoverable: SioClient,
+    live_room_client: SioClient,
+    conflated_room_client: SioClient,
+    recoverable_room_client: SioClient,
 }
 
 impl FullDiskFixture {
-    async fn start(node: Node) -> Self {
+    async fn start(node: NodeBuilder) -> Self {
         let unshare = ["unshare", "-m", "--propagation", "private"];
-        let wrapper = [&unshare[..], &["bash", "-c", MOUNT_SMALL_DISK]].concat();
-        let node = node.tables(CHANNELS).wrapper(&wrapper).start().await;
-        let (live, conflated, recoverable) = (
-            subscriber(&node, "news").await,
-            subscriber(&node, "quotes").await,
-            subscriber(&node, "kept").await,
+        let wrapper = [&unshare[..], &["bash", "-c", MOUNT_SMALL_DISK_SCRIPT]].concat();
+        let node = node
+            .toml_tables(CHANNELS_TOML)
+            .wrapper_command(&wrapper)
+            .start()
+            .await;
+        let (live_room_client, conflated_room_client, recoverable_room_client) = (
+            connect_subscriber(&node, "news").await,
+            connect_subscriber(&node, "quotes").await,
+            connect_subscriber(&node, "kept").await,
         );
         let fixture = Self {
             node,
-            live,
-            conflated,
-            recoverable,
+            live_room_client,
+            conflated_room_client,
+            recoverable_room_client,
         };
         fixture.fill_disk();
         eventually("health reports a full disk", async || {
-            let health = fixture.node.health().await;
+            let health = fixture.node.fetch_health_report().await;
             health["storage"].to_string().contains("full")
         })
         .await;
@@ -68,94 +72,106 @@ impl FullDiskFixture {
     }
 
     /// Returns the path of the filler file as seen from outside the node's mount namespace.
-    fn filler_path(&self) -> PathBuf {
+    fn filler_file_path(&self) -> PathBuf {
         let store = self.node.data_dir().join("store/filler");
         let store = store.strip_prefix("/").expect("absolute path");
-        PathBuf::from(format!("/proc/{}/root", self.node.id())).join(store)
+        PathBuf::from(format!("/proc/{}/root", self.node.pid())).join(store)
     }
 
     fn fill_disk(&self) {
-        let bytes = vec![0; (DISK_RESERVE_BYTES - (8 << 20)) as usize];
-        fs::write(self.filler_path(), bytes).expect("write filler file");
+        let bytes = vec![0; (MIN_FREE_DISK_BYTES - (8 << 20)) as usize];
+        fs::write(self.filler_file_path(), bytes).expect("write filler file");
     }
 
-    fn free_disk(&self) {
-        fs::remove_file(self.filler_path()).expect("remove filler file");
+    fn free_disk_space(&self) {
+        fs::remove_file(self.filler_file_path()).expect("remove filler file");
     }
 
     /// Asserts that each subscriber receives `event` exactly once.
-    async fn expect_once_each(mut self, event: &str) {
-        for client in [&mut self.live, &mut self.conflated, &mut self.recoverable] {
-            client.expect(event).await;
+    async fn expect_event_once_per_client(mut self, event: &str) {
+        for client in [
+            &mut self.live_room_client,
+            &mut self.conflated_room_client,
+            &mut self.recoverable_room_client,
+        ] {
+            client.expect_event(event).await;
         }
         tokio::join!(
-            self.live.assert_silent_for(SILENCE_PERIOD),
-            self.conflated.assert_silent_for(SILENCE_PERIOD),
-            self.recoverable.assert_silent_for(SILENCE_PERIOD)
+            self.live_room_client
+                .assert_no_event_for(EXPECT_NOTHING_DURATION),
+            self.conflated_room_client
+                .assert_no_event_for(EXPECT_NOTHING_DURATION),
+            self.recoverable_room_client
+                .assert_no_event_for(EXPECT_NOTHING_DURATION)
         );
     }
 }
 
-async fn subscriber(node: &RunningNode, channel: &str) -> SioClient {
-    let mut client = node.connect_new_session(channel).await;
+async fn connect_subscriber(node: &RunningNode, channel: &str) -> SioClient {
+    let mut client = node.connect_with_new_session(channel).await;
     client.subscribe(channel, json!({})).await;
     client
 }
 
-fn emit_to_all_rooms(event: &str) -> Value {
+fn all_rooms_emit_body(event: &str) -> Value {
     json!({"rooms": ["news", "quotes", "kept", "other:kept"], "event": event, "id": event})
 }
 
 #[tokio::test]
 async fn retried_http_emit_is_delivered_once() {
-    let fixture = FullDiskFixture::start(Node::new()).await;
+    let fixture = FullDiskFixture::start(NodeBuilder::new()).await;
     for _ in 0..3 {
         let (status, response) = fixture
             .node
-            .api("POST", "/api/v1/emit", emit_to_all_rooms("e"))
+            .api_request("POST", "/api/v1/emit", all_rooms_emit_body("e"))
             .await;
         assert_eq!(
             response["error"]["code"], "unavailable",
             "{status} {response}"
         );
-        let batch = json!([emit_to_all_rooms("e")]);
-        let (_, response) = fixture.node.api("POST", "/api/v1/emit/batch", batch).await;
+        let batch = json!([all_rooms_emit_body("e")]);
+        let (_, response) = fixture
+            .node
+            .api_request("POST", "/api/v1/emit/batch", batch)
+            .await;
         assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     }
-    fixture.free_disk();
+    fixture.free_disk_space();
     eventually("the emit is persisted", async || {
         let (status, _) = fixture
             .node
-            .api("POST", "/api/v1/emit", emit_to_all_rooms("e"))
+            .api_request("POST", "/api/v1/emit", all_rooms_emit_body("e"))
             .await;
         status == 202
     })
     .await;
-    fixture.expect_once_each("e").await;
+    fixture.expect_event_once_per_client("e").await;
 }
 
 #[tokio::test]
 async fn redis_emit_is_delivered_once() {
-    let address = port::address();
+    let address = port::free_loopback_address();
     let fixture =
-        FullDiskFixture::start(Node::new().config("listen.redis", address.as_str())).await;
+        FullDiskFixture::start(NodeBuilder::new().with_setting("listen.redis", address.as_str()))
+            .await;
     let url = format!("redis://:{API_KEY}@{address}");
-    let script = Script::node("redis/once.mjs").env("REDIS_URL", &url);
+    let script = ClientScript::javascript("redis/once.mjs").env("REDIS_URL", &url);
     let (response, ()) = tokio::join!(script.run(), async {
         sleep(Duration::from_secs(1)).await;
-        fixture.free_disk();
+        fixture.free_disk_space();
     });
     assert_eq!(response.trim(), "1");
-    fixture.expect_once_each("e").await;
+    fixture.expect_event_once_per_client("e").await;
 }
 
-/// AUTH must arrive within ten seconds. Sent this late, the four seconds of publish retries run
-/// past that deadline.
+/// Checks that a Redis publish still gets its reply when its four seconds of retries run past the
+/// connection's ten-second AUTH deadline.
 #[tokio::test]
 async fn redis_emit_after_late_auth_gets_reply() {
-    let address = port::address();
+    let address = port::free_loopback_address();
     let fixture =
-        FullDiskFixture::start(Node::new().config("listen.redis", address.as_str())).await;
+        FullDiskFixture::start(NodeBuilder::new().with_setting("listen.redis", address.as_str()))
+            .await;
     let mut stream = TcpStream::connect(address).await.expect("the port is open");
     sleep(Duration::from_millis(6500)).await;
     let event = b"\x93\xa1x\x82\xa4data\x91\xa1e\xa3nsp\xa1/\x81\xa5rooms\x91\xa4kept";
@@ -173,29 +189,29 @@ async fn redis_emit_after_late_auth_gets_reply() {
     assert!(
         fixture
             .node
-            .log()
+            .log_output()
             .contains("timed out committing the event")
     );
-    fixture.free_disk();
+    fixture.free_disk_space();
 }
 
 #[tokio::test]
 async fn emitter_retries_are_delivered_once() {
-    let fixture = FullDiskFixture::start(Node::new()).await;
-    let mut emitter = Script::node("emitter/once.mjs")
+    let fixture = FullDiskFixture::start(NodeBuilder::new()).await;
+    let mut emitter = ClientScript::javascript("emitter/once.mjs")
         .env("TIDINGS_URL", &fixture.node.private_url())
         .env("TIDINGS_API_KEY", API_KEY)
         .start();
     emitter.wait_for_line("trouble").await;
     sleep(Duration::from_secs(1)).await;
-    fixture.free_disk();
+    fixture.free_disk_space();
     emitter.wait_for_line("all there true").await;
-    fixture.expect_once_each("e").await;
+    fixture.expect_event_once_per_client("e").await;
 }
 
 #[tokio::test]
 async fn full_disk_does_not_block_live_events() {
-    let mut fixture = FullDiskFixture::start(Node::new()).await;
+    let mut fixture = FullDiskFixture::start(NodeBuilder::new()).await;
     let emits = (0..20).flat_map(|n| {
         let recoverable = json!({"room": "kept", "event": "e", "data": n});
         [
@@ -205,13 +221,19 @@ async fn full_disk_does_not_block_live_events() {
     });
     let (_, response) = fixture
         .node
-        .api("POST", "/api/v1/emit/batch", emits.collect())
+        .api_request("POST", "/api/v1/emit/batch", emits.collect())
         .await;
     assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     for n in 0..20 {
-        assert_eq!(fixture.live.expect("e").await.args[0], json!(n));
+        assert_eq!(
+            fixture.live_room_client.expect_event("e").await.args[0],
+            json!(n)
+        );
     }
-    fixture.recoverable.assert_silent_for(SILENCE_PERIOD).await;
+    fixture
+        .recoverable_room_client
+        .assert_no_event_for(EXPECT_NOTHING_DURATION)
+        .await;
     // Free the disk, so that the node can shut down cleanly.
-    fixture.free_disk();
+    fixture.free_disk_space();
 }

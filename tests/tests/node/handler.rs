@@ -1,5 +1,5 @@
-//! Tests that embed the daemon as a library with a custom `Handler`: panic isolation, and queueing
-//! of work deferred to the control plane.
+//! Tests that embed the daemon as a library with a custom `ApplicationHandler`: panic isolation,
+//! and queueing of work deferred to the control plane.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -13,17 +13,17 @@ use tidings::config::Config;
 use tidings::event::{EmitRequest, Event, RoomClass};
 use tidings::gateway::{self, Application, Gateway, TestOptions};
 use tidings::handler::{
-    Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
-    NamespaceRules, SocketContext,
+    AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
+    Effect, NamespaceRules, SocketContext,
 };
 use tidings::http::public::{AppRoutes, PublicRequest};
 use tidings::node::Node;
-use tidings_tests::sio::Connector;
-use tidings_tests::{EngineWs, SioClient, eventually};
+use tidings_tests::sio::SioClientBuilder;
+use tidings_tests::{EngineWsClient, SioClient, eventually};
 use tokio::sync::watch;
 
 /// Number of deferred jobs, chosen to exceed the control plane's in-flight and queue capacity.
-const FLOOD_JOBS: usize = 6000;
+const FLOOD_JOB_COUNT: usize = 6000;
 
 /// Room whose emits are buffered while deferred work is pending.
 const BUFFERED_ROOM: &str = "settled";
@@ -32,11 +32,11 @@ const BUFFERED_ROOM: &str = "settled";
 #[derive(Default)]
 struct ScriptedHandler {
     /// Time that `connect` takes to admit a client.
-    admission_delay: Duration,
+    connect_delay: Duration,
     /// CONNECT payloads received so far.
     connect_payloads: Mutex<Vec<String>>,
-    /// Deferred acks wait until this is set to `true`.
-    gate: watch::Sender<bool>,
+    /// Watch channel that holds back deferred acks until it is set to `true`.
+    deferred_acks_released: watch::Sender<bool>,
 }
 
 impl ScriptedHandler {
@@ -46,30 +46,33 @@ impl ScriptedHandler {
     }
 }
 
-impl Handler for ScriptedHandler {
-    fn namespace(&self, name: &str) -> Option<NamespaceRules> {
+impl ApplicationHandler for ScriptedHandler {
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         (name == "/").then_some(NamespaceRules {
-            recoverable: false,
-            is_static: true,
+            has_recoverable_rooms: false,
+            is_configured_by_name: true,
         })
     }
 
-    fn class(&self, _namespace: &str, _room: &str) -> RoomClass {
+    fn room_class(&self, _namespace: &str, _room: &str) -> RoomClass {
         RoomClass::Live
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
-        let auth = request.auth.map(|auth| auth.get().to_owned());
+    fn authorize_connect(
+        &self,
+        request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
+        let auth = request.auth_payload.map(|auth| auth.get().to_owned());
         let mut connect_payloads = self.connect_payloads.lock().expect("mutex not poisoned");
         connect_payloads.push(auth.unwrap_or_default());
-        let delay = self.admission_delay;
+        let delay = self.connect_delay;
         Box::pin(async move {
             tokio::time::sleep(delay).await;
-            Ok(Admission::default())
+            Ok(AdmittedClient::default())
         })
     }
 
-    fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
+    fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
         assert_ne!(event.event.name, "panic", "panic requested by test");
         let args = event
             .event
@@ -77,7 +80,7 @@ impl Handler for ScriptedHandler {
             .iter()
             .map(|arg| (*arg).to_owned())
             .collect();
-        let Some(id) = event.ack else {
+        let Some(id) = event.ack_id else {
             return;
         };
         let ack = Effect::Ack {
@@ -85,8 +88,8 @@ impl Handler for ScriptedHandler {
             args,
             attachments: Vec::new(),
         };
-        let mut gate = self.gate.subscribe();
-        let work: BoxFuture<Vec<Effect>> = match &*event.event.name {
+        let mut gate = self.deferred_acks_released.subscribe();
+        let read_snapshot: BoxFuture<Vec<Effect>> = match &*event.event.name {
             "later" | "settled" => Box::pin(async move {
                 let _ = gate.wait_for(|is_open| *is_open).await;
                 vec![ack]
@@ -95,24 +98,28 @@ impl Handler for ScriptedHandler {
             _ => return context.push_effect(ack),
         };
         if event.event.name == "later" {
-            return context.push_effect(Effect::Spawn(work));
+            return context.push_effect(Effect::SpawnTask(read_snapshot));
         }
-        context.push_effect(Effect::Join(BUFFERED_ROOM.into()));
-        context.push_effect(Effect::Snapshot {
-            rooms: vec![BUFFERED_ROOM.into()],
-            work,
+        context.push_effect(Effect::JoinRoom(BUFFERED_ROOM.into()));
+        context.push_effect(Effect::ReadAndSendSnapshot {
+            buffered_rooms: vec![BUFFERED_ROOM.into()],
+            read_snapshot,
         });
     }
 }
 
-struct NoRoutes;
+struct EmptyAppRoutes;
 
-impl AppRoutes for NoRoutes {
+impl AppRoutes for EmptyAppRoutes {
     fn has_path(&self, _path: &str) -> bool {
         false
     }
 
-    fn reply(&self, _node: Arc<Node>, _: PublicRequest) -> BoxFuture<Response<Full<bytes::Bytes>>> {
+    fn handle_request(
+        &self,
+        _node: Arc<Node>,
+        _: PublicRequest,
+    ) -> BoxFuture<Response<Full<bytes::Bytes>>> {
         Box::pin(async { Response::default() })
     }
 }
@@ -121,13 +128,13 @@ impl AppRoutes for NoRoutes {
 struct EmbeddedNode {
     handler: Arc<ScriptedHandler>,
     gateway: Gateway,
-    address: String,
+    listen_address: String,
     /// Declared last, so that it is dropped after the gateway.
-    _dir: TempDir,
+    _data_dir: TempDir,
 }
 
 impl EmbeddedNode {
-    async fn new(handler: ScriptedHandler, configure: impl FnOnce(&mut Config)) -> EmbeddedNode {
+    async fn start(handler: ScriptedHandler, configure: impl FnOnce(&mut Config)) -> EmbeddedNode {
         let dir = tempfile::tempdir().expect("create temp dir");
         let mut config = Config::default();
         config.node.data_dir = dir.path().to_owned();
@@ -137,46 +144,50 @@ impl EmbeddedNode {
         let handler = Arc::new(handler);
         let application = async |_| {
             Ok(Application {
-                handler: handler.clone(),
-                routes: Arc::new(NoRoutes),
+                client_handler: handler.clone(),
+                public_routes: Arc::new(EmptyAppRoutes),
                 admin_ui: None,
-                hooks: Default::default(),
+                webhooks: Default::default(),
             })
         };
-        let gateway = gateway::build(&config, TestOptions::default(), application).await;
+        let gateway = gateway::build_gateway(&config, TestOptions::default(), application).await;
         let gateway = gateway.expect("build gateway");
         let listener = gateway::bind("test", "127.0.0.1:0".parse().expect("an address")).await;
         let listener = listener.expect("bind listener");
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
-        gateway.accept(listener).expect("start acceptor thread");
+        gateway
+            .start_accepting(listener)
+            .expect("start acceptor thread");
         gateway.mark_ready();
         EmbeddedNode {
             handler,
             gateway,
-            address: address.to_string(),
-            _dir: dir,
+            listen_address: address.to_string(),
+            _data_dir: dir,
         }
     }
 
-    async fn connect(&self) -> SioClient {
-        let connected = Connector::to(&self.address).connect().await;
+    async fn connect_client(&self) -> SioClient {
+        let connected = SioClientBuilder::new(&self.listen_address).connect().await;
         connected.unwrap_or_else(|failure| panic!("connect failed: {failure:?}"))
     }
 
-    /// Opens a connection. Also returns the prefix of its id, which encodes node and shard.
-    async fn open(&self) -> (EngineWs, String) {
-        let (client, handshake) = EngineWs::open(&self.address, "/socket.io/").await;
+    /// Opens an Engine.IO connection. Also returns the prefix of its session id, which encodes node
+    /// and shard.
+    async fn open_engine_connection(&self) -> (EngineWsClient, String) {
+        let (client, handshake) = EngineWsClient::open(&self.listen_address, "/socket.io/").await;
         let id = handshake["sid"].as_str().expect("an id");
         (client, id[..8].to_owned())
     }
 
-    /// Like `open`, but also sends a CONNECT with `name` in its payload.
-    async fn connect_as(&self, name: &str) -> (EngineWs, String) {
-        let (mut client, shard_prefix) = self.open().await;
+    /// Opens a connection and sends a CONNECT with `name` in its payload. Also returns the session
+    /// id prefix that encodes node and shard.
+    async fn connect_named_client(&self, name: &str) -> (EngineWsClient, String) {
+        let (mut client, shard_prefix) = self.open_engine_connection().await;
         client.send(format!("40{{\"name\":\"{name}\"}}")).await;
-        assert!(client.text_skipping_pings().await.starts_with("40{"));
+        assert!(client.recv_text_skipping_pings().await.starts_with("40{"));
         (client, shard_prefix)
     }
 
@@ -184,76 +195,83 @@ impl EmbeddedNode {
         assert!(self.gateway.drain().await.is_clean());
     }
 
-    fn set_gate(&self, is_open: bool) {
-        self.handler.gate.send_replace(is_open);
+    fn set_deferred_acks_released(&self, is_open: bool) {
+        self.handler.deferred_acks_released.send_replace(is_open);
     }
 }
 
 /// Sends events whose acks are deferred, and returns once the shard has processed them all.
-async fn request_deferred_acks(client: &mut EngineWs, ids: Range<usize>) {
+async fn request_deferred_acks(client: &mut EngineWsClient, ids: Range<usize>) {
     for id in ids {
         client.send(format!("42{id}[\"later\"]")).await;
     }
-    client.assert_reply("420[\"echo\"]", "430[]").await;
+    client.send_and_assert_reply("420[\"echo\"]", "430[]").await;
 }
 
 /// Waits for the acks with these ids, in any order.
-async fn expect_acks(client: &mut EngineWs, ids: Range<usize>) {
+async fn expect_acks(client: &mut EngineWsClient, ids: Range<usize>) {
     let mut pending: std::collections::HashSet<_> = ids.map(|id| format!("43{id}[]")).collect();
     while !pending.is_empty() {
-        let ack = client.text_skipping_pings().await;
+        let ack = client.recv_text_skipping_pings().await;
         assert!(pending.remove(&ack), "unexpected ack: {ack}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handler_panic_closes_only_its_connection() {
-    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
-    let (mut bystander, mut victim) = (embedded.connect().await, embedded.connect().await);
+    let embedded = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
+    let (mut bystander, mut victim) = (
+        embedded.connect_client().await,
+        embedded.connect_client().await,
+    );
     victim.emit("panic", json!([])).await;
-    victim.wait_for_end().await;
+    victim.wait_for_disconnect().await;
     assert_eq!(
-        bystander.call("echo", json!("still here")).await,
+        bystander
+            .emit_and_await_reply("echo", json!("still here"))
+            .await,
         "still here"
     );
-    let mut next = embedded.connect().await;
-    assert_eq!(next.call("echo", json!("new")).await, "new");
+    let mut next = embedded.connect_client().await;
+    assert_eq!(next.emit_and_await_reply("echo", json!("new")).await, "new");
     drop((bystander, next));
     embedded.shut_down().await;
 }
 
-/// The connect timeout stops once the client has sent CONNECT.
+/// Checks that a handler that is slow to admit a client does not trigger the connect timeout, which
+/// stops once the client has sent CONNECT.
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_admission_does_not_trigger_connect_timeout() {
+async fn slow_connect_handler_does_not_trigger_connect_timeout() {
     let slow = ScriptedHandler {
-        admission_delay: Duration::from_millis(900),
+        connect_delay: Duration::from_millis(900),
         ..ScriptedHandler::default()
     };
     let connect_timeout = Duration::from_millis(300);
     let embedded =
-        EmbeddedNode::new(slow, |config| config.auth.connect_timeout = connect_timeout).await;
-    let (mut silent, _) = embedded.open().await;
-    let (mut client, closed) = tokio::join!(embedded.connect(), silent.wait_for_close());
+        EmbeddedNode::start(slow, |config| config.auth.connect_timeout = connect_timeout).await;
+    let (mut silent, _) = embedded.open_engine_connection().await;
+    let (mut client, closed) = tokio::join!(embedded.connect_client(), silent.wait_for_close());
     assert_eq!(closed, Some((1008, "connect_timeout".to_owned())));
-    assert_eq!(client.call("echo", json!("in")).await, "in");
+    assert_eq!(client.emit_and_await_reply("echo", json!("in")).await, "in");
     embedded.shut_down().await;
 }
 
-/// A shard retries on its own when the control plane's queue was full.
+/// Checks that a shard promptly resubmits deferred work that did not fit in the control plane's
+/// full queue.
 #[tokio::test(flavor = "multi_thread")]
 async fn deferred_work_runs_promptly_after_queue_drains() {
     let embedded =
-        EmbeddedNode::new(ScriptedHandler::default(), |config| config.node.shards = 2).await;
-    let (mut flooding, one) = embedded.connect_as("flooding").await;
-    let (mut waiting, other) = embedded.connect_as("waiting").await;
+        EmbeddedNode::start(ScriptedHandler::default(), |config| config.node.shards = 2).await;
+    let (mut flooding, one) = embedded.connect_named_client("flooding").await;
+    let (mut waiting, other) = embedded.connect_named_client("waiting").await;
     assert_ne!(one, other, "clients must be on different shards");
     let mut total_delay = Duration::ZERO;
     for _ in 0..5 {
-        embedded.set_gate(false);
-        request_deferred_acks(&mut flooding, 1..FLOOD_JOBS).await;
+        embedded.set_deferred_acks_released(false);
+        request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
         request_deferred_acks(&mut waiting, 1..2).await;
-        embedded.set_gate(true);
-        expect_acks(&mut flooding, 1..FLOOD_JOBS).await;
+        embedded.set_deferred_acks_released(true);
+        expect_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
         let start = Instant::now();
         expect_acks(&mut waiting, 1..2).await;
         total_delay += start.elapsed();
@@ -268,22 +286,22 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handler_is_not_called_for_disconnected_client() {
-    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
-    let (mut flooding, _) = embedded.connect_as("flooding").await;
-    request_deferred_acks(&mut flooding, 1..FLOOD_JOBS).await;
-    let (mut gone, _) = embedded.open().await;
+    let embedded = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
+    let (mut flooding, _) = embedded.connect_named_client("flooding").await;
+    request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
+    let (mut gone, _) = embedded.open_engine_connection().await;
     gone.send("40{\"name\":\"gone\"}").await;
-    gone.ping().await;
+    gone.ping_and_await_pong().await;
     gone.drop_connection();
     eventually("the connection is closed", async || {
-        embedded.gateway.node().connections() == 1
+        embedded.gateway.node().connection_count() == 1
     })
     .await;
-    let (mut patient, _) = embedded.open().await;
+    let (mut patient, _) = embedded.open_engine_connection().await;
     patient.send("40{\"name\":\"patient\"}").await;
-    patient.ping().await;
-    embedded.set_gate(true);
-    assert!(patient.text_skipping_pings().await.starts_with("40{"));
+    patient.ping_and_await_pong().await;
+    embedded.set_deferred_acks_released(true);
+    assert!(patient.recv_text_skipping_pings().await.starts_with("40{"));
     let handler = embedded.handler.clone();
     // Draining waits for all control plane jobs to finish.
     embedded.shut_down().await;
@@ -293,13 +311,14 @@ async fn handler_is_not_called_for_disconnected_client() {
     );
 }
 
-/// Emits to the room are delivered after the ack of the deferred work. Other emits do not wait.
+/// Checks that emits to a room wait for the ack of the deferred work that joined it
+/// (`Effect::ReadAndSendSnapshot`), while other emits do not.
 #[tokio::test(flavor = "multi_thread")]
 async fn room_emits_are_buffered_until_deferred_work_completes() {
-    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
-    let (mut client, _) = embedded.connect_as("waiting").await;
+    let embedded = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
+    let (mut client, _) = embedded.connect_named_client("waiting").await;
     client.send("421[\"settled\"]").await;
-    client.assert_reply("422[\"echo\"]", "432[]").await;
+    client.send_and_assert_reply("422[\"echo\"]", "432[]").await;
     let node = embedded.gateway.node();
     for (room, name) in [
         (BUFFERED_ROOM, "held"),
@@ -310,23 +329,23 @@ async fn room_emits_are_buffered_until_deferred_work_completes() {
         let request = EmitRequest {
             namespace: "/".into(),
             rooms: rooms.map(str::to_owned).collect(),
-            except: Vec::new(),
+            excluded_rooms: Vec::new(),
             event: Event {
                 name: name.into(),
                 args: Vec::new(),
                 attachments: Vec::new(),
             },
             volatile: false,
-            id: None,
-            local: false,
+            idempotency_key: None,
+            local_only: false,
         };
         let emitted = node.hub().emit(node, request).await;
         emitted.expect("emit");
     }
-    assert_eq!(client.text_skipping_pings().await, "42[\"all\"]");
-    embedded.set_gate(true);
+    assert_eq!(client.recv_text_skipping_pings().await, "42[\"all\"]");
+    embedded.set_deferred_acks_released(true);
     for text in ["431[]", "42[\"held\"]", "42[\"held too\"]"] {
-        assert_eq!(client.text_skipping_pings().await, text);
+        assert_eq!(client.recv_text_skipping_pings().await, text);
     }
     drop(client);
     embedded.shut_down().await;
@@ -334,9 +353,11 @@ async fn room_emits_are_buffered_until_deferred_work_completes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_deferred_work_closes_connection() {
-    let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;
-    let mut victim = embedded.connect().await;
-    victim.send("427[\"settled panic\"]".to_owned()).await;
-    victim.wait_for_end().await;
+    let embedded = EmbeddedNode::start(ScriptedHandler::default(), |_| {}).await;
+    let mut victim = embedded.connect_client().await;
+    victim
+        .send_raw_packet("427[\"settled panic\"]".to_owned())
+        .await;
+    victim.wait_for_disconnect().await;
     embedded.shut_down().await;
 }

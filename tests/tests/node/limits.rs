@@ -3,25 +3,30 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::sio::{ConnectFailure, SocketEnd};
-use tidings_tests::{Node, RawHttp, RunningNode};
+use tidings_tests::sio::{ConnectFailure, DisconnectKind};
+use tidings_tests::{NodeBuilder, RawHttpClient, RunningNode};
 
 mod events {
     use super::*;
 
-    const LIMIT_SETTING: &str = "limits.events_per_minute_per_user";
+    const RATE_LIMIT_CONFIG_KEY: &str = "limits.events_per_minute_per_user";
 
     #[tokio::test]
     async fn event_limit_is_shared_by_sockets_of_user() {
-        let node = Node::new().config(LIMIT_SETTING, 6).start().await;
-        let mut one = node.connect_new_session("alice").await;
-        let mut two = node.connect_new_session("alice").await;
-        let mut bob = node.connect_new_session("bob").await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 6)
+            .start()
+            .await;
+        let mut one = node.connect_with_new_session("alice").await;
+        let mut two = node.connect_with_new_session("alice").await;
+        let mut bob = node.connect_with_new_session("bob").await;
         for _ in 0..3 {
             one.subscribe("portfolio", Value::Null).await;
             two.subscribe("portfolio", Value::Null).await;
         }
-        let response = two.call("subscribe:portfolio", Value::Null).await;
+        let response = two
+            .emit_and_await_reply("subscribe:portfolio", Value::Null)
+            .await;
         assert_eq!(response["ok"], false, "{response}");
         assert_eq!(response["error"]["code"], "rate_limited", "{response}");
         let retry = response["error"]["retryAfter"]
@@ -29,79 +34,100 @@ mod events {
             .expect("retryAfter");
         assert!((1..=60).contains(&retry), "{response}");
         one.emit("subscribe:portfolio", json!([])).await;
-        assert_eq!(one.expect("error").await.args[0]["code"], "rate_limited");
+        assert_eq!(
+            one.expect_event("error").await.args[0]["code"],
+            "rate_limited"
+        );
         bob.subscribe("portfolio", Value::Null).await;
     }
 
     #[tokio::test]
-    async fn zero_disables_event_limit() {
-        let node = Node::new().config(LIMIT_SETTING, 0).start().await;
-        let mut alice = node.connect_new_session("alice").await;
+    async fn event_limit_of_zero_means_unlimited() {
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 0)
+            .start()
+            .await;
+        let mut alice = node.connect_with_new_session("alice").await;
         for _ in 0..300 {
             alice.subscribe("portfolio", Value::Null).await;
         }
     }
 
     #[tokio::test]
-    async fn event_count_survives_restart() {
-        let mut node = Node::new().config(LIMIT_SETTING, 3).start().await;
-        let session = node.session("alice").await;
-        let mut alice = node.connect(&session).await;
+    async fn event_rate_limit_usage_survives_restart() {
+        let mut node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 3)
+            .start()
+            .await;
+        let session = node.create_session("alice").await;
+        let mut alice = node.connect_client(&session).await;
         for _ in 0..3 {
             alice.subscribe("portfolio", Value::Null).await;
         }
         node.restart().await;
-        let mut alice = node.connect(&session).await;
-        let response = alice.call("subscribe:portfolio", Value::Null).await;
+        let mut alice = node.connect_client(&session).await;
+        let response = alice
+            .emit_and_await_reply("subscribe:portfolio", Value::Null)
+            .await;
         assert_eq!(response["error"]["code"], "rate_limited", "{response}");
     }
 
     #[tokio::test]
     async fn sustained_abuse_disconnects_client() {
-        let node = Node::new()
-            .config(LIMIT_SETTING, 5)
-            .config("limits.abuse_windows", 2)
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 5)
+            .with_setting("limits.abuse_windows", 2)
             .start()
             .await;
-        let mut alice = node.connect_new_session("alice").await;
+        let mut alice = node.connect_with_new_session("alice").await;
         for _ in 0..30 {
             alice.emit("subscribe:portfolio", json!([])).await;
         }
         let mut last = json!(null);
         for _ in 0..10 {
-            last = alice.expect("error").await.args[0].clone();
+            last = alice.expect_event("error").await.args[0].clone();
         }
         assert_eq!(last["code"], "rate_limited", "{last}");
-        assert_eq!(alice.wait_for_end().await, SocketEnd::Disconnected);
+        assert_eq!(
+            alice.wait_for_disconnect().await,
+            DisconnectKind::ServerDisconnect
+        );
     }
 }
 
 mod connections {
     use super::*;
 
-    const LIMIT_SETTING: &str = "limits.connections_per_minute_per_ip";
-    const POLLING_PATH: &str = "/socket.io/?EIO=4&transport=polling";
+    const RATE_LIMIT_CONFIG_KEY: &str = "limits.connections_per_minute_per_ip";
+    const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
     /// Returns the status of a handshake that claims a client address in `header`.
-    async fn handshake_status(node: &RunningNode, header: &str, from: &str) -> u16 {
+    async fn fetch_handshake_status(node: &RunningNode, header: &str, from: &str) -> u16 {
         let headers = [(header, from)];
-        let response = RawHttp::once(node.public(), "GET", POLLING_PATH, &headers, b"").await;
+        let response = RawHttpClient::request_on_new_connection(
+            node.public_address(),
+            "GET",
+            POLLING_HANDSHAKE_PATH,
+            &headers,
+            b"",
+        )
+        .await;
         response.status
     }
 
     #[tokio::test]
-    async fn server_side_failures_are_not_counted() {
+    async fn server_side_failures_do_not_count_against_limit() {
         // No server is linked, so every CONNECT times out.
         let linked = "[[namespaces]]\nname = '/'\nlinked = true\n";
-        let node = Node::new()
-            .config(LIMIT_SETTING, 2)
-            .config("auth.mode", "backend")
-            .config("link.patience", "100ms");
-        let node = node.tables(linked).start().await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 2)
+            .with_setting("auth.mode", "backend")
+            .with_setting("link.patience", "100ms");
+        let node = node.toml_tables(linked).start().await;
         for _ in 0..4 {
-            let result = node.client().auth(json!({})).connect().await;
+            let result = node.client_builder().auth(json!({})).connect().await;
             assert!(
-                matches!(result, Err(ConnectFailure::Closed(_))),
+                matches!(result, Err(ConnectFailure::TransportClosed(_))),
                 "{:?}",
                 result.err()
             );
@@ -110,12 +136,19 @@ mod connections {
 
     #[tokio::test]
     async fn excess_handshakes_get_429_with_retry_after() {
-        let node = Node::new().config(LIMIT_SETTING, 3).start().await;
-        let alice = node.session("alice").await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 3)
+            .start()
+            .await;
+        let alice = node.create_session("alice").await;
         for _ in 0..3 {
-            node.connect(&alice).await;
+            node.connect_client(&alice).await;
         }
-        let refused = node.client().auth(alice.auth()).upgrade_error().await;
+        let refused = node
+            .client_builder()
+            .auth(alice.auth_payload())
+            .expect_upgrade_error()
+            .await;
         assert_eq!(refused.status, 429);
         let body: Value = serde_json::from_str(&refused.body).expect("JSON");
         assert_eq!(body["code"], "rate_limited");
@@ -123,19 +156,27 @@ mod connections {
         let retry = refused.retry_after.expect("Retry-After");
         let retry: u64 = retry.parse().expect("seconds");
         assert!((1..=60).contains(&retry), "{retry}");
-        let polled = RawHttp::get(node.public(), POLLING_PATH).await;
+        let polled = RawHttpClient::get(node.public_address(), POLLING_HANDSHAKE_PATH).await;
         assert_eq!(polled.status, 429);
         assert_eq!(polled.json()["code"], "rate_limited");
         assert!(polled.header("retry-after").is_some());
-        assert_eq!(RawHttp::get(node.public(), "/health").await.status, 200);
+        assert_eq!(
+            RawHttpClient::get(node.public_address(), "/health")
+                .await
+                .status,
+            200
+        );
     }
 
     #[tokio::test]
     async fn forwarded_header_from_untrusted_peer_is_ignored() {
-        let node = Node::new().config(LIMIT_SETTING, 1).start().await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 1)
+            .start()
+            .await;
         for (from, status) in [("203.0.113.1", 200), ("203.0.113.2", 429)] {
             assert_eq!(
-                handshake_status(&node, "X-Forwarded-For", from).await,
+                fetch_handshake_status(&node, "X-Forwarded-For", from).await,
                 status
             );
         }
@@ -143,9 +184,9 @@ mod connections {
 
     #[tokio::test]
     async fn limit_applies_per_client_behind_trusted_proxy() {
-        let node = Node::new()
-            .config(LIMIT_SETTING, 1)
-            .config("http.trusted_proxies", json!(["127.0.0.0/8"]))
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 1)
+            .with_setting("http.trusted_proxies", json!(["127.0.0.0/8"]))
             .start()
             .await;
         for (header, from, status) in [
@@ -157,50 +198,60 @@ mod connections {
             ("Forwarded", "for=\"[2001:db8:1:2::8]\"", 429),
             ("Forwarded", "for=\"[2001:db8:1:3::8]\"", 200),
         ] {
-            let opened = handshake_status(&node, header, from).await;
+            let opened = fetch_handshake_status(&node, header, from).await;
             assert_eq!(opened, status, "{header}: {from}");
         }
     }
 
     #[tokio::test]
-    async fn recovered_connections_are_not_counted() {
-        let node = Node::new().config(LIMIT_SETTING, 2).start().await;
-        let session = node.session("alice").await;
-        let mut alice = node.connect(&session).await;
+    async fn recovered_connections_do_not_count_against_limit() {
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 2)
+            .start()
+            .await;
+        let session = node.create_session("alice").await;
+        let mut alice = node.connect_client(&session).await;
         alice.subscribe("trades", Value::Null).await;
         for round in 0..4 {
             let recovery = alice.drop_connection();
-            alice = node.reconnect(&session, &recovery).await;
-            assert!(alice.recovered(), "round {round}");
+            alice = node.reconnect_client(&session, &recovery).await;
+            assert!(alice.is_recovered(), "round {round}");
         }
     }
 
-    /// A client that lost its connection may recover even when its address is rate limited. New
-    /// clients cannot use that allowance.
+    /// Checks that a client that lost its connection may reconnect and recover even when its IP
+    /// address is rate limited, and that new clients cannot use this exemption.
     #[tokio::test]
     async fn lost_connection_recovers_despite_rate_limit() {
-        let node = Node::new().config(LIMIT_SETTING, 2).start().await;
-        let session = node.session("alice").await;
-        let mut alice = node.connect(&session).await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 2)
+            .start()
+            .await;
+        let session = node.create_session("alice").await;
+        let mut alice = node.connect_client(&session).await;
         alice.subscribe("trades", Value::Null).await;
-        let open = async || RawHttp::get(node.public(), POLLING_PATH).await.status;
+        let open = async || {
+            RawHttpClient::get(node.public_address(), POLLING_HANDSHAKE_PATH)
+                .await
+                .status
+        };
         assert_eq!((open().await, open().await), (200, 429));
         // Only a connection that has lived for a while earns a reconnect allowance.
         tokio::time::sleep(Duration::from_secs(4)).await;
         let recovery = alice.drop_connection();
         wait_for_disconnect(&node).await;
-        let alice = node.reconnect(&session, &recovery).await;
-        assert!(alice.recovered());
+        let alice = node.reconnect_client(&session, &recovery).await;
+        assert!(alice.is_recovered());
         tokio::time::sleep(Duration::from_secs(4)).await;
         alice.drop_connection();
         wait_for_disconnect(&node).await;
         // The allowance admits the handshake, but a CONNECT that does not recover is closed.
-        let page = node.client().header("Origin", &node.public_url());
+        let page = node.client_builder().header("Origin", &node.public_url());
         let mut engine = page
-            .open_engine()
+            .open_engine_connection()
             .await
             .expect("handshake within reconnect allowance");
-        engine.send(format!("40{}", session.auth())).await;
+        engine.send(format!("40{}", session.auth_payload())).await;
         assert_eq!(
             engine.wait_for_close().await,
             Some((1013, "rate_limited".to_owned()))
@@ -208,67 +259,92 @@ mod connections {
         assert_eq!(open().await, 429);
     }
 
-    /// A polling client learns why it was closed even if it had no poll pending at the time.
+    /// Checks that a new polling client cannot use the rate limit exemption for recovering clients,
+    /// and gets the 429 even if it had no poll pending when it was closed.
     #[tokio::test]
     async fn new_polling_client_cannot_use_reconnect_allowance() {
-        let node = Node::new().config(LIMIT_SETTING, 1).start().await;
-        let session = node.session("alice").await;
-        let mut alice = node.connect(&session).await;
+        let node = NodeBuilder::new()
+            .with_setting(RATE_LIMIT_CONFIG_KEY, 1)
+            .start()
+            .await;
+        let session = node.create_session("alice").await;
+        let mut alice = node.connect_client(&session).await;
         alice.subscribe("trades", Value::Null).await;
         tokio::time::sleep(Duration::from_secs(4)).await;
         alice.drop_connection();
         wait_for_disconnect(&node).await;
-        let opened = RawHttp::get(node.public(), POLLING_PATH).await;
+        let opened = RawHttpClient::get(node.public_address(), POLLING_HANDSHAKE_PATH).await;
         let body = opened.text();
         let opened: Value = serde_json::from_str(&body[1..]).expect("an open packet");
         let target = format!(
-            "{POLLING_PATH}&sid={}",
+            "{POLLING_HANDSHAKE_PATH}&sid={}",
             opened["sid"].as_str().expect("sid")
         );
-        let connect = format!("40{}", session.auth());
-        let posted = RawHttp::once(node.public(), "POST", &target, &[], connect.as_bytes()).await;
+        let connect = format!("40{}", session.auth_payload());
+        let posted = RawHttpClient::request_on_new_connection(
+            node.public_address(),
+            "POST",
+            &target,
+            &[],
+            connect.as_bytes(),
+        )
+        .await;
         assert_eq!(posted.status, 200);
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let poll = RawHttp::get(node.public(), &target).await;
+        let poll = RawHttpClient::get(node.public_address(), &target).await;
         assert_eq!(
             (poll.status, &poll.json()["code"]),
             (429, &json!("rate_limited"))
         );
-        assert_eq!(RawHttp::get(node.public(), &target).await.status, 400);
+        assert_eq!(
+            RawHttpClient::get(node.public_address(), &target)
+                .await
+                .status,
+            400
+        );
     }
 
-    /// Ten clients share one address and use up its limit for the minute.
+    /// Checks that ten clients that share an IP address and have used up its connection limit for
+    /// the minute all recover after a restart or crash.
     #[tokio::test]
     async fn clients_recover_after_restart_despite_rate_limit() {
         for kill in [false, true] {
-            let mut node = Node::new().config(LIMIT_SETTING, 10).start().await;
+            let mut node = NodeBuilder::new()
+                .with_setting(RATE_LIMIT_CONFIG_KEY, 10)
+                .start()
+                .await;
             let mut office = Vec::new();
             for n in 0..10 {
-                let session = node.session(&format!("person{n}")).await;
-                let client = node.connect(&session).await;
+                let session = node.create_session(&format!("person{n}")).await;
+                let client = node.connect_client(&session).await;
                 office.push((session, client));
             }
             // Wait until the connections are persisted for the next run.
             tokio::time::sleep(Duration::from_secs(2)).await;
             match kill {
                 true => {
-                    node.kill9();
+                    node.force_kill();
                     node.start_again().await;
                 }
                 false => node.restart().await,
             }
             for (session, client) in office {
-                let client = node.reconnect(&session, &client.recovery()).await;
-                assert!(client.recovered());
+                let client = node
+                    .reconnect_client(&session, &client.recovery_token())
+                    .await;
+                assert!(client.is_recovered());
             }
             // A new client completes the handshake, but is closed at CONNECT.
             let mut stranger = node
-                .client()
-                .open_engine()
+                .client_builder()
+                .open_engine_connection()
                 .await
                 .expect("Engine.IO handshake");
             stranger
-                .send(format!("40{}", node.session("new").await.auth()))
+                .send(format!(
+                    "40{}",
+                    node.create_session("new").await.auth_payload()
+                ))
                 .await;
             assert_eq!(stranger.wait_for_close().await, None);
         }
@@ -276,7 +352,7 @@ mod connections {
 
     async fn wait_for_disconnect(node: &RunningNode) {
         tidings_tests::eventually("alice has no sockets", async || {
-            let user = node.get("/api/v1/users/alice").await;
+            let user = node.api_get("/api/v1/users/alice").await;
             user["sockets"].as_array().is_some_and(Vec::is_empty)
         })
         .await;
@@ -284,13 +360,20 @@ mod connections {
 
     #[tokio::test]
     async fn connections_over_capacity_get_503() {
-        let node = Node::new().config("limits.connections", 3).start().await;
-        let alice = node.session("alice").await;
+        let node = NodeBuilder::new()
+            .with_setting("limits.connections", 3)
+            .start()
+            .await;
+        let alice = node.create_session("alice").await;
         let mut clients = Vec::new();
         for _ in 0..3 {
-            clients.push(node.connect(&alice).await);
+            clients.push(node.connect_client(&alice).await);
         }
-        let refused = node.client().auth(alice.auth()).upgrade_error().await;
+        let refused = node
+            .client_builder()
+            .auth(alice.auth_payload())
+            .expect_upgrade_error()
+            .await;
         assert_eq!(refused.status, 503);
         clients
             .pop()
@@ -299,7 +382,11 @@ mod connections {
             .await;
         drop(clients.pop());
         tidings_tests::eventually("a new client can connect", async || {
-            node.client().auth(alice.auth()).connect().await.is_ok()
+            node.client_builder()
+                .auth(alice.auth_payload())
+                .connect()
+                .await
+                .is_ok()
         })
         .await;
     }
@@ -310,15 +397,15 @@ mod subscriptions {
 
     #[tokio::test]
     async fn subscription_limit_counts_distinct_rooms_per_user() {
-        let node = Node::new()
-            .config("limits.subscriptions_per_user", 3)
+        let node = NodeBuilder::new()
+            .with_setting("limits.subscriptions_per_user", 3)
             .start()
             .await;
-        let mut one = node.connect_new_session("alice").await;
-        let mut two = node.connect_new_session("alice").await;
+        let mut one = node.connect_with_new_session("alice").await;
+        let mut two = node.connect_with_new_session("alice").await;
         let watch = json!({"symbols": ["A", "B"]});
         one.subscribe("watchlist", watch.clone()).await;
-        let again = two.call("subscribe:watchlist", watch).await;
+        let again = two.emit_and_await_reply("subscribe:watchlist", watch).await;
         assert_eq!(
             again["joined"],
             json!(["A", "B"]),
@@ -334,7 +421,7 @@ mod subscriptions {
             assert_eq!(one["code"], "subscription_limit", "{more}");
         }
         let none = one
-            .call("subscribe:watchlist", json!({"symbols": ["Z"]}))
+            .emit_and_await_reply("subscribe:watchlist", json!({"symbols": ["Z"]}))
             .await;
         assert_eq!(none["ok"], false, "{none}");
         assert_eq!(none["error"]["code"], "subscription_limit");
@@ -342,33 +429,40 @@ mod subscriptions {
 
     #[tokio::test]
     async fn unsubscribe_and_disconnect_release_subscriptions() {
-        let node = Node::new()
-            .config("limits.subscriptions_per_user", 1)
+        let node = NodeBuilder::new()
+            .with_setting("limits.subscriptions_per_user", 1)
             .start()
             .await;
-        let mut one = node.connect_new_session("alice").await;
-        let mut two = node.connect_new_session("alice").await;
+        let mut one = node.connect_with_new_session("alice").await;
+        let mut two = node.connect_with_new_session("alice").await;
         let watch = |symbol: &str| json!({"symbols": [symbol]});
         assert_eq!(
-            one.call("subscribe:watchlist", watch("A")).await["ok"],
+            one.emit_and_await_reply("subscribe:watchlist", watch("A"))
+                .await["ok"],
             true
         );
         assert_eq!(
-            two.call("subscribe:watchlist", watch("B")).await["ok"],
+            two.emit_and_await_reply("subscribe:watchlist", watch("B"))
+                .await["ok"],
             false
         );
         assert_eq!(
-            one.call("unsubscribe:watchlist", watch("A")).await["ok"],
+            one.emit_and_await_reply("unsubscribe:watchlist", watch("A"))
+                .await["ok"],
             true
         );
         assert_eq!(
-            two.call("subscribe:watchlist", watch("B")).await["ok"],
+            two.emit_and_await_reply("subscribe:watchlist", watch("B"))
+                .await["ok"],
             true
         );
         two.disconnect().await;
         let mut freed = false;
         for _ in 0..50 {
-            freed = one.call("subscribe:watchlist", watch("C")).await["ok"] == true;
+            freed = one
+                .emit_and_await_reply("subscribe:watchlist", watch("C"))
+                .await["ok"]
+                == true;
             if freed {
                 break;
             }
@@ -387,10 +481,10 @@ async fn logins_are_limited_by_name_and_by_address() {
         ),
         ("limits.logins_per_minute_per_ip", ["alice", "bob", "carol"]),
     ] {
-        let node = Node::new()
-            .config("limits.logins_per_minute_per_user", 0)
-            .config("limits.logins_per_minute_per_ip", 0)
-            .config(key, 2)
+        let node = NodeBuilder::new()
+            .with_setting("limits.logins_per_minute_per_user", 0)
+            .with_setting("limits.logins_per_minute_per_ip", 0)
+            .with_setting(key, 2)
             .start()
             .await;
         let mut statuses = Vec::new();

@@ -5,8 +5,8 @@ use std::{os::unix::fs::PermissionsExt, time::Duration};
 use futures_util::SinkExt;
 use serde_json::{Value, json};
 use tidings_tests::{
-    Certificate, EnginePolling, EngineWs, Node, RawHttp, RunningNode, RunningScript, Script, cases,
-    node::API_KEY,
+    Certificate, ClientScript, EnginePollingClient, EngineWsClient, NodeBuilder, RawHttpClient,
+    RunningNode, RunningScript, cases, node::API_KEY,
 };
 use tokio::{
     net::TcpStream,
@@ -14,9 +14,9 @@ use tokio::{
 };
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
 
-/// Links the main namespace and the dynamic `/room-*` namespaces. `/news` is served by the node
-/// alone.
-const LINKED_CONFIG: &str = "
+/// Node config that hands the main namespace and the dynamic `/room-*` namespaces to linked
+/// Socket.IO servers. `/news` is served by the node alone.
+const LINKED_NAMESPACES_TOML: &str = "
 [[namespaces]]
 name = '/'
 linked = true
@@ -34,56 +34,62 @@ rooms = ['news:all']
 class = 'live'
 ";
 
-fn node() -> Node {
-    Node::new()
-        .tables(LINKED_CONFIG)
-        .config("auth.mode", "backend")
+fn build_node_with_linked_namespaces() -> NodeBuilder {
+    NodeBuilder::new()
+        .toml_tables(LINKED_NAMESPACES_TOML)
+        .with_setting("auth.mode", "backend")
 }
 
-/// Starts a server called `name` and waits until it is linked to the nodes at `urls`.
-async fn server(name: &str, urls: &str) -> RunningScript {
-    let script = Script::node("link/server.mjs").arg(name).arg(urls);
+/// Starts a Socket.IO server called `name` and waits until it is linked to the nodes at `urls`.
+async fn start_linked_server(name: &str, urls: &str) -> RunningScript {
+    let script = ClientScript::javascript("link/server.mjs")
+        .arg(name)
+        .arg(urls);
     let mut server = script.env("TIDINGS_API_KEY", API_KEY).start();
     server.wait_for_line("linked").await;
     server
 }
 
 /// Starts a client that exchanges numbered events, and waits until it is running.
-async fn start_counting_client(node: &RunningNode) -> RunningScript {
+async fn start_event_counting_client(node: &RunningNode) -> RunningScript {
     let url = node.public_url();
-    let mut client = Script::node("link/counts.mjs").args([&url, "ann"]).start();
+    let mut client = ClientScript::javascript("link/counts.mjs")
+        .args([&url, "ann"])
+        .start();
     client.wait_for_line("began").await;
     client
 }
 
-async fn open(node: &RunningNode) -> EngineWs {
-    EngineWs::open(node.public(), "/socket.io/").await.0
+async fn open_engine_connection(node: &RunningNode) -> EngineWsClient {
+    EngineWsClient::open(node.public_address(), "/socket.io/")
+        .await
+        .0
 }
 
 /// Returns the next packet, asserting that it begins with `start`.
-async fn expect_packet(client: &mut EngineWs, start: &str) -> String {
-    let packet = client.text_skipping_pings().await;
+async fn expect_packet(client: &mut EngineWsClient, start: &str) -> String {
+    let packet = client.recv_text_skipping_pings().await;
     assert!(packet.starts_with(start), "expected {start}, got {packet}");
     packet
 }
 
 /// Connects a client to the main namespace.
-async fn connect_client(node: &RunningNode) -> EngineWs {
-    let mut client = open(node).await;
+async fn connect_client(node: &RunningNode) -> EngineWsClient {
+    let mut client = open_engine_connection(node).await;
     client.send("40").await;
     expect_packet(&mut client, "40{\"sid\":").await;
     client
 }
 
 /// Runs a JavaScript file with `args` and the node's API key.
-async fn run_script(file: &str, args: &[&str]) {
-    let script = Script::node(file).args(args.iter().copied());
+async fn run_script_with_api_key(file: &str, args: &[&str]) {
+    let script = ClientScript::javascript(file).args(args.iter().copied());
     script.env("TIDINGS_API_KEY", API_KEY).run().await;
 }
 
-/// Stops the counting client. Returns its counts of missing events, duplicate events and
-/// disconnects.
-async fn stop_and_get_counts(client: &mut RunningScript) -> (u64, u64, u64) {
+/// Stops a client started by `start_event_counting_client`. Returns its counts of missing events,
+/// duplicate events and disconnects.
+async fn stop_client_and_read_counts(client: &mut RunningScript) -> (u64, u64, u64) {
     client.send_line("stop").await;
     let line = client.wait_for_line("missing").await;
     let numbers: Vec<u64> = line.split(' ').filter_map(|it| it.parse().ok()).collect();
@@ -93,38 +99,38 @@ async fn stop_and_get_counts(client: &mut RunningScript) -> (u64, u64, u64) {
 
 #[tokio::test]
 async fn linked_server_behaves_like_socket_io() {
-    let node = node().start().await;
-    let _server = server("one", &node.private_url()).await;
-    run_script("link/basics.mjs", &[&node.public_url()]).await;
+    let node = build_node_with_linked_namespaces().start().await;
+    let _server = start_linked_server("one", &node.private_url()).await;
+    run_script_with_api_key("link/basics.mjs", &[&node.public_url()]).await;
 }
 
 #[tokio::test]
 async fn failover_is_invisible_to_clients() {
-    let node = node().start().await;
+    let node = build_node_with_linked_namespaces().start().await;
     let url = node.private_url();
-    let mut one = server("one", &url).await;
-    let mut client = start_counting_client(&node).await;
-    let mut two = server("two", &url).await;
-    one.kill9();
+    let mut one = start_linked_server("one", &url).await;
+    let mut client = start_event_counting_client(&node).await;
+    let mut two = start_linked_server("two", &url).await;
+    one.force_kill();
     two.wait_for_line("connection ann true").await;
     sleep(Duration::from_millis(300)).await;
     // Stop it with SIGTERM, as a process manager would.
     two.terminate();
     sleep(Duration::from_millis(300)).await;
-    let mut three = server("three", &url).await;
+    let mut three = start_linked_server("three", &url).await;
     three.wait_for_line("connection ann true").await;
     sleep(Duration::from_millis(300)).await;
-    let (missing, _, drops) = stop_and_get_counts(&mut client).await;
+    let (missing, _, drops) = stop_client_and_read_counts(&mut client).await;
     assert_eq!((missing, drops), (0, 0));
 }
 
 #[tokio::test]
-async fn closing_server_hands_over_clients() {
-    let node = node().start().await;
+async fn closing_server_hands_clients_to_another_server() {
+    let node = build_node_with_linked_namespaces().start().await;
     let url = node.private_url();
-    let mut one = server("one", &url).await;
-    let mut client = start_counting_client(&node).await;
-    let mut two = server("two", &url).await;
+    let mut one = start_linked_server("one", &url).await;
+    let mut client = start_event_counting_client(&node).await;
+    let mut two = start_linked_server("two", &url).await;
     one.send_line("close").await;
     one.wait_for_line("disconnect ann server shutting down")
         .await;
@@ -132,14 +138,17 @@ async fn closing_server_hands_over_clients() {
     one.wait_for_success().await;
     two.wait_for_line("connection ann true").await;
     // Events that the first server handled are not redelivered.
-    assert_eq!(stop_and_get_counts(&mut client).await, (0, 0, 0));
+    assert_eq!(stop_client_and_read_counts(&mut client).await, (0, 0, 0));
 }
 
 #[tokio::test]
 async fn server_emits_keep_their_order() {
     let recoverable = "[channels.kept]\nrooms = ['kept:{of}']\nclass = 'recoverable'";
-    let node = node().tables(recoverable).start().await;
-    let _server = server("one", &node.private_url()).await;
+    let node = build_node_with_linked_namespaces()
+        .toml_tables(recoverable)
+        .start()
+        .await;
+    let _server = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
     client.send("42[\"in turn\",99]").await;
     for n in 0..99 {
@@ -152,15 +161,15 @@ async fn server_emits_keep_their_order() {
 
 #[tokio::test]
 async fn servers_track_other_linked_servers() {
-    let node = node().start().await;
+    let node = build_node_with_linked_namespaces().start().await;
     let url = node.private_url();
-    let _one = server("one", &url).await;
+    let _one = start_linked_server("one", &url).await;
     let mut client = connect_client(&node).await;
-    let mut two = server("two", &url).await;
+    let mut two = start_linked_server("two", &url).await;
     sleep(Duration::from_millis(300)).await;
     client.send("421[\"other servers\"]").await;
     expect_packet(&mut client, "431[[\"two\"]]").await;
-    two.kill9();
+    two.force_kill();
     sleep(Duration::from_millis(300)).await;
     // The request must not wait for the dead server.
     client.send("422[\"other servers\"]").await;
@@ -169,24 +178,27 @@ async fn servers_track_other_linked_servers() {
 
 #[tokio::test]
 async fn hung_server_triggers_failover() {
-    let node = node().start().await;
+    let node = build_node_with_linked_namespaces().start().await;
     let url = node.private_url();
-    let mut one = server("one", &url).await;
-    let mut client = start_counting_client(&node).await;
-    let mut two = server("two", &url).await;
+    let mut one = start_linked_server("one", &url).await;
+    let mut client = start_event_counting_client(&node).await;
+    let mut two = start_linked_server("two", &url).await;
     one.send_line("hang 14000").await;
     two.wait_for_line("connection ann true").await;
     one.wait_for_line("disconnect ann transport close").await;
     one.wait_for_line("linked").await;
-    let (missing, _, drops) = stop_and_get_counts(&mut client).await;
+    let (missing, _, drops) = stop_client_and_read_counts(&mut client).await;
     assert_eq!((missing, drops), (0, 0));
 }
 
 #[tokio::test]
-async fn clients_wait_for_server_then_are_closed_to_retry() {
-    let node = node().config("link.patience", "1s").start().await;
+async fn clients_are_closed_for_retry_if_no_server_links_in_time() {
+    let node = build_node_with_linked_namespaces()
+        .with_setting("link.patience", "1s")
+        .start()
+        .await;
     let started_at = Instant::now();
-    let mut waiting = open(&node).await;
+    let mut waiting = open_engine_connection(&node).await;
     waiting.send("40").await;
     // Closing without a close frame makes every client library reconnect.
     assert_eq!(waiting.wait_for_close().await, None);
@@ -194,9 +206,10 @@ async fn clients_wait_for_server_then_are_closed_to_retry() {
 
     // A client that also uses an unlinked namespace stays connected, and is admitted once a server
     // links.
-    let mut both = open(&node).await;
-    let session = node.session("ann").await;
-    both.send(&format!("40/news,{}", session.auth())).await;
+    let mut both = open_engine_connection(&node).await;
+    let session = node.create_session("ann").await;
+    both.send(&format!("40/news,{}", session.auth_payload()))
+        .await;
     both.send("40{\"name\":\"ann\"}").await;
     expect_packet(&mut both, "40/news,").await;
     both.send("42/news,1[\"subscribe:news\"]").await;
@@ -205,23 +218,27 @@ async fn clients_wait_for_server_then_are_closed_to_retry() {
     node.emit(json!({"namespace": "/news", "room": "news:all", "event": "hot", "data": 1}))
         .await;
     expect_packet(&mut both, "42/news,[\"hot\",1").await;
-    let _server = server("one", &node.private_url()).await;
+    let _server = start_linked_server("one", &node.private_url()).await;
     expect_packet(&mut both, "40{\"sid\":").await;
 }
 
 /// Sends a CONNECT packet on a new connection. Returns the connection and the reply.
-async fn try_connect(node: &RunningNode, connect: &str) -> (EngineWs, String) {
-    let mut client = open(node).await;
+async fn send_connect_and_read_reply(
+    node: &RunningNode,
+    connect: &str,
+) -> (EngineWsClient, String) {
+    let mut client = open_engine_connection(node).await;
     client.send(connect).await;
-    let reply = client.text_skipping_pings().await;
+    let reply = client.recv_text_skipping_pings().await;
     (client, reply)
 }
 
 #[tokio::test]
 async fn unconfigured_node_hands_namespaces_to_linked_server() {
-    let mut node = Node::new().start().await;
-    let ann = node.session("ann").await;
-    let (mut own, reply) = try_connect(&node, &format!("40{}", ann.auth())).await;
+    let mut node = NodeBuilder::new().start().await;
+    let ann = node.create_session("ann").await;
+    let (mut own, reply) =
+        send_connect_and_read_reply(&node, &format!("40{}", ann.auth_payload())).await;
     assert!(reply.starts_with("40{"), "{reply}");
     own.send("421[\"subscribe:watchlist\",{\"symbol\":\"AAPL\"}]")
         .await;
@@ -230,11 +247,11 @@ async fn unconfigured_node_hands_namespaces_to_linked_server() {
         ("40", "missing_credentials"),
         ("40/room-1,", "Invalid namespace"),
     ] {
-        let (_, reply) = try_connect(&node, connect).await;
+        let (_, reply) = send_connect_and_read_reply(&node, connect).await;
         assert!(reply.starts_with("44") && reply.contains(code), "{reply}");
     }
 
-    let one = server("one", &node.private_url()).await;
+    let one = start_linked_server("one", &node.private_url()).await;
     // The existing client is closed, so that it reconnects to the linked server.
     own.wait_for_close().await;
     for (connect, expected) in [
@@ -245,34 +262,35 @@ async fn unconfigured_node_hands_namespaces_to_linked_server() {
             "44/nowhere,{\"message\":\"Invalid namespace\"",
         ),
     ] {
-        let (_, reply) = try_connect(&node, connect).await;
+        let (_, reply) = send_connect_and_read_reply(&node, connect).await;
         assert!(reply.starts_with(expected), "{reply}");
     }
-    let (mut client, _) = try_connect(&node, "40").await;
+    let (mut client, _) = send_connect_and_read_reply(&node, "40").await;
     client.send("421[\"echo\",1]").await;
     expect_packet(&mut client, "431[1]").await;
 
     // After a reboot, clients may connect before the server has linked.
     drop(one);
     node.restart().await;
-    let mut early = open(&node).await;
+    let mut early = open_engine_connection(&node).await;
     early.send("40").await;
-    let _two = server("two", &node.private_url()).await;
+    let _two = start_linked_server("two", &node.private_url()).await;
     expect_packet(&mut early, "40{\"sid\":").await;
 }
 
 #[tokio::test]
-async fn configured_namespaces_are_not_taken_over() {
+async fn linked_server_cannot_take_over_configured_namespaces() {
     let own = "[channels.news]\nrooms = ['news:all']";
     for tables in [own, "[[namespaces]]\nname = '/'"] {
-        let node = Node::new().tables(tables).start().await;
-        let _server = server("one", &node.private_url()).await;
-        let ann = node.session("ann").await;
-        let (_, reply) = try_connect(&node, &format!("40{}", ann.auth())).await;
+        let node = NodeBuilder::new().toml_tables(tables).start().await;
+        let _server = start_linked_server("one", &node.private_url()).await;
+        let ann = node.create_session("ann").await;
+        let (_, reply) =
+            send_connect_and_read_reply(&node, &format!("40{}", ann.auth_payload())).await;
         assert!(reply.starts_with("40{"), "{reply}");
-        let (_, reply) = try_connect(&node, "40/room-1,").await;
+        let (_, reply) = send_connect_and_read_reply(&node, "40/room-1,").await;
         assert!(reply.contains("Invalid namespace"), "{reply}");
-        let log = node.log();
+        let log = node.log_output();
         assert!(
             log.contains("a server has linked but will get no clients"),
             "{log}"
@@ -286,32 +304,35 @@ async fn configured_namespaces_are_not_taken_over() {
 
 #[tokio::test]
 async fn session_auth_applies_to_linked_namespaces() {
-    let node = node().config("auth.mode", "session").start().await;
-    let _server = server("one", &node.private_url()).await;
-    let (_, reply) = try_connect(&node, "40").await;
+    let node = build_node_with_linked_namespaces()
+        .with_setting("auth.mode", "session")
+        .start()
+        .await;
+    let _server = start_linked_server("one", &node.private_url()).await;
+    let (_, reply) = send_connect_and_read_reply(&node, "40").await;
     assert!(reply.contains("missing_credentials"), "{reply}");
-    let ann = node.session("ann").await;
-    let (_, reply) = try_connect(&node, &format!("40{}", ann.auth())).await;
+    let ann = node.create_session("ann").await;
+    let (_, reply) = send_connect_and_read_reply(&node, &format!("40{}", ann.auth_payload())).await;
     assert!(reply.starts_with("40{"), "{reply}");
 }
 
 #[tokio::test]
-async fn auto_limit_admits_many_clients_from_one_address() {
-    let node = Node::new().config("limits.connections_per_minute_per_ip", "auto");
+async fn auto_connection_limit_admits_many_clients_from_one_address() {
+    let node = NodeBuilder::new().with_setting("limits.connections_per_minute_per_ip", "auto");
     let node = node.start().await;
-    let _server = server("one", &node.private_url()).await;
+    let _server = start_linked_server("one", &node.private_url()).await;
     let mut pupils = Vec::new();
     for _ in 0..25 {
-        let (pupil, reply) = try_connect(&node, "40").await;
+        let (pupil, reply) = send_connect_and_read_reply(&node, "40").await;
         assert!(reply.starts_with("40{"), "{reply}");
         pupils.push(pupil);
     }
 }
 
 #[tokio::test]
-async fn local_key_file_authorizes_only_linking() {
-    let node = node().start().await;
-    let response = RawHttp::get(node.private(), "/api/v1/link").await;
+async fn local_key_file_authorizes_only_server_links() {
+    let node = build_node_with_linked_namespaces().start().await;
+    let response = RawHttpClient::get(node.private_address(), "/api/v1/link").await;
     let file = response
         .header("tidings-key-file")
         .expect("key file header");
@@ -322,24 +343,33 @@ async fn local_key_file_authorizes_only_linking() {
         .mode();
     assert_eq!((response.status, mode & 0o777), (401, 0o640));
     let key = std::fs::read_to_string(file).expect("read key file");
-    let script = Script::node("link/server.mjs").args(["one", &node.private_url()]);
+    let script = ClientScript::javascript("link/server.mjs").args(["one", &node.private_url()]);
     let mut server = script.env("TIDINGS_API_KEY", &key).start();
     server.wait_for_line("linked").await;
     // The key has no other scope.
     let bearer = format!("Bearer {key}");
     let headers = [("Authorization", bearer.as_str())];
-    let rooms = RawHttp::once(node.private(), "GET", "/api/v1/rooms", &headers, b"").await;
+    let rooms = RawHttpClient::request_on_new_connection(
+        node.private_address(),
+        "GET",
+        "/api/v1/rooms",
+        &headers,
+        b"",
+    )
+    .await;
     assert_eq!(rooms.status, 403);
 }
 
 #[tokio::test]
 async fn server_flood_does_not_starve_other_clients() {
-    let node = node().start().await;
-    let mut one = server("one", &node.private_url()).await;
+    let node = build_node_with_linked_namespaces().start().await;
+    let mut one = start_linked_server("one", &node.private_url()).await;
     let _flooded = connect_client(&node).await;
-    let session = node.session("bob").await;
-    let mut other = open(&node).await;
-    other.send(&format!("40/news,{}", session.auth())).await;
+    let session = node.create_session("bob").await;
+    let mut other = open_engine_connection(&node).await;
+    other
+        .send(&format!("40/news,{}", session.auth_payload()))
+        .await;
     expect_packet(&mut other, "40/news,").await;
     one.send_line("flood 100000").await;
     let emitted = async {
@@ -357,10 +387,10 @@ async fn server_flood_does_not_starve_other_clients() {
 
 #[tokio::test]
 async fn wrong_key_is_reported_by_server() {
-    let node = node().start().await;
-    let key = node.get("/api/v1/link").await;
+    let node = build_node_with_linked_namespaces().start().await;
+    let key = node.api_get("/api/v1/link").await;
     assert_eq!(key["error"]["code"], "invalid_params");
-    let script = Script::node("link/server.mjs").args(["one", &node.private_url()]);
+    let script = ClientScript::javascript("link/server.mjs").args(["one", &node.private_url()]);
     let mut server = script
         .env("TIDINGS_API_KEY", "a wrong key of some length")
         .start();
@@ -373,111 +403,115 @@ async fn wrong_key_is_reported_by_server() {
 
 #[tokio::test]
 async fn node_address_is_normalized() {
-    let node = node().start().await;
-    let private = node.private();
+    let node = build_node_with_linked_namespaces().start().await;
+    let private = node.private_address();
     let quoted = format!("\"http://{private}\"");
     for address in [private, &quoted, &format!(" HTTP://{private}/api/v1/ ")] {
-        drop(server("one", address).await);
+        drop(start_linked_server("one", address).await);
     }
 }
 
 #[tokio::test]
 async fn incompatible_servers_are_rejected_with_reason() {
-    let node = node().start().await;
-    run_script("link/strangers.mjs", &[&node.private_url()]).await;
+    let node = build_node_with_linked_namespaces().start().await;
+    run_script_with_api_key("link/strangers.mjs", &[&node.private_url()]).await;
 }
 
 #[tokio::test]
 async fn clients_are_routed_to_matching_server() {
-    let node = node().start().await;
+    let node = build_node_with_linked_namespaces().start().await;
     let urls = [&*node.private_url(), &node.public_url()];
-    run_script("link/chosen.mjs", &urls).await;
+    run_script_with_api_key("link/chosen.mjs", &urls).await;
 }
 
 #[tokio::test]
-async fn package_handles_every_link_message() {
-    Script::node("link/words.mjs").run().await;
+async fn npm_package_handles_every_link_message() {
+    ClientScript::javascript("link/words.mjs").run().await;
 }
 
 #[tokio::test]
-async fn package_codec_matches_reference_libraries() {
-    Script::node("link/wire.mjs").run().await;
+async fn npm_package_codec_matches_reference_libraries() {
+    ClientScript::javascript("link/wire.mjs").run().await;
 }
 
 #[tokio::test]
-async fn option_warning_suggests_valid_node_settings() {
-    let warning = Script::node("link/options.mjs").run().await;
+async fn server_option_warning_suggests_valid_node_settings() {
+    let warning = ClientScript::javascript("link/options.mjs").run().await;
     assert!(warning.contains("more than 1 MB at once"), "{warning}");
     let advice = warning.split('(').skip(1);
     let advice = advice.filter_map(|rest| Some(rest.split_once(')')?.0));
-    let mut node = Node::new();
+    let mut node = NodeBuilder::new();
     for line in advice.flat_map(|advice| advice.split(", ")) {
         let (key, value) = line.split_once(" = ").expect("a setting");
-        node = node.config(key, serde_json::from_str::<Value>(value).expect("a value"));
+        node = node.with_setting(key, serde_json::from_str::<Value>(value).expect("a value"));
     }
     let node = node.start().await;
-    let handshake = RawHttp::get(node.public(), "/socket.io/?EIO=4&transport=polling").await;
+    let handshake =
+        RawHttpClient::get(node.public_address(), "/socket.io/?EIO=4&transport=polling").await;
     let handshake: Value = serde_json::from_str(&handshake.text()[1..]).expect("JSON");
     assert_eq!(handshake["maxPayload"], 100_000_000);
     assert_eq!(handshake["pingTimeout"], 5000);
 }
 
 #[tokio::test]
-async fn chat_works_with_default_config() {
-    let node = Node::new().start().await;
-    run_script("link/chat.mjs", &[&node.private_url()]).await;
+async fn chat_example_works_with_default_config() {
+    let node = NodeBuilder::new().start().await;
+    run_script_with_api_key("link/chat.mjs", &[&node.private_url()]).await;
 }
 
 #[tokio::test]
-async fn package_finds_key_of_local_node() {
-    Script::node("link/key.mjs").run().await;
+async fn npm_package_finds_api_key_of_local_node() {
+    ClientScript::javascript("link/key.mjs").run().await;
 }
 
 #[tokio::test]
 async fn proxied_clients_cannot_spoof_their_identity() {
-    run_script_with_node("link/own-port.mjs").await;
+    run_script_against_new_node("link/own-port.mjs").await;
 }
 
-/// Runs a script with the URLs of a node that trusts the application as a proxy.
-async fn run_script_with_node(name: &str) {
-    let node = node().config("http.trusted_proxies", json!(["127.0.0.1", "::1"]));
+/// Starts a node that trusts loopback as a proxy, and runs the script `name` with the node's
+/// private and public URLs.
+async fn run_script_against_new_node(name: &str) {
+    let node = build_node_with_linked_namespaces()
+        .with_setting("http.trusted_proxies", json!(["127.0.0.1", "::1"]));
     let node = node.start().await;
-    run_script(name, &[&node.private_url(), &node.public_url()]).await;
+    run_script_with_api_key(name, &[&node.private_url(), &node.public_url()]).await;
 }
 
 cases! {
-    application_controls_admission_on_its_port: run_script_with_node("link/admitted.mjs"),
-    connections_expose_engine_io_api: run_script_with_node("link/engine.mjs"),
-    servers_in_one_process_have_separate_clients: run_script_with_node("link/applications.mjs"),
-    frameworks_create_servers_unchanged: run_script_with_node("link/frameworks.mjs"),
-    server_processes_exit_and_report_errors: run_script_with_node("link/process.mjs"),
+    application_controls_admission_on_its_port: run_script_against_new_node("link/admitted.mjs"),
+    connections_expose_engine_io_api: run_script_against_new_node("link/engine.mjs"),
+    servers_in_one_process_have_separate_clients: run_script_against_new_node("link/applications.mjs"),
+    frameworks_create_servers_unchanged: run_script_against_new_node("link/frameworks.mjs"),
+    server_processes_exit_and_report_errors: run_script_against_new_node("link/process.mjs"),
 }
 
 #[tokio::test]
 async fn clients_are_proxied_only_to_trusted_tls_node() {
     let certificate = Certificate::new();
-    let node = node();
+    let node = build_node_with_linked_namespaces();
     let files = [
-        node.file("ca.pem", &certificate.ca_pem),
-        node.file("chain.pem", &certificate.chain),
-        node.file("key.pem", &certificate.key),
+        node.write_file("ca.pem", &certificate.ca_pem),
+        node.write_file("chain.pem", &certificate.chain_pem),
+        node.write_file("key.pem", &certificate.key_pem),
     ];
     let node = node
-        .config("tls.cert", &*files[1])
-        .config("tls.key", &*files[2]);
+        .with_setting("tls.cert", &*files[1])
+        .with_setting("tls.key", &*files[2]);
     let node = node.start().await;
     let [ca_file, chain, key] = &files;
     let args = [&node.private_url(), ca_file, chain, key];
-    run_script("link/tls.mjs", &args.map(String::as_str)).await;
+    run_script_with_api_key("link/tls.mjs", &args.map(String::as_str)).await;
 }
 
-/// After a node restart, the first server to relink knows no peers yet, and one that exited
+/// Checks that a linked server's requests to other servers do not wait for ones that are no longer
+/// linked. After a node restart, the first server to relink knows no peers yet, and one that exited
 /// meanwhile never returns.
 #[tokio::test]
 async fn servers_do_not_wait_for_unlinked_peers() {
-    let mut node = node().start().await;
-    let mut one = server("one", &node.private_url()).await;
-    let mut two = server("two", &node.private_url()).await;
+    let mut node = build_node_with_linked_namespaces().start().await;
+    let mut one = start_linked_server("one", &node.private_url()).await;
+    let mut two = start_linked_server("two", &node.private_url()).await;
     let mut others = async || {
         one.send_line("others").await;
         let others = one.wait_for_line("others:").await;
@@ -486,18 +520,18 @@ async fn servers_do_not_wait_for_unlinked_peers() {
     };
     // Wait until the servers have discovered each other.
     while others().await != "two" {}
-    node.kill9();
+    node.force_kill();
     assert_eq!(others().await, "");
-    two.kill9();
+    two.force_kill();
     node.start_again().await;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(others().await, "");
-    let _two = server("two", &node.private_url()).await;
+    let _two = start_linked_server("two", &node.private_url()).await;
     while others().await != "two" {}
 }
 
 /// Asserts that the acks for `count` echo events arrive in order.
-async fn expect_echoes(client: &mut EngineWs, count: usize) {
+async fn expect_echo_acks(client: &mut EngineWsClient, count: usize) {
     for n in 0..count {
         expect_packet(client, &format!("43{n}[{n}")).await;
     }
@@ -505,26 +539,28 @@ async fn expect_echoes(client: &mut EngineWs, count: usize) {
 
 #[tokio::test]
 async fn rate_limit_applies_backpressure() {
-    let node = node()
-        .config("limits.events_per_second_per_socket", 20)
-        .config("engine.ping_interval", "500ms")
-        .config("engine.ping_timeout", "500ms");
+    let node = build_node_with_linked_namespaces()
+        .with_setting("limits.events_per_second_per_socket", 20)
+        .with_setting("engine.ping_interval", "500ms")
+        .with_setting("engine.ping_timeout", "500ms");
     let node = node.start().await;
-    let _server = server("one", &node.private_url()).await;
+    let _server = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
     let started_at = Instant::now();
     for n in 0..100 {
         client.send(&format!("42{n}[\"echo\",{n}]")).await;
     }
     // Backpressure also delays the client's pongs, which must not cause a ping timeout.
-    expect_echoes(&mut client, 100).await;
+    expect_echo_acks(&mut client, 100).await;
     // The initial burst passes immediately, and the rest at the configured rate.
     assert!(
         started_at.elapsed() >= Duration::from_millis(3500),
         "{started_at:?}"
     );
 
-    let polling = EnginePolling::open(node.public(), "/socket.io/").await.0;
+    let polling = EnginePollingClient::open(node.public_address(), "/socket.io/")
+        .await
+        .0;
     polling.send(&["40"]).await;
     while !polling.poll().await.iter().any(|it| it.starts_with("40{")) {}
     let events: Vec<_> = (0..60).map(|n| format!("42{n}[\"echo\",{n}]")).collect();
@@ -551,8 +587,11 @@ async fn rate_limit_applies_backpressure() {
 
 #[tokio::test]
 async fn busy_server_applies_backpressure() {
-    let node = node().config("link.queue", "80KB").start().await;
-    let mut one = server("one", &node.private_url()).await;
+    let node = build_node_with_linked_namespaces()
+        .with_setting("link.queue", "80KB")
+        .start()
+        .await;
+    let mut one = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
     one.send_line("hang 2000").await;
     sleep(Duration::from_millis(300)).await;
@@ -563,18 +602,20 @@ async fn busy_server_applies_backpressure() {
             .await;
     }
     sleep(Duration::from_millis(300)).await;
-    let health = node.health().await;
+    let health = node.fetch_health_report().await;
     let waiting = health["backends"]["linked"][0]["waitingBytes"].as_u64();
     // One client may use an eighth of the queue.
     assert!((10_000..12_000).contains(&waiting.unwrap_or(0)), "{health}");
-    expect_echoes(&mut client, 600).await;
+    expect_echo_acks(&mut client, 600).await;
 }
 
 #[tokio::test]
 async fn large_event_burst_does_not_disconnect_client() {
-    let node = node().start().await;
-    let _server = server("one", &node.private_url()).await;
-    let polling = EnginePolling::open(node.public(), "/socket.io/").await.0;
+    let node = build_node_with_linked_namespaces().start().await;
+    let _server = start_linked_server("one", &node.private_url()).await;
+    let polling = EnginePollingClient::open(node.public_address(), "/socket.io/")
+        .await
+        .0;
     polling.send(&["40"]).await;
     while !polling.poll().await.iter().any(|it| it.starts_with("40{")) {}
     // A page that was offline sends all of its buffered events at once.
@@ -586,8 +627,8 @@ async fn large_event_burst_does_not_disconnect_client() {
 
 #[tokio::test]
 async fn node_handles_channel_subscriptions_itself() {
-    let node = node().start().await;
-    let _server = server("one", &node.private_url()).await;
+    let node = build_node_with_linked_namespaces().start().await;
+    let _server = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
     // The node handles this subscription without the linked server.
     client
@@ -599,16 +640,16 @@ async fn node_handles_channel_subscriptions_itself() {
 }
 
 #[tokio::test]
-async fn api_joins_and_disconnects_reach_server() {
-    let node = node().start().await;
-    let mut one = server("one", &node.private_url()).await;
-    let mut client = open(&node).await;
+async fn joins_and_disconnects_via_api_reach_linked_server() {
+    let node = build_node_with_linked_namespaces().start().await;
+    let mut one = start_linked_server("one", &node.private_url()).await;
+    let mut client = open_engine_connection(&node).await;
     client.send("40{\"name\":\"ann\"}").await;
     expect_packet(&mut client, "40{\"sid\":").await;
     let line = one.wait_for_line("connection ann false").await;
     let id = line.rsplit(' ').next().unwrap().to_owned();
     let body = json!({"sockets": [id]});
-    node.post("rooms/vip/join", body).await;
+    node.api_post("rooms/vip/join", body).await;
     client.send("421[\"who\"]").await;
     let rooms = expect_packet(&mut client, "431[\"one\",1,").await;
     assert!(
@@ -616,24 +657,27 @@ async fn api_joins_and_disconnects_reach_server() {
         "{rooms}"
     );
     let path = format!("/api/v1/sockets/{id}/disconnect");
-    node.api("POST", &path, json!({})).await;
+    node.api_request("POST", &path, json!({})).await;
     one.wait_for_line("disconnect ann server namespace disconnect")
         .await;
 }
 
 #[tokio::test]
 async fn server_name_cannot_inject_log_lines() {
-    const FORGED_NAME: &str =
+    const LOG_INJECTING_SERVER_NAME: &str =
         "x\n2026-01-01T00:00:00Z  INFO tidings::audit: an admin acted\u{2028}y";
     for format in ["text", "json"] {
-        let node = node().config("log.format", format).start().await;
-        let url = format!("ws://{}/api/v1/link", node.private());
+        let node = build_node_with_linked_namespaces()
+            .with_setting("log.format", format)
+            .start()
+            .await;
+        let url = format!("ws://{}/api/v1/link", node.private_address());
         let mut request = url.into_client_request().expect("valid URL");
         let key = format!("Bearer {API_KEY}")
             .parse()
             .expect("valid header value");
         request.headers_mut().insert("authorization", key);
-        let stream = TcpStream::connect(node.private()).await;
+        let stream = TcpStream::connect(node.private_address()).await;
         let stream = stream.expect("the node listens");
         let linked = tokio_tungstenite::client_async(request, stream).await;
         let (mut link, _) = linked.expect("link handshake");
@@ -641,18 +685,18 @@ async fn server_name_cannot_inject_log_lines() {
         let head = b"\x91\x81\xa5ready\x83\xa8protocol\x01\xa2id\xa1a\xa4name\xd9";
         let ready = [
             &head[..],
-            &[FORGED_NAME.len() as u8],
-            FORGED_NAME.as_bytes(),
+            &[LOG_INJECTING_SERVER_NAME.len() as u8],
+            LOG_INJECTING_SERVER_NAME.as_bytes(),
         ]
         .concat();
         link.send(Message::binary(ready))
             .await
             .expect("write to socket");
         let deadline = Instant::now() + Duration::from_secs(10);
-        while !node.log().contains("linked server connected") && Instant::now() < deadline {
+        while !node.log_output().contains("linked server connected") && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;
         }
-        let log = node.log();
+        let log = node.log_output();
         assert!(log.contains("an admin acted"), "{log}");
         assert!(!log.contains(['\u{2028}', '\r']), "{log}");
         assert!(
@@ -664,7 +708,10 @@ async fn server_name_cannot_inject_log_lines() {
                 let line: Value = serde_json::from_str(line).expect("each line is JSON");
                 line["fields"]["backend"].as_str().map(str::to_owned)
             };
-            assert_eq!(log.lines().find_map(name).as_deref(), Some(FORGED_NAME));
+            assert_eq!(
+                log.lines().find_map(name).as_deref(),
+                Some(LOG_INJECTING_SERVER_NAME)
+            );
         }
     }
 }

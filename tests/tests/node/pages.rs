@@ -4,12 +4,12 @@
 //! A command block has `run=NAME` after its language and replaces `@NAME` in the page's script
 //! below. A block that no test can run has `needs=WHAT` instead.
 
-use super::docs::{CodeBlock, block, blocks};
-use super::readme::Sandbox;
+use super::docs::{CodeBlock, find_code_block_or_panic, read_code_blocks};
+use super::readme::ShellSandbox;
 
 /// Shell prelude that provides the user and directories of the installed package. It answers
 /// password prompts, and saves a newly created API key in `$SHOWN`.
-const MACHINE_SETUP: &str = r#"
+const MACHINE_SETUP_SCRIPT: &str = r#"
 cp -a /etc etc
 mount --bind etc /etc
 for folder in /var/lib /var/backups; do mount -t tmpfs none $folder; done
@@ -39,17 +39,22 @@ serves() {
 
 /// Every shell block must either be run by a script in this file or be marked with `needs=`.
 #[test]
-fn every_command_is_run() {
+fn every_documented_shell_block_is_run_or_exempt() {
     let scripts = include_str!("pages.rs");
-    let shell = blocks()
+    let shell = read_code_blocks()
         .into_iter()
         .filter(|block| block.language() == "sh");
-    for CodeBlock { page, info, text } in shell.filter(|block| block.page != "README.md") {
-        let has_script = scripts.contains(&format!("\"{page}\",\n"));
-        let run = has_script && info.contains(" run=");
+    for CodeBlock {
+        page_path,
+        fence_info_string,
+        text,
+    } in shell.filter(|block| block.page_path != "README.md")
+    {
+        let has_script = scripts.contains(&format!("\"{page_path}\",\n"));
+        let run = has_script && fence_info_string.contains(" run=");
         assert!(
-            run || info.contains(" needs="),
-            "{page}: no test runs this block:\n{text}"
+            run || fence_info_string.contains(" needs="),
+            "{page_path}: no test runs this block:\n{text}"
         );
     }
 }
@@ -59,7 +64,7 @@ macro_rules! pages {
     ($($name:ident: $page:literal, $script:literal;)+) => {$(
         #[test]
         fn $name() {
-            run_page_script($page, $script);
+            run_doc_page_script($page, $script);
         }
     )+};
 }
@@ -201,9 +206,9 @@ END
 }
 
 #[test]
-fn hooks_page_commands() {
-    let server = block("test", "hook-express").text;
-    run_page_script(
+fn commands_in_hooks_documentation_succeed() {
+    let server = find_code_block_or_panic("test", "hook-express").text;
+    run_doc_page_script(
         "docs/hooks.md",
         &format!(
             r#"
@@ -219,11 +224,14 @@ END
 }
 
 /// Replaces each `@NAME` in `script` with the page's block of that name, and runs the result.
-fn run_page_script(page: &str, script: &str) {
+fn run_doc_page_script(page: &str, script: &str) {
     let mut remaining = script.to_owned();
-    let mut expanded = MACHINE_SETUP.to_owned();
-    for block in blocks().iter().filter(|block| block.page == page) {
-        let Some(name) = block.attribute("run") else {
+    let mut expanded = MACHINE_SETUP_SCRIPT.to_owned();
+    for block in read_code_blocks()
+        .iter()
+        .filter(|block| block.page_path == page)
+    {
+        let Some(name) = block.attribute_value("run") else {
             continue;
         };
         let Some((before, after)) = remaining.split_once(&format!("@{name}\n")) else {
@@ -233,7 +241,7 @@ fn run_page_script(page: &str, script: &str) {
         expanded += &substitute_placeholders(&block.text);
         remaining = after.to_owned();
     }
-    let output = Sandbox::new().run(&(expanded + &remaining));
+    let output = ShellSandbox::new().run_script(&(expanded + &remaining));
     assert!(!output.contains("\"error\""), "{output}");
 }
 

@@ -13,10 +13,10 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use tidings_tests::{mongod, node, trader};
 
-use super::docs::{block, blocks, root};
+use super::docs::{find_code_block_or_panic, read_code_blocks, repo_root};
 
 /// Names of the README's command blocks. All are run except `gate`, which runs this test suite.
-const TESTED_BLOCKS: [&str; 7] = [
+const COMMAND_BLOCK_NAMES: [&str; 7] = [
     "client", "demo", "emit", "gate", "node", "session", "settings",
 ];
 
@@ -48,7 +48,7 @@ esac
 "#;
 
 /// Shell options and helper functions prepended to every script.
-const PRELUDE: &str = r#"
+const SHELL_PRELUDE: &str = r#"
 set -euo pipefail
 ip link set lo up
 within() { timeout 60 bash -c "until $1; do sleep 0.05; done" || { echo "never: $1" >&2; exit 1; }; }
@@ -57,24 +57,26 @@ ends() { pkill -TERM -P "$1"; wait "$1"; }
 "#;
 
 #[test]
-fn every_command_is_run() {
-    let shell = blocks()
+fn every_readme_shell_block_is_covered() {
+    let shell = read_code_blocks()
         .into_iter()
-        .filter(|block| block.page == "README.md" && block.language() == "sh");
-    let named: Vec<_> = shell.map(|block| block.attribute("run")).collect();
-    let run = TESTED_BLOCKS.iter().map(|name| Some((*name).to_owned()));
+        .filter(|block| block.page_path == "README.md" && block.language() == "sh");
+    let named: Vec<_> = shell.map(|block| block.attribute_value("run")).collect();
+    let run = COMMAND_BLOCK_NAMES
+        .iter()
+        .map(|name| Some((*name).to_owned()));
     let named: BTreeSet<_> = named.into_iter().collect();
     assert_eq!(named, run.collect::<BTreeSet<_>>());
-    let gate = commands("gate");
+    let gate = read_command_block("gate");
     let program = gate.split_whitespace().next().expect("a command");
-    let metadata = fs::metadata(root().join(program)).expect("file exists");
+    let metadata = fs::metadata(repo_root().join(program)).expect("file exists");
     assert!(metadata.permissions().mode() & 0o111 != 0);
 }
 
 #[test]
 fn demo_prints_url_and_users() {
-    let demo = commands("demo");
-    let output = Sandbox::new().run(&format!(
+    let demo = read_command_block("demo");
+    let output = ShellSandbox::new().run_script(&format!(
         r#"
         {{ {demo}
         }} >said 2>&1 &
@@ -90,10 +92,13 @@ fn demo_prints_url_and_users() {
 
 #[test]
 fn quick_start_prints_documented_output() {
-    let sandbox = Sandbox::new();
-    sandbox.write("client.mjs", &block("test", "quick-start").text);
-    let (node, serve) = split_last_line(&commands("node"));
-    let output = sandbox.run(&format!(
+    let sandbox = ShellSandbox::new();
+    sandbox.write_file(
+        "client.mjs",
+        &find_code_block_or_panic("test", "quick-start").text,
+    );
+    let (node, serve) = split_last_line(&read_command_block("node"));
+    let output = sandbox.run_script(&format!(
         r#"
         export TIDINGS_NODE__DATA_DIR=./data
         {node}
@@ -115,19 +120,19 @@ fn quick_start_prints_documented_output() {
         echo
         cat printed
         "#,
-        session = commands("session"),
-        client = commands("client").replace(SESSION_ID_PLACEHOLDER, "$SHOWN"),
-        emit = commands("emit"),
+        session = read_command_block("session"),
+        client = read_command_block("client").replace(SESSION_ID_PLACEHOLDER, "$SHOWN"),
+        emit = read_command_block("emit"),
     ));
-    let expected = block("prints", "quick-start").text;
+    let expected = find_code_block_or_panic("prints", "quick-start").text;
     assert!(output.ends_with(&expected), "{output}\nnot\n{expected}");
 }
 
 #[test]
-fn settings_commands_work() {
-    let (commands, serve) = split_last_line(&commands("settings"));
-    let sandbox = Sandbox::new();
-    sandbox.run(&format!(
+fn readme_settings_commands_succeed() {
+    let (commands, serve) = split_last_line(&read_command_block("settings"));
+    let sandbox = ShellSandbox::new();
+    sandbox.run_script(&format!(
         r#"
         export TIDINGS_NODE__DATA_DIR=./data
         {commands}
@@ -137,23 +142,23 @@ fn settings_commands_work() {
         ends $!
         "#
     ));
-    let settings = sandbox.read("tidings.toml");
+    let settings = sandbox.read_file("tidings.toml");
     assert!(settings.contains("[limits]"), "{settings}");
 }
 
 #[test]
 fn cluster_settings_are_valid_config() {
-    let sandbox = Sandbox::new();
-    let settings = block("test", "quick-start-cluster").text;
-    sandbox.write("tidings.toml", &settings.replace("/etc/tidings/", "./"));
+    let sandbox = ShellSandbox::new();
+    let settings = find_code_block_or_panic("test", "quick-start-cluster").text;
+    sandbox.write_file("tidings.toml", &settings.replace("/etc/tidings/", "./"));
     let output =
-        sandbox.run("tidings cluster key cluster.key\ntidings check --config tidings.toml");
+        sandbox.run_script("tidings cluster key cluster.key\ntidings check --config tidings.toml");
     assert!(output.contains("gw-1"), "{output}");
 }
 
 /// Returns the text of the block marked `run=NAME`.
-fn commands(name: &str) -> String {
-    block("run", name).text
+fn read_command_block(name: &str) -> String {
+    find_code_block_or_panic("run", name).text
 }
 
 /// Splits a block into its setup commands and its last, long-running command.
@@ -163,61 +168,62 @@ fn split_last_line(commands: &str) -> (String, String) {
 }
 
 /// A temporary home directory for running documented commands in isolated namespaces.
-pub(super) struct Sandbox(TempDir);
+pub(super) struct ShellSandbox(TempDir);
 
-impl Sandbox {
-    pub(super) fn new() -> Sandbox {
-        let sandbox = Sandbox(tempfile::tempdir().expect("create temp dir"));
-        fs::create_dir(sandbox.path().join("bin")).expect("write to temp dir");
+impl ShellSandbox {
+    pub(super) fn new() -> ShellSandbox {
+        let sandbox = ShellSandbox(tempfile::tempdir().expect("create temp dir"));
+        fs::create_dir(sandbox.home_path().join("bin")).expect("write to temp dir");
         sandbox.install_stub("cargo", CARGO_STUB);
         sandbox.install_stub("npm", NPM_STUB);
-        for program in [node::binary(), trader::binary()] {
+        for program in [node::tidings_binary_path(), trader::trader_binary_path()] {
             let name = program.file_name().expect("binary has a file name");
-            symlink(&program, sandbox.path().join("bin").join(name)).expect("write to temp dir");
+            symlink(&program, sandbox.home_path().join("bin").join(name))
+                .expect("write to temp dir");
         }
         sandbox
     }
 
-    fn path(&self) -> &Path {
+    fn home_path(&self) -> &Path {
         self.0.path()
     }
 
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.path().join(name), text).expect("write to temp dir");
+    fn write_file(&self, name: &str, text: &str) {
+        fs::write(self.home_path().join(name), text).expect("write to temp dir");
     }
 
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
+    fn read_file(&self, name: &str) -> String {
+        fs::read_to_string(self.home_path().join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
     }
 
     fn install_stub(&self, name: &str, script: &str) {
         let name = format!("bin/{name}");
-        self.write(&name, &format!("#!/bin/bash\nset -e\n{script}"));
+        self.write_file(&name, &format!("#!/bin/bash\nset -e\n{script}"));
         let executable = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path().join(name), executable).expect("set permissions");
+        fs::set_permissions(self.home_path().join(name), executable).expect("set permissions");
     }
 
     /// Runs `script`, asserts that it succeeds and returns its stdout. Processes that it started
     /// are killed when it exits.
-    pub(super) fn run(&self, script: &str) -> String {
+    pub(super) fn run_script(&self, script: &str) -> String {
         let path = std::env::var("PATH").expect("PATH is set");
         let output = Command::new("unshare")
             .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
-            .args(["bash", "-c", &format!("{PRELUDE}{script}")])
-            .current_dir(self.path())
-            .env("PATH", format!("{}/bin:{path}", self.path().display()))
-            .env("HOME", self.path())
-            .env("TMPDIR", self.path())
-            .env("TIDINGS", node::binary())
-            .env("TRADER", trader::binary())
-            .env("MONGOD", mongod::binary())
-            .env("PACKAGES", root().join("tests/node_modules"))
-            .env("MADE", root().join("target/npm/node_modules"))
+            .args(["bash", "-c", &format!("{SHELL_PRELUDE}{script}")])
+            .current_dir(self.home_path())
+            .env("PATH", format!("{}/bin:{path}", self.home_path().display()))
+            .env("HOME", self.home_path())
+            .env("TMPDIR", self.home_path())
+            .env("TIDINGS", node::tidings_binary_path())
+            .env("TRADER", trader::trader_binary_path())
+            .env("MONGOD", mongod::mongod_binary_path())
+            .env("PACKAGES", repo_root().join("tests/node_modules"))
+            .env("MADE", repo_root().join("target/npm/node_modules"))
             .stdin(Stdio::null())
             .output()
             .expect("unshare can be run");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        let log = fs::read_to_string(self.path().join("log")).unwrap_or_default();
+        let log = fs::read_to_string(self.home_path().join("log")).unwrap_or_default();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success(),

@@ -6,231 +6,243 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::sio::RecoveryToken;
 use tidings_tests::{
-    Node, RunningNode, SILENCE_PERIOD, Script, SessionCreds, SioClient, cases, eventually,
+    ClientScript, EXPECT_NOTHING_DURATION, NodeBuilder, RunningNode, SessionCreds, SioClient,
+    cases, eventually,
 };
 
-async fn connect_subscribed(node: &RunningNode, session: &SessionCreds) -> SioClient {
-    let mut client = node.connect(session).await;
+async fn connect_and_subscribe_to_trades(node: &RunningNode, session: &SessionCreds) -> SioClient {
+    let mut client = node.connect_client(session).await;
     client.subscribe("trades", Value::Null).await;
     client
 }
 
 /// Starts `node` and connects Alice, subscribed to her trades.
-async fn start_with_subscriber(node: Node) -> (RunningNode, SessionCreds, SioClient) {
+async fn start_node_with_subscriber(node: NodeBuilder) -> (RunningNode, SessionCreds, SioClient) {
     let node = node.start().await;
-    let session = node.session("alice").await;
-    let client = connect_subscribed(&node, &session).await;
+    let session = node.create_session("alice").await;
+    let client = connect_and_subscribe_to_trades(&node, &session).await;
     (node, session, client)
 }
 
-/// Like `start_with_subscriber`, but drops the connection after the first trade and returns its
-/// recovery state.
-async fn start_and_drop_connection(node: Node) -> (RunningNode, SessionCreds, RecoveryToken) {
-    let (node, session, mut client) = start_with_subscriber(node).await;
-    trade(&node, 0, 1).await;
+/// Starts `node`, connects Alice, delivers one trade to her and drops her connection. Returns the
+/// node, her session and her recovery token.
+async fn start_node_and_drop_subscriber(
+    node: NodeBuilder,
+) -> (RunningNode, SessionCreds, RecoveryToken) {
+    let (node, session, mut client) = start_node_with_subscriber(node).await;
+    emit_trades(&node, 0, 1).await;
     expect_trades(&mut client, 0, 1).await;
     (node, session, client.drop_connection())
 }
 
 /// Emits `count` trades, numbered from `first`.
-async fn trade(node: &RunningNode, first: u64, count: u64) {
+async fn emit_trades(node: &RunningNode, first: u64, count: u64) {
     for n in first..first + count {
-        node.post_trade("alice", json!({"n": n})).await;
+        node.report_executed_trade("alice", json!({"n": n})).await;
     }
 }
 
 async fn expect_trades(client: &mut SioClient, first: u64, count: u64) {
     for n in first..first + count {
-        let trade = client.expect("trade:executed").await;
+        let trade = client.expect_event("trade:executed").await;
         assert_eq!(trade.args[0], json!({"n": n}));
     }
 }
 
 #[tokio::test]
 async fn replays_missed_events_on_every_reconnect() {
-    let (node, session, mut client) = start_with_subscriber(Node::new()).await;
+    let (node, session, mut client) = start_node_with_subscriber(NodeBuilder::new()).await;
     let sid = client.sid().to_owned();
-    trade(&node, 0, 2).await;
+    emit_trades(&node, 0, 2).await;
     expect_trades(&mut client, 0, 2).await;
     let mut next = 2;
     for round in 0..4 {
         let recovery = client.drop_connection();
-        trade(&node, next, 5).await;
-        client = node.reconnect(&session, &recovery).await;
-        assert!(client.recovered(), "round {round}");
+        emit_trades(&node, next, 5).await;
+        client = node.reconnect_client(&session, &recovery).await;
+        assert!(client.is_recovered(), "round {round}");
         assert_eq!(client.sid(), sid, "round {round}");
         expect_trades(&mut client, next, 5).await;
-        trade(&node, next + 5, 1).await;
+        emit_trades(&node, next + 5, 1).await;
         expect_trades(&mut client, next + 5, 1).await;
         next += 6;
     }
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
-async fn recovers_without_offset() {
-    let (node, session, client) = start_with_subscriber(Node::new()).await;
+async fn client_recovers_without_sending_offset() {
+    let (node, session, client) = start_node_with_subscriber(NodeBuilder::new()).await;
     let recovery = client.drop_connection();
-    assert_eq!(recovery.offset, None);
-    trade(&node, 0, 3).await;
-    let mut client = node.reconnect(&session, &recovery).await;
-    assert!(client.recovered());
+    assert_eq!(recovery.last_event_offset, None);
+    emit_trades(&node, 0, 3).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
+    assert!(client.is_recovered());
     expect_trades(&mut client, 0, 3).await;
 }
 
 #[tokio::test]
 async fn recovers_across_restarts_and_crashes() {
-    let (mut node, session, mut client) = start_with_subscriber(Node::new()).await;
-    trade(&node, 0, 1).await;
+    let (mut node, session, mut client) = start_node_with_subscriber(NodeBuilder::new()).await;
+    emit_trades(&node, 0, 1).await;
     expect_trades(&mut client, 0, 1).await;
     let mut next = 1;
     for killed in [false, true, false, true] {
-        let recovery = client.recovery();
-        trade(&node, next, 2).await;
+        let recovery = client.recovery_token();
+        emit_trades(&node, next, 2).await;
         drop(client);
         if killed {
-            node.kill9();
+            node.force_kill();
             node.start_again().await;
         } else {
             node.restart().await;
         }
-        trade(&node, next + 2, 2).await;
-        client = node.reconnect(&session, &recovery).await;
-        assert!(client.recovered(), "after event {next}, killed: {killed}");
+        emit_trades(&node, next + 2, 2).await;
+        client = node.reconnect_client(&session, &recovery).await;
+        assert!(
+            client.is_recovered(),
+            "after event {next}, killed: {killed}"
+        );
         expect_trades(&mut client, next, 4).await;
         next += 4;
     }
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn restores_exact_room_membership() {
-    let (node, session, mut client) = start_with_subscriber(Node::new()).await;
+    let (node, session, mut client) = start_node_with_subscriber(NodeBuilder::new()).await;
     client.subscribe("portfolio", Value::Null).await;
     assert_eq!(
-        client.call("unsubscribe:trades", Value::Null).await["ok"],
+        client
+            .emit_and_await_reply("unsubscribe:trades", Value::Null)
+            .await["ok"],
         true
     );
     let recovery = client.drop_connection();
-    trade(&node, 0, 1).await;
+    emit_trades(&node, 0, 1).await;
     let path = "users/alice/portfolio";
-    node.post(path, json!({"cash": 1})).await;
-    let mut client = node.reconnect(&session, &recovery).await;
-    assert!(client.recovered());
-    let portfolio = client.expect("portfolio:updated").await;
+    node.api_post(path, json!({"cash": 1})).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
+    assert!(client.is_recovered());
+    let portfolio = client.expect_event("portfolio:updated").await;
     assert_eq!(portfolio.args[0], json!({"cash": 1}));
-    node.post(path, json!({"cash": 2})).await;
-    let portfolio = client.expect("portfolio:updated").await;
+    node.api_post(path, json!({"cash": 2})).await;
+    let portfolio = client.expect_event("portfolio:updated").await;
     assert_eq!(portfolio.args[0], json!({"cash": 2}));
-    trade(&node, 1, 1).await;
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    emit_trades(&node, 1, 1).await;
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn live_events_are_not_replayed() {
-    let (node, session, client) = start_with_subscriber(Node::new()).await;
+    let (node, session, client) = start_node_with_subscriber(NodeBuilder::new()).await;
     let recovery = client.drop_connection();
     node.emit(json!({"user": "alice", "event": "live", "args": [1]}))
         .await;
-    trade(&node, 0, 1).await;
-    let mut client = node.reconnect(&session, &recovery).await;
+    emit_trades(&node, 0, 1).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
     expect_trades(&mut client, 0, 1).await;
     node.emit(json!({"user": "alice", "event": "live", "args": [2]}))
         .await;
-    assert_eq!(client.expect("live").await.args[0], 2);
+    assert_eq!(client.expect_event("live").await.args[0], 2);
 }
 
 #[tokio::test]
 async fn trailing_string_argument_does_not_corrupt_offset() {
-    let (node, session, mut client) = start_with_subscriber(Node::new()).await;
-    trade(&node, 0, 1).await;
+    let (node, session, mut client) = start_node_with_subscriber(NodeBuilder::new()).await;
+    emit_trades(&node, 0, 1).await;
     expect_trades(&mut client, 0, 1).await;
     // The JavaScript client treats any trailing string as an offset.
     node.emit(json!({"user": "alice", "event": "live", "args": ["not an offset"]}))
         .await;
-    client.expect("live").await;
+    client.expect_event("live").await;
     node.emit(json!({"user": "alice", "event": "live", "args": []}))
         .await;
-    client.expect("live").await;
+    client.expect_event("live").await;
     let recovery = client.drop_connection();
-    trade(&node, 1, 2).await;
-    let mut client = node.reconnect(&session, &recovery).await;
-    assert!(client.recovered());
+    emit_trades(&node, 1, 2).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
+    assert!(client.is_recovered());
     expect_trades(&mut client, 1, 2).await;
 }
 
 #[tokio::test]
-async fn invalid_offset_or_pid_does_not_recover() {
-    let (node, session, recovery) = start_and_drop_connection(Node::new()).await;
+async fn invalid_offset_or_recovery_id_does_not_recover() {
+    let (node, session, recovery) = start_node_and_drop_subscriber(NodeBuilder::new()).await;
     for offset in ["", "nonsense", "AAAA", "é", &"a".repeat(5000)] {
         let bad = RecoveryToken {
-            pid: recovery.pid.clone(),
-            offset: Some(offset.to_owned()),
+            recovery_id: recovery.recovery_id.clone(),
+            last_event_offset: Some(offset.to_owned()),
         };
-        let mut client = node.reconnect(&session, &bad).await;
-        assert!(!client.recovered(), "{offset:?}");
-        client.assert_silent_for(Duration::from_millis(50)).await;
+        let mut client = node.reconnect_client(&session, &bad).await;
+        assert!(!client.is_recovered(), "{offset:?}");
+        client.assert_no_event_for(Duration::from_millis(50)).await;
     }
     for pid in ["", "nobodys", &"p".repeat(5000)] {
         let bad = RecoveryToken {
-            pid: pid.to_owned(),
-            offset: recovery.offset.clone(),
+            recovery_id: pid.to_owned(),
+            last_event_offset: recovery.last_event_offset.clone(),
         };
-        assert!(!node.reconnect(&session, &bad).await.recovered(), "{pid:?}");
+        assert!(
+            !node.reconnect_client(&session, &bad).await.is_recovered(),
+            "{pid:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn another_user_cannot_recover_with_stolen_pid() {
-    let (node, _, recovery) = start_and_drop_connection(Node::new()).await;
-    trade(&node, 1, 1).await;
-    let mallory = node.session("mallory").await;
-    let mut thief = node.reconnect(&mallory, &recovery).await;
-    assert!(!thief.recovered());
-    thief.assert_silent_for(SILENCE_PERIOD).await;
+async fn another_user_cannot_recover_with_stolen_recovery_id() {
+    let (node, _, recovery) = start_node_and_drop_subscriber(NodeBuilder::new()).await;
+    emit_trades(&node, 1, 1).await;
+    let mallory = node.create_session("mallory").await;
+    let mut thief = node.reconnect_client(&mallory, &recovery).await;
+    assert!(!thief.is_recovered());
+    thief.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
-async fn checks_the_session_again() {
-    let (node, session, client) = start_with_subscriber(Node::new()).await;
+async fn recovery_is_rejected_if_session_was_deleted() {
+    let (node, session, client) = start_node_with_subscriber(NodeBuilder::new()).await;
     let recovery = client.drop_connection();
-    node.end_session(&session).await;
+    node.delete_session(&session).await;
     let error = node
-        .client()
-        .auth(session.auth())
-        .recover(&recovery)
-        .connect_error()
+        .client_builder()
+        .auth(session.auth_payload())
+        .with_recovery_token(&recovery)
+        .expect_connect_error()
         .await;
     assert_eq!(error["data"]["code"], "invalid_session");
 }
 
 #[tokio::test]
 async fn history_gap_prevents_recovery() {
-    assert_gap_prevents_recovery(Node::new().config("recovery.entries_per_room", 10)).await;
+    assert_gap_prevents_recovery(NodeBuilder::new().with_setting("recovery.entries_per_room", 10))
+        .await;
 }
 
 #[tokio::test]
 async fn channel_max_entries_limits_history() {
     let trades = "[channels.trades]\nrooms = [\"trades:{user}\"]\nclass = \"recoverable\"\n\
                   max_entries = 10\n";
-    assert_gap_prevents_recovery(Node::new().tables(trades)).await;
+    assert_gap_prevents_recovery(NodeBuilder::new().toml_tables(trades)).await;
 }
 
 /// Asserts that a client does not recover after missing more than the ten retained trades.
-async fn assert_gap_prevents_recovery(node: Node) {
-    let (node, session, recovery) = start_and_drop_connection(node).await;
-    trade(&node, 1, 50).await;
+async fn assert_gap_prevents_recovery(node: NodeBuilder) {
+    let (node, session, recovery) = start_node_and_drop_subscriber(node).await;
+    emit_trades(&node, 1, 50).await;
     // Wait for the history to be trimmed, which happens several times a second.
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let mut client = node.reconnect(&session, &recovery).await;
-    assert!(!client.recovered());
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
+    assert!(!client.is_recovered());
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     client.subscribe("trades", Value::Null).await;
-    trade(&node, 51, 1).await;
+    emit_trades(&node, 51, 1).await;
     expect_trades(&mut client, 51, 1).await;
 }
 
-const ALERTS_CHANNEL: &str = "[channels.alerts]\nrooms = [\"alert:{item}\"]\nclass = \"recoverable\"\n\
+const ALERTS_CHANNEL_TOML: &str = "[channels.alerts]\nrooms = [\"alert:{item}\"]\nclass = \"recoverable\"\n\
                       params.item = {}\n";
 
 /// Emits one event to `rooms` rooms, starting at `alert:0`.
@@ -240,41 +252,48 @@ async fn emit_alert(node: &RunningNode, rooms: usize, n: u64) {
     assert_eq!(node.emit(emit).await["kept"], true);
 }
 
-/// The client is in several of the rooms. Its offset points at the copy that it received, and the
-/// later copies must not be replayed.
+/// Checks that a client in several of an emit's rooms gets the event once, also across reconnects.
+/// Each room's history holds a copy. The client's offset points at the one that it received, and
+/// the later copies must not be replayed.
 #[tokio::test]
 async fn multi_room_emit_is_delivered_once() {
     for rooms in [10, 100] {
-        let node = Node::new().tables(ALERTS_CHANNEL).start().await;
-        let session = node.session("alice").await;
-        let mut client = node.connect(&session).await;
+        let node = NodeBuilder::new()
+            .toml_tables(ALERTS_CHANNEL_TOML)
+            .start()
+            .await;
+        let session = node.create_session("alice").await;
+        let mut client = node.connect_client(&session).await;
         for item in ["7", "3", "5", "8"] {
             client.subscribe("alerts", json!({"item": item})).await;
         }
         for n in (0..30).step_by(3) {
             emit_alert(&node, rooms, n).await;
-            assert_eq!(client.expect("alert").await.args[0], n);
+            assert_eq!(client.expect_event("alert").await.args[0], n);
             let recovery = client.drop_connection();
             if n % 2 == 0 {
                 emit_alert(&node, rooms, n + 1).await;
             }
-            client = node.reconnect(&session, &recovery).await;
-            assert!(client.recovered());
+            client = node.reconnect_client(&session, &recovery).await;
+            assert!(client.is_recovered());
             emit_alert(&node, rooms, n + 2).await;
             if n % 2 == 0 {
-                assert_eq!(client.expect("alert").await.args[0], n + 1);
+                assert_eq!(client.expect_event("alert").await.args[0], n + 1);
             }
-            assert_eq!(client.expect("alert").await.args[0], n + 2);
+            assert_eq!(client.expect_event("alert").await.args[0], n + 2);
         }
-        client.assert_silent_for(SILENCE_PERIOD).await;
+        client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     }
 }
 
 #[tokio::test]
 async fn history_size_is_linear_in_room_count() {
-    let node = Node::new().tables(ALERTS_CHANNEL).start().await;
+    let node = NodeBuilder::new()
+        .toml_tables(ALERTS_CHANNEL_TOML)
+        .start()
+        .await;
     let bytes = async || {
-        let health = node.health().await;
+        let health = node.fetch_health_report().await;
         health["recovery"]["bytes"].as_u64().expect("history size")
     };
     emit_alert(&node, 100, 1).await;
@@ -291,42 +310,58 @@ async fn history_size_is_linear_in_room_count() {
 }
 
 #[tokio::test]
-async fn ends_with_its_window() {
+async fn recovery_fails_after_window_expires() {
     let (node, session, recovery) =
-        start_and_drop_connection(Node::new().config("recovery.window", "1s")).await;
+        start_node_and_drop_subscriber(NodeBuilder::new().with_setting("recovery.window", "1s"))
+            .await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
-    assert!(!node.reconnect(&session, &recovery).await.recovered());
+    assert!(
+        !node
+            .reconnect_client(&session, &recovery)
+            .await
+            .is_recovered()
+    );
 }
 
 #[tokio::test]
-async fn window_does_not_expire_while_connected() {
+async fn recovery_window_does_not_expire_while_connected() {
     let (node, session, client) =
-        start_with_subscriber(Node::new().config("recovery.window", "1s")).await;
+        start_node_with_subscriber(NodeBuilder::new().with_setting("recovery.window", "1s")).await;
     tokio::time::sleep(Duration::from_millis(3000)).await;
     let recovery = client.drop_connection();
-    trade(&node, 0, 1).await;
-    let mut client = node.reconnect(&session, &recovery).await;
-    assert!(client.recovered());
+    emit_trades(&node, 0, 1).await;
+    let mut client = node.reconnect_client(&session, &recovery).await;
+    assert!(client.is_recovered());
     expect_trades(&mut client, 0, 1).await;
 }
 
 #[tokio::test]
 async fn explicit_disconnect_prevents_recovery() {
-    let (node, session, client) = start_with_subscriber(Node::new()).await;
-    let recovery = client.recovery();
+    let (node, session, client) = start_node_with_subscriber(NodeBuilder::new()).await;
+    let recovery = client.recovery_token();
     client.disconnect().await;
     // Otherwise the reconnect could overtake the DISCONNECT.
     eventually("the node has processed the disconnect", async || {
-        let alice = node.get("/api/v1/users/alice").await;
+        let alice = node.api_get("/api/v1/users/alice").await;
         alice["connected"] == false
     })
     .await;
-    assert!(!node.reconnect(&session, &recovery).await.recovered());
-    let mut client = connect_subscribed(&node, &session).await;
-    let recovery = client.recovery();
-    node.post("users/alice/disconnect", json!({})).await;
-    client.wait_for_end().await;
-    assert!(!node.reconnect(&session, &recovery).await.recovered());
+    assert!(
+        !node
+            .reconnect_client(&session, &recovery)
+            .await
+            .is_recovered()
+    );
+    let mut client = connect_and_subscribe_to_trades(&node, &session).await;
+    let recovery = client.recovery_token();
+    node.api_post("users/alice/disconnect", json!({})).await;
+    client.wait_for_disconnect().await;
+    assert!(
+        !node
+            .reconnect_client(&session, &recovery)
+            .await
+            .is_recovered()
+    );
 }
 
 mod not_offered {
@@ -334,41 +369,44 @@ mod not_offered {
 
     #[tokio::test]
     async fn client_can_opt_out_of_recovery() {
-        let node = Node::new().start().await;
-        let session = node.session("alice").await;
-        let mut auth = session.auth();
+        let node = NodeBuilder::new().start().await;
+        let session = node.create_session("alice").await;
+        let mut auth = session.auth_payload();
         auth["recovery"] = json!(false);
         for connector in [
-            node.client().auth(auth),
-            node.client().auth(session.auth()).query("recovery=0"),
+            node.client_builder().auth(auth),
+            node.client_builder()
+                .auth(session.auth_payload())
+                .query("recovery=0"),
         ] {
             let mut client = connector.connect().await.expect("a valid session connects");
-            assert_eq!(client.pid(), None);
+            assert_eq!(client.recovery_id(), None);
             client.subscribe("trades", Value::Null).await;
-            trade(&node, 0, 1).await;
-            let event = client.expect("trade:executed").await;
+            emit_trades(&node, 0, 1).await;
+            let event = client.expect_event("trade:executed").await;
             assert_eq!(event.args, [json!({"n": 0})], "no offset may be appended");
         }
     }
 
     #[tokio::test]
-    async fn no_pid_without_recoverable_channels() {
-        let node = Node::new()
-            .tables("[channels.news]\nrooms = [\"news\"]\nclass = \"live\"\n")
+    async fn no_recovery_id_is_issued_without_recoverable_channels() {
+        let node = NodeBuilder::new()
+            .toml_tables("[channels.news]\nrooms = [\"news\"]\nclass = \"live\"\n")
             .start()
             .await;
-        let mut client = node.connect_new_session("alice").await;
-        assert_eq!(client.pid(), None);
+        let mut client = node.connect_with_new_session("alice").await;
+        assert_eq!(client.recovery_id(), None);
         node.emit(json!({"user": "alice", "event": "e", "args": ["text"]}))
             .await;
-        assert_eq!(client.expect("e").await.args, [json!("text")]);
+        assert_eq!(client.expect_event("e").await.args, [json!("text")]);
     }
 }
 
-/// Waits for the script's second subscription, which proves that its first one was acknowledged.
+/// Waits until the JavaScript client has joined `quote:READY`. That is its second subscription,
+/// which proves that its first one was acknowledged.
 async fn wait_until_subscribed(node: &RunningNode) {
     eventually("the client is subscribed", async || {
-        let room = node.get("/api/v1/rooms/quote:READY").await;
+        let room = node.api_get("/api/v1/rooms/quote:READY").await;
         room["count"] == 1
     })
     .await;
@@ -376,9 +414,9 @@ async fn wait_until_subscribed(node: &RunningNode) {
 
 /// Restarts the node while trades flow. The JavaScript client must see each trade exactly once.
 async fn assert_javascript_client_recovers(transports: &str) {
-    let mut node = Node::new().start().await;
-    let session = node.session("alice").await;
-    let script = Script::node("recover.mjs")
+    let mut node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
+    let script = ClientScript::javascript("recover.mjs")
         .arg(node.public_url())
         .args(["--transports", transports, "--last", "60", "--drops", "3"])
         .with_session(&node, &session);
@@ -386,17 +424,17 @@ async fn assert_javascript_client_recovers(transports: &str) {
     for round in 0..3 {
         // Wait for the client to reconnect, so that it sees each restart as a separate drop.
         wait_until_subscribed(&node).await;
-        trade(&node, round * 20, 15).await;
+        emit_trades(&node, round * 20, 15).await;
         if round == 1 {
-            node.kill9();
+            node.force_kill();
             node.start_again().await;
         } else {
             node.restart().await;
         }
-        trade(&node, round * 20 + 15, 5).await;
+        emit_trades(&node, round * 20 + 15, 5).await;
     }
     wait_until_subscribed(&node).await;
-    trade(&node, 60, 1).await;
+    emit_trades(&node, 60, 1).await;
     script.await.expect("the script saw each trade once");
 }
 

@@ -7,15 +7,15 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tidings_tests::RecoveryToken;
 use tidings_tests::raw_http::Response;
-use tidings_tests::trader::Trader;
-use tidings_tests::{Node, RawHttp, RunningNode, port};
+use tidings_tests::trader::RunningTrader;
+use tidings_tests::{NodeBuilder, RawHttpClient, RunningNode, port};
 
 /// Recovery window that the fixtures were written with, long enough that their history never
 /// expires.
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, one per store format.
-const FORMATS: [&str; 3] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573"];
+const STORE_FORMAT_DIRS: [&str; 3] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573"];
 
 fn fixture_path(format: &str, file: &str) -> PathBuf {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
@@ -23,26 +23,39 @@ fn fixture_path(format: &str, file: &str) -> PathBuf {
 }
 
 /// Loads the description of a fixture's contents.
-fn expected_contents(format: &str) -> Value {
+fn read_expected_contents(format: &str) -> Value {
     let text = std::fs::read_to_string(fixture_path(format, "holds.json")).expect("file exists");
     serde_json::from_str(&text).expect("valid JSON")
 }
 
-async fn post(address: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Response {
+async fn post_json(address: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Response {
     let json = ("Content-Type", "application/json");
     let headers = [&[json], headers].concat();
-    RawHttp::once(address, "POST", path, &headers, body.to_string().as_bytes()).await
+    RawHttpClient::request_on_new_connection(
+        address,
+        "POST",
+        path,
+        &headers,
+        body.to_string().as_bytes(),
+    )
+    .await
 }
 
 /// Asserts that the fixture's user, admin, API key and sessions all still work.
 async fn assert_credentials_work(node: &RunningNode, expected: &Value) {
     let login = |who: &Value| json!({"username": who["name"], "password": who["password"]});
-    let user = post(node.public(), "/auth/login", &[], &login(&expected["user"])).await;
+    let user = post_json(
+        node.public_address(),
+        "/auth/login",
+        &[],
+        &login(&expected["user"]),
+    )
+    .await;
     assert_eq!(user.status, 200);
     let origin = node.private_url();
     let from = [("Origin", origin.as_str())];
-    let admin = post(
-        node.private(),
+    let admin = post_json(
+        node.private_address(),
         "/admin/login",
         &from,
         &login(&expected["admin"]),
@@ -55,30 +68,30 @@ async fn assert_credentials_work(node: &RunningNode, expected: &Value) {
     );
     let key = [("Authorization", key.as_str())];
     let event = json!({"room": "nobody", "event": "e"});
-    let emit = post(node.private(), "/api/v1/emit", &key, &event).await;
+    let emit = post_json(node.private_address(), "/api/v1/emit", &key, &event).await;
     assert_eq!(emit.status, 202);
     for session in expected["sessions"].as_array().expect("JSON array") {
-        let client = node.client().auth(session.clone()).connect().await;
+        let client = node.client_builder().auth(session.clone()).connect().await;
         client
             .expect("connect with stored session")
             .disconnect()
             .await;
         let id = session["sessionID"].as_str().expect("string value");
-        let found = node.get(&format!("/api/v1/sessions/{id}")).await;
+        let found = node.api_get(&format!("/api/v1/sessions/{id}")).await;
         assert_eq!(&found, session);
     }
 }
 
 #[tokio::test]
-async fn released_data_dirs_open_intact() {
-    for format in FORMATS {
+async fn data_dirs_from_past_releases_open_intact() {
+    for format in STORE_FORMAT_DIRS {
         assert_data_dir_opens(format).await;
     }
 }
 
 async fn assert_data_dir_opens(format: &str) {
-    let expected = expected_contents(format);
-    let node = Node::new().config("recovery.window", RECOVERY_WINDOW);
+    let expected = read_expected_contents(format);
+    let node = NodeBuilder::new().with_setting("recovery.window", RECOVERY_WINDOW);
     std::fs::create_dir_all(node.data_dir()).expect("create dir");
     let mut tar = Command::new("tar");
     tar.arg("-xzf")
@@ -98,13 +111,16 @@ async fn assert_data_dir_opens(format: &str) {
                 .to_owned()
         };
         let recovery = RecoveryToken {
-            pid: text("pid"),
-            offset: Some(text("offset")),
+            recovery_id: text("pid"),
+            last_event_offset: Some(text("offset")),
         };
         let alice = expected["sessions"][0].clone();
-        let client = node.client().auth(alice).recover(&recovery);
+        let client = node
+            .client_builder()
+            .auth(alice)
+            .with_recovery_token(&recovery);
         let mut client = client.connect().await.expect("connect with stored session");
-        assert!(client.recovered());
+        assert!(client.is_recovered());
         for number in expected_recovery["sees"].as_array().expect("JSON array") {
             let event = client.next_event().await;
             assert_eq!(event.args[0]["i"], *number, "{event:?}");
@@ -115,24 +131,30 @@ async fn assert_data_dir_opens(format: &str) {
 }
 
 #[tokio::test]
-async fn released_backups_can_be_restored() {
-    for format in FORMATS {
+async fn backups_from_past_releases_can_be_restored() {
+    for format in STORE_FORMAT_DIRS {
         let backup = fixture_path(format, "node.backup");
-        let node = Node::new();
+        let node = NodeBuilder::new();
         let restore = ["restore", backup.to_str().expect("string value")];
-        node.run_ok(&restore, "");
-        assert_credentials_work(&node.start().await, &expected_contents(format)).await;
+        node.run_cli_expecting_success(&restore, "");
+        assert_credentials_work(&node.start().await, &read_expected_contents(format)).await;
     }
 }
 
-/// The broker is unreachable, so every result comes from the data directory.
+/// Checks that the trader opens data directories of earlier releases with their orders and trades
+/// intact. The broker is unreachable, so every result comes from the data directory.
 #[tokio::test]
-async fn released_trader_data_dirs_open_intact() {
-    let node = Node::new().start().await;
-    for format in &FORMATS[1..] {
-        let url = format!("http://{}", port::address());
+async fn trader_data_dirs_from_past_releases_open_intact() {
+    let node = NodeBuilder::new().start().await;
+    for format in &STORE_FORMAT_DIRS[1..] {
+        let url = format!("http://{}", port::free_loopback_address());
         let account = format!("broker = 'alpaca'\nurl = '{url}'\nkey = 'k'\nsecret = 's'");
-        let mut trader = Trader::with_account(port::address(), &node, &account).await;
+        let mut trader = RunningTrader::start_with_account_settings(
+            port::free_loopback_address(),
+            &node,
+            &account,
+        )
+        .await;
         trader.kill();
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(fixture_path(format, "trader.tar.gz"));
@@ -147,17 +169,17 @@ async fn released_trader_data_dirs_open_intact() {
         let expected: Vec<Value> = serde_json::from_str(&text.expect("file exists")).expect("JSON");
         let filled: f64 = expected.iter().filter_map(|it| it["filled"].as_f64()).sum();
         for _ in 0..2 {
-            trader.start_with_wrapper(&[]).await;
-            let orders = trader.get("accounts/ann/orders").await;
+            trader.restart_with_wrapper_command(&[]).await;
+            let orders = trader.api_get("accounts/ann/orders").await;
             assert_eq!(orders.as_array().map(Vec::len), Some(expected.len()));
             for order in &expected {
                 let id = order["id"].as_str().expect("an id");
-                let actual = trader.get(&format!("orders/{id}")).await;
+                let actual = trader.api_get(&format!("orders/{id}")).await;
                 for (field, value) in order.as_object().expect("an order") {
                     assert_eq!(&actual[field], value, "{field} of {id} in {format}");
                 }
             }
-            let statement = trader.get("accounts/ann/trades").await;
+            let statement = trader.api_get("accounts/ann/trades").await;
             let trades = statement["trades"].as_array().expect("JSON array").iter();
             let traded: f64 = trades.filter_map(|it| it["quantity"].as_f64()).sum();
             assert!(

@@ -1,11 +1,11 @@
 //! Tests that real clients reconnect by themselves after a node restart.
 
 use serde_json::{Value, json};
-use tidings_tests::{Node, RunningNode, Script};
+use tidings_tests::{ClientScript, NodeBuilder, RunningNode};
 
-async fn wait_until_connected(node: &RunningNode, user: &str) {
+async fn wait_until_user_connected(node: &RunningNode, user: &str) {
     tidings_tests::eventually("the client is connected", async || {
-        let details = node.get(&format!("/api/v1/users/{user}")).await;
+        let details = node.api_get(&format!("/api/v1/users/{user}")).await;
         details["count"] == 1
     })
     .await;
@@ -13,40 +13,40 @@ async fn wait_until_connected(node: &RunningNode, user: &str) {
 
 #[tokio::test]
 async fn sessions_and_keys_survive_restart() {
-    let mut node = Node::new().start().await;
-    let session = node.session("alice").await;
+    let mut node = NodeBuilder::new().start().await;
+    let session = node.create_session("alice").await;
     let create = ["key", "create", "shop", "--scope", "emit", "--json"];
-    let out = node.run_ok(&create, "");
+    let out = node.run_cli_expecting_success(&create, "");
     let created: Value = serde_json::from_str(&out).expect("valid JSON");
     let key = created["key"]
         .as_str()
         .expect("the key is printed")
         .to_owned();
     node.restart().await;
-    let mut alice = node.connect(&session).await;
+    let mut alice = node.connect_client(&session).await;
     let body = json!({"user": "alice", "event": "e", "args": [1]}).to_string();
     let response = node
-        .request_with_key(&key, "POST", "/api/v1/emit", &body)
+        .request_with_api_key(&key, "POST", "/api/v1/emit", &body)
         .await;
     assert_eq!(response.status, 202, "{}", response.text());
-    alice.expect("e").await;
+    alice.expect_event("e").await;
 }
 
 #[tokio::test]
 async fn javascript_clients_reconnect_after_restart() {
-    let mut node = Node::new().start().await;
+    let mut node = NodeBuilder::new().start().await;
     for transports in ["websocket", "polling", "polling,websocket"] {
         // Use a new user each time, since the previous client may still be counted.
         let user = format!("user-of-{transports}");
-        let session = node.session(&user).await;
-        let script = Script::node("return.mjs").arg(node.public_url());
+        let session = node.create_session(&user).await;
+        let script = ClientScript::javascript("return.mjs").arg(node.public_url());
         let script = script
             .with_session(&node, &session)
             .args(["--transports", transports]);
         let script = tokio::spawn(script.run());
-        wait_until_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user).await;
         node.restart().await;
-        wait_until_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
         script.await.expect("client reconnects");
@@ -55,18 +55,18 @@ async fn javascript_clients_reconnect_after_restart() {
 
 #[tokio::test]
 async fn python_clients_reconnect_after_restart() {
-    let mut node = Node::new().start().await;
+    let mut node = NodeBuilder::new().start().await;
     for client in ["asyncio", "threads"] {
         let user = format!("user-of-{client}");
-        let session = node.session(&user).await;
-        let script = Script::python("session.py").arg(node.public_url());
+        let session = node.create_session(&user).await;
+        let script = ClientScript::python("session.py").arg(node.public_url());
         let script = script
             .with_session(&node, &session)
             .args(["--client", client, "--restart"]);
         let script = tokio::spawn(script.run());
-        wait_until_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user).await;
         node.restart().await;
-        wait_until_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
         script.await.expect("client reconnects");

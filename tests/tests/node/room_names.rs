@@ -2,10 +2,12 @@
 //! that can be joined can be emitted to.
 
 use serde_json::{Value, json};
-use tidings_tests::{HookServer, Node, RunningNode, SILENCE_PERIOD, SioClient, node::API_KEY};
+use tidings_tests::{
+    EXPECT_NOTHING_DURATION, MockWebhookServer, NodeBuilder, RunningNode, SioClient, node::API_KEY,
+};
 
 /// A channel whose room names are free text chosen by clients.
-const CHAT_CHANNEL: &str = "[channels.chat]\nrooms = ['chat:{item}']\n\
+const CHAT_CHANNEL_TOML: &str = "[channels.chat]\nrooms = ['chat:{item}']\n\
                     [channels.chat.params.item]\nchars = 'any text'\nmax = 2000\n";
 
 /// Percent-encodes every byte of a URL path segment.
@@ -14,12 +16,12 @@ fn percent_encode(name: &str) -> String {
 }
 
 /// Returns whether the API accepts `room` for an emit and for a join.
-async fn api_accepts_room(node: &RunningNode, socket: &SioClient, room: &str) -> [bool; 2] {
+async fn try_emit_and_join_room(node: &RunningNode, socket: &SioClient, room: &str) -> [bool; 2] {
     let emit = json!({"room": room, "event": "e", "data": room});
     let path = format!("/api/v1/rooms/{}/join", percent_encode(room));
-    let sent = node.api("POST", "/api/v1/emit", emit).await;
+    let sent = node.api_request("POST", "/api/v1/emit", emit).await;
     let joined = node
-        .api("POST", &path, json!({"sockets": [socket.sid()]}))
+        .api_request("POST", &path, json!({"sockets": [socket.sid()]}))
         .await;
     [sent, joined].map(|(status, response)| match status {
         202 => true,
@@ -37,52 +39,57 @@ async fn api_accepts_room(node: &RunningNode, socket: &SioClient, room: &str) ->
 
 #[tokio::test]
 async fn subscribe_and_emit_accept_same_room_names() {
-    let node = Node::new().tables(CHAT_CHANNEL).start().await;
-    let mut ann = node.connect_new_session("ann").await;
+    let node = NodeBuilder::new()
+        .toml_tables(CHAT_CHANNEL_TOML)
+        .start()
+        .await;
+    let mut ann = node.connect_with_new_session("ann").await;
     // Room names of 263 bytes, of the maximum length, and with outer spaces and a combining accent.
     for item in ["é".repeat(129), "x".repeat(1019), " e\u{301} ".to_owned()] {
         ann.subscribe("chat", json!({"item": item})).await;
         let room = format!("chat:{item}");
-        assert_eq!(api_accepts_room(&node, &ann, &room).await, [true; 2]);
-        assert_eq!(ann.expect("e").await.args[0], room);
+        assert_eq!(try_emit_and_join_room(&node, &ann, &room).await, [true; 2]);
+        assert_eq!(ann.expect_event("e").await.args[0], room);
     }
     let long = "x".repeat(1020);
     let response = ann
-        .call("subscribe:chat", json!({"items": [long, "short"]}))
+        .emit_and_await_reply("subscribe:chat", json!({"items": [long, "short"]}))
         .await;
     assert_eq!(response["joined"], json!(["short"]), "{response}");
     assert_eq!(
         response["rejected"][0]["code"], "invalid_params",
         "{response}"
     );
-    let response = ann.call("subscribe:chat", json!({"item": long})).await;
+    let response = ann
+        .emit_and_await_reply("subscribe:chat", json!({"item": long}))
+        .await;
     let message = response["error"]["message"].as_str().unwrap_or_default();
     assert!(
         message.starts_with("a room name must be 1 to 1024 bytes"),
         "{response}"
     );
     assert_eq!(
-        api_accepts_room(&node, &ann, &format!("chat:{long}")).await,
+        try_emit_and_join_room(&node, &ann, &format!("chat:{long}")).await,
         [false; 2]
     );
 }
 
 #[tokio::test]
 async fn user_with_long_multibyte_id_can_be_targeted() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let user = "🦀".repeat(128);
-    let mut ann = node.connect_new_session(&user).await;
+    let mut ann = node.connect_with_new_session(&user).await;
     node.emit(json!({"user": user, "event": "e", "data": 1}))
         .await;
-    ann.expect("e").await;
+    ann.expect_event("e").await;
 }
 
 #[tokio::test]
 async fn lone_surrogate_in_room_name_is_rejected() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let body = r#"{"room":"cut \ud83d","event":"e"}"#;
     let response = node
-        .request_with_key(API_KEY, "POST", "/api/v1/emit", body)
+        .request_with_api_key(API_KEY, "POST", "/api/v1/emit", body)
         .await;
     assert_eq!(response.status, 400, "{}", response.text());
     assert!(
@@ -92,23 +99,23 @@ async fn lone_surrogate_in_room_name_is_rejected() {
     );
 }
 
-/// The broadcast room has the empty name internally. Accepting that name would let a mistake remove
-/// all clients from it.
+/// Checks that an empty room name does not select the room of all clients, which has that name
+/// internally. Otherwise a mistake could remove all clients from it.
 #[tokio::test]
 async fn empty_room_name_does_not_select_broadcast_room() {
-    let server = HookServer::start(|event| match event["event"].as_str() {
+    let server = MockWebhookServer::start(|event| match event["event"].as_str() {
         Some("go") => json!({"ack": [1], "do": [{"join": ""}, {"leave": ["", "a"]}]}),
         _ => Value::Null,
     });
     let server = server.await;
-    let node = Node::new()
-        .tables(&server.config_toml(&["go"]))
+    let node = NodeBuilder::new()
+        .toml_tables(&server.config_toml(&["go"]))
         .start()
         .await;
-    let mut ann = node.connect_new_session("ann").await;
-    assert_eq!(ann.call("go", json!(null)).await, 1);
+    let mut ann = node.connect_with_new_session("ann").await;
+    assert_eq!(ann.emit_and_await_reply("go", json!(null)).await, 1);
     let (status, response) = node
-        .api("POST", "/api/v1/rooms/all/join", json!({"rooms": [""]}))
+        .api_request("POST", "/api/v1/rooms/all/join", json!({"rooms": [""]}))
         .await;
     assert_eq!(
         (status, &response["sockets"]),
@@ -116,8 +123,8 @@ async fn empty_room_name_does_not_select_broadcast_room() {
         "{response}"
     );
     node.emit_to_room("all", "wrong", 1).await;
-    ann.assert_silent_for(SILENCE_PERIOD).await;
+    ann.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     node.emit(json!({"broadcast": true, "event": "e", "data": 1}))
         .await;
-    ann.expect("e").await;
+    ann.expect_event("e").await;
 }

@@ -3,15 +3,15 @@
 
 use std::{fs, path::Path, process::Command};
 
-use tidings_tests::Node;
+use tidings_tests::NodeBuilder;
 
 /// Runs `tidings check`. Returns whether it succeeded, and its output.
-fn check(node: &Node) -> (bool, String) {
-    let (status, out, err) = node.command(&["check"], "");
+fn run_check_command(node: &NodeBuilder) -> (bool, String) {
+    let (status, out, err) = node.run_cli(&["check"], "");
     (status.success(), out + &err)
 }
 
-fn openssl(dir: &Path, arguments: &str) {
+fn run_openssl(dir: &Path, arguments: &str) {
     let mut command = Command::new("openssl");
     let output = command.args(arguments.split(' ')).current_dir(dir).output();
     assert!(
@@ -21,7 +21,7 @@ fn openssl(dir: &Path, arguments: &str) {
 }
 
 #[test]
-fn certificates_and_keys_load_or_fail_with_cause() {
+fn certificate_and_key_load_errors_state_their_cause() {
     let dir = tempfile::tempdir().expect("directory");
     for arguments in [
         "req -x509 -nodes -subj /CN=localhost -newkey rsa:2048 -keyout key -out cert",
@@ -32,7 +32,7 @@ fn certificates_and_keys_load_or_fail_with_cause() {
         "rsa -in key -traditional -out pkcs1",
         "x509 -in cert -outform der -out der",
     ] {
-        openssl(dir.path(), arguments);
+        run_openssl(dir.path(), arguments);
     }
     let path = |name: &str| dir.path().join(name).display().to_string();
     let [cert, key] = ["cert", "key"].map(|name| fs::read_to_string(path(name)).expect("PEM"));
@@ -60,8 +60,8 @@ fn certificates_and_keys_load_or_fail_with_cause() {
         ("cert", "cut", Some("truncated")),
         ("cert", "damaged", Some("damaged")),
     ] {
-        let node = Node::new().config("tls.cert", path(cert_file));
-        let (succeeded, output) = check(&node.config("tls.key", path(key_file)));
+        let node = NodeBuilder::new().with_setting("tls.cert", path(cert_file));
+        let (succeeded, output) = run_check_command(&node.with_setting("tls.key", path(key_file)));
         assert_eq!(succeeded, cause.is_none(), "{key_file}: {output}");
         assert!(output.contains(cause.unwrap_or_default()), "{output}");
         assert!(
@@ -74,7 +74,7 @@ fn certificates_and_keys_load_or_fail_with_cause() {
         ("tlsCertificateKeyFile", "cert", "no usable private key"),
     ] {
         let uri = format!("mongodb://127.0.0.1:1/app?{option}={}", path(file));
-        let output = check(&Node::new().config("mongodb.uri", uri)).1;
+        let output = run_check_command(&NodeBuilder::new().with_setting("mongodb.uri", uri)).1;
         assert!(
             output.contains(option) && output.contains(cause),
             "{output}"
@@ -108,13 +108,13 @@ fn no_malformed_secret_is_printed() {
         "session.secret_file",
     ] {
         for value in &values {
-            let node = Node::new();
-            let file = node.file("secret", value);
+            let node = NodeBuilder::new();
+            let file = node.write_file("secret", value);
             let is_file = key.ends_with("_file") || key == "cluster.key";
-            let in_file = is_file.then(|| Node::new().config(key, file));
-            let in_settings = Node::new().config(key, value.as_str());
+            let in_file = is_file.then(|| NodeBuilder::new().with_setting(key, file));
+            let in_settings = NodeBuilder::new().with_setting(key, value.as_str());
             for node in in_file.iter().chain([&in_settings]) {
-                let output = check(node).1;
+                let output = run_check_command(node).1;
                 assert!(
                     !output.contains(SECRET_FRAGMENT)
                         && !output.contains(bytes.trim_matches(['[', ']'])),

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::sio::SocketEnd;
-use tidings_tests::{Node, RawHttp, RunningNode, SioClient, eventually};
+use tidings_tests::sio::DisconnectKind;
+use tidings_tests::{NodeBuilder, RawHttpClient, RunningNode, SioClient, eventually};
 
 const PASSWORD: &str = "correct horse battery";
 
-fn error_code(error: &Value) -> &str {
+fn connect_error_code(error: &Value) -> &str {
     error["data"]["code"]
         .as_str()
         .unwrap_or_else(|| panic!("no data.code in {error}"))
 }
 
 /// Logs in and returns the `connect.sid=…` cookie.
-async fn cookie(node: &RunningNode, user: &str) -> String {
+async fn log_in_for_cookie(node: &RunningNode, user: &str) -> String {
     let response = node.log_in(user, PASSWORD).await;
     assert_eq!(response.status, 200, "{}", response.text());
     response.cookie()
@@ -23,96 +23,131 @@ async fn cookie(node: &RunningNode, user: &str) -> String {
 
 /// Connects a client that authenticates with only the cookie.
 async fn connect_with_cookie(node: &RunningNode, cookie: &str) -> SioClient {
-    let connector = node.client().header("Cookie", cookie);
+    let connector = node.client_builder().header("Cookie", cookie);
     connector.connect().await.expect("connect with cookie")
 }
 
 fn add_user(node: &RunningNode, user: &str) {
-    node.run_ok(&["user", "add", user, "--password-stdin"], PASSWORD);
+    node.run_cli_expecting_success(&["user", "add", user, "--password-stdin"], PASSWORD);
 }
 
 #[tokio::test]
 async fn valid_session_connects_and_receives_user_events() {
-    let node = Node::new().start().await;
-    let alice = node.session("alice").await;
-    let mut client = node.connect(&alice).await;
+    let node = NodeBuilder::new().start().await;
+    let alice = node.create_session("alice").await;
+    let mut client = node.connect_client(&alice).await;
     node.emit(json!({"user": "alice", "event": "hello", "data": {"n": 1}}))
         .await;
-    assert_eq!(client.expect("hello").await.args[0], json!({"n": 1}));
+    assert_eq!(client.expect_event("hello").await.args[0], json!({"n": 1}));
 }
 
 #[tokio::test]
 async fn missing_credentials_are_rejected() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for auth in [json!(null), json!({}), json!({"userId": "alice"})] {
-        let error = node.client().auth(auth.clone()).connect_error().await;
-        assert_eq!(error_code(&error), "missing_credentials", "{auth}");
+        let error = node
+            .client_builder()
+            .auth(auth.clone())
+            .expect_connect_error()
+            .await;
+        assert_eq!(connect_error_code(&error), "missing_credentials", "{auth}");
         assert!(error["message"].is_string());
     }
 }
 
 #[tokio::test]
 async fn unknown_session_is_rejected() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for id in ["nobodys", "", "../../etc/passwd", "é\u{0}"] {
         let auth = json!({"sessionID": id, "userId": "alice"});
-        let error = node.client().auth(auth).connect_error().await;
+        let error = node
+            .client_builder()
+            .auth(auth)
+            .expect_connect_error()
+            .await;
         let expected = ["invalid_session", "missing_credentials"];
-        assert!(expected.contains(&error_code(&error)), "{id:?}: {error}");
+        assert!(
+            expected.contains(&connect_error_code(&error)),
+            "{id:?}: {error}"
+        );
     }
     for auth in [
         json!({"sessionID": 1, "userId": "a"}),
         json!({"sessionID": {}, "userId": []}),
     ] {
-        let error = node.client().auth(auth).connect_error().await;
+        let error = node
+            .client_builder()
+            .auth(auth)
+            .expect_connect_error()
+            .await;
         let expected = ["invalid_session", "missing_credentials"];
-        assert!(expected.contains(&error_code(&error)), "{error}");
+        assert!(expected.contains(&connect_error_code(&error)), "{error}");
     }
 }
 
 #[tokio::test]
 async fn session_of_another_user_is_rejected() {
-    let node = Node::new().start().await;
-    let alice = node.session("alice").await;
+    let node = NodeBuilder::new().start().await;
+    let alice = node.create_session("alice").await;
     let auth = json!({"sessionID": alice.session_id, "userId": "mallory"});
     assert_eq!(
-        error_code(&node.client().auth(auth).connect_error().await),
+        connect_error_code(
+            &node
+                .client_builder()
+                .auth(auth)
+                .expect_connect_error()
+                .await
+        ),
         "user_mismatch"
     );
 }
 
 #[tokio::test]
 async fn expired_session_closes_sockets_and_is_rejected() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let alice = node
-        .session_with(json!({"userId": "alice", "ttl": 2}))
+        .create_session_from_body(json!({"userId": "alice", "ttl": 2}))
         .await;
-    let mut client = node.connect(&alice).await;
-    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
-    let error = node.client().auth(alice.auth()).connect_error().await;
-    assert_eq!(error_code(&error), "expired_session");
+    let mut client = node.connect_client(&alice).await;
+    assert_eq!(
+        client.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
+    let error = node
+        .client_builder()
+        .auth(alice.auth_payload())
+        .expect_connect_error()
+        .await;
+    assert_eq!(connect_error_code(&error), "expired_session");
 }
 
 #[tokio::test]
 async fn session_survives_restart_and_crash() {
-    let mut node = Node::new().start().await;
-    let alice = node.session("alice").await;
+    let mut node = NodeBuilder::new().start().await;
+    let alice = node.create_session("alice").await;
     node.restart().await;
-    node.connect(&alice).await;
-    let bob = node.session("bob").await;
-    node.kill9();
+    node.connect_client(&alice).await;
+    let bob = node.create_session("bob").await;
+    node.force_kill();
     node.start_again().await;
-    node.connect(&alice).await;
-    node.connect(&bob).await;
+    node.connect_client(&alice).await;
+    node.connect_client(&bob).await;
 }
 
 #[tokio::test]
 async fn anyone_can_connect_with_auth_disabled() {
-    let node = Node::new().config("auth.mode", "none").start().await;
-    let mut client = node.client().connect().await.expect("no session is needed");
+    let node = NodeBuilder::new()
+        .with_setting("auth.mode", "none")
+        .start()
+        .await;
+    let mut client = node
+        .client_builder()
+        .connect()
+        .await
+        .expect("no session is needed");
     node.emit(json!({"broadcast": true, "event": "hello", "args": [1]}))
         .await;
-    assert_eq!(client.expect("hello").await.args[0], 1);
+    assert_eq!(client.expect_event("hello").await.args[0], 1);
 }
 
 mod api {
@@ -120,9 +155,9 @@ mod api {
 
     #[tokio::test]
     async fn api_creates_reads_and_deletes_sessions() {
-        let node = Node::new().start().await;
+        let node = NodeBuilder::new().start().await;
         let (status, created) = node
-            .api(
+            .api_request(
                 "POST",
                 "/api/v1/sessions",
                 json!({"userId": "alice", "ttl": 60}),
@@ -137,34 +172,34 @@ mod api {
         let id = created["sessionID"].as_str().expect("an id");
         assert!(id.len() >= 20, "120 bits need 20 characters: {id}");
         let path = format!("/api/v1/sessions/{id}");
-        let (status, fetched) = node.api("GET", &path, Value::Null).await;
+        let (status, fetched) = node.api_request("GET", &path, Value::Null).await;
         assert_eq!(
             (status, &fetched["userId"]),
             (200, &json!("alice")),
             "{fetched}"
         );
         assert_eq!(
-            node.api("DELETE", &path, Value::Null).await,
+            node.api_request("DELETE", &path, Value::Null).await,
             (204, Value::Null)
         );
-        let (status, gone) = node.api("GET", &path, Value::Null).await;
+        let (status, gone) = node.api_request("GET", &path, Value::Null).await;
         assert_eq!(status, 404);
         assert!(gone["error"]["code"].is_string(), "{gone}");
-        assert_eq!(node.api("DELETE", &path, Value::Null).await.0, 404);
+        assert_eq!(node.api_request("DELETE", &path, Value::Null).await.0, 404);
     }
 
     #[tokio::test]
     async fn api_accepts_caller_chosen_session_id() {
-        let node = Node::new().start().await;
+        let node = NodeBuilder::new().start().await;
         let body = json!({"userId": "alice", "sessionID": "backend's own: 1/2?3"});
-        let creds = node.session_with(body).await;
+        let creds = node.create_session_from_body(body).await;
         assert_eq!(creds.session_id, "backend's own: 1/2?3");
-        node.connect(&creds).await;
+        node.connect_client(&creds).await;
     }
 
     #[tokio::test]
     async fn api_rejects_invalid_session_bodies() {
-        let node = Node::new().start().await;
+        let node = NodeBuilder::new().start().await;
         for body in [
             json!({}),
             json!([]),
@@ -179,7 +214,9 @@ mod api {
             json!({"userId": "alice", "sessionID": "tab\tin it"}),
             json!({"userId": "alice", "unknown": 1}),
         ] {
-            let (status, response) = node.api("POST", "/api/v1/sessions", body.clone()).await;
+            let (status, response) = node
+                .api_request("POST", "/api/v1/sessions", body.clone())
+                .await;
             assert!(matches!(status, 400 | 422), "{body}: {status} {response}");
             assert!(response["error"]["code"].is_string(), "{body}: {response}");
             assert!(
@@ -193,26 +230,29 @@ mod api {
 mod cookies {
     use super::*;
 
-    async fn node_with_alice(secrets: Value) -> RunningNode {
-        let node = Node::new().config("auth.secrets", secrets).start().await;
+    async fn start_node_with_user_alice(secrets: Value) -> RunningNode {
+        let node = NodeBuilder::new()
+            .with_setting("auth.secrets", secrets)
+            .start()
+            .await;
         add_user(&node, "alice");
         node
     }
 
     #[tokio::test]
     async fn login_cookie_is_enough_to_connect() {
-        let node = node_with_alice(json!(["a secret that is long enough"])).await;
-        let cookie = cookie(&node, "alice").await;
+        let node = start_node_with_user_alice(json!(["a secret that is long enough"])).await;
+        let cookie = log_in_for_cookie(&node, "alice").await;
         let mut client = connect_with_cookie(&node, &cookie).await;
         node.emit(json!({"user": "alice", "event": "hello", "args": [1]}))
             .await;
-        assert_eq!(client.expect("hello").await.args[0], 1);
+        assert_eq!(client.expect_event("hello").await.args[0], 1);
     }
 
     #[tokio::test]
     async fn tampered_cookie_is_rejected() {
-        let node = node_with_alice(json!(["a secret that is long enough"])).await;
-        let cookie = cookie(&node, "alice").await;
+        let node = start_node_with_user_alice(json!(["a secret that is long enough"])).await;
+        let cookie = log_in_for_cookie(&node, "alice").await;
         let mut changed = cookie.clone();
         let last = if changed.pop() == Some('A') { 'B' } else { 'A' };
         // Change the last two characters, since the signature's last one contains padding bits.
@@ -225,33 +265,40 @@ mod cookies {
             "connect.sid=",
             "connect.sid=%",
         ] {
-            let error = node.client().header("Cookie", bad).connect_error().await;
+            let error = node
+                .client_builder()
+                .header("Cookie", bad)
+                .expect_connect_error()
+                .await;
             let expected = ["invalid_session", "missing_credentials"];
-            assert!(expected.contains(&error_code(&error)), "{bad}: {error}");
+            assert!(
+                expected.contains(&connect_error_code(&error)),
+                "{bad}: {error}"
+            );
         }
     }
 
     #[tokio::test]
     async fn old_cookie_secret_works_until_removed() {
         let (old, new) = ("the secret of last year", "the secret of this year");
-        let mut node = node_with_alice(json!([old])).await;
-        let cookie = cookie(&node, "alice").await;
-        node.reconfigure("auth.secrets", json!([new, old]));
+        let mut node = start_node_with_user_alice(json!([old])).await;
+        let cookie = log_in_for_cookie(&node, "alice").await;
+        node.set_config_value("auth.secrets", json!([new, old]));
         node.restart().await;
         connect_with_cookie(&node, &cookie).await;
-        node.reconfigure("auth.secrets", json!([new]));
+        node.set_config_value("auth.secrets", json!([new]));
         node.restart().await;
         let error = node
-            .client()
+            .client_builder()
             .header("Cookie", &cookie)
-            .connect_error()
+            .expect_connect_error()
             .await;
-        assert_eq!(error_code(&error), "invalid_session");
+        assert_eq!(connect_error_code(&error), "invalid_session");
     }
 
     #[tokio::test]
     async fn cookie_is_http_only_and_same_site() {
-        let node = node_with_alice(json!(["a secret that is long enough"])).await;
+        let node = start_node_with_user_alice(json!(["a secret that is long enough"])).await;
         let response = node.log_in("alice", PASSWORD).await;
         let header = response
             .header("set-cookie")
@@ -269,7 +316,7 @@ mod cookies {
 
     #[tokio::test]
     async fn wrong_password_gets_no_cookie() {
-        let node = node_with_alice(json!(["a secret that is long enough"])).await;
+        let node = start_node_with_user_alice(json!(["a secret that is long enough"])).await;
         let wrong = node.log_in("alice", "guess").await;
         let unknown = node.log_in("nobody", "guess").await;
         assert_eq!((wrong.status, unknown.status), (401, 401));
@@ -281,20 +328,20 @@ mod cookies {
 
 #[tokio::test]
 async fn secrets_stay_out_of_the_log() {
-    let node = Node::new()
-        .config("log.level", "trace")
-        .config("auth.secrets", json!(["a-secret-for-cookies-1"]));
+    let node = NodeBuilder::new()
+        .with_setting("log.level", "trace")
+        .with_setting("auth.secrets", json!(["a-secret-for-cookies-1"]));
     let node = node.start().await;
     add_user(&node, "alice");
-    let creds = node.session("alice").await;
-    let mut client = node.connect(&creds).await;
-    let cookie = cookie(&node, "alice").await;
+    let creds = node.create_session("alice").await;
+    let mut client = node.connect_client(&creds).await;
+    let cookie = log_in_for_cookie(&node, "alice").await;
     connect_with_cookie(&node, &cookie).await;
     node.emit(json!({"user": "alice", "event": "e", "args": ["a-payload-nobody-reads"]}))
         .await;
-    client.expect("e").await;
+    client.expect_event("e").await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let log = node.log();
+    let log = node.log_output();
     let cookie = cookie.trim_start_matches("connect.sid=");
     for secret in [
         creds.session_id.as_str(),
@@ -313,17 +360,27 @@ async fn secrets_stay_out_of_the_log() {
 
 #[tokio::test]
 async fn http_logout_ends_session() {
-    let node = Node::new();
+    let node = NodeBuilder::new();
     let node = node.start().await;
     add_user(&node, "alice");
-    let cookie = cookie(&node, "alice").await;
+    let cookie = log_in_for_cookie(&node, "alice").await;
     let mut client = connect_with_cookie(&node, &cookie).await;
     let headers = [("Cookie", cookie.as_str())];
-    let response = RawHttp::once(node.public(), "POST", "/auth/logout", &headers, b"").await;
+    let response = RawHttpClient::request_on_new_connection(
+        node.public_address(),
+        "POST",
+        "/auth/logout",
+        &headers,
+        b"",
+    )
+    .await;
     assert!(matches!(response.status, 200 | 204), "{}", response.status);
-    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    assert_eq!(
+        client.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
     eventually("the cookie is rejected", async || {
-        node.client()
+        node.client_builder()
             .header("Cookie", &cookie)
             .connect()
             .await

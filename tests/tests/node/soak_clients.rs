@@ -4,15 +4,18 @@
 use std::time::{Duration, Instant};
 
 use tidings_tests::node::API_KEY;
-use tidings_tests::{Node, Script};
+use tidings_tests::{ClientScript, NodeBuilder};
 
 const SOAK_DURATION: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 #[ignore = "long: tests/run --long runs it"]
 async fn real_clients_miss_no_trades_across_restarts() {
-    let mut node = Node::new().config("drain.spread", "500ms").start().await;
-    let script = Script::node("soak.mjs")
+    let mut node = NodeBuilder::new()
+        .with_setting("drain.spread", "500ms")
+        .start()
+        .await;
+    let script = ClientScript::javascript("soak.mjs")
         .arg(node.public_url())
         .args([
             "--clients",
@@ -22,7 +25,7 @@ async fn real_clients_miss_no_trades_across_restarts() {
         ])
         .env("TIDINGS_API", &node.private_url())
         .env("TIDINGS_API_KEY", API_KEY)
-        .deadline(2 * SOAK_DURATION + Duration::from_secs(60));
+        .run_timeout(2 * SOAK_DURATION + Duration::from_secs(60));
     let script = tokio::spawn(script.run());
     // Wait until all clients have subscribed. An earlier restart would cause a fresh connect
     // instead of a recovery.
@@ -33,7 +36,7 @@ async fn real_clients_miss_no_trades_across_restarts() {
         if round % 2 == 0 {
             node.restart().await;
         } else {
-            node.kill9();
+            node.force_kill();
             node.start_again().await;
         }
         round += 1;

@@ -4,25 +4,27 @@ use std::fs;
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Node, RawHttp, Script, eventually,
-    hook_server::HookServer,
+    ClientScript, NodeBuilder, RawHttpClient, eventually,
+    hook_server::MockWebhookServer,
     port,
-    trader::{self, Exchange, Trader},
+    trader::{self, MockExchange, RunningTrader},
 };
 
 /// Completes Schwab's OAuth flow at the mock exchange and returns the refresh token.
-async fn schwab_refresh_token(exchange: &Exchange) -> String {
+async fn obtain_schwab_refresh_token(exchange: &MockExchange) -> String {
     let address = exchange.url().replace("http://", "");
     let redirect = "client_id=program&redirect_uri=https://127.0.0.1";
     let path = format!("/v1/oauth/authorize?{redirect}");
     let form = b"user=ann&password=secret&answer=allow";
-    let page = RawHttp::once(&address, "POST", &path, &[], form).await;
+    let page = RawHttpClient::request_on_new_connection(&address, "POST", &path, &[], form).await;
     let redirect = page.header("location").expect("redirect location");
     let code = redirect.split(['=', '&']).nth(1).expect("a code");
     let basic = [("Authorization", "Basic cHJvZ3JhbTprbm93bg==")];
     let form = format!("grant_type=authorization_code&code={code}");
     let path = "/v1/oauth/token";
-    let response = RawHttp::once(&address, "POST", path, &basic, form.as_bytes()).await;
+    let response =
+        RawHttpClient::request_on_new_connection(&address, "POST", path, &basic, form.as_bytes())
+            .await;
     response.json()["refresh_token"]
         .as_str()
         .expect("a token")
@@ -30,15 +32,15 @@ async fn schwab_refresh_token(exchange: &Exchange) -> String {
 }
 
 /// Generates a private key for client authentication, escaped to fit on one line.
-async fn private_key() -> String {
-    let key = Script::python("trading/private_key.py").run().await;
+async fn generate_private_key() -> String {
+    let key = ClientScript::python("trading/private_key.py").run().await;
     key.trim().replace('\n', "\\n")
 }
 
 #[tokio::test]
-async fn validate_tries_every_order_type_at_every_broker() {
-    let exchange = Exchange::start(&["--rate", "100000"]).await;
-    exchange.set_price(100).await;
+async fn validate_command_tries_every_order_type_at_every_broker() {
+    let exchange = MockExchange::start(&["--rate", "100000"]).await;
+    exchange.set_aapl_price(100).await;
     let dir = tempfile::tempdir().expect("create temp dir");
     let file = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     let url = exchange.url();
@@ -48,13 +50,13 @@ async fn validate_tries_every_order_type_at_every_broker() {
          SCHWAB_REFRESH_TOKEN={}\r\nIBKR_CLIENT_ID=program\r\nIBKR_CLIENT_SECRET=\"{}\"\r\n\
          IBKR_CREDENTIAL=ben\r\nIBKR_BASE_URL={url}/v1/api\r\nREDIS_URL=redis://nobody\r\n\
          SESSION_SECRET=0123456789abcdef\r\n",
-        schwab_refresh_token(&exchange).await,
-        private_key().await,
+        obtain_schwab_refresh_token(&exchange).await,
+        generate_private_key().await,
     );
     fs::write(file(".env"), variables).expect("write file");
     let report = file("report");
     let validate = ["validate", "--env-file", &file(".env"), "--report", &report];
-    let (succeeded, output) = trader::run(&validate);
+    let (succeeded, output) = trader::run_cli_without_trader(&validate);
     assert!(
         succeeded && output.contains("REDIS_URL is set but not used"),
         "{output}"
@@ -70,12 +72,12 @@ async fn validate_tries_every_order_type_at_every_broker() {
     );
     let outcomes: Vec<_> = nodes.iter().map(|row| &row["outcome"]).collect();
     assert_eq!(outcomes, ["skipped", "passed"], "{rows:?}");
-    let open = exchange.get("/v2/orders").await;
+    let open = exchange.api_get("/v2/orders").await;
     assert_eq!(open, json!([]), "no order may be left open");
 
     // A broker with missing variables is skipped, with the reason.
     fs::write(file(".env"), "ALPACA_API_KEY=ann\n").expect("write file");
-    let (_, output) = trader::run(&validate);
+    let (_, output) = trader::run_cli_without_trader(&validate);
     assert!(
         output.contains("– alpaca  market     not run   ALPACA_SECRET_KEY not set"),
         "{output}"
@@ -83,8 +85,8 @@ async fn validate_tries_every_order_type_at_every_broker() {
 }
 
 #[tokio::test]
-async fn stress_stays_within_broker_rate_limit() {
-    let exchange = Exchange::start(&["--rate", "25"]).await;
+async fn stress_command_stays_within_broker_rate_limit() {
+    let exchange = MockExchange::start(&["--rate", "25"]).await;
     let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join(".env");
     let url = exchange.url();
@@ -92,7 +94,7 @@ async fn stress_stays_within_broker_rate_limit() {
     fs::write(&file, variables).expect("write file");
     let file = file.to_str().expect("UTF-8");
     let stress = ["stress", "alpaca", "--seconds", "3", "--env-file", file];
-    let (succeeded, output) = trader::run(&stress);
+    let (succeeded, output) = trader::run_cli_without_trader(&stress);
     assert!(
         succeeded && output.contains("with the rate limiter: 10 of 10 succeeded"),
         "{output}"
@@ -108,31 +110,40 @@ async fn stress_stays_within_broker_rate_limit() {
 
 #[tokio::test]
 async fn onboarding_reaches_first_trade_and_notifies_discord() {
-    let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
-    exchange.set_price(100).await;
-    let discord = HookServer::start(|_| Value::Null).await;
+    let (node, exchange) = tokio::join!(
+        NodeBuilder::new().start(),
+        MockExchange::start(&["--rate", "0"])
+    );
+    exchange.set_aapl_price(100).await;
+    let discord = MockWebhookServer::start(|_| Value::Null).await;
     let top = format!("discord_url = '{}'", discord.url());
     let account = format!(
         "broker = 'alpaca'\nurl = '{}'\nkey = 'ann'\nsecret = 'secret'\nportfolio_seconds = 1",
         exchange.url()
     );
-    let trader = Trader::with_settings(port::address(), &node, &top, &account).await;
-    let (succeeded, output) = trader.command("onboard ann");
+    let trader = RunningTrader::start_with_global_settings(
+        port::free_loopback_address(),
+        &node,
+        &top,
+        &account,
+    )
+    .await;
+    let (succeeded, output) = trader.run_cli("onboard ann");
     assert!(
         !succeeded && output.contains("✗ first trade: tidings-trader order buy"),
         "{output}"
     );
     let buy = |quantity: &str, id: &str| {
         let order = format!("order buy {quantity} AAPL --account ann --id {id} --wait 10");
-        trader.command(&order)
+        trader.run_cli(&order)
     };
     let (is_filled, output) = buy("1", "one");
     assert!(is_filled && output.contains("filled at 100.01"), "{output}");
     eventually("onboarding is complete", async || {
-        trader.command("onboard ann").0
+        trader.run_cli("onboard ann").0
     })
     .await;
-    let requests = discord.requests();
+    let requests = discord.received_requests();
     let text: Value = serde_json::from_slice(&requests[0].body).expect("valid JSON");
     assert_eq!(text["content"], "ann: buy 1 AAPL at 100.01 (one)");
     let (is_filled, output) = buy("1000000", "two");
@@ -144,11 +155,11 @@ async fn onboarding_reaches_first_trade_and_notifies_discord() {
     );
 
     // The drill kills the trader in the middle of an order, which must still execute once.
-    let output = trader.run_ok("drill ann");
+    let output = trader.run_cli_expecting_success("drill ann");
     let traded = output.matches("one share was traded, once").count();
     assert_eq!(traded, 2, "{output}");
 
-    let health = trader.get("health").await;
+    let health = trader.api_get("health").await;
     assert_eq!(
         (&health["status"], &health["ordersSent"]),
         (&json!("ok"), &json!(1 + u8::from(was_sent)))

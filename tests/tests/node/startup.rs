@@ -5,16 +5,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::{Node, RawHttp, assert_within};
+use tidings_tests::{NodeBuilder, RawHttpClient, assert_elapsed_within};
 
 /// Asserts that a node with `settings` fails to start and logs every string in `expected`.
 async fn assert_config_rejected(settings: &[(&str, Value)], expected: &[&str]) {
-    let mut node = Node::new();
+    let mut node = NodeBuilder::new();
     for (key, value) in settings {
-        node = node.config(key, value.clone());
+        node = node.with_setting(key, value.clone());
     }
     let data = node.data_dir();
-    let (status, log) = node.run_to_end().await;
+    let (status, log) = node.run_until_exit().await;
     assert_eq!(status.code(), Some(64), "{settings:?}: {log}");
     for part in expected {
         assert!(
@@ -26,13 +26,13 @@ async fn assert_config_rejected(settings: &[(&str, Value)], expected: &[&str]) {
 }
 
 #[tokio::test]
-async fn error_names_unknown_keys() {
+async fn config_error_lists_unknown_keys() {
     assert_config_rejected(&[("limits.paylaod", json!("1MB"))], &["limits.paylaod"]).await;
     assert_config_rejected(&[("nonsense", json!(1))], &["nonsense"]).await;
 }
 
 #[tokio::test]
-async fn error_names_bad_value_and_allowed_values() {
+async fn config_error_shows_bad_value_and_allowed_values() {
     for (key, value) in [
         ("listen.public", json!("somewhere")),
         ("listen.path", json!("socket.io")),
@@ -69,14 +69,14 @@ async fn exposed_private_listener_requires_tls_or_opt_out() {
         &["listen.private", "insecure_private"],
     )
     .await;
-    let node = Node::new()
-        .config("listen.private", "0.0.0.0:0")
-        .config("listen.insecure_private", true)
+    let node = NodeBuilder::new()
+        .with_setting("listen.private", "0.0.0.0:0")
+        .with_setting("listen.insecure_private", true)
         .start()
         .await;
-    let port = node.private().rsplit_once(':').expect("a port").1;
+    let port = node.private_address().rsplit_once(':').expect("a port").1;
     assert_eq!(
-        RawHttp::get(&format!("127.0.0.1:{port}"), "/health")
+        RawHttpClient::get(&format!("127.0.0.1:{port}"), "/health")
             .await
             .status,
         200
@@ -84,9 +84,9 @@ async fn exposed_private_listener_requires_tls_or_opt_out() {
 }
 
 #[tokio::test]
-async fn check_masks_secrets() {
-    let node = Node::new().config("auth.secrets", json!(["a secret nobody may read"]));
-    let (status, out, err) = node.command(&["check"], "");
+async fn check_command_masks_secrets() {
+    let node = NodeBuilder::new().with_setting("auth.secrets", json!(["a secret nobody may read"]));
+    let (status, out, err) = node.run_cli(&["check"], "");
     assert!(status.success(), "{err}");
     for secret in ["nobody may read", tidings_tests::node::API_KEY] {
         assert!(!out.contains(secret) && !err.contains(secret), "{out}{err}");
@@ -96,12 +96,12 @@ async fn check_masks_secrets() {
 
 #[tokio::test]
 async fn environment_overrides_config_file() {
-    let node = Node::new()
-        .config("auth.mode", "session")
+    let node = NodeBuilder::new()
+        .with_setting("auth.mode", "session")
         .env("TIDINGS_AUTH__MODE", "none")
         .start()
         .await;
-    node.client()
+    node.client_builder()
         .connect()
         .await
         .expect("connect without session");
@@ -109,21 +109,21 @@ async fn environment_overrides_config_file() {
 
 #[tokio::test]
 async fn printed_default_config_is_valid() {
-    let out = Node::new().run_ok(&["config"], "");
+    let out = NodeBuilder::new().run_cli_expecting_success(&["config"], "");
     let dir = tempfile::tempdir().expect("create temp dir");
     let path = dir.path().join("printed.toml");
     std::fs::write(&path, &out).expect("write file");
     let path = path.to_str().expect("UTF-8 path");
-    Node::new().run_ok(&["check", "--config", path], "");
+    NodeBuilder::new().run_cli_expecting_success(&["check", "--config", path], "");
 }
 
 #[tokio::test]
-async fn error_names_port_in_use() {
+async fn startup_error_mentions_port_in_use() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bind to a free port");
     let address = taken.local_addr().expect("socket is bound").to_string();
-    let (status, log) = Node::new()
-        .config("listen.public", address.as_str())
-        .run_to_end()
+    let (status, log) = NodeBuilder::new()
+        .with_setting("listen.public", address.as_str())
+        .run_until_exit()
         .await;
     assert!(!status.success());
     assert!(log.contains(&address), "{log}");
@@ -134,16 +134,19 @@ mod store {
 
     #[tokio::test]
     async fn store_locked_by_another_node_is_not_opened() {
-        let first = Node::new().start().await;
+        let first = NodeBuilder::new().start().await;
         let data = first.data_dir();
         let data = data.to_str().expect("UTF-8 path");
         let start = std::time::Instant::now();
-        let (status, log) = Node::new().config("node.data_dir", data).run_to_end().await;
+        let (status, log) = NodeBuilder::new()
+            .with_setting("node.data_dir", data)
+            .run_until_exit()
+            .await;
         assert!(!status.success(), "{log}");
         assert!(log.contains(data) || log.contains("lock"), "{log}");
-        assert_within(Duration::from_secs(10), start);
-        let alice = first.session("alice").await;
-        first.connect(&alice).await;
+        assert_elapsed_within(Duration::from_secs(10), start);
+        let alice = first.create_session("alice").await;
+        first.connect_client(&alice).await;
     }
 
     /// Truncates sled's snapshot, as a power failure would. Sled can rebuild it from its log.
@@ -163,26 +166,27 @@ mod store {
 
     #[tokio::test]
     async fn damaged_store_is_copied_rebuilt_and_logged() {
-        let mut node = Node::new().start().await;
-        let alice = node.session("alice").await;
+        let mut node = NodeBuilder::new().start().await;
+        let alice = node.create_session("alice").await;
         // sled writes its first snapshot on the second run.
         node.restart().await;
-        assert!(node.term().await.success());
+        assert!(node.terminate_and_wait().await.success());
         truncate_snapshot(&node.data_dir().join("store/sled"));
         node.start_again().await;
         let line = node
-            .log()
+            .log_output()
             .lines()
             .find(|line| line.contains("rebuilt=Some"))
             .map(str::to_owned);
-        let line = line.unwrap_or_else(|| panic!("the rebuild was not logged:\n{}", node.log()));
+        let line =
+            line.unwrap_or_else(|| panic!("the rebuild was not logged:\n{}", node.log_output()));
         let path = line
             .split('"')
             .nth(1)
             .expect("log line has the path of the copy");
         assert!(Path::new(path).is_dir(), "{line}");
-        node.connect(&alice).await;
-        let health = node.health().await;
+        node.connect_client(&alice).await;
+        let health = node.fetch_health_report().await;
         assert!(
             ["ok", "degraded"].contains(&health["status"].as_str().expect("text")),
             "{health}"

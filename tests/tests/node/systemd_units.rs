@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use tidings::config::Config;
 
-const SERVICES: [&str; 2] = ["tidings.service", "tidings-trader.service"];
+const SERVICE_UNIT_FILES: [&str; 2] = ["tidings.service", "tidings-trader.service"];
 
-fn unit_path(name: &str) -> PathBuf {
+fn unit_file_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../systemd")
         .join(name)
 }
 
 /// Parses a unit file, keeping the last value of each setting.
-fn unit_settings(name: &str) -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string(unit_path(name)).expect("file exists");
+fn read_unit_settings(name: &str) -> BTreeMap<String, String> {
+    let text = std::fs::read_to_string(unit_file_path(name)).expect("file exists");
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let pairs = pairs.filter(|(name, _)| !name.starts_with('#'));
     pairs
@@ -30,7 +30,7 @@ fn services_pass_systemd_security_analysis() {
     let mut analyze = Command::new("systemd-analyze");
     // The threshold is in tenths, so this allows an exposure score of 1.5.
     analyze.args(["security", "--offline=yes", "--threshold=15", "--no-pager"]);
-    let services = SERVICES.map(unit_path);
+    let services = SERVICE_UNIT_FILES.map(unit_file_path);
     let output = analyze.args(services).output();
     let output = output.expect("failed to run systemd-analyze; `tests/run --setup` installs it");
     assert!(
@@ -43,7 +43,7 @@ fn services_pass_systemd_security_analysis() {
 
 #[test]
 fn stop_timeout_exceeds_drain_deadline() {
-    let seconds: u64 = unit_settings("tidings.service")["TimeoutStopSec"]
+    let seconds: u64 = read_unit_settings("tidings.service")["TimeoutStopSec"]
         .parse()
         .expect("seconds");
     let drain = Config::load(None, [])
@@ -54,7 +54,7 @@ fn stop_timeout_exceeds_drain_deadline() {
 
 #[test]
 fn services_always_restart_except_on_config_error() {
-    for service in SERVICES.map(unit_settings) {
+    for service in SERVICE_UNIT_FILES.map(read_unit_settings) {
         assert_eq!(service["StartLimitIntervalSec"], "0");
         assert_eq!(service["Restart"], "on-failure");
         let restart_delay: u64 = service["RestartSec"].parse().expect("seconds");
@@ -66,5 +66,5 @@ fn services_always_restart_except_on_config_error() {
 #[test]
 fn service_can_read_boot_id() {
     // The store reads `/proc/sys` to distinguish a process crash from a machine crash.
-    assert!(!unit_settings("tidings.service").contains_key("ProcSubset"));
+    assert!(!read_unit_settings("tidings.service").contains_key("ProcSubset"));
 }

@@ -8,25 +8,25 @@ use std::{
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Script, cases,
+    ClientScript, cases,
     script::RunningScript,
-    trader::{Exchange, Trader},
+    trader::{MockExchange, RunningTrader},
 };
 
-use crate::trader_orders::setup_with_cash;
+use crate::trader_orders::start_trading_stack_with_cash;
 
 const SHARES_PER_ORDER: f64 = 3.0;
 
 cases! {
-    crashes_neither_duplicate_nor_lose_orders: run_with_crashes(40, 4),
+    crashes_neither_duplicate_nor_lose_orders: assert_orders_survive_crashes(40, 4),
     #[ignore = "long: tests/run --long runs it"]
-    thousand_orders_survive_thousand_crashes: run_with_crashes(1_000, 1),
+    thousand_orders_survive_thousand_crashes: assert_orders_survive_crashes(1_000, 1),
 }
 
 /// Places orders at an exchange with all faults enabled, killing the trader after every
 /// `crash_every` orders. The user's browser goes offline intermittently.
-async fn run_with_crashes(orders: usize, crash_every: usize) {
-    let (node, exchange, mut trader, _ann) = setup_with_cash("1000000").await;
+async fn assert_orders_survive_crashes(orders: usize, crash_every: usize) {
+    let (node, exchange, mut trader, _ann) = start_trading_stack_with_cash("1000000").await;
     for fault in [
         json!({"fault": "lose_answer", "method": "POST", "times": orders / 6}),
         json!({"fault": "fail_after", "method": "POST", "times": orders / 6, "status": 502}),
@@ -36,15 +36,15 @@ async fn run_with_crashes(orders: usize, crash_every: usize) {
     ] {
         exchange.inject_fault(fault).await;
     }
-    let ann = node.session("ann").await;
+    let ann = node.create_session("ann").await;
     let trades = (orders / 4).to_string();
     let args = [&node.public_url(), &ann.session_id, &ann.user_id, &trades];
-    let browser = Script::node("browser/trades.mjs").args(args.map(String::as_str));
-    let mut browser = browser.deadline(Duration::from_secs(60)).start();
+    let browser = ClientScript::javascript("browser/trades.mjs").args(args.map(String::as_str));
+    let mut browser = browser.run_timeout(Duration::from_secs(60)).start();
     browser.wait_for_line("connected").await;
 
     let crash_loop = async {
-        place_orders(&mut trader, orders, crash_every).await;
+        place_orders_with_crashes(&mut trader, orders, crash_every).await;
         loop {
             // Let the trader make progress between crashes.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -55,7 +55,7 @@ async fn run_with_crashes(orders: usize, crash_every: usize) {
         () = expect_each_fill_once(&mut browser, orders) => {}
         () = crash_loop => {}
     }
-    browser.close_input();
+    browser.close_stdin();
     let recovered: usize = browser
         .wait_for_line("recovered")
         .await
@@ -65,14 +65,15 @@ async fn run_with_crashes(orders: usize, crash_every: usize) {
     assert_eq!(count_filled_orders(&exchange).await, orders);
 }
 
-async fn place_orders(trader: &mut Trader, orders: usize, crash_every: usize) {
+async fn place_orders_with_crashes(trader: &mut RunningTrader, orders: usize, crash_every: usize) {
     for number in 0..orders {
         let order = json!({"id": number.to_string(), "symbol": "AAPL", "side": "buy", "type": "market",
                            "quantity": SHARES_PER_ORDER, "validFor": 3600});
         // Retry until the trader responds.
         loop {
-            if let Some((status, order)) =
-                trader.request("POST", "accounts/ann/orders", &order).await
+            if let Some((status, order)) = trader
+                .api_request("POST", "accounts/ann/orders", &order)
+                .await
             {
                 assert_eq!(status, 201, "{order}");
                 break;
@@ -103,11 +104,11 @@ async fn expect_each_fill_once(browser: &mut RunningScript, orders: usize) {
 }
 
 /// Returns the number of orders at the exchange, asserting that all are filled.
-async fn count_filled_orders(exchange: &Exchange) -> usize {
+async fn count_filled_orders(exchange: &MockExchange) -> usize {
     let (mut count, mut until) = (0, String::new());
     loop {
         let path = format!("/v2/orders?status=all&limit=500{until}");
-        let orders = exchange.get(&path).await;
+        let orders = exchange.api_get(&path).await;
         let orders = orders.as_array().expect("JSON array");
         let Some(last) = orders.last() else {
             return count;

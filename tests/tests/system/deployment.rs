@@ -13,17 +13,17 @@ const DEPLOY_COMMAND: [&str; 5] = [
 #[tokio::test]
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn deploys_environment_and_rolls_back_bad_one() {
-    let site = Installation::started();
-    let alice = site.session("alice").await;
+    let site = Installation::install_and_start();
+    let alice = site.create_session("alice").await;
     // The API key comes from a credential. This value checks that the file is parsed as systemd
     // parses it.
     let valid = "SESSION_SECRET=\"0123456789\\\\abcdef\"\r\n";
-    site.machine.write("/root/staging", valid);
-    let printed = site.machine.run(&DEPLOY_COMMAND).expect_success();
+    site.container.write_file("/root/staging", valid);
+    let printed = site.container.run(&DEPLOY_COMMAND).expect_success();
     assert_eq!(printed.matches('✓').count(), 7, "{printed}");
-    assert_eq!(site.machine.read("/etc/tidings/environment"), valid);
+    assert_eq!(site.container.read_file("/etc/tidings/environment"), valid);
     let backups = site
-        .machine
+        .container
         .run(&["ls", "/var/backups/tidings"])
         .expect_success();
     assert!(backups.contains("before-"), "{backups}");
@@ -31,14 +31,17 @@ async fn deploys_environment_and_rolls_back_bad_one() {
 
     // Valid settings, but the address cannot be bound.
     let bad = format!("{valid}TIDINGS_LISTEN__PUBLIC=192.0.2.1:8080\n");
-    site.machine.write("/root/staging", &bad);
-    let result = site.machine.run(&DEPLOY_COMMAND);
-    assert_eq!(result.code, 1, "{}", result.output);
+    site.container.write_file("/root/staging", &bad);
+    let result = site.container.run(&DEPLOY_COMMAND);
+    assert_eq!(result.exit_code, 1, "{}", result.stdout_and_stderr);
     assert!(
-        result.output.contains('✗') && result.output.contains("✓ the node runs as before"),
+        result.stdout_and_stderr.contains('✗')
+            && result
+                .stdout_and_stderr
+                .contains("✓ the node runs as before"),
         "{}",
-        result.output
+        result.stdout_and_stderr
     );
-    assert_eq!(site.machine.read("/etc/tidings/environment"), valid);
+    assert_eq!(site.container.read_file("/etc/tidings/environment"), valid);
     site.subscribe_to_trades(&alice).await;
 }

@@ -1,18 +1,18 @@
 //! Tests of installing, upgrading and removing the package.
 
-use tidings_tests::{Machine, RawHttp, machine};
+use tidings_tests::{DebianContainer, RawHttpClient, machine};
 
 use crate::installation::{INITIAL_VERSION, Installation, SERVICE_TIMEOUT, UPGRADE_VERSION};
 
-/// Lists the files that the package or the node may have left behind.
-const FIND_LEFTOVERS_COMMAND: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
+/// Shell command that lists the files that the package or the node may have left behind.
+const FIND_LEFTOVER_FILES_COMMAND: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
                       -o -path /var/log -o -path /sys \\) -prune -o -name '*tidings*' -print";
 
 #[tokio::test]
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn package_instructions_yield_running_node() {
-    let mut machine = Machine::new();
-    let package = machine.copy_package(&machine::package(INITIAL_VERSION));
+    let mut machine = DebianContainer::new();
+    let package = machine.copy_package(&machine::tidings_package_path(INITIAL_VERSION));
     let output = machine
         .run(&["dpkg", "--install", &package])
         .expect_success();
@@ -23,11 +23,16 @@ async fn package_instructions_yield_running_node() {
         "{output}"
     );
     machine.boot();
-    let enabled = machine.run(&["systemctl", "is-enabled", "tidings"]).output;
+    let enabled = machine
+        .run(&["systemctl", "is-enabled", "tidings"])
+        .stdout_and_stderr;
     assert_eq!(enabled.trim(), "disabled");
-    assert_eq!(machine.property("tidings", "ActiveState"), "inactive");
+    assert_eq!(
+        machine.systemd_unit_property("tidings", "ActiveState"),
+        "inactive"
+    );
     for page in ["tidings.1", "tidings-serve.1", "tidings-user-add.1"] {
-        let path = machine.path(&format!("/usr/share/man/man1/{page}.gz"));
+        let path = machine.host_path(&format!("/usr/share/man/man1/{page}.gz"));
         assert!(path.is_file(), "no {page}");
     }
     let completions = "/usr/share/bash-completion/completions/tidings";
@@ -39,26 +44,26 @@ async fn package_instructions_yield_running_node() {
     );
 
     let (public, private) = (
-        crate::installation::free_address(),
-        crate::installation::free_address(),
+        crate::installation::free_loopback_address(),
+        crate::installation::free_loopback_address(),
     );
     let path = "/etc/tidings/tidings.toml";
-    let text = machine.read(path);
+    let text = machine.read_file(path);
     let text = text.replacen("\"0.0.0.0:8080\"", &format!("\"{public}\""), 1);
-    machine.write(
+    machine.write_file(
         path,
         &text.replacen("\"127.0.0.1:8081\"", &format!("\"{private}\""), 1),
     );
-    machine.write(
+    machine.write_file(
         "/etc/credstore/tidings.auth.api_key",
-        crate::installation::SITE_API_KEY,
+        crate::installation::INSTALLATION_API_KEY,
     );
     machine.run(&["tidings", "check"]).expect_success();
     machine
         .run(&["systemctl", "enable", "--now", "tidings"])
         .expect_success();
-    assert_eq!(RawHttp::get(&public, "/health").await.status, 200);
-    let id = machine.main_pid("tidings");
+    assert_eq!(RawHttpClient::get(&public, "/health").await.status, 200);
+    let id = machine.unit_main_pid("tidings");
     let status = std::fs::read_to_string(format!("/proc/{id}/status"))
         .expect("failed to read the process status");
     let uid = status
@@ -87,90 +92,99 @@ async fn package_instructions_yield_running_node() {
     machine
         .run(&["systemctl", "start", "tidings"])
         .expect_success();
-    assert_eq!(RawHttp::get(&public, "/health").await.status, 200);
+    assert_eq!(RawHttpClient::get(&public, "/health").await.status, 200);
 }
 
 #[tokio::test]
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn upgrade_preserves_config_data_and_service_state() {
-    let site = Installation::started();
-    let alice = site.session("alice").await;
-    let before = site.machine.main_pid("tidings");
-    let settings = site.machine.read("/etc/tidings/tidings.toml");
+    let site = Installation::install_and_start();
+    let alice = site.create_session("alice").await;
+    let before = site.container.unit_main_pid("tidings");
+    let settings = site.container.read_file("/etc/tidings/tidings.toml");
     let package = site
-        .machine
-        .copy_package(&machine::package(UPGRADE_VERSION));
-    site.machine
+        .container
+        .copy_package(&machine::tidings_package_path(UPGRADE_VERSION));
+    site.container
         .run(&["dpkg", "--install", &package])
         .expect_success();
-    assert_eq!(site.state(), "active");
+    assert_eq!(site.service_state(), "active");
     assert_ne!(
-        site.machine.main_pid("tidings"),
+        site.container.unit_main_pid("tidings"),
         before,
         "the service must be restarted"
     );
-    assert_eq!(site.machine.read("/etc/tidings/tidings.toml"), settings);
+    assert_eq!(
+        site.container.read_file("/etc/tidings/tidings.toml"),
+        settings
+    );
     site.subscribe_to_trades(&alice).await;
     // A stopped service stays stopped.
-    site.systemctl(&["stop", "tidings"]);
-    site.machine
+    site.run_systemctl(&["stop", "tidings"]);
+    site.container
         .run(&["dpkg", "--install", &package])
         .expect_success();
-    assert_eq!(site.state(), "inactive");
+    assert_eq!(site.service_state(), "inactive");
 }
 
 #[tokio::test]
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn upgrade_with_invalid_config_leaves_node_running() {
-    let site = Installation::started();
-    let before = site.machine.main_pid("tidings");
+    let site = Installation::install_and_start();
+    let before = site.container.unit_main_pid("tidings");
     let path = "/etc/tidings/tidings.toml";
-    let settings = site.machine.read(path);
-    site.machine.write(
+    let settings = site.container.read_file(path);
+    site.container.write_file(
         path,
         &format!("{settings}\n[not_known_any_more]\nkey = 1\n"),
     );
     let package = site
-        .machine
-        .copy_package(&machine::package(UPGRADE_VERSION));
+        .container
+        .copy_package(&machine::tidings_package_path(UPGRADE_VERSION));
     let output = site
-        .machine
+        .container
         .run(&["dpkg", "--install", &package])
         .expect_success();
     assert!(
         output.contains("The node was not restarted") && output.contains("not_known_any_more"),
         "{output}"
     );
-    assert_eq!(site.state(), "active");
-    assert_eq!(site.machine.main_pid("tidings"), before);
+    assert_eq!(site.service_state(), "active");
+    assert_eq!(site.container.unit_main_pid("tidings"), before);
     // Follow the advice in the message.
-    site.machine.write(path, &settings);
-    site.systemctl(&["restart", "tidings"]);
-    assert_ne!(site.machine.main_pid("tidings"), before);
+    site.container.write_file(path, &settings);
+    site.run_systemctl(&["restart", "tidings"]);
+    assert_ne!(site.container.unit_main_pid("tidings"), before);
 }
 
 #[tokio::test]
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn remove_keeps_data_and_purge_deletes_it() {
-    let site = Installation::started();
-    site.systemctl(&["enable", "tidings"]);
-    site.machine
+    let site = Installation::install_and_start();
+    site.run_systemctl(&["enable", "tidings"]);
+    site.container
         .run(&["dpkg", "--remove", "tidings"])
         .expect_success();
     assert!(
-        tokio::net::TcpStream::connect(&site.public).await.is_err(),
+        tokio::net::TcpStream::connect(&site.public_address)
+            .await
+            .is_err(),
         "the service must be stopped"
     );
-    assert!(site.machine.path("/etc/tidings/tidings.toml").is_file());
-    assert!(site.machine.path("/var/lib/tidings/store").is_dir());
-    site.machine
+    assert!(
+        site.container
+            .host_path("/etc/tidings/tidings.toml")
+            .is_file()
+    );
+    assert!(site.container.host_path("/var/lib/tidings/store").is_dir());
+    site.container
         .run(&["dpkg", "--purge", "tidings"])
         .expect_success();
-    site.machine
-        .eventually(&["sh", "-c", "! test -e /var/lib/tidings"], SERVICE_TIMEOUT);
+    site.container
+        .retry_until_success(&["sh", "-c", "! test -e /var/lib/tidings"], SERVICE_TIMEOUT);
     let left = site
-        .machine
-        .run(&["sh", "-c", FIND_LEFTOVERS_COMMAND])
+        .container
+        .run(&["sh", "-c", FIND_LEFTOVER_FILES_COMMAND])
         .expect_success();
     // Credentials belong to the operator, not to the package.
     let left: Vec<_> = left

@@ -1,10 +1,10 @@
 //! Tests the trader as a systemd service.
 
 use serde_json::json;
-use tidings_tests::{RawHttp, eventually, machine, trader::Exchange};
+use tidings_tests::{RawHttpClient, eventually, machine, trader::MockExchange};
 
 use crate::installation::{
-    INITIAL_VERSION, Installation, SERVICE_TIMEOUT, SITE_API_KEY, free_address,
+    INITIAL_VERSION, INSTALLATION_API_KEY, Installation, SERVICE_TIMEOUT, free_loopback_address,
 };
 
 const CONFIG_PATH: &str = "/etc/tidings-trader.toml";
@@ -13,15 +13,15 @@ const CONFIG_PATH: &str = "/etc/tidings-trader.toml";
 #[ignore = "slow and needs root; tests/run --long runs it"]
 async fn package_instructions_yield_running_trader() {
     let (site, exchange) = (
-        Installation::started(),
-        Exchange::start(&["--rate", "0"]).await,
+        Installation::install_and_start(),
+        MockExchange::start(&["--rate", "0"]).await,
     );
-    exchange.set_price(100).await;
+    exchange.set_aapl_price(100).await;
     let package = site
-        .machine
-        .copy_package(&machine::package_of("tidings-trader", INITIAL_VERSION));
+        .container
+        .copy_package(&machine::package_path("tidings-trader", INITIAL_VERSION));
     let output = site
-        .machine
+        .container
         .run(&["dpkg", "--install", &package])
         .expect_success();
     // The package must print the commands that this test runs below.
@@ -40,14 +40,14 @@ async fn package_instructions_yield_running_trader() {
     );
     let stat = ["stat", "--format", "%U:%G %a", CONFIG_PATH];
     assert_eq!(
-        site.machine.run(&stat).expect_success().trim(),
+        site.container.run(&stat).expect_success().trim(),
         "root:tidings-trader 640"
     );
 
     let credential = "/etc/credstore/tidings-trader.api_key";
-    site.machine
-        .write(credential, "a key of at least thirty-two characters");
-    let address = free_address();
+    site.container
+        .write_file(credential, "a key of at least thirty-two characters");
+    let address = free_loopback_address();
     let settings = format!(
         "listen = \"{}\"
          api_key_file = \"{credential}\"
@@ -60,23 +60,23 @@ async fn package_instructions_yield_running_trader() {
          key = \"ann\"
          secret = {{ env = \"ALPACA_SECRET_KEY\" }}",
         address,
-        site.private,
-        SITE_API_KEY,
+        site.private_address,
+        INSTALLATION_API_KEY,
         exchange.url(),
     );
-    site.machine.write(CONFIG_PATH, &settings);
+    site.container.write_file(CONFIG_PATH, &settings);
     let check = ["env", "ALPACA_SECRET_KEY=secret", "tidings-trader", "check"];
-    let output = site.machine.run(&check).expect_success();
+    let output = site.container.run(&check).expect_success();
     assert!(output.contains("gateway: good"), "{output}");
     // The service sees the credential under the name that its unit assigns.
     let settings = settings.replace(credential, "api_key");
-    site.machine.write(CONFIG_PATH, &settings);
-    site.machine
-        .write("/root/trader", "ALPACA_SECRET_KEY=secret\n");
+    site.container.write_file(CONFIG_PATH, &settings);
+    site.container
+        .write_file("/root/trader", "ALPACA_SECRET_KEY=secret\n");
     let deploy = ["tidings-deploy", "--trader", "--env-file", "/root/trader"];
-    let printed = site.machine.run(&deploy).expect_success();
+    let printed = site.container.run(&deploy).expect_success();
     assert!(printed.contains("✓ healthy"), "{printed}");
-    site.systemctl(&["enable", "--now", "tidings-trader"]);
+    site.run_systemctl(&["enable", "--now", "tidings-trader"]);
 
     // An order survives a crash of the trader.
     let order = json!({"id": "one", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1,
@@ -87,7 +87,14 @@ async fn package_instructions_yield_running_trader() {
     )];
     let request = async |method, path, body: String| {
         let path = format!("/api/v1/{path}");
-        let response = RawHttp::once(&address, method, &path, &headers, body.as_bytes()).await;
+        let response = RawHttpClient::request_on_new_connection(
+            &address,
+            method,
+            &path,
+            &headers,
+            body.as_bytes(),
+        )
+        .await;
         response.json()
     };
     let placed = request("POST", "accounts/ann/orders", order.to_string()).await;
@@ -96,14 +103,15 @@ async fn package_instructions_yield_running_trader() {
         async || request("GET", "orders/one", String::new()).await["state"] == "working";
     eventually("the order is working", is_working).await;
     let kill = ["systemctl", "kill", "--signal=KILL", "tidings-trader"];
-    site.machine.run(&kill).expect_success();
+    site.container.run(&kill).expect_success();
     let is_active = ["systemctl", "is-active", "tidings-trader"];
-    site.machine.eventually(&is_active, SERVICE_TIMEOUT);
+    site.container
+        .retry_until_success(&is_active, SERVICE_TIMEOUT);
     eventually("the order is still working after the restart", is_working).await;
 
-    site.machine
+    site.container
         .run(&["dpkg", "--purge", "tidings-trader"])
         .expect_success();
-    assert!(!site.machine.path("/var/lib/tidings-trader").exists());
-    assert_eq!(site.state(), "active", "the node must keep running");
+    assert!(!site.container.host_path("/var/lib/tidings-trader").exists());
+    assert_eq!(site.service_state(), "active", "the node must keep running");
 }

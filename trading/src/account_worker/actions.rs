@@ -12,60 +12,62 @@ use crate::{
 
 impl AccountWorker {
     /// Runs the next action, or waits until one is due or the book changes.
-    pub(super) async fn run_next_action(&self) -> Result<(), JournalWriteError> {
-        let changed = self.changed.notified();
+    pub(super) async fn run_or_await_next_order_action(&self) -> Result<(), JournalWriteError> {
+        let changed = self.book_changed_signal.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        let next = self.book().next_action(now_ms());
+        let next = self.order_book().next_action(now_ms());
         match next {
             NextAction::Idle => changed.await,
             NextAction::WaitUntil(at) => {
                 let wait = Duration::from_millis(at.saturating_sub(now_ms()));
                 let _ = tokio::time::timeout(wait, changed).await;
             }
-            NextAction::Run(id, action) => {
-                self.broker.ready().await;
+            NextAction::RunNow(id, action) => {
+                self.broker.wait_for_rate_limit().await;
                 if action == OrderAction::Send {
-                    self.pre_send_check(&id).await?;
-                    self.apply_halt();
+                    self.recheck_risk_before_send(&id).await?;
+                    self.sync_halt_state();
                 }
-                self.perform_action(&id).await?;
+                self.perform_due_order_action(&id).await?;
             }
         }
         Ok(())
     }
 
-    /// Performs the next action. An order is sent only if it is `checked_id`, the one that passed
-    /// the pre-send check.
-    async fn perform_action(&self, checked_id: &str) -> Result<(), JournalWriteError> {
+    /// Performs the book's next due action. A send is performed only for order `checked_id`, which
+    /// has just been through `recheck_risk_before_send`.
+    async fn perform_due_order_action(&self, checked_id: &str) -> Result<(), JournalWriteError> {
         let now = now_ms();
         // Queue the decision for the journal under the lock, so that no other event precedes it.
         let (id, action, order, written) = {
-            let mut book = self.book();
-            let NextAction::Run(id, action) = book.next_action(now) else {
+            let mut book = self.order_book();
+            let NextAction::RunNow(id, action) = book.next_action(now) else {
                 return Ok(());
             };
             if action == OrderAction::Send && id != checked_id {
                 return Ok(());
             }
-            book.record_attempt(&id, action, now);
-            let order = book.order(&id);
+            book.record_action_attempt(&id, action, now);
+            let order = book.find_order(&id);
             let starts_replace = order.is_some_and(Order::needs_cancel_for_replace);
             let event = match action {
-                OrderAction::Refuse(reason) => {
+                OrderAction::RefuseAfterSendDeadline(reason) => {
                     let reason = order.map_or_else(
                         || reason.to_owned(),
-                        |order| order.with_delay_reason(reason),
+                        |order| order.append_send_delay_reason(reason),
                     );
-                    Some(OrderEvent::Refused(self.with_delay_cause(&reason)))
+                    Some(OrderEvent::RefusedByTrader(
+                        self.append_delay_cause(&reason),
+                    ))
                 }
-                OrderAction::Send => Some(OrderEvent::Sending),
+                OrderAction::Send => Some(OrderEvent::AboutToSend),
                 OrderAction::Cancel if starts_replace => Some(OrderEvent::CancelingForReplace),
-                OrderAction::CancelOrphan => Some(OrderEvent::CancelRequested),
+                OrderAction::CancelOrphanedExitLeg => Some(OrderEvent::CancelRequested),
                 _ => None,
             };
-            let written = event.map(|event| self.record(&mut book, &id, event));
-            let Some(order) = book.order(&id).cloned() else {
+            let written = event.map(|event| self.apply_and_journal_event(&mut book, &id, event));
+            let Some(order) = book.find_order(&id).cloned() else {
                 return Ok(());
             };
             (id, action, order, written)
@@ -74,89 +76,108 @@ impl AccountWorker {
             written.await?;
         }
         let error = match action {
-            OrderAction::Refuse(_) | OrderAction::CancelOrphan => return Ok(()),
-            OrderAction::CheckUnprotected(quantity) => {
-                return self.check_unprotected(&order, quantity).await;
+            OrderAction::RefuseAfterSendDeadline(_) | OrderAction::CancelOrphanedExitLeg => {
+                return Ok(());
             }
-            OrderAction::CheckCover => match self.check_cover(&order).await? {
-                Some(error) => error,
-                None => return Ok(()),
-            },
-            // The order may have expired or been canceled during the journal write.
-            OrderAction::Send if !self.may_still_send(&id) => return Ok(()),
-            OrderAction::Send => match self.broker.send_order(&order).await {
-                Ok(report) => return self.record_report(&id, Some(report)).await,
-                Err(BrokerError::Rejected(reason)) => {
-                    self.record_success();
-                    return self.record_event(&id, OrderEvent::Rejected(reason)).await;
+            OrderAction::CheckUnprotectedPosition(quantity) => {
+                return self.check_unprotected_position(&order, quantity).await;
+            }
+            OrderAction::CheckEnoughSharesToClose => {
+                match self.check_position_covers_order(&order).await? {
+                    Some(error) => error,
+                    None => return Ok(()),
                 }
-                Err(BrokerError::SharesReserved(reason)) => {
-                    self.record_success();
-                    let event = |book: &mut OrderBook| match book.may_release_shares(&id, now_ms())
+            }
+            // The order may have expired or been canceled during the journal write.
+            OrderAction::Send if !self.may_still_send_order(&id) => return Ok(()),
+            OrderAction::Send => match self.broker.send_order(&order).await {
+                Ok(report) => return self.record_order_report(&id, Some(report)).await,
+                Err(BrokerError::Rejected(reason)) => {
+                    self.record_broker_success();
+                    return self
+                        .record_event_durably(&id, OrderEvent::RejectedByBroker(reason))
+                        .await;
+                }
+                Err(BrokerError::SharesHeldForOtherOrders(reason)) => {
+                    self.record_broker_success();
+                    let event = |book: &mut OrderBook| match book
+                        .may_release_reserved_shares(&id, now_ms())
                     {
-                        true => Some(OrderEvent::Unsent(reason)),
-                        false => Some(OrderEvent::Rejected(reason)),
+                        true => Some(OrderEvent::SendNotDelivered(reason)),
+                        false => Some(OrderEvent::RejectedByBroker(reason)),
                     };
-                    return self.record_if(&id, event).await.map(drop);
+                    return self.record_event_durably_if_any(&id, event).await.map(drop);
                 }
                 Err(error) => {
                     let event = match &error {
-                        BrokerError::Unsent(reason) => OrderEvent::Unsent(reason.clone()),
-                        BrokerError::ActionRequired { .. } => {
-                            OrderEvent::Unsent(error.user_message())
+                        BrokerError::RequestNotSent(reason) => {
+                            OrderEvent::SendNotDelivered(reason.clone())
+                        }
+                        BrokerError::ManualActionRequired { .. } => {
+                            OrderEvent::SendNotDelivered(error.user_message())
                         }
                         // The broker definitely did not process the request.
                         BrokerError::RateLimited(_) | BrokerError::Unauthorized(_)
-                            if !order.capabilities.has_idempotent_orders =>
+                            if !order.broker_capabilities.deduplicates_by_client_id =>
                         {
-                            OrderEvent::Unsent(error.to_string())
+                            OrderEvent::SendNotDelivered(error.to_string())
                         }
-                        error => OrderEvent::Unanswered(error.to_string()),
+                        error => OrderEvent::SendUnanswered(error.to_string()),
                     };
-                    self.record_event(&id, event).await?;
+                    self.record_event_durably(&id, event).await?;
                     error
                 }
             },
             OrderAction::Poll => {
                 match self
                     .broker
-                    .poll_order(&order, &self.claimed_broker_ids(&order))
+                    .poll_order(&order, &self.known_broker_order_ids(&order))
                     .await
                 {
-                    Err(BrokerError::Ambiguous(ids)) => {
-                        self.log(&format!("order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", ")));
-                        return self.record_event(&id, OrderEvent::Ambiguous(ids)).await;
+                    Err(BrokerError::AmbiguousOrderMatch(ids)) => {
+                        self.log_with_account_name(&format!("order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", ")));
+                        return self
+                            .record_event_durably(&id, OrderEvent::AmbiguousMatch(ids))
+                            .await;
                     }
-                    Ok(report) => return self.record_report(&id, report).await,
+                    Ok(report) => return self.record_order_report(&id, report).await,
                     Err(duplicate @ BrokerError::DuplicateClientId) => {
-                        let rejected = OrderEvent::Rejected(duplicate.to_string());
-                        drop(self.record(&mut self.book(), &id, rejected));
-                        return self.record_event(&id, OrderEvent::NotPlaced).await;
+                        let rejected = OrderEvent::RejectedByBroker(duplicate.to_string());
+                        drop(self.apply_and_journal_event(&mut self.order_book(), &id, rejected));
+                        return self.record_event_durably(&id, OrderEvent::NotPlaced).await;
                     }
                     Err(error) => error,
                 }
             }
-            OrderAction::PollPredecessor(index) => {
-                let Some(predecessor) = order.as_predecessor(index) else {
+            OrderAction::PollReplacedOrder(index) => {
+                let Some(predecessor) = order.clone_as_replaced_order(index) else {
                     return Ok(());
                 };
                 match self.broker.poll_order(&predecessor, &HashSet::new()).await {
-                    Ok(report) => return self.record_predecessor_report(&id, index, report).await,
+                    Ok(report) => {
+                        return self.record_replaced_order_report(&id, index, report).await;
+                    }
                     // The predecessor cannot be identified, so count it as polled.
-                    Err(BrokerError::Ambiguous(_) | BrokerError::DuplicateClientId) => {
-                        return self.record_predecessor_report(&id, index, None).await;
+                    Err(BrokerError::AmbiguousOrderMatch(_) | BrokerError::DuplicateClientId) => {
+                        return self.record_replaced_order_report(&id, index, None).await;
                     }
                     Err(error) => error,
                 }
             }
-            OrderAction::Modify => {
-                let kind = order.pending_replace.as_ref().map(|terms| terms.kind);
-                let kind = kind.unwrap_or(order.request.kind);
+            OrderAction::ModifyPricesInPlace => {
+                let kind = order
+                    .pending_replacement
+                    .as_ref()
+                    .map(|terms| terms.order_type);
+                let kind = kind.unwrap_or(order.request.order_type);
                 match self.broker.modify_order(&order, kind).await {
                     Ok(()) => return Ok(()),
-                    Err(BrokerError::Rejected(reason) | BrokerError::SharesReserved(reason)) => {
-                        self.record_success();
-                        self.book().on_modify_rejected(&id, reason);
+                    Err(
+                        BrokerError::Rejected(reason)
+                        | BrokerError::SharesHeldForOtherOrders(reason),
+                    ) => {
+                        self.record_broker_success();
+                        self.order_book().on_modify_rejected(&id, reason);
                         return Ok(());
                     }
                     Err(error) => error,
@@ -164,7 +185,10 @@ impl AccountWorker {
             }
             OrderAction::Cancel => {
                 // A broker might treat an empty id as all orders.
-                let Some(report) = order.last_report.filter(|report| !report.id.is_empty()) else {
+                let Some(report) = order
+                    .last_broker_report
+                    .filter(|report| !report.id.is_empty())
+                else {
                     return Ok(());
                 };
                 match self.broker.cancel_order(&report.id).await {
@@ -174,49 +198,52 @@ impl AccountWorker {
                 }
             }
         };
-        self.back_off(&error).await;
+        self.back_off_after_error(&error).await;
         Ok(())
     }
 
-    /// Records the result of polling a predecessor.
-    async fn record_predecessor_report(
+    /// Records the result of polling a predecessor, that is, an earlier broker order that order
+    /// `id` replaced.
+    async fn record_replaced_order_report(
         &self,
         id: &str,
         index: usize,
         report: Option<OrderReport>,
     ) -> Result<(), JournalWriteError> {
-        self.record_success();
-        let apply = |book: &mut OrderBook| book.on_predecessor_poll(id, index, report, now_ms());
-        self.record_if(id, apply).await.map(drop)
+        self.record_broker_success();
+        let apply = |book: &mut OrderBook| book.on_replaced_order_poll(id, index, report, now_ms());
+        self.record_event_durably_if_any(id, apply).await.map(drop)
     }
 
-    /// Returns the broker ids of known orders, if they are needed to identify this order or its
-    /// exits.
-    fn claimed_broker_ids(&self, order: &Order) -> HashSet<String> {
-        let has_all_legs = |report: &OrderReport| !order.has_exits() || !report.legs.is_empty();
-        let has_client_id = order.capabilities.has_idempotent_orders;
+    /// Returns the broker ids that belong to orders in the book, so that a search for `order` or
+    /// its exits can skip them. The set is empty if no such search is needed.
+    fn known_broker_order_ids(&self, order: &Order) -> HashSet<String> {
+        let has_all_legs =
+            |report: &OrderReport| !order.has_exit_legs() || !report.exit_legs.is_empty();
+        let has_client_id = order.broker_capabilities.deduplicates_by_client_id;
         match has_client_id
-            && (!order.has_exits() || order.last_report.as_ref().is_some_and(has_all_legs))
+            && (!order.has_exit_legs()
+                || order.last_broker_report.as_ref().is_some_and(has_all_legs))
         {
             true => HashSet::new(),
-            false => self.book().claimed_broker_ids(),
+            false => self.order_book().known_broker_order_ids(),
         }
     }
 
-    fn may_still_send(&self, id: &str) -> bool {
-        let book = self.book();
-        let order = book.order(id);
+    fn may_still_send_order(&self, id: &str) -> bool {
+        let book = self.order_book();
+        let order = book.find_order(id);
         order.is_some_and(|order| book.may_send_order(order) && order.may_be_sent(now_ms()))
     }
 
     /// Records the broker's report of an order, or its absence.
-    async fn record_report(
+    async fn record_order_report(
         &self,
         id: &str,
         report: Option<OrderReport>,
     ) -> Result<(), JournalWriteError> {
-        self.record_success();
+        self.record_broker_success();
         let apply = |book: &mut OrderBook| book.on_poll_result(id, report, now_ms());
-        self.record_if(id, apply).await.map(drop)
+        self.record_event_durably_if_any(id, apply).await.map(drop)
     }
 }

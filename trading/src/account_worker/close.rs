@@ -9,7 +9,7 @@ use crate::order::{OrderEvent, OrderState};
 impl AccountWorker {
     /// Stops all further journal writes, and therefore all sends.
     pub(crate) fn close(&self) {
-        let _book = self.book();
+        let _book = self.order_book();
         self.is_closed.store(true, SeqCst);
     }
 
@@ -20,18 +20,18 @@ impl AccountWorker {
     /// Closes the worker of an account that is being removed or disconnected. Cancels unsent orders
     /// and ends any flatten job, so that neither resumes if the account returns. Returns the ids of
     /// the canceled orders.
-    pub(crate) fn retire(&self) -> io::Result<Vec<String>> {
-        let mut book = self.book();
+    pub(crate) fn close_and_cancel_unsent_orders(&self) -> io::Result<Vec<String>> {
+        let mut book = self.order_book();
         let unsent = book
-            .unfinished()
+            .unfinished_orders()
             .filter(|it| it.state == OrderState::Queued);
         let unsent: Vec<String> = unsent.map(|order| order.id.clone()).collect();
         for id in &unsent {
             // The caller waits for the journal flush.
-            drop(self.record(&mut book, id, OrderEvent::CancelRequested));
+            drop(self.apply_and_journal_event(&mut book, id, OrderEvent::CancelRequested));
         }
         self.is_closed.store(true, SeqCst);
         drop(book);
-        self.abandon_flatten().map(|()| unsent)
+        self.end_flatten_without_cleanup().map(|()| unsent)
     }
 }

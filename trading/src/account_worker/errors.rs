@@ -1,6 +1,6 @@
 //! Tracks the broker errors and restrictions that delay orders, and words them for users.
 
-use super::{AccountStatus, AccountWorker, lock};
+use super::{AccountVerification, AccountWorker, lock};
 use crate::broker::BrokerError;
 
 impl AccountWorker {
@@ -14,10 +14,10 @@ impl AccountWorker {
 
     /// Appends the cause of a delay (a halt, an account mismatch or a broker error) to a
     /// missed-deadline message. Does not lock the book.
-    pub(super) fn with_delay_cause(&self, message: &str) -> String {
-        let reason = match self.status() {
+    pub(super) fn append_delay_cause(&self, message: &str) -> String {
+        let reason = match self.verification_status() {
             _ if self.is_halted() => Some("halted".into()),
-            AccountStatus::Mismatch(reason) => Some(reason),
+            AccountVerification::CredentialsMismatch(reason) => Some(reason),
             _ => self.broker_error_message(),
         };
         let reason = reason.filter(|reason| !message.contains(reason));
@@ -28,54 +28,58 @@ impl AccountWorker {
     }
 
     /// Called after a broker login. Clears login errors and wakes the waiting tasks.
-    pub(crate) fn on_login(&self) {
+    pub(crate) fn on_broker_login(&self) {
         lock(&self.last_error).take_if(|error| error.needs_login());
-        let mut status = lock(&self.status);
-        if *status == AccountStatus::Disconnected {
-            *status = AccountStatus::Unconfirmed;
+        let mut status = lock(&self.verification_status);
+        if *status == AccountVerification::Disconnected {
+            *status = AccountVerification::Unconfirmed;
         }
         drop(status);
-        self.login_completed.notify_waiters();
-        self.reconcile_needed.notify_one();
-        self.changed.notify_waiters();
+        self.login_signal.notify_waiters();
+        self.reconcile_signal.notify_one();
+        self.book_changed_signal.notify_waiters();
     }
 
     /// Sets or clears the login error according to a request's result, without backing off.
-    pub(super) fn track_login_state<T>(&self, result: &Result<T, BrokerError>) {
+    pub(super) fn update_login_error<T>(&self, result: &Result<T, BrokerError>) {
         let needed_login = lock(&self.last_error)
             .as_ref()
             .is_some_and(BrokerError::needs_login);
         match result {
-            Ok(_) if needed_login => self.record_success(),
+            Ok(_) if needed_login => self.record_broker_success(),
             // Record it here, since no order may be active to hit the error.
-            Err(error) if error.needs_login() => self.record_error(error),
+            Err(error) if error.needs_login() => self.record_broker_error(error),
             _ => {}
         }
     }
 
     /// Stores a broker error, and logs it unless it repeats the previous one.
-    pub(super) fn record_error(&self, error: &BrokerError) {
+    pub(super) fn record_broker_error(&self, error: &BrokerError) {
         let before = lock(&self.last_error).replace(error.clone());
         if before.as_ref() != Some(error) {
-            self.log(&error.to_string());
+            self.log_with_account_name(&error.to_string());
         }
     }
 
     /// Returns the trading restriction that the broker last reported.
-    pub(crate) fn restriction(&self) -> Option<String> {
-        lock(&self.restriction).clone()
+    pub(crate) fn trading_restriction(&self) -> Option<String> {
+        lock(&self.trading_restriction).clone()
     }
 
-    pub(super) async fn refresh_restriction(&self) {
-        let Ok(found) = self.broker.restriction().await else {
+    pub(super) async fn refresh_trading_restriction(&self) {
+        let Ok(found) = self.broker.fetch_trading_restriction().await else {
             return;
         };
-        let before = std::mem::replace(&mut *lock(&self.restriction), found.clone());
+        let before = std::mem::replace(&mut *lock(&self.trading_restriction), found.clone());
         match found {
             Some(reason) if before.as_ref() != Some(&reason) => {
-                self.log(&format!("the broker has restricted the account: {reason}"));
+                self.log_with_account_name(&format!(
+                    "the broker has restricted the account: {reason}"
+                ));
             }
-            None if before.is_some() => self.log("the broker has lifted the restriction"),
+            None if before.is_some() => {
+                self.log_with_account_name("the broker has lifted the restriction")
+            }
             _ => {}
         }
     }

@@ -14,62 +14,62 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{AccountStatus, AccountWorker, files, now_ms};
+use super::{AccountVerification, AccountWorker, files, now_ms};
 use crate::{
     broker::BrokerError,
-    fees::{Charge, KnownFees},
+    fees::{BrokerCharge, RecordedAccountFees},
 };
 
 /// Delay from a trade to the first poll. The backoff doubles after each poll.
 const MIN_POLL_BACKOFF: Duration = Duration::from_secs(5);
-/// A new trade resets the backoff only once it exceeds this.
+/// Poll backoff above which a new trade resets it to the minimum.
 const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(60);
 /// Upper bound of the backoff between polls.
 const MAX_POLL_BACKOFF: Duration = Duration::from_secs(3_600);
 /// Time after a trade within which its fees may still appear or change.
-const LATE_CHARGE_WINDOW_MS: u64 = 7 * 24 * 3_600_000;
+const LATE_FEE_REPORT_WINDOW_MS: u64 = 7 * 24 * 3_600_000;
 
 #[derive(Debug)]
 pub(super) struct FeeLog {
     /// Append-only file with one line per charge. The last line for an id wins.
     charges_path: PathBuf,
     /// File with the time of the last successful poll.
-    polled_at_path: PathBuf,
-    traded: Notify,
+    last_poll_time_path: PathBuf,
+    new_trade_signal: Notify,
 }
 
 impl FeeLog {
     pub(super) fn open(dir: &Path, account: &str) -> Self {
         Self {
             charges_path: dir.join(format!("fees-{account}.all")),
-            polled_at_path: dir.join(format!("fees-{account}")),
-            traded: Notify::new(),
+            last_poll_time_path: dir.join(format!("fees-{account}")),
+            new_trade_signal: Notify::new(),
         }
     }
 
     /// Signals that a trade occurred, so that its fees get polled.
-    pub(super) fn notify_trade(&self) {
-        self.traded.notify_one();
+    pub(super) fn notify_of_new_trade(&self) {
+        self.new_trade_signal.notify_one();
     }
 
     /// Returns the time of the last successful poll, if any.
     fn last_polled_at(&self) -> io::Result<Option<u64>> {
-        let text = files::read_if_exists(&self.polled_at_path)?.unwrap_or_default();
+        let text = files::read_if_exists(&self.last_poll_time_path)?.unwrap_or_default();
         // An unreadable time causes all fees to be fetched again.
         Ok(String::from_utf8_lossy(&text).trim().parse().ok())
     }
 
     /// Loads all charges, keyed by broker id.
-    fn load_charges(&self) -> io::Result<BTreeMap<String, Charge>> {
+    fn load_charges(&self) -> io::Result<BTreeMap<String, BrokerCharge>> {
         let mut charges = BTreeMap::new();
-        files::read_lines(&self.charges_path, |charge: Charge| {
+        files::read_json_lines(&self.charges_path, |charge: BrokerCharge| {
             charges.insert(charge.id.clone(), charge);
         })?;
         Ok(charges)
     }
 
     /// Persists the new or changed charges from a poll at time `now`.
-    fn record(&self, charges: Vec<Charge>, now: u64) -> io::Result<()> {
+    fn record_charges(&self, charges: Vec<BrokerCharge>, now: u64) -> io::Result<()> {
         let mut known = self.load_charges()?;
         let mut new = Vec::new();
         for charge in charges {
@@ -81,20 +81,20 @@ impl FeeLog {
                 known.insert(charge.id.clone(), charge);
             }
         }
-        files::append_lines(&self.charges_path, new)?;
-        files::write_atomic(&self.polled_at_path, now.to_string().as_bytes())
+        files::append_json_lines(&self.charges_path, new)?;
+        files::write_atomic(&self.last_poll_time_path, now.to_string().as_bytes())
     }
 }
 
 impl AccountWorker {
     /// Loads the account's known fees.
-    pub(super) fn known_fees(&self) -> io::Result<KnownFees> {
-        let daily_fees_polled_at = match self.broker.charges_by_day() {
-            true => Some(self.fees.last_polled_at()?.unwrap_or_default()),
+    pub(super) fn load_known_fees(&self) -> io::Result<RecordedAccountFees> {
+        let daily_fees_polled_at = match self.broker.charges_fees_per_day() {
+            true => Some(self.fee_log.last_polled_at()?.unwrap_or_default()),
             false => None,
         };
-        Ok(KnownFees {
-            charges: self.fees.load_charges()?.into_values().collect(),
+        Ok(RecordedAccountFees {
+            charges: self.fee_log.load_charges()?.into_values().collect(),
             daily_fees_polled_at,
         })
     }
@@ -106,16 +106,18 @@ impl AccountWorker {
             let result = self.poll_fees().await;
             let failed = result.as_ref().err().cloned();
             if let Some(reason) = failed.as_ref().filter(|_| last_error.is_none()) {
-                self.log(&format!("failed to update fees: {reason}"));
+                self.log_with_account_name(&format!("failed to update fees: {reason}"));
             }
             last_error = failed;
             let is_woken = match (result, backoff > BACKOFF_RESET_THRESHOLD) {
                 // There are no trades yet.
                 (Ok(false), _) => {
-                    self.fees.traded.notified().await;
+                    self.fee_log.new_trade_signal.notified().await;
                     true
                 }
-                (_, true) => timeout(backoff, self.fees.traded.notified()).await.is_ok(),
+                (_, true) => timeout(backoff, self.fee_log.new_trade_signal.notified())
+                    .await
+                    .is_ok(),
                 (_, false) => {
                     sleep(backoff).await;
                     false
@@ -131,32 +133,40 @@ impl AccountWorker {
 
     /// Fetches and stores new charges. Returns `false` if the account has no trades yet.
     async fn poll_fees(&self) -> Result<bool, String> {
-        if self.status() != AccountStatus::Confirmed || self.rate_limit_error().is_some() {
+        if self.verification_status() != AccountVerification::Confirmed
+            || self.rate_limit_error().is_some()
+        {
             return Ok(true);
         }
         let polled_at = self
-            .fees
+            .fee_log
             .last_polled_at()
             .map_err(|error| error.to_string())?;
         let since = match polled_at {
-            Some(polled_at) => Some(polled_at.saturating_sub(LATE_CHARGE_WINDOW_MS)),
+            Some(polled_at) => Some(polled_at.saturating_sub(LATE_FEE_REPORT_WINDOW_MS)),
             None => self.first_trade_at().await,
         };
         let Some(since) = since else {
             return Ok(false);
         };
         let now = now_ms();
-        let charges = self.broker.charges(since).await;
+        let charges = self.broker.fetch_charges_since(since).await;
         let charges = charges.map_err(|error: BrokerError| error.to_string())?;
-        let stored = self.fees.record(charges, now);
+        let stored = self.fee_log.record_charges(charges, now);
         stored.map_err(|error| error.to_string())?;
         Ok(true)
     }
 
     /// Returns the time of the account's first known trade.
     async fn first_trade_at(&self) -> Option<u64> {
-        let ledger = tokio::task::spawn_blocking(self.ledger_reader()).await;
-        ledger.ok()?.ok()?.trades.iter().map(|trade| trade.at).min()
+        let ledger = tokio::task::spawn_blocking(self.make_ledger_reader()).await;
+        ledger
+            .ok()?
+            .ok()?
+            .trades
+            .iter()
+            .map(|trade| trade.traded_at)
+            .min()
     }
 }
 
@@ -171,28 +181,30 @@ mod tests {
     fn latest_reported_fee_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let open = || FeeLog::open(dir.path(), "ann");
-        let charge = |id: &str, fee: Option<i64>| Charge {
+        let charge = |id: &str, fee: Option<i64>| BrokerCharge {
             id: id.into(),
-            at: 1,
+            charged_at: 1,
             fee: fee.map(Decimal::from),
-            reason: ChargeKind::Account {
-                kind: "TAF".into(),
+            kind: ChargeKind::AccountLevel {
+                fee_type: "TAF".into(),
                 symbol: None,
             },
         };
         assert_eq!(open().last_polled_at().unwrap(), None);
-        open().record(vec![charge("1", None)], 5).unwrap();
+        open().record_charges(vec![charge("1", None)], 5).unwrap();
         let all = vec![charge("1", Some(2)), charge("2", Some(3))];
-        open().record(all, 6).unwrap();
+        open().record_charges(all, 6).unwrap();
         // The broker no longer lists charge 1, and lists charge 2 without its fee.
-        open().record(vec![charge("2", None)], 7).unwrap();
+        open().record_charges(vec![charge("2", None)], 7).unwrap();
         let size = || {
             std::fs::metadata(dir.path().join("fees-ann.all"))
                 .unwrap()
                 .len()
         };
         let before = size();
-        open().record(vec![charge("1", Some(2))], 8).unwrap();
+        open()
+            .record_charges(vec![charge("1", Some(2))], 8)
+            .unwrap();
         assert_eq!(
             (size(), open().last_polled_at().unwrap()),
             (before, Some(8))
@@ -201,7 +213,9 @@ mod tests {
         let path = dir.path().join("fees-ann.all");
         let torn = std::fs::read_to_string(&path).unwrap() + "\n{\"id\"";
         std::fs::write(path, torn).unwrap();
-        open().record(vec![charge("3", Some(4))], 9).unwrap();
+        open()
+            .record_charges(vec![charge("3", Some(4))], 9)
+            .unwrap();
         let fees = open()
             .load_charges()
             .unwrap()

@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use self::{
-    step::{FlattenProgress, StepStatus},
-    stops::SavedStop,
+    step::{FlattenProgress, FlattenStepStatus},
+    stops::SavedStopOrder,
 };
-use super::{AccountStatus, AccountWorker, files, lock, now_ms};
+use super::{AccountVerification, AccountWorker, files, lock, now_ms};
 use crate::{
     broker::BrokerError,
     journal::JournalWriteError,
@@ -34,11 +34,12 @@ mod step;
 mod stops;
 
 /// Interval between the steps of a flatten job.
-const STEP_INTERVAL: Duration = Duration::from_secs(2);
-/// Time for which the account status shows what a finished job left open.
-const RESULT_SHOWN_MS: u64 = 24 * 3_600_000;
-/// Time for which a job's orders may wait to be sent.
-const ORDER_VALIDITY_MS: u64 = 4 * 24 * 3_600_000;
+const FLATTEN_STEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which the account status shows the positions and orders that a finished flatten job
+/// left open.
+const RESULT_DISPLAY_DURATION_MS: u64 = 24 * 3_600_000;
+/// Time for which a flatten job's orders may wait to be sent.
+const ORDER_SEND_TIMEOUT_MS: u64 = 4 * 24 * 3_600_000;
 
 /// Persisted state of one request to flatten an account.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -49,33 +50,36 @@ pub(crate) struct FlattenJob {
     #[serde(rename = "prefix")]
     order_id_prefix: String,
     /// Whether to cancel orders only and keep the positions.
-    cancel_only: bool,
+    #[serde(rename = "cancel_only")]
+    is_cancel_only: bool,
     #[serde(rename = "begun")]
     started_at: u64,
     #[serde(rename = "ended")]
     pub(crate) ended_at: Option<u64>,
     /// Description of what the job is waiting for or, once it has ended, of what it left open.
-    reason: Option<String>,
+    #[serde(rename = "reason")]
+    status_message: Option<String>,
     /// Stops that the job canceled, kept until their positions are closed or they are restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    stops: Vec<SavedStop>,
+    #[serde(rename = "stops")]
+    saved_stops: Vec<SavedStopOrder>,
 }
 
 impl FlattenJob {
     fn is_unfinished(&self) -> bool {
-        self.ended_at.is_none() || !self.stops.is_empty()
+        self.ended_at.is_none() || !self.saved_stops.is_empty()
     }
 }
 
 /// Holds and persists an account's latest flatten job.
 #[derive(Debug)]
-pub(super) struct FlattenStore {
+pub(super) struct FlattenJobStore {
     path: PathBuf,
-    last: Mutex<Option<FlattenJob>>,
-    requested: Notify,
+    latest_job: Mutex<Option<FlattenJob>>,
+    job_requested_signal: Notify,
 }
 
-impl FlattenStore {
+impl FlattenJobStore {
     pub(super) fn open(dir: &Path, account: &str) -> Self {
         let path = dir.join(format!("exit-{account}"));
         let last = files::read_if_exists(&path).and_then(|text| match text {
@@ -92,51 +96,55 @@ impl FlattenStore {
         });
         Self {
             path,
-            last: Mutex::new(last),
-            requested: Notify::new(),
+            latest_job: Mutex::new(last),
+            job_requested_signal: Notify::new(),
         }
     }
 
     /// Returns the id prefix of the orders that are sent even while the account is halted.
     pub(super) fn order_id_prefix(&self) -> Option<String> {
-        lock(&self.last)
+        lock(&self.latest_job)
             .as_ref()
             .map(|job| job.order_id_prefix.clone())
     }
 
-    fn in_progress(&self) -> Option<FlattenJob> {
-        lock(&self.last)
+    fn job_in_progress(&self) -> Option<FlattenJob> {
+        lock(&self.latest_job)
             .clone()
             .filter(|job| job.ended_at.is_none())
     }
 
     /// Writes a job to disk, and only then makes it current.
-    fn persist(&self, job: &FlattenJob) -> io::Result<()> {
-        let mut last = lock(&self.last);
-        self.write(job)?;
+    fn save_as_latest_job(&self, job: &FlattenJob) -> io::Result<()> {
+        let mut last = lock(&self.latest_job);
+        self.write_job_file(job)?;
         *last = Some(job.clone());
         Ok(())
     }
 
-    fn write(&self, job: &FlattenJob) -> io::Result<()> {
+    fn write_job_file(&self, job: &FlattenJob) -> io::Result<()> {
         files::write_atomic(&self.path, &serde_json::to_vec(job)?)
     }
 }
 
 impl AccountWorker {
     /// Starts a flatten job, or returns the one that is in progress or has this id.
-    pub(crate) fn flatten(&self, id: Option<String>, cancel_only: bool) -> io::Result<FlattenJob> {
-        let last = lock(&self.flattenings.last).clone();
+    pub(crate) fn start_flatten_job(
+        &self,
+        id: Option<String>,
+        is_cancel_only: bool,
+    ) -> io::Result<FlattenJob> {
+        let last = lock(&self.flatten_job_store.latest_job).clone();
         let stops = last
             .as_ref()
-            .map(|it| it.unrestored_stops(&self.book()))
-            .filter(|_| !cancel_only);
+            .map(|it| it.unrestored_stop_orders(&self.order_book()))
+            .filter(|_| !is_cancel_only);
         let is_same = |last: &FlattenJob| last.ended_at.is_none() || id.as_ref() == Some(&last.id);
         let job = match last.filter(is_same) {
             // Upgrade a cancel-only job to a full flatten.
-            Some(last) if last.cancel_only && !cancel_only && last.ended_at.is_none() => {
+            Some(last) if last.is_cancel_only && !is_cancel_only && last.ended_at.is_none() => {
                 FlattenJob {
-                    cancel_only,
+                    is_cancel_only,
                     ..last
                 }
             }
@@ -146,123 +154,131 @@ impl AccountWorker {
                 FlattenJob {
                     id: id.unwrap_or_else(|| new.clone()),
                     order_id_prefix: format!("exit-{new}-"),
-                    cancel_only,
+                    is_cancel_only,
                     started_at: now_ms(),
                     ended_at: None,
-                    reason: None,
+                    status_message: None,
                     // Inherit the unrestored stops of a job that was just aborted.
-                    stops: stops.unwrap_or_default(),
+                    saved_stops: stops.unwrap_or_default(),
                 }
             }
         };
         {
             // Under the lock, so that removing the account either sees the job or prevents it.
-            let mut stored = lock(&self.flattenings.last);
+            let mut stored = lock(&self.flatten_job_store.latest_job);
             if self.is_closed() {
                 return Err(io::Error::other(JournalWriteError));
             }
-            self.flattenings.write(&job)?;
+            self.flatten_job_store.write_job_file(&job)?;
             *stored = Some(job.clone());
         }
-        self.log(match cancel_only {
+        self.log_with_account_name(match is_cancel_only {
             true => "all orders are being canceled",
             false => "canceling all orders and closing all positions",
         });
-        self.book().flatten_prefix = Some(job.order_id_prefix.clone());
-        self.flattenings.requested.notify_one();
+        self.order_book().flatten_order_id_prefix = Some(job.order_id_prefix.clone());
+        self.flatten_job_store.job_requested_signal.notify_one();
         Ok(job)
     }
 
     /// Aborts the flatten job. Orders already sent stay, unsent ones are canceled, and positions
     /// that remain open get their stops back.
     pub(crate) async fn abort_flatten(&self) -> Result<Option<FlattenJob>, JournalWriteError> {
-        let _admission = self.admission.lock().await;
-        let Some(job) = self.flattenings.in_progress() else {
+        let _admission = self.risk_check_lock.lock().await;
+        let Some(job) = self.flatten_job_store.job_in_progress() else {
             return Ok(self.last_flatten_job());
         };
         let unsent: Vec<String> = {
-            let book = self.book();
+            let book = self.order_book();
             let queued = book
-                .unfinished()
+                .unfinished_orders()
                 .filter(|order| order.state == OrderState::Queued);
             let ids = queued.map(|order| order.id.clone());
             ids.filter(|id| job.is_closing_order(id)).collect()
         };
         // Cancel concurrently: each cancel waits for the disk, and the next order could be sent
         // meanwhile.
-        futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel(id))).await?;
+        futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel_order(id))).await?;
         let ended = self.update_flatten_job(&job, |stored| {
             stored.ended_at = Some(now_ms());
-            stored.reason = Some("flattening was aborted".into());
+            stored.status_message = Some("flattening was aborted".into());
         });
         ended.ok_or(JournalWriteError).map(Some)
     }
 
-    /// Updates and persists the job. Returns `None` if another job has started or the write fails.
+    /// Applies `change` to the stored flatten job and persists it. Returns `None` if another job
+    /// has started or the write fails.
     fn update_flatten_job(
         &self,
         job: &FlattenJob,
         change: impl FnOnce(&mut FlattenJob),
     ) -> Option<FlattenJob> {
-        let mut last = lock(&self.flattenings.last);
+        let mut last = lock(&self.flatten_job_store.latest_job);
         let is_current =
             |it: &&mut FlattenJob| it.order_id_prefix == job.order_id_prefix && !self.is_closed();
         let stored = last.as_mut().filter(is_current)?;
         let mut changed = stored.clone();
         change(&mut changed);
         if changed != *stored {
-            let written = self.flattenings.write(&changed);
+            let written = self.flatten_job_store.write_job_file(&changed);
             written
-                .map_err(|error| self.log(&format!("failed to persist the flatten job: {error}")))
+                .map_err(|error| {
+                    self.log_with_account_name(&format!(
+                        "failed to persist the flatten job: {error}"
+                    ))
+                })
                 .ok()?;
             stored.clone_from(&changed);
         }
         Some(changed)
     }
 
-    /// Returns whether a job is still canceling orders, closing positions or restoring stops, and
-    /// can reach the broker.
+    /// Returns whether a flatten job is still canceling orders, closing positions or restoring
+    /// stops, and can reach the broker.
     pub(crate) fn is_flattening(&self) -> bool {
         let is_unfinished = self.last_flatten_job().is_some_and(|it| it.is_unfinished());
         let has_no_login = lock(&self.last_error)
             .as_ref()
             .is_some_and(BrokerError::needs_login);
-        is_unfinished && self.status() == AccountStatus::Confirmed && !has_no_login
+        is_unfinished
+            && self.verification_status() == AccountVerification::Confirmed
+            && !has_no_login
     }
 
     /// Ends the flatten job without any further broker request.
-    pub(super) fn abandon_flatten(&self) -> io::Result<()> {
+    pub(super) fn end_flatten_without_cleanup(&self) -> io::Result<()> {
         let Some(last) = self.last_flatten_job().filter(FlattenJob::is_unfinished) else {
             return Ok(());
         };
         let reason = "flattening was interrupted when the account was disconnected or removed; positions \
              may be held WITHOUT their stop";
-        self.log(&format!("flatten: {reason}"));
-        self.flattenings.persist(&FlattenJob {
+        self.log_with_account_name(&format!("flatten: {reason}"));
+        self.flatten_job_store.save_as_latest_job(&FlattenJob {
             ended_at: Some(now_ms()),
-            reason: Some(reason.into()),
-            stops: Vec::new(),
+            status_message: Some(reason.into()),
+            saved_stops: Vec::new(),
             ..last
         })
     }
 
     pub(crate) fn last_flatten_job(&self) -> Option<FlattenJob> {
-        lock(&self.flattenings.last).clone()
+        lock(&self.flatten_job_store.latest_job).clone()
     }
 
-    /// Describes the positions and orders that the last job left open, for a day after it ended.
-    pub(crate) fn flatten_result(&self) -> Option<String> {
+    /// Describes the positions and orders that the last flatten job left open, for a day after it
+    /// ended.
+    pub(crate) fn describe_unclosed_positions(&self) -> Option<String> {
         let last = self.last_flatten_job()?;
-        last.reason.filter(|_| {
+        last.status_message.filter(|_| {
             last.ended_at
-                .is_some_and(|at| now_ms() < at + RESULT_SHOWN_MS)
+                .is_some_and(|at| now_ms() < at + RESULT_DISPLAY_DURATION_MS)
         })
     }
 
     /// Returns why new orders are rejected, if a flatten job is in progress.
-    pub(crate) fn flatten_blocker(&self) -> Option<String> {
-        let job = self.flattenings.in_progress()?;
-        let what = match job.cancel_only {
+    pub(crate) fn orders_blocked_by_flatten_reason(&self) -> Option<String> {
+        let job = self.flatten_job_store.job_in_progress()?;
+        let what = match job.is_cancel_only {
             true => "all orders are being canceled",
             false => "all positions are being closed",
         };
@@ -272,16 +288,16 @@ impl AccountWorker {
     }
 
     /// Runs flatten jobs as they are requested. Never returns.
-    pub(super) async fn run_flatten(&self) -> Infallible {
+    pub(super) async fn run_flatten_jobs(&self) -> Infallible {
         // Never cancel the orders of a mismatched account.
-        if self.status() != AccountStatus::Confirmed {
+        if self.verification_status() != AccountVerification::Confirmed {
             return std::future::pending().await;
         }
         let (mut progress, mut prefix) = (FlattenProgress::default(), String::new());
         loop {
             let last = self.last_flatten_job();
             let Some(job) = last.filter(FlattenJob::is_unfinished) else {
-                self.flattenings.requested.notified().await;
+                self.flatten_job_store.job_requested_signal.notified().await;
                 continue;
             };
             if std::mem::replace(&mut prefix, job.order_id_prefix.clone()) != job.order_id_prefix {
@@ -291,67 +307,67 @@ impl AccountWorker {
             if job.ended_at.is_some() {
                 if let Ok(Some(unprotected)) = self.restore_stops_after_abort(&job).await {
                     self.update_flatten_job(&job, |stored| {
-                        stored.stops.clear();
-                        let reason = stored.reason.get_or_insert_default();
+                        stored.saved_stops.clear();
+                        let reason = stored.status_message.get_or_insert_default();
                         unprotected.iter().for_each(|symbol| {
                             *reason +=
                                 &format!("; the shares of {symbol} are held WITHOUT their stop");
                         });
                     });
                 }
-            } else if let Ok(status) = self.flatten_step(&job, &mut progress).await {
+            } else if let Ok(status) = self.run_flatten_step(&job, &mut progress).await {
                 self.update_flatten_job(&job, |stored| {
                     // The job may have been aborted or upgraded during the step.
-                    if stored.ended_at.is_none() && stored.cancel_only == job.cancel_only {
-                        self.record_status(stored, status);
+                    if stored.ended_at.is_none() && stored.is_cancel_only == job.is_cancel_only {
+                        self.apply_flatten_step_status(stored, status);
                     }
                 });
             }
-            tokio::time::sleep(STEP_INTERVAL).await;
+            tokio::time::sleep(FLATTEN_STEP_INTERVAL).await;
         }
     }
 
-    fn record_status(&self, job: &mut FlattenJob, status: StepStatus) {
+    fn apply_flatten_step_status(&self, job: &mut FlattenJob, status: FlattenStepStatus) {
         match status {
-            StepStatus::Working(reason) => job.reason = Some(reason),
-            StepStatus::Ended(left) => {
+            FlattenStepStatus::InProgress(reason) => job.status_message = Some(reason),
+            FlattenStepStatus::JobFinished(left) => {
                 let text = left.as_deref().unwrap_or("nothing is left");
-                self.log(&format!("flattening finished: {text}"));
-                (job.ended_at, job.reason) = (Some(now_ms()), left);
-                job.stops.clear();
+                self.log_with_account_name(&format!("flattening finished: {text}"));
+                (job.ended_at, job.status_message) = (Some(now_ms()), left);
+                job.saved_stops.clear();
             }
         }
     }
 
     /// Renders a flatten job with its orders.
     pub(crate) fn flatten_job_json(&self, job: &FlattenJob) -> Value {
-        let book = self.book();
+        let book = self.order_book();
         let closing_orders = book
             .orders()
             .filter(|order| order.id.starts_with(&job.order_id_prefix));
         json!({
             "id": job.id,
-            "account": self.name,
-            "cancelOnly": job.cancel_only,
+            "account": self.account_name,
+            "cancelOnly": job.is_cancel_only,
             "state": if job.ended_at.is_some() { "ended" } else { "working" },
             "begun": format_timestamp(job.started_at),
             "ended": job.ended_at.map(format_timestamp),
-            "reason": job.reason,
-            "orders": closing_orders.map(|order| order_json::render_order(&self.name, order)).collect::<Vec<_>>(),
+            "reason": job.status_message,
+            "orders": closing_orders.map(|order| order_json::render_order(&self.account_name, order)).collect::<Vec<_>>(),
         })
     }
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("trader", "flatten")
+        GoldenSamples::load("trader", "flatten")
             .assert_round_trip::<FlattenJob>()
-            .assert_covers::<SavedStop>();
+            .assert_covers_fields_and_variants::<SavedStopOrder>();
     }
 }

@@ -12,39 +12,43 @@ use super::{AccountWorker, files};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HaltScope {
     AllAccounts,
-    Account,
+    SingleAccount,
 }
 
 /// Marker files of the global halt and of one account's halt.
-pub(super) struct HaltFiles {
-    all_accounts: PathBuf,
-    account: PathBuf,
+pub(super) struct HaltMarkerFiles {
+    global_marker_path: PathBuf,
+    account_marker_path: PathBuf,
 }
 
-impl HaltFiles {
+impl HaltMarkerFiles {
     pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
-            all_accounts: halt_file(dir, None),
-            account: halt_file(dir, Some(account)),
+            global_marker_path: halt_marker_path(dir, None),
+            account_marker_path: halt_marker_path(dir, Some(account)),
         }
     }
 
-    pub(super) fn is_active(&self) -> bool {
-        self.all_accounts.exists() || self.account.exists()
+    pub(super) fn any_marker_exists(&self) -> bool {
+        self.global_marker_path.exists() || self.account_marker_path.exists()
     }
 
-    fn file(&self, scope: HaltScope) -> &Path {
+    fn marker_path_for_scope(&self, scope: HaltScope) -> &Path {
         match scope {
-            HaltScope::AllAccounts => &self.all_accounts,
-            HaltScope::Account => &self.account,
+            HaltScope::AllAccounts => &self.global_marker_path,
+            HaltScope::SingleAccount => &self.account_marker_path,
         }
     }
 }
 
-/// Sets or lifts the halt of one account or all. Call `AccountWorker::refresh_send_gate` on the
-/// affected workers afterwards.
-pub(crate) fn set_halt(dir: &Path, account: Option<&str>, is_halted: bool) -> io::Result<()> {
-    let file = halt_file(dir, account);
+/// Sets or lifts the halt of one account or all. Call `AccountWorker::refresh_send_permission` on
+/// the affected workers afterwards.
+pub(crate) fn set_trading_halted(
+    dir: &Path,
+    account: Option<&str>,
+    is_halted: bool,
+) -> io::Result<()> {
+    let file = halt_marker_path(dir, account);
     if !is_halted {
         return files::remove_if_exists(&file);
     }
@@ -52,24 +56,25 @@ pub(crate) fn set_halt(dir: &Path, account: Option<&str>, is_halted: bool) -> io
     files::sync_dir(dir)
 }
 
-fn halt_file(dir: &Path, account: Option<&str>) -> PathBuf {
+fn halt_marker_path(dir: &Path, account: Option<&str>) -> PathBuf {
     dir.join(account.map_or_else(|| "halted".to_owned(), |name| format!("halted-{name}")))
 }
 
 impl AccountWorker {
     pub(crate) fn is_halted(&self) -> bool {
-        self.halt.is_active()
+        self.halt_files.any_marker_exists()
     }
 
-    /// Picks up a halt or resume whose request was handled before this worker was published.
-    pub(super) fn apply_halt(&self) {
-        let may_send = self.book().may_send;
+    /// Updates the book's send permission if it disagrees with the halt marker files. That happens
+    /// if a halt or resume request was handled before the API knew this worker.
+    pub(super) fn sync_halt_state(&self) {
+        let may_send = self.order_book().is_sending_allowed;
         if may_send == self.is_halted() {
-            self.refresh_send_gate();
+            self.refresh_send_permission();
         }
     }
 
-    pub(crate) fn has_halt(&self, scope: HaltScope) -> bool {
-        self.halt.file(scope).exists()
+    pub(crate) fn is_halted_in_scope(&self, scope: HaltScope) -> bool {
+        self.halt_files.marker_path_for_scope(scope).exists()
     }
 }

@@ -12,68 +12,82 @@ use rust_decimal::Decimal;
 use crate::{
     broker::Position,
     files,
-    ledger::{Holdings, POSITION_LAG_MS},
+    ledger::{HoldingsSnapshot, MAX_POSITION_LAG_MS},
 };
 
 #[derive(Debug)]
 pub(super) struct HoldingsLog {
     path: PathBuf,
     /// Latest positions reported since startup.
-    latest: Option<Holdings>,
+    latest_holdings: Option<HoldingsSnapshot>,
     /// Time of the last position change.
-    changed_ms: u64,
+    last_changed_at_ms: u64,
     /// Time at which a complete snapshot was last written.
-    complete_ms: u64,
+    last_full_snapshot_at_ms: u64,
 }
 
 impl HoldingsLog {
     pub(super) fn new(dir: &Path, account: &str) -> Self {
         Self {
             path: dir.join(format!("positions-{account}.all")),
-            latest: None,
-            changed_ms: 0,
-            complete_ms: 0,
+            latest_holdings: None,
+            last_changed_at_ms: 0,
+            last_full_snapshot_at_ms: 0,
         }
     }
 
-    /// Appends the positions that changed. A complete snapshot is written at startup, and again
-    /// once positions can no longer lag behind a trade; until then, a split is indistinguishable
-    /// from that lag.
-    pub(super) fn record(&mut self, positions: &[Position], at: u64) -> io::Result<()> {
-        let mut shares: BTreeMap<String, Decimal> = BTreeMap::new();
+    /// Appends the positions that changed. All positions are written at startup, and again once
+    /// `MAX_POSITION_LAG_MS` has passed without a change. Until then, a stock split cannot be told
+    /// from a position that lags behind a trade.
+    pub(super) fn record_positions(
+        &mut self,
+        positions: &[Position],
+        reported_at: u64,
+    ) -> io::Result<()> {
+        let mut shares_by_symbol: BTreeMap<String, Decimal> = BTreeMap::new();
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
-            *shares.entry(position.symbol.clone()).or_default() += position.quantity;
+            *shares_by_symbol.entry(position.symbol.clone()).or_default() += position.quantity;
         }
-        let now = Holdings {
-            at,
-            is_complete: true,
-            shares,
+        let now = HoldingsSnapshot {
+            reported_at,
+            lists_all_positions: true,
+            shares_by_symbol,
         };
-        let changes = self.latest.as_ref().map(|before| now.changes_since(before));
-        if changes.as_ref().is_none_or(|it| !it.shares.is_empty()) {
-            self.changed_ms = at;
+        let changes = self
+            .latest_holdings
+            .as_ref()
+            .map(|before| now.changes_since(before));
+        if changes
+            .as_ref()
+            .is_none_or(|it| !it.shares_by_symbol.is_empty())
+        {
+            self.last_changed_at_ms = reported_at;
         }
-        let is_settled = self.complete_ms > self.changed_ms + POSITION_LAG_MS;
-        let is_due = !is_settled && at > self.complete_ms + POSITION_LAG_MS;
+        let is_settled =
+            self.last_full_snapshot_at_ms > self.last_changed_at_ms + MAX_POSITION_LAG_MS;
+        let is_due =
+            !is_settled && reported_at > self.last_full_snapshot_at_ms + MAX_POSITION_LAG_MS;
         match changes.filter(|_| !is_due) {
             None => {
-                files::append_lines(&self.path, [&now])?;
-                self.complete_ms = at;
+                files::append_json_lines(&self.path, [&now])?;
+                self.last_full_snapshot_at_ms = reported_at;
             }
-            Some(changes) if changes.shares.is_empty() => {}
-            Some(changes) => files::append_lines(&self.path, [&changes])?,
+            Some(changes) if changes.shares_by_symbol.is_empty() => {}
+            Some(changes) => files::append_json_lines(&self.path, [&changes])?,
         }
-        self.latest = Some(now);
+        self.latest_holdings = Some(now);
         Ok(())
     }
 
     /// Returns a closure that reads all records, so that reading does not hold this log's lock.
-    pub(super) fn reader(&self) -> impl FnOnce() -> io::Result<Vec<Holdings>> + use<> {
-        let (path, latest) = (self.path.clone(), self.latest.clone());
+    pub(super) fn make_history_reader(
+        &self,
+    ) -> impl FnOnce() -> io::Result<Vec<HoldingsSnapshot>> + use<> {
+        let (path, latest) = (self.path.clone(), self.latest_holdings.clone());
         move || {
             let mut all = Vec::from_iter(latest);
-            files::read_lines(&path, |holdings| all.push(holdings))?;
-            all.sort_by_key(|holdings| holdings.at);
+            files::read_json_lines(&path, |holdings| all.push(holdings))?;
+            all.sort_by_key(|holdings| holdings.reported_at);
             Ok(all)
         }
     }
@@ -84,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unchanged_positions_are_stored_once_more_after_the_lag() {
+    fn unchanged_positions_are_stored_again_after_broker_lag() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = HoldingsLog::new(dir.path(), "ann");
         for minute in 1..60 {
-            log.record(&[], minute * 60_000).unwrap();
+            log.record_positions(&[], minute * 60_000).unwrap();
         }
-        let stored = HoldingsLog::new(dir.path(), "ann").reader()().unwrap();
-        let minutes: Vec<u64> = stored.iter().map(|it| it.at / 60_000).collect();
+        let stored = HoldingsLog::new(dir.path(), "ann").make_history_reader()().unwrap();
+        let minutes: Vec<u64> = stored.iter().map(|it| it.reported_at / 60_000).collect();
         assert_eq!(minutes, [1, 4]);
     }
 }

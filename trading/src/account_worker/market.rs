@@ -13,11 +13,11 @@ use crate::{
 };
 
 /// Maximum interval between refreshes of the market hours.
-const HOURS_REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+const MARKET_HOURS_REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Delay before a failed refresh of the market hours is retried.
-const HOURS_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MARKET_HOURS_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Time for which a queued order is not reported as waiting for the rate limit.
-const QUEUE_GRACE_MS: u64 = 1_000;
+const RATE_LIMIT_NOTICE_GRACE_MS: u64 = 1_000;
 
 /// Latest market hours reported by the broker.
 #[derive(Debug, Default)]
@@ -29,20 +29,25 @@ impl AccountWorker {
         loop {
             let hours = match self.rate_limit_error() {
                 Some(_) => None,
-                None => self.broker.market_hours().await.ok().flatten(),
+                None => self
+                    .broker
+                    .fetch_current_market_hours()
+                    .await
+                    .ok()
+                    .flatten(),
             };
             if hours.is_some() {
-                *lock(&self.market.0) = hours;
+                *lock(&self.market_hours_cache.0) = hours;
             }
-            let until = hours.and_then(MarketHours::valid_until);
+            let until = hours.and_then(MarketHours::next_open_or_close);
             let left = until.map(|until| (until - OffsetDateTime::now_utc()).unsigned_abs());
             // Refresh just after the open or close.
             let left = left.map(|left| left + Duration::from_secs(1));
             let delay = match hours {
-                Some(_) => left.map_or(HOURS_REFRESH_INTERVAL, |left| {
-                    left.min(HOURS_REFRESH_INTERVAL)
+                Some(_) => left.map_or(MARKET_HOURS_REFRESH_INTERVAL, |left| {
+                    left.min(MARKET_HOURS_REFRESH_INTERVAL)
                 }),
-                None => HOURS_RETRY_DELAY,
+                None => MARKET_HOURS_RETRY_DELAY,
             };
             sleep(delay).await;
         }
@@ -50,12 +55,12 @@ impl AccountWorker {
 
     /// Returns a message about the next open, if the market is closed.
     fn market_closed_reason(&self) -> Option<String> {
-        let hours = *lock(&self.market.0);
-        hours?.wait_reason(OffsetDateTime::now_utc())
+        let hours = *lock(&self.market_hours_cache.0);
+        hours?.market_closed_message(OffsetDateTime::now_utc())
     }
 
     /// Returns why an order is not filled yet, if the reason is something other than its price.
-    pub(crate) fn wait_reason(&self, order: &Order) -> Option<String> {
+    pub(crate) fn order_wait_reason(&self, order: &Order) -> Option<String> {
         if order.state.is_final() || order.state == OrderState::NeedsReview {
             return None;
         }
@@ -69,12 +74,12 @@ impl AccountWorker {
         if order.state != OrderState::Queued {
             return closed();
         }
-        let has_duplicate = self.book().has_unresolved_duplicate(order);
+        let has_duplicate = self.order_book().has_identical_unresolved_order(order);
         let duplicate = || "waiting for the outcome of an identical order".to_owned();
         let throttled = || "waiting for the broker's rate limit".to_owned();
-        let is_delayed = now_ms().saturating_sub(order.created_at) > QUEUE_GRACE_MS;
+        let is_delayed = now_ms().saturating_sub(order.created_at) > RATE_LIMIT_NOTICE_GRACE_MS;
         let blocker = self
-            .send_blocker()
+            .sending_blocked_reason()
             .or_else(|| has_duplicate.then(duplicate));
         blocker
             .or_else(closed)

@@ -13,9 +13,9 @@ use super::{AccountWorker, lock, now_ms};
 use crate::order::Order;
 
 /// Interval between checks for waiting orders.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const WAITING_ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum age of a waiting order before its user is notified.
-const WAIT_NOTICE_DELAY_MS: u64 = 5_000;
+const WAITING_ORDER_NOTICE_DELAY_MS: u64 = 5_000;
 /// Minimum duration of an outage before the user is notified.
 const OUTAGE_NOTICE_DELAY_MS: u64 = 60_000;
 /// Maximum notices buffered while the gateway is unreachable. The oldest is dropped first.
@@ -23,78 +23,79 @@ const MAX_QUEUED_NOTICES: usize = 100;
 
 /// Informational message for an account's user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Notice {
+pub(crate) struct UserNotice {
     /// Stable id, for deduplication.
     pub(crate) id: String,
     /// Notice type in the API: `waiting`, `trouble` or `login`.
     pub(crate) kind: &'static str,
     /// Id and symbol of the order concerned, if any.
-    pub(crate) order: Option<(String, String)>,
+    pub(crate) order_id_and_symbol: Option<(String, String)>,
     pub(crate) text: String,
-    pub(crate) at: u64,
+    pub(crate) created_at: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct NoticeQueue {
-    queue: Mutex<VecDeque<Notice>>,
-    enqueued: Notify,
+    pending_notices: Mutex<VecDeque<UserNotice>>,
+    new_notice_signal: Notify,
 }
 
 impl AccountWorker {
     /// Queues a notice for the user.
-    pub(crate) fn queue_notice(&self, notice: Notice) {
-        let mut queue = lock(&self.notices.queue);
+    pub(crate) fn queue_notice(&self, notice: UserNotice) {
+        let mut queue = lock(&self.notice_queue.pending_notices);
         if queue.len() == MAX_QUEUED_NOTICES {
             queue.pop_front();
         }
         queue.push_back(notice);
         drop(queue);
-        self.notices.enqueued.notify_one();
+        self.notice_queue.new_notice_signal.notify_one();
     }
 
-    pub(crate) async fn next_notice(&self) -> Notice {
+    pub(crate) async fn next_notice(&self) -> UserNotice {
         loop {
-            let next = lock(&self.notices.queue).pop_front();
+            let next = lock(&self.notice_queue.pending_notices).pop_front();
             match next {
                 Some(notice) => return notice,
-                None => self.notices.enqueued.notified().await,
+                None => self.notice_queue.new_notice_signal.notified().await,
             }
         }
     }
 
     /// Notifies the user of outages and of orders that wait for long. An order is reported once per
     /// reason.
-    pub(super) async fn notify_waiting(&self) -> Infallible {
+    pub(super) async fn report_outages_and_waiting_orders(&self) -> Infallible {
         let mut notified: BTreeMap<String, String> = BTreeMap::new();
         // Start of the current outage, and whether the user was notified.
         let mut outage: Option<(u64, bool)> = None;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep(WAITING_ORDER_CHECK_INTERVAL).await;
             let now = now_ms();
             outage = self.last_error().map(|description| {
                 let (since, is_notified) = outage.unwrap_or((now, false));
                 let is_long = now > since + OUTAGE_NOTICE_DELAY_MS;
                 if is_long && !is_notified {
-                    self.queue_notice(Notice {
+                    self.queue_notice(UserNotice {
                         id: format!("trouble:{since}"),
                         kind: "trouble",
-                        order: None,
+                        order_id_and_symbol: None,
                         text: format!("your broker account is unreachable: {description}"),
-                        at: now,
+                        created_at: now,
                     });
                 }
                 (since, is_long)
             });
             let open: Vec<Order> = {
-                let book = self.book();
-                let open = book.unfinished();
-                let open = open
-                    .filter(|order| !order.is_leg && now > order.created_at + WAIT_NOTICE_DELAY_MS);
+                let book = self.order_book();
+                let open = book.unfinished_orders();
+                let open = open.filter(|order| {
+                    !order.is_exit_leg && now > order.created_at + WAITING_ORDER_NOTICE_DELAY_MS
+                });
                 open.cloned().collect()
             };
             notified.retain(|id, _| open.iter().any(|order| order.id == *id));
             for order in open {
-                let Some(description) = self.wait_reason(&order) else {
+                let Some(description) = self.order_wait_reason(&order) else {
                     continue;
                 };
                 // Ignore digits, so that a countdown does not count as a new reason.
@@ -106,12 +107,12 @@ impl AccountWorker {
                 if notified.insert(order.id.clone(), reason.clone()) == Some(reason) {
                     continue;
                 }
-                self.queue_notice(Notice {
+                self.queue_notice(UserNotice {
                     id: format!("{}:waits:{}", order.id, hash),
                     kind: "waiting",
-                    order: Some((order.id.clone(), order.request.symbol.clone())),
+                    order_id_and_symbol: Some((order.id.clone(), order.request.symbol.clone())),
                     text: description,
-                    at: now,
+                    created_at: now,
                 });
             }
         }

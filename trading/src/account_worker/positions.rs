@@ -15,7 +15,7 @@ use crate::{
 impl AccountWorker {
     /// Checks that the position covers a close-only order, and refuses the order if not. Returns
     /// the broker error if the check could not be made.
-    pub(super) async fn check_cover(
+    pub(super) async fn check_position_covers_order(
         &self,
         order: &Order,
     ) -> Result<Option<BrokerError>, JournalWriteError> {
@@ -23,31 +23,37 @@ impl AccountWorker {
             Ok(held) => held,
             Err(error) => return Ok(Some(error)),
         };
-        self.record_success();
-        let external = self.external_open_quantity(&order.request);
-        let check = |book: &mut OrderBook| book.check_cover(&order.id, held, external, now_ms());
-        let is_refused = self.record_if(&order.id, check).await?;
+        self.record_broker_success();
+        let external = self.external_open_order_quantity(&order.request);
+        let check = |book: &mut OrderBook| {
+            book.check_position_covers_order(&order.id, held, external, now_ms())
+        };
+        let is_refused = self.record_event_durably_if_any(&order.id, check).await?;
         if !is_refused && !external.is_zero() {
             // The external order may have ended since it was listed.
-            self.reconcile_needed.notify_one();
+            self.reconcile_signal.notify_one();
         }
         Ok(None)
     }
 
-    /// Checks whether the position of a lost stop is still held, and if so notifies the user.
-    pub(super) async fn check_unprotected(
+    /// Checks whether the account still holds the shares of a stop order that has ended, and if so
+    /// notifies the user.
+    pub(super) async fn check_unprotected_position(
         &self,
         order: &Order,
         quantity: Decimal,
     ) -> Result<(), JournalWriteError> {
         // Count any listing: a needless warning costs less than a missing one.
-        let positions = self.positions().await.ok();
+        let positions = self.fetch_positions().await.ok();
         let held = positions
-            .map(|positions| broker::held_quantity(&positions, &order.request.symbol, None));
+            .map(|positions| broker::held_stock_quantity(&positions, &order.request.symbol, None));
         let (id, symbol) = (&order.id, &order.request.symbol);
-        let check = |book: &mut OrderBook| book.on_unprotected_check(id, quantity, held, now_ms());
-        if self.record_if(id, check).await? && held.is_none_or(|held| !held.is_zero()) {
-            self.log(&format!(
+        let check =
+            |book: &mut OrderBook| book.on_ended_stop_position_check(id, quantity, held, now_ms());
+        if self.record_event_durably_if_any(id, check).await?
+            && held.is_none_or(|held| !held.is_zero())
+        {
+            self.log_with_account_name(&format!(
                 "{quantity} {symbol} are unprotected: their stop {id} has ended"
             ));
         }
@@ -55,23 +61,24 @@ impl AccountWorker {
     }
 
     /// Returns the open quantity of external orders with the same stock and side.
-    pub(super) fn external_open_quantity(&self, request: &OrderRequest) -> Decimal {
+    pub(super) fn external_open_order_quantity(&self, request: &OrderRequest) -> Decimal {
         let external = lock(&self.external_orders);
         let same = external.iter().filter(|listed| {
             let is_same_stock = listed.symbol == request.symbol && listed.instrument.is_tradable();
-            is_same_stock && listed.known_side() == Some(request.side)
+            is_same_stock && listed.parsed_side() == Some(request.side)
         });
         let mut groups: HashMap<&str, Decimal> = HashMap::new();
         for listed in same {
-            let group = listed.group.as_ref().unwrap_or(&listed.report.id);
+            let group = listed.oco_group_id.as_ref().unwrap_or(&listed.report.id);
             let largest = groups.entry(group).or_default();
-            *largest = (listed.quantity - listed.report.filled).max(*largest);
+            *largest = (listed.quantity - listed.report.filled_quantity).max(*largest);
         }
         groups.into_values().sum()
     }
 
-    /// Returns the quantity held of the listing that orders for `symbol` go to.
-    pub(super) async fn held_quantity(
+    /// Returns the quantity held of the US stock that orders for `symbol` trade, ignoring foreign
+    /// listings with the same symbol.
+    pub(super) async fn held_us_stock_quantity(
         &self,
         positions: &[Position],
         symbol: &str,
@@ -79,21 +86,26 @@ impl AccountWorker {
         if !positions.iter().any(|it| it.symbol == symbol) {
             return Ok(Decimal::ZERO);
         }
-        match self.broker.instrument_id(symbol).await {
-            Ok(id) => Ok(broker::held_quantity(positions, symbol, id.as_deref())),
+        match self.broker.fetch_instrument_id(symbol).await {
+            Ok(id) => Ok(broker::held_stock_quantity(
+                positions,
+                symbol,
+                id.as_deref(),
+            )),
             // No US stock has this symbol.
             Err(BrokerError::Rejected(_)) => Ok(Decimal::ZERO),
             Err(error) => Err(error),
         }
     }
 
-    pub(super) async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
-        let positions = self.broker.positions().await?;
+    pub(super) async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {
+        let positions = self.broker.fetch_positions().await?;
         self.record_positions(&positions);
         Ok(positions)
     }
 
     async fn fetch_held_quantity(&self, symbol: &str) -> Result<Decimal, BrokerError> {
-        self.held_quantity(&self.positions().await?, symbol).await
+        self.held_us_stock_quantity(&self.fetch_positions().await?, symbol)
+            .await
     }
 }

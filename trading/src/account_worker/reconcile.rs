@@ -8,66 +8,67 @@ use std::{
 };
 
 use super::{
-    AccountStatus, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, files, lock, now_ms,
+    AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, files, lock, now_ms,
 };
 use crate::{
-    order::{ListedOrder, StreamUpdate},
-    settings::Environment,
+    order::{ListedOrder, OrderStreamUpdate},
+    settings::TradingEnvironment,
 };
 
 /// Interval between reconciliation rounds.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
-/// Closed orders are listed once in this many rounds, unless an order ended recently.
-const CLOSED_ORDERS_EVERY_N_ROUNDS: u32 = 10;
+/// Number of reconciliation rounds between listings of closed orders, unless an order ended
+/// recently.
+const ROUNDS_PER_CLOSED_ORDER_CHECK: u32 = 10;
 
 impl AccountWorker {
     /// Verifies with the broker that the credentials match the configured account and environment.
-    pub(super) async fn confirm_account(&self) {
+    pub(super) async fn verify_account_identity(&self) {
         let funds = loop {
-            match self.account_snapshot().await {
+            match self.fetch_account_snapshot().await {
                 Ok(funds) => break funds,
-                Err(error) => self.back_off(&error).await,
+                Err(error) => self.back_off_after_error(&error).await,
             }
         };
-        self.record_success();
+        self.record_broker_success();
         let _ = self.account_number.set(funds.account_number.clone());
-        let is_live = self.account.environment == Environment::Live;
+        let is_live = self.account_settings.environment == TradingEnvironment::Live;
         // A key for the wrong environment must not bind the account name to its number.
-        let configured = self.account.number.as_ref();
+        let configured = self.account_settings.broker_account_number.as_ref();
         let mismatched_number = configured.filter(|number| **number != funds.account_number);
         let is_expected = funds.is_live == is_live && mismatched_number.is_none();
         let other = is_expected
             .then(|| self.bind_account_number(&funds.account_number))
             .flatten();
         let status = match (funds.is_live, is_live) {
-            _ if other.is_some() => AccountStatus::Mismatch(format!(
+            _ if other.is_some() => AccountVerification::CredentialsMismatch(format!(
                 "the orders of {} belong to broker account {}, but its key is for {}: add the new \
                  account under a different name",
-                self.name,
+                self.account_name,
                 other.unwrap_or_default(),
                 funds.account_number
             )),
-            _ if mismatched_number.is_some() => AccountStatus::Mismatch(format!(
+            _ if mismatched_number.is_some() => AccountVerification::CredentialsMismatch(format!(
                 "its configured number is {}, but its key is for account {}",
                 configured.map_or("", String::as_str),
                 funds.account_number
             )),
-            (true, false) => AccountStatus::Mismatch(format!(
+            (true, false) => AccountVerification::CredentialsMismatch(format!(
                 "account {} uses real money: no orders are sent unless its environment is \"live\"",
                 funds.account_number
             )),
-            (false, true) => AccountStatus::Mismatch(format!(
+            (false, true) => AccountVerification::CredentialsMismatch(format!(
                 "account {} is a paper account, but its environment is \"live\"",
                 funds.account_number
             )),
-            _ => AccountStatus::Confirmed,
+            _ => AccountVerification::Confirmed,
         };
-        if let AccountStatus::Mismatch(reason) = &status {
-            self.log(reason);
+        if let AccountVerification::CredentialsMismatch(reason) = &status {
+            self.log_with_account_name(reason);
         }
-        *lock(&self.status) = status;
+        *lock(&self.verification_status) = status;
         self.record_positions(&funds.positions);
-        self.refresh_send_gate();
+        self.refresh_send_permission();
     }
 
     /// Binds the account name to a broker account number on first use. Returns the previously bound
@@ -84,24 +85,24 @@ impl AccountWorker {
         }
     }
 
-    pub(super) async fn run_update_stream(&self) -> Infallible {
+    pub(super) async fn consume_broker_update_stream(&self) -> Infallible {
         let mut backoff = RETRY_DELAY;
         loop {
-            let on_update = |update: Option<StreamUpdate<'_>>| {
+            let on_update = |update: Option<OrderStreamUpdate<'_>>| {
                 match update {
                     None => {
-                        self.book().poll_all_now();
+                        self.order_book().schedule_poll_of_open_orders();
                         // External orders may have changed too.
-                        self.reconcile_needed.notify_one();
+                        self.reconcile_signal.notify_one();
                     }
-                    Some(update) if self.book().on_stream_update(&update) => {}
-                    Some(_) => self.reconcile_needed.notify_one(),
+                    Some(update) if self.order_book().on_stream_update(&update) => {}
+                    Some(_) => self.reconcile_signal.notify_one(),
                 }
-                self.changed.notify_waiters();
+                self.book_changed_signal.notify_waiters();
             };
             let connected_at = Instant::now();
             // Errors are ignored: polling continues without the stream.
-            let _ = self.broker.stream_updates(&on_update).await;
+            let _ = self.broker.stream_order_updates(&on_update).await;
             backoff = match connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
                 true => RETRY_DELAY,
                 false => (backoff * 2).min(MAX_RECONNECT_BACKOFF),
@@ -117,39 +118,46 @@ impl AccountWorker {
         let mut is_due = true;
         let mut last_error = None;
         for round in 0_u32.. {
-            if self.status() == AccountStatus::Confirmed {
-                is_due |= round.is_multiple_of(CLOSED_ORDERS_EVERY_N_ROUNDS)
-                    || self.book().has_recently_ended_order(now_ms());
-                is_due = !self.reconcile(is_due, &mut last_error).await;
-                if round.is_multiple_of(CLOSED_ORDERS_EVERY_N_ROUNDS) {
-                    self.refresh_restriction().await;
+            if self.verification_status() == AccountVerification::Confirmed {
+                is_due |= round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK)
+                    || self.order_book().has_recently_ended_order(now_ms());
+                is_due = !self.run_reconciliation_round(is_due, &mut last_error).await;
+                if round.is_multiple_of(ROUNDS_PER_CLOSED_ORDER_CHECK) {
+                    self.refresh_trading_restriction().await;
                 }
             }
             let woken =
-                tokio::time::timeout(RECONCILE_INTERVAL, self.reconcile_needed.notified()).await;
+                tokio::time::timeout(RECONCILE_INTERVAL, self.reconcile_signal.notified()).await;
             is_due |= woken.is_ok();
             // Limit how many requests frequent external activity can cause.
             tokio::time::sleep(RETRY_DELAY * 10).await;
         }
     }
 
-    /// Reconciles open orders. If `should_open` or an external order has fills, also reconciles
-    /// closed orders and records fills. Returns `false` if the round must be repeated.
-    async fn reconcile(&self, is_due: bool, last_error: &mut Option<String>) -> bool {
+    /// Reconciles open orders with the broker. If `is_due` is set or an external order has fills,
+    /// also reconciles closed orders and records fills. Returns `false` if the round must be
+    /// repeated.
+    async fn run_reconciliation_round(
+        &self,
+        is_due: bool,
+        last_error: &mut Option<String>,
+    ) -> bool {
         let listed_at = now_ms();
         let open = self.broker.list_orders(true).await;
-        self.track_login_state(&open);
+        self.update_login_error(&open);
         let Ok(mut listed) = open else {
             return false;
         };
         let external = {
-            let mut book = self.book();
+            let mut book = self.order_book();
             book.reconcile_open_orders(&listed);
-            book.filter_external(listed.clone())
+            book.filter_external_orders(listed.clone())
         };
-        let has_fills = external.iter().any(|order| !order.report.filled.is_zero());
+        let has_fills = external
+            .iter()
+            .any(|order| !order.report.filled_quantity.is_zero());
         *lock(&self.external_orders) = external;
-        self.changed.notify_waiters();
+        self.book_changed_signal.notify_waiters();
         if !is_due && !has_fills {
             return true;
         }
@@ -158,20 +166,20 @@ impl AccountWorker {
         };
         self.reconcile_closed_orders(&ended);
         listed.extend(ended);
-        let recorded = self.record_fills(&listed, listed_at).await;
+        let recorded = self.sync_fills_from_broker(&listed, listed_at).await;
         let error = recorded.as_ref().err().map(ToString::to_string);
         if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
-            self.log(error);
+            self.log_with_account_name(error);
         }
         *last_error = error;
         recorded.unwrap_or(false)
     }
 
     fn reconcile_closed_orders(&self, ended: &[ListedOrder]) {
-        let mut book = self.book();
+        let mut book = self.order_book();
         for (id, event) in book.reconcile_closed_orders(ended, now_ms()) {
             // No need to wait: only a notification follows, and that waits for the journal.
-            drop(self.record(&mut book, &id, event));
+            drop(self.apply_and_journal_event(&mut book, &id, event));
         }
     }
 }

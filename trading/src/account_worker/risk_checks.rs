@@ -14,137 +14,141 @@ use crate::{
     book::OrderBook,
     broker::{AccountSnapshot, BrokerError},
     journal::JournalWriteError,
-    limits::{CheckKind, RiskInputs},
+    limits::{RiskCheckInputs, RiskCheckKind},
     order::{OrderEvent, OrderRequest, OrderState},
     order_types::Side,
 };
 
 /// Time for which cached account data is used.
-const SNAPSHOT_TTL: Duration = Duration::from_secs(5);
+const ACCOUNT_SNAPSHOT_TTL: Duration = Duration::from_secs(5);
 /// Maximum time that a risk check waits for broker data.
 const RISK_DATA_TIMEOUT: Duration = Duration::from_secs(15);
 /// Refusal reason, in the wording that brokers use.
-const INSUFFICIENT_BUYING_POWER: &str = "insufficient buying power";
+const NO_BUYING_POWER_MESSAGE: &str = "insufficient buying power";
 /// Queue time after which an order's limits are checked again before it is sent.
-const RECHECK_AFTER_MS: u64 = 10_000;
+const RISK_RECHECK_AFTER_MS: u64 = 10_000;
 
 /// Cached account data, with fetch times.
 #[derive(Debug, Default)]
 pub(super) struct AccountCache {
-    funds: Mutex<Option<(Instant, AccountSnapshot)>>,
+    last_snapshot: Mutex<Option<(Instant, AccountSnapshot)>>,
     net_deposits: Mutex<Option<(Instant, Decimal)>>,
 }
 
 impl AccountWorker {
     /// Returns the account snapshot, fetching it if the cached one is older than `max_age`.
-    pub(crate) async fn cached_snapshot(
+    pub(crate) async fn cached_account_snapshot(
         &self,
         max_age: Duration,
     ) -> Result<AccountSnapshot, BrokerError> {
-        let known = lock(&self.account_cache.funds).clone();
+        let known = lock(&self.account_cache.last_snapshot).clone();
         if let Some((at, funds)) = known
             && at.elapsed() < max_age
         {
             return Ok(funds);
         }
         let requested_at = Instant::now();
-        let funds = self.account_snapshot().await?;
-        *lock(&self.account_cache.funds) = Some((requested_at, funds.clone()));
+        let funds = self.fetch_account_snapshot().await?;
+        *lock(&self.account_cache.last_snapshot) = Some((requested_at, funds.clone()));
         Ok(funds)
     }
 
     /// Rejects an order that violates the account's limits, or that cannot be checked for lack of
     /// broker data.
-    pub(crate) async fn check_limits(
+    pub(crate) async fn check_risk_limits(
         &self,
         id: &str,
         request: &OrderRequest,
-        role: CheckKind,
+        role: RiskCheckKind,
     ) -> Result<(), String> {
-        let limits = &self.account.limits;
-        let needs = limits.required_data(request, role);
-        let mut known = RiskInputs::default();
+        let limits = &self.account_settings.risk_limits;
+        let needs = limits.required_broker_data(request, role);
+        let mut known = RiskCheckInputs::default();
         let fetch = async {
-            if needs.account
-                && let Ok(funds) = self.cached_snapshot(SNAPSHOT_TTL).await
+            if needs.needs_positions
+                && let Ok(funds) = self.cached_account_snapshot(ACCOUNT_SNAPSHOT_TTL).await
             {
                 let held = self
-                    .held_quantity(&funds.positions, &request.symbol)
+                    .held_us_stock_quantity(&funds.positions, &request.symbol)
                     .await
                     .ok();
-                known.closable = held.map(|held| self.closable_quantity(id, request, held));
-                if needs.day_change && !known.only_reduces_position(request) {
-                    known.day_change = self.day_profit(&funds).await;
+                known.closable_quantity =
+                    held.map(|held| self.closable_quantity(id, request, held));
+                if needs.needs_daily_pnl && !known.only_reduces_position(request) {
+                    known.daily_pnl = self.fetch_todays_profit(&funds).await;
                 }
             }
-            if needs.price && self.rate_limit_error().is_none() {
-                known.price = self
+            if needs.needs_last_price && self.rate_limit_error().is_none() {
+                known.last_price = self
                     .broker
-                    .last_price(&request.symbol)
+                    .fetch_last_stock_price(&request.symbol)
                     .await
                     .unwrap_or_default();
             }
         };
         // Data that is still missing after the timeout fails the check.
         let _ = timeout(RISK_DATA_TIMEOUT, fetch).await;
-        limits.check(request, role, &known)
+        limits.check_order(request, role, &known)
     }
 
-    /// Takes the admission lock if the order's risk check depends on the other orders.
-    pub(crate) async fn lock_admission(
+    /// Takes the lock that serializes risk checks, if this order's check depends on the account's
+    /// other orders.
+    pub(crate) async fn lock_risk_checks_if_needed(
         &self,
         request: &OrderRequest,
     ) -> Option<MutexGuard<'_, ()>> {
         match self
-            .account
-            .limits
-            .required_data(request, CheckKind::Order)
-            .account
+            .account_settings
+            .risk_limits
+            .required_broker_data(request, RiskCheckKind::NewOrReplacedOrder)
+            .needs_positions
         {
-            true => Some(self.admission.lock().await),
+            true => Some(self.risk_check_lock.lock().await),
             false => None,
         }
     }
 
     /// Returns the part of a position that is left for an order to close.
     fn closable_quantity(&self, id: &str, request: &OrderRequest, held: Decimal) -> Decimal {
-        let book = self.book();
-        let filled = book.order(id).map_or(Decimal::ZERO, |order| order.filled);
+        let book = self.order_book();
+        let filled = book
+            .find_order(id)
+            .map_or(Decimal::ZERO, |order| order.filled_quantity);
         let free = book.closable_quantity(id, request, held, now_ms());
         drop(book);
-        let free = free - self.external_open_quantity(request);
+        let free = free - self.external_open_order_quantity(request);
         // A close-only order gets its cover check at send time, when orders now being canceled have
         // ended.
-        match request.only_closes() {
-            true => filled + free.max(held * request.side.closed_position_sign()),
+        match request.is_close_only() {
+            true => filled + free.max(held * request.side.sign_of_position_to_close()),
             false => filled + free,
         }
     }
 
     /// Returns today's profit, excluding deposits and withdrawals.
-    async fn day_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
-        if funds.lacks_day_change {
+    async fn fetch_todays_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
+        if funds.is_daily_pnl_missing {
             return None;
         }
         let cached = *lock(&self.account_cache.net_deposits);
-        let net_deposits = match cached.filter(|(at, _)| at.elapsed() < SNAPSHOT_TTL) {
+        let net_deposits = match cached.filter(|(at, _)| at.elapsed() < ACCOUNT_SNAPSHOT_TTL) {
             Some((_, amount)) => amount,
             None => {
-                let amount = self.broker.net_deposits_today().await.ok()?;
+                let amount = self.broker.fetch_net_deposits_today().await.ok()?;
                 *lock(&self.account_cache.net_deposits) = Some((Instant::now(), amount));
                 amount
             }
         };
-        funds.day_change.checked_sub(net_deposits)
+        funds.daily_pnl.checked_sub(net_deposits)
     }
 
     /// Rechecks an order just before it is sent, since prices and buying power may have changed.
-    pub(super) async fn pre_send_check(&self, id: &str) -> Result<(), JournalWriteError> {
+    pub(super) async fn recheck_risk_before_send(&self, id: &str) -> Result<(), JournalWriteError> {
         let order = {
-            let book = self.book();
-            let order = book.order(id).filter(|order| {
+            let book = self.order_book();
+            let order = book.find_order(id).filter(|order| {
                 order.state == OrderState::Queued
-                    && !order.cancel_requested
+                    && !order.is_cancel_requested
                     && !book.is_flatten_order(id)
             });
             order.cloned()
@@ -152,10 +156,10 @@ impl AccountWorker {
         let Some(order) = order else {
             return Ok(());
         };
-        let is_old = now_ms() > order.updated_at + RECHECK_AFTER_MS;
+        let is_old = now_ms() > order.updated_at + RISK_RECHECK_AFTER_MS;
         let reason = match is_old {
             true => self
-                .check_limits(id, &order.request, CheckKind::Order)
+                .check_risk_limits(id, &order.request, RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .err(),
             false => None,
@@ -165,20 +169,20 @@ impl AccountWorker {
         let reason = match reason {
             Some(reason) => reason,
             None if is_first && self.lacks_buying_power(&order.request).await => {
-                INSUFFICIENT_BUYING_POWER.into()
+                NO_BUYING_POWER_MESSAGE.into()
             }
             None => return Ok(()),
         };
         let refuse = |book: &mut OrderBook| {
             // The order may have been changed during the check.
-            let is_same = book.order(id).is_some_and(|now| {
+            let is_same = book.find_order(id).is_some_and(|now| {
                 now.state == OrderState::Queued
                     && now.request == order.request
-                    && !now.cancel_requested
+                    && !now.is_cancel_requested
             });
-            is_same.then_some(OrderEvent::Refused(reason))
+            is_same.then_some(OrderEvent::RefusedByTrader(reason))
         };
-        self.record_if(id, refuse).await.map(drop)
+        self.record_event_durably_if_any(id, refuse).await.map(drop)
     }
 
     /// Returns whether an order exceeds the buying power. A shortfall in cached data is confirmed
@@ -192,23 +196,26 @@ impl AccountWorker {
             let held = stocks.find(|it| it.symbol == request.symbol);
             // Buying to cover needs no buying power.
             let is_short = held.is_some_and(|it| it.quantity < Decimal::ZERO);
-            let price = request.kind.limit().or(request.kind.stop());
+            let price = request
+                .order_type
+                .limit_price()
+                .or(request.order_type.stop_price());
             let price = price.or(held.map(|it| it.price));
             // Saturate, because earlier releases stored orders without a maximum price.
             let cost = price.map(|price| price.saturating_mul(request.quantity));
-            let cost = cost.and_then(|dollars| funds.convert_dollars(dollars));
+            let cost = cost.and_then(|dollars| funds.usd_to_account_currency(dollars));
             !is_short
                 && cost
                     .zip(funds.buying_power)
                     .is_some_and(|(cost, power)| cost > power)
         };
-        let known = lock(&self.account_cache.funds).clone();
+        let known = lock(&self.account_cache.last_snapshot).clone();
         if request.side == Side::Sell
             || !known.is_some_and(|(_, funds)| exceeds_buying_power(&funds))
         {
             return false;
         }
-        let funds = self.cached_snapshot(Duration::ZERO).await;
+        let funds = self.cached_account_snapshot(Duration::ZERO).await;
         funds.is_ok_and(|funds| exceeds_buying_power(&funds))
     }
 }

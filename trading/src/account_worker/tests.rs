@@ -16,33 +16,33 @@ use rust_decimal::Decimal;
 
 use super::*;
 use crate::{
-    broker::UpdateCallback,
-    order::{BrokerStatus, OrderReport},
+    broker::OrderUpdateCallback,
+    order::{BrokerOrderStatus, OrderReport},
     order_types::{OrderType, Side},
     settings::Settings,
 };
 
 /// Fake broker that asserts that each order's `Sending` event is on disk before the order arrives.
 struct JournalCheckingBroker {
-    journal: PathBuf,
-    accepted: Arc<AtomicU32>,
+    journal_path: PathBuf,
+    accepted_order_count: Arc<AtomicU32>,
 }
 
 #[async_trait]
 impl Broker for JournalCheckingBroker {
-    async fn ready(&self) {}
+    async fn wait_for_rate_limit(&self) {}
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        let known = fs::read_to_string(&self.journal).unwrap();
+        let known = fs::read_to_string(&self.journal_path).unwrap();
         let sending = format!("\"order\":\"{}\",\"event\":\"sending\"", order.id);
         assert!(known.contains(&sending), "{known}");
-        self.accepted.fetch_add(1, Relaxed);
+        self.accepted_order_count.fetch_add(1, Relaxed);
         Ok(OrderReport {
             id: order.id.clone(),
-            status: BrokerStatus::Filled,
+            status: BrokerOrderStatus::Filled,
             raw_status: "filled".into(),
-            filled: order.quantity(),
-            cost: Decimal::ONE,
+            filled_quantity: order.quantity(),
+            filled_cost: Decimal::ONE,
             ..OrderReport::default()
         })
     }
@@ -63,7 +63,7 @@ impl Broker for JournalCheckingBroker {
         Ok(())
     }
 
-    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+    async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         Ok(AccountSnapshot {
             account_number: "1".into(),
             is_simulated: true,
@@ -79,7 +79,7 @@ impl Broker for JournalCheckingBroker {
         Ok(vec![])
     }
 
-    async fn stream_updates(&self, _: &UpdateCallback<'_>) -> Result<(), BrokerError> {
+    async fn stream_order_updates(&self, _: &OrderUpdateCallback<'_>) -> Result<(), BrokerError> {
         std::future::pending().await
     }
 }
@@ -95,8 +95,8 @@ async fn order_is_journaled_before_it_is_sent() {
     let (journal, _) = Journal::open(dir.path()).unwrap();
     let accepted = Arc::new(AtomicU32::new(0));
     let broker = JournalCheckingBroker {
-        journal: dir.path().join("orders"),
-        accepted: accepted.clone(),
+        journal_path: dir.path().join("orders"),
+        accepted_order_count: accepted.clone(),
     };
     let metrics = Arc::default();
     let worker = AccountWorker::new(
@@ -112,7 +112,10 @@ async fn order_is_journaled_before_it_is_sent() {
     let orders = async {
         for number in 0..50 {
             let request = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
-            worker.place(&number.to_string(), request).await.unwrap();
+            worker
+                .place_order(&number.to_string(), request)
+                .await
+                .unwrap();
         }
         while accepted.load(Relaxed) < 50 {
             tokio::time::sleep(Duration::from_millis(5)).await;

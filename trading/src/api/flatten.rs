@@ -6,11 +6,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::json;
 
 use super::{
-    Api, ApiError, ApiResult, bad_request, ensure_connected, not_found, order_error, parse_body,
-    storage_error, write_error,
+    Api, ApiError, ApiResult, bad_request_error, ensure_account_connected, failed_write_error,
+    not_found_error, order_error_to_api_error, parse_body, storage_error,
 };
 use crate::{
-    account_worker::{self, AccountStatus, AccountWorker, FlattenJob, HaltScope, OrderError},
+    account_worker::{self, AccountVerification, AccountWorker, FlattenJob, HaltScope, OrderError},
     http::HttpRequest,
 };
 
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct FlattenRequest {
-    id: Option<super::RequestId>,
+    id: Option<super::CallerSuppliedId>,
     /// Whether to cancel orders only and keep the positions.
     #[serde(default)]
     cancel_only: bool,
@@ -33,7 +33,8 @@ struct HaltRequest {
     #[serde(default, deserialize_with = "not_null")]
     account: Option<String>,
     #[serde(default)]
-    cancel: bool,
+    #[serde(rename = "cancel")]
+    cancel_open_orders: bool,
 }
 
 fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
@@ -41,8 +42,8 @@ fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 }
 
 impl Api {
-    /// Starts (`POST_TAG`), reports (`GET`) or aborts (`DELETE`) the flattening of an account.
-    pub(super) async fn flatten(
+    /// Starts (`POST`), reports (`GET`) or aborts (`DELETE`) the flattening of an account.
+    pub(super) async fn handle_flatten_request(
         &self,
         method: &str,
         worker: &AccountWorker,
@@ -55,16 +56,16 @@ impl Api {
             }
             "GET" => (
                 StatusCode::OK,
-                worker.last_flatten_job().ok_or_else(no_flatten)?,
+                worker.last_flatten_job().ok_or_else(no_flatten_job_error)?,
             ),
             "DELETE" => {
                 let job = worker
                     .abort_flatten()
                     .await
-                    .map_err(|_| write_error(worker))?;
-                (StatusCode::OK, job.ok_or_else(no_flatten)?)
+                    .map_err(|_| failed_write_error(worker))?;
+                (StatusCode::OK, job.ok_or_else(no_flatten_job_error)?)
             }
-            _ => return Err(not_found("such route")),
+            _ => return Err(not_found_error("such route")),
         };
         Ok((status, worker.flatten_job_json(&job)))
     }
@@ -76,17 +77,20 @@ impl Api {
         worker: &AccountWorker,
         options: FlattenRequest,
     ) -> Result<FlattenJob, ApiError> {
-        ensure_connected(worker)?;
-        if let AccountStatus::Mismatch(reason) = worker.status() {
-            return Err(order_error(worker, OrderError::WrongAccount(reason)));
+        ensure_account_connected(worker)?;
+        if let AccountVerification::CredentialsMismatch(reason) = worker.verification_status() {
+            return Err(order_error_to_api_error(
+                worker,
+                OrderError::WrongAccount(reason),
+            ));
         }
-        let job = worker.flatten(options.id.map(|id| id.0), options.cancel_only);
-        job.map_err(|_| write_error(worker))
+        let job = worker.start_flatten_job(options.id.map(|id| id.0), options.cancel_only);
+        job.map_err(|_| failed_write_error(worker))
     }
 
     /// Starts flattening several accounts, continuing past failures. Disconnected or mismatched
     /// accounts are skipped, and cause an error only if no account could be flattened.
-    pub(crate) fn start_flatten_all<'a>(
+    pub(crate) fn start_flatten_for_accounts<'a>(
         &self,
         workers: &[&'a AccountWorker],
         options: &FlattenRequest,
@@ -97,7 +101,11 @@ impl Api {
                 Ok(job) => started.push((*worker, job)),
                 Err(error) if error.0 == StatusCode::CONFLICT => skipped = Some(error),
                 Err((status, code, message)) => {
-                    failed = Some((status, code, format!("account {}: {message}", worker.name)));
+                    failed = Some((
+                        status,
+                        code,
+                        format!("account {}: {message}", worker.account_name),
+                    ));
                 }
             }
         }
@@ -107,48 +115,66 @@ impl Api {
     }
 
     /// Halts or resumes one account or all. With `cancel`, a halt also cancels open orders.
-    pub(super) fn halt(&self, is_halted: bool, request: &HttpRequest) -> ApiResult {
-        let HaltRequest { account, cancel } = parse_body(request)?;
-        if cancel && !is_halted {
-            return Err(bad_request(
+    pub(super) fn handle_halt_or_resume(
+        &self,
+        is_halted: bool,
+        request: &HttpRequest,
+    ) -> ApiResult {
+        let HaltRequest {
+            account,
+            cancel_open_orders,
+        } = parse_body(request)?;
+        if cancel_open_orders && !is_halted {
+            return Err(bad_request_error(
                 "cancel is only valid with halt, not with resume".into(),
             ));
         }
         let (scope, workers) = match &account {
-            Some(name) => (HaltScope::Account, vec![self.worker(name)?]),
-            None => (HaltScope::AllAccounts, self.workers.iter().collect()),
+            Some(name) => (
+                HaltScope::SingleAccount,
+                vec![self.find_account_worker(name)?],
+            ),
+            None => (
+                HaltScope::AllAccounts,
+                self.account_workers.iter().collect(),
+            ),
         };
-        let are_all_halted = workers.iter().any(|it| it.has_halt(HaltScope::AllAccounts));
-        if !is_halted && scope == HaltScope::Account && are_all_halted {
+        let are_all_halted = workers
+            .iter()
+            .any(|it| it.is_halted_in_scope(HaltScope::AllAccounts));
+        if !is_halted && scope == HaltScope::SingleAccount && are_all_halted {
             let message = "all accounts are halted: resume without an account first";
             return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
         // A global halt also applies to accounts added later.
-        account_worker::set_halt(&self.data_dir, account.as_deref(), is_halted)
+        account_worker::set_trading_halted(&self.data_dir, account.as_deref(), is_halted)
             .map_err(storage_error)?;
-        workers.iter().for_each(|worker| worker.refresh_send_gate());
-        if cancel {
+        workers
+            .iter()
+            .for_each(|worker| worker.refresh_send_permission());
+        if cancel_open_orders {
             let options = FlattenRequest {
                 cancel_only: true,
                 ..FlattenRequest::default()
             };
             let workers: Vec<&AccountWorker> = workers.iter().map(|worker| &***worker).collect();
-            match self.start_flatten_all(&workers, &options) {
+            match self.start_flatten_for_accounts(&workers, &options) {
                 // The halt stands even for accounts whose orders cannot be canceled.
                 Ok(_) | Err((StatusCode::CONFLICT, ..)) => {}
                 Err(error) => return Err(error),
             }
         }
         let halted = self
-            .workers
+            .account_workers
             .iter()
-            .filter(|it| it.has_halt(HaltScope::Account));
-        let halted: Vec<&str> = halted.map(|worker| &*worker.name).collect();
-        let response = json!({"halted": is_halted, "canceling": cancel, "haltedAccounts": halted});
+            .filter(|it| it.is_halted_in_scope(HaltScope::SingleAccount));
+        let halted: Vec<&str> = halted.map(|worker| &*worker.account_name).collect();
+        let response =
+            json!({"halted": is_halted, "canceling": cancel_open_orders, "haltedAccounts": halted});
         Ok((StatusCode::OK, response))
     }
 }
 
-fn no_flatten() -> ApiError {
-    not_found("flatten job for this account: POST starts one")
+fn no_flatten_job_error() -> ApiError {
+    not_found_error("flatten job for this account: POST starts one")
 }

@@ -8,42 +8,42 @@ use tidings_common::reloadable::Reloadable;
 
 use super::Api;
 use crate::{
-    account_worker::{AccountStatus, AccountWorker, Notice},
+    account_worker::{AccountVerification, AccountWorker, UserNotice},
     notifier::Notifier,
     order_json,
     timestamp::now_ms,
 };
 
 /// Interval between status reports to the gateway.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of accounts in a status report.
 const MAX_REPORTED_ACCOUNTS: usize = 200;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before a broker login expires from which its user is reminded.
 const LOGIN_REMINDER_DAYS: u64 = 2;
-/// Delay before the report that acknowledges an admin command.
-const COMMAND_ACK_DELAY: Duration = Duration::from_millis(100);
+/// Delay before the next status report after an admin command, which that report acknowledges.
+const ADMIN_COMMAND_ACK_DELAY: Duration = Duration::from_millis(100);
 
 impl Api {
     /// Returns the health status together with metrics and the status of each account.
-    pub(super) fn detailed_health(&self) -> (StatusCode, Value) {
+    pub(super) fn detailed_health_response(&self) -> (StatusCode, Value) {
         // Always respond with 200: the details are needed most when something is unhealthy.
-        let (_, mut body) = self.health();
+        let (_, mut body) = self.health_response();
         for (name, value) in self.metrics.to_json().as_object().into_iter().flatten() {
             body[name] = value.clone();
         }
-        body["discord"] = self.discord.status_json();
+        body["discord"] = self.discord_webhook.status_json();
         body["accounts"] = self
-            .workers
+            .account_workers
             .iter()
-            .map(|worker| self.account_status(worker))
+            .map(|worker| self.account_status_json(worker))
             .collect();
         (StatusCode::OK, body)
     }
 
     /// Periodically sends the detailed health to the gateway for its admin page, and runs the admin
     /// commands in the response. Unhealthy accounts come first, because the list is truncated.
-    pub(crate) async fn report_to_gateway(
+    pub(crate) async fn report_status_to_gateway(
         shared: &Reloadable<Self>,
         notifier: &Notifier,
         name: &str,
@@ -53,31 +53,31 @@ impl Api {
         loop {
             let api = shared.load_full();
             api.remind_of_login_expiry(&mut reminded);
-            let (_, mut body) = api.detailed_health();
+            let (_, mut body) = api.detailed_health_response();
             if let Some(accounts) = body["accounts"].as_array_mut() {
                 accounts.sort_by_key(|it| it["state"] == "ok" && it["flattenResult"].is_null());
                 accounts.truncate(MAX_REPORTED_ACCOUNTS);
             }
-            body["accountsInAll"] = json!(api.workers.len());
+            body["accountsInAll"] = json!(api.account_workers.len());
             // A gateway that may place orders (it has the hook secret) may also flatten.
             (body["obeys"], body["obeyed"]) =
                 (json!(api.hook_secret.is_some()), json!(handled_ids));
             // Errors are ignored: the next report supersedes this one, and older gateways lack the
             // route.
-            if let Ok(response) = notifier.put_status_report(name, &body).await {
+            if let Ok(response) = notifier.send_status_report(name, &body).await {
                 let command = response["wanted"].as_array().into_iter().flatten();
                 // The settings may have been reloaded during the request.
                 let api = shared.load_full();
                 let command = command.filter(|_| api.hook_secret.is_some());
                 handled_ids = command
-                    .map(|command| api.run_admin_flatten(command))
+                    .map(|command| api.start_flatten_from_admin_page(command))
                     .collect();
             }
             let is_idle = handled_ids.is_empty();
             tokio::time::sleep(if is_idle {
-                REPORT_INTERVAL
+                STATUS_REPORT_INTERVAL
             } else {
-                COMMAND_ACK_DELAY
+                ADMIN_COMMAND_ACK_DELAY
             })
             .await;
         }
@@ -87,9 +87,9 @@ impl Api {
     /// account, the expiry, the day and whether the login had expired at the last reminder.
     fn remind_of_login_expiry(&self, reminded: &mut BTreeMap<String, (u64, u64, bool)>) {
         let now = now_ms();
-        reminded.retain(|name, _| self.oauth.login_expires_at(name).is_some());
-        for worker in &self.workers {
-            let expires_at = self.oauth.login_expires_at(&worker.name);
+        reminded.retain(|name, _| self.oauth_flow.login_expires_at(name).is_some());
+        for worker in &self.account_workers {
+            let expires_at = self.oauth_flow.login_expires_at(&worker.account_name);
             let Some(expires_at) =
                 expires_at.filter(|expires_at| *expires_at < now + LOGIN_REMINDER_DAYS * DAY_MS)
             else {
@@ -97,33 +97,36 @@ impl Api {
             };
             let has_expired = expires_at <= now;
             let this = (expires_at, now / DAY_MS, has_expired);
-            if reminded.insert(worker.name.clone(), this) == Some(this) {
+            if reminded.insert(worker.account_name.clone(), this) == Some(this) {
                 continue;
             }
             let when = order_json::format_timestamp(expires_at);
-            worker.queue_notice(Notice {
+            worker.queue_notice(UserNotice {
                 id: format!(
                     "login:{expires_at}:{}{}",
                     now / DAY_MS,
                     if has_expired { ":ended" } else { "" }
                 ),
                 kind: "login",
-                order: None,
+                order_id_and_symbol: None,
                 text: match has_expired {
                     false => {
                         format!("your broker login expires at {when}: log in again before then")
                     }
                     true => "your broker login has ended: log in again".into(),
                 },
-                at: now,
+                created_at: now,
             });
         }
     }
 
     /// Starts a flatten requested from the admin page. Returns the command's id as acknowledgement.
-    fn run_admin_flatten(&self, command: &Value) -> Value {
+    fn start_flatten_from_admin_page(&self, command: &Value) -> Value {
         let account = command["account"].as_str().unwrap_or_default();
-        let worker = self.workers.iter().find(|worker| worker.name == account);
+        let worker = self
+            .account_workers
+            .iter()
+            .find(|worker| worker.account_name == account);
         let options = serde_json::from_value(json!({
             "id": command["id"],
             "cancelOnly": command["cancelOnly"],
@@ -136,14 +139,15 @@ impl Api {
     }
 
     /// Returns 200 if all connected accounts can execute orders, otherwise 503.
-    pub(super) fn health(&self) -> (StatusCode, Value) {
+    pub(super) fn health_response(&self) -> (StatusCode, Value) {
         let is_healthy = |worker: &Arc<AccountWorker>| {
-            worker.status() == AccountStatus::Confirmed && worker.last_error().is_none()
+            worker.verification_status() == AccountVerification::Confirmed
+                && worker.last_error().is_none()
         };
         let mut connected = self
-            .workers
+            .account_workers
             .iter()
-            .filter(|worker| worker.status() != AccountStatus::Disconnected);
+            .filter(|worker| worker.verification_status() != AccountVerification::Disconnected);
         match connected.all(is_healthy) {
             true => (StatusCode::OK, json!({"status": "ok"})),
             false => (

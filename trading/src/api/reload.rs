@@ -10,32 +10,32 @@ use super::{Api, ApiError, ApiResult};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReloadOutcome {
     /// Changed settings that are now in effect.
-    pub(crate) applied: Vec<String>,
+    pub(crate) applied_settings: Vec<String>,
     /// Changed settings that take effect only after a restart.
-    pub(crate) needs_restart: Vec<String>,
+    pub(crate) settings_needing_restart: Vec<String>,
 }
 
 /// Request for a reload: the channel that receives its result.
-pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadOutcome, String>>;
+pub(crate) type ReloadReplySender = oneshot::Sender<Result<ReloadOutcome, String>>;
 
 impl Api {
     /// Requests a reload and waits for the result.
-    pub(super) async fn reload(&self) -> ApiResult {
+    pub(super) async fn handle_reload_request(&self) -> ApiResult {
         let failed = |status, reason: String| -> ApiError { (status, "not_reloaded", reason) };
         let (reply, reply_rx) = oneshot::channel();
-        self.reload.try_send(reply).map_err(|_| {
+        self.reload_sender.try_send(reply).map_err(|_| {
             let reason = "too many reloads are pending".to_owned();
             failed(StatusCode::SERVICE_UNAVAILABLE, reason)
         })?;
         let stopping = |_| Err("the trader is shutting down".to_owned());
         let reloaded = reply_rx.await.unwrap_or_else(stopping);
         let ReloadOutcome {
-            applied,
-            needs_restart,
+            applied_settings,
+            settings_needing_restart,
         } = reloaded.map_err(|reason| failed(StatusCode::UNPROCESSABLE_ENTITY, reason))?;
         Ok((
             StatusCode::OK,
-            json!({"applied": applied, "restart": needs_restart}),
+            json!({"applied": applied_settings, "restart": settings_needing_restart}),
         ))
     }
 }

@@ -11,35 +11,36 @@ use crate::{
 };
 
 /// Default of `validFor`, the time for which an order may wait to be sent.
-const DEFAULT_VALID_FOR_SECS: u64 = 60;
+const DEFAULT_SEND_TIMEOUT_SECS: u64 = 60;
 /// Maximum of `validFor`.
-const MAX_VALID_FOR_SECS: u64 = 86_400;
+const MAX_SEND_TIMEOUT_SECS: u64 = 86_400;
 
 /// Body of a request to place an order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct NewOrderBody {
-    pub(super) id: Option<super::RequestId>,
+    pub(super) id: Option<super::CallerSuppliedId>,
     symbol: String,
     side: String,
     #[serde(rename = "type")]
-    kind: String,
+    order_type: String,
     quantity: JsonDecimal,
     limit_price: Option<JsonDecimal>,
     stop_price: Option<JsonDecimal>,
     time_in_force: Option<String>,
-    take_profit: Option<ExitPrices>,
-    stop_loss: Option<ExitPrices>,
+    take_profit: Option<ExitOrderPrices>,
+    stop_loss: Option<ExitOrderPrices>,
     /// Stop that forms a one-cancels-other (OCO) pair with this limit order.
     #[serde(rename = "orStop")]
-    oco_stop: Option<ExitPrices>,
+    oco_stop: Option<ExitOrderPrices>,
     /// Distance of a trailing stop from the best price.
     trail_amount: Option<JsonDecimal>,
     trail_percent: Option<JsonDecimal>,
     /// Whether the order may only reduce a position.
     close_only: Option<bool>,
     /// Seconds within which the order must be sent.
-    valid_for: Option<u64>,
+    #[serde(rename = "validFor")]
+    valid_for_secs: Option<u64>,
 }
 
 /// Body of a request to replace an order.
@@ -50,35 +51,36 @@ pub(crate) struct ReplaceOrderBody {
     limit_price: Option<JsonDecimal>,
     stop_price: Option<JsonDecimal>,
     /// Seconds within which the replacement must be sent.
-    valid_for: Option<u64>,
+    #[serde(rename = "validFor")]
+    valid_for_secs: Option<u64>,
 }
 
 impl ReplaceOrderBody {
     /// Builds the replace request, taking omitted fields from the order.
     pub(super) fn to_replace_request(&self, order: &Order) -> Result<ReplaceRequest, String> {
-        let (kind, quantity) = match &order.pending_replace {
-            Some(replace_request) => (replace_request.kind, replace_request.quantity),
-            None => (order.request.kind, order.request.quantity),
+        let (kind, quantity) = match &order.pending_replacement {
+            Some(replace_request) => (replace_request.order_type, replace_request.quantity),
+            None => (order.request.order_type, order.request.quantity),
         };
         reject_unused_prices(kind, self.limit_price, self.stop_price)?;
         let limit = PriceField::new(
             "limitPrice",
-            self.limit_price.or(kind.limit().map(JsonDecimal)),
+            self.limit_price.or(kind.limit_price().map(JsonDecimal)),
         );
         let stop = PriceField::new(
             "stopPrice",
-            self.stop_price.or(kind.stop().map(JsonDecimal)),
+            self.stop_price.or(kind.stop_price().map(JsonDecimal)),
         );
         Ok(ReplaceRequest {
-            kind: match kind {
+            order_type: match kind {
                 OrderType::TrailingStop(_) => kind,
-                kind => json_fields::order_type(kind.name(), limit, stop)?,
+                kind => json_fields::parse_order_type(kind.name(), limit, stop)?,
             },
             quantity: match self.quantity {
                 Some(quantity) => json_fields::parse_quantity("quantity", quantity)?,
                 None => quantity,
             },
-            valid_until: valid_until(self.valid_for)?,
+            send_deadline_ms: compute_send_deadline(self.valid_for_secs)?,
         })
     }
 }
@@ -93,18 +95,18 @@ fn reject_unused_prices(
     let is_unused =
         |given: Option<JsonDecimal>, used: Option<Decimal>| given.is_some() && used.is_none();
     let unused = match () {
-        () if is_unused(limit, kind.limit()) => "limitPrice",
-        () if is_unused(stop, kind.stop()) => "stopPrice",
+        () if is_unused(limit, kind.limit_price()) => "limitPrice",
+        () if is_unused(stop, kind.stop_price()) => "stopPrice",
         () => return Ok(()),
     };
     Err(format!("a {} order has no {unused}", kind.name()))
 }
 
 /// Converts `validFor` seconds into a send deadline, in ms since the Unix epoch.
-fn valid_until(valid_for: Option<u64>) -> Result<u64, String> {
-    match valid_for.unwrap_or(DEFAULT_VALID_FOR_SECS) {
-        valid_for if valid_for > MAX_VALID_FOR_SECS => {
-            Err(format!("validFor may be at most {MAX_VALID_FOR_SECS}"))
+fn compute_send_deadline(valid_for: Option<u64>) -> Result<u64, String> {
+    match valid_for.unwrap_or(DEFAULT_SEND_TIMEOUT_SECS) {
+        valid_for if valid_for > MAX_SEND_TIMEOUT_SECS => {
+            Err(format!("validFor may be at most {MAX_SEND_TIMEOUT_SECS}"))
         }
         valid_for => Ok(now_ms() + valid_for * 1_000),
     }
@@ -112,41 +114,49 @@ fn valid_until(valid_for: Option<u64>) -> Result<u64, String> {
 
 /// Parameters of the broker's OAuth redirect.
 #[derive(Deserialize)]
-pub(super) struct LoginCallback {
+pub(super) struct OAuthCallbackParams {
     pub(super) state: String,
-    pub(super) code: Option<String>,
+    #[serde(rename = "code")]
+    pub(super) authorization_code: Option<String>,
     /// The broker's error, if there is no code.
     pub(super) error: Option<String>,
     /// Broker account number to use, if the login has several accounts.
-    pub(super) number: Option<String>,
+    #[serde(rename = "number")]
+    pub(super) account_number: Option<String>,
 }
 
-impl LoginCallback {
-    pub(super) fn code(&self) -> Result<&str, &str> {
+impl OAuthCallbackParams {
+    pub(super) fn authorization_code(&self) -> Result<&str, &str> {
         let reason = self.error.as_deref().unwrap_or("no authorization code");
-        self.code.as_deref().ok_or(reason)
+        self.authorization_code.as_deref().ok_or(reason)
     }
 }
 
 /// Body of `POST …/settle`, which manually matches an order with a broker order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct SettleBody {
-    /// Required. `null` means that the broker does not have the order.
+pub(super) struct ManualOrderMatchBody {
+    /// The broker's id for the order. The field is required; `null` means that the broker does not
+    /// have the order.
     #[serde(deserialize_with = "Option::deserialize")]
-    pub(super) broker_id: Option<String>,
+    #[serde(rename = "brokerId")]
+    pub(super) broker_order_id: Option<String>,
 }
 
 /// Prices of a take-profit or stop-loss order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct ExitPrices {
+struct ExitOrderPrices {
     limit_price: Option<JsonDecimal>,
     stop_price: Option<JsonDecimal>,
 }
 
 impl NewOrderBody {
-    fn exits(&self, side: Side, entry: OrderType) -> Result<Option<BracketExits>, String> {
+    fn parse_bracket_exits(
+        &self,
+        side: Side,
+        entry: OrderType,
+    ) -> Result<Option<BracketExits>, String> {
         let (Some(profit), Some(loss)) = (&self.take_profit, &self.stop_loss) else {
             return match (&self.take_profit, &self.stop_loss) {
                 (None, None) => Ok(None),
@@ -159,7 +169,7 @@ impl NewOrderBody {
         let profit = PriceField::new("takeProfit.limitPrice", profit.limit_price);
         let stop = PriceField::new("stopLoss.stopPrice", loss.stop_price);
         let limit = PriceField::new("stopLoss.limitPrice", loss.limit_price);
-        let exits = json_fields::bracket_exits(side, profit, stop, limit)?;
+        let exits = json_fields::parse_bracket_exits(side, profit, stop, limit)?;
         validate_exit_prices(side, entry, &exits)?;
         Ok(Some(exits))
     }
@@ -169,7 +179,7 @@ impl NewOrderBody {
         let Some(exit) = &self.oco_stop else {
             return Ok(None);
         };
-        let OrderType::Limit { limit } = kind else {
+        let OrderType::Limit { limit_price } = kind else {
             return Err(format!(
                 "a {} order has no orStop: only a limit order can have one",
                 kind.name()
@@ -189,11 +199,11 @@ impl NewOrderBody {
                     .into(),
             );
         }
-        let profit = PriceField::new("limitPrice", Some(JsonDecimal(limit)));
+        let profit = PriceField::new("limitPrice", Some(JsonDecimal(limit_price)));
         let stop = PriceField::new("orStop.stopPrice", exit.stop_price);
         let stop_limit = PriceField::new("orStop.limitPrice", exit.limit_price);
         // The position being closed was opened on the opposite side.
-        let exits = json_fields::bracket_exits(side.opposite(), profit, stop, stop_limit)?;
+        let exits = json_fields::parse_bracket_exits(side.opposite(), profit, stop, stop_limit)?;
         validate_exit_prices(side.opposite(), OrderType::Market, &exits)?;
         Ok(Some(exits.stop_loss))
     }
@@ -205,37 +215,39 @@ impl NewOrderBody {
             PriceField::new("limitPrice", self.limit_price),
             PriceField::new("stopPrice", self.stop_price),
         );
-        let valid_until = valid_until(self.valid_for)?;
+        let send_deadline_ms = compute_send_deadline(self.valid_for_secs)?;
         let side = json_fields::parse_side(&self.side)?;
         let trail = (
             PriceField::new("trailAmount", self.trail_amount),
             PriceField::new("trailPercent", self.trail_percent),
         );
-        let kind = match self.kind.as_str() {
-            "trailing_stop" => json_fields::trailing_stop(trail.0, trail.1)?,
-            other => json_fields::order_type(other, prices.0, prices.1).map_err(|reason| {
-                reason.replace(" or stop_limit", ", stop_limit or trailing_stop")
-            })?,
+        let order_type = match self.order_type.as_str() {
+            "trailing_stop" => json_fields::parse_trailing_stop(trail.0, trail.1)?,
+            other => {
+                json_fields::parse_order_type(other, prices.0, prices.1).map_err(|reason| {
+                    reason.replace(" or stop_limit", ", stop_limit or trailing_stop")
+                })?
+            }
         };
-        reject_unused_prices(kind, self.limit_price, self.stop_price)?;
+        reject_unused_prices(order_type, self.limit_price, self.stop_price)?;
         let trails = [trail.0, trail.1];
-        if let Some(PriceField { name, .. }) = trails.iter().find(|it| it.number.is_some())
-            && kind.trail().is_none()
+        if let Some(PriceField { name, .. }) = trails.iter().find(|it| it.price.is_some())
+            && order_type.trail_offset().is_none()
         {
-            return Err(format!("a {} order has no {name}", kind.name()));
+            return Err(format!("a {} order has no {name}", order_type.name()));
         }
         Ok(OrderRequest {
             symbol,
-            exits: self.exits(side, kind)?,
-            oco_stop: self.oco_stop(side, kind)?,
+            bracket_exits: self.parse_bracket_exits(side, order_type)?,
+            oco_stop: self.oco_stop(side, order_type)?,
             close_only: self.close_only,
             side,
-            kind,
+            order_type,
             time_in_force: json_fields::parse_time_in_force(
                 self.time_in_force.as_deref().unwrap_or("day"),
             )?,
             quantity: json_fields::parse_quantity("quantity", self.quantity)?,
-            valid_until,
+            send_deadline_ms,
         })
     }
 }
@@ -252,8 +264,11 @@ fn validate_exit_prices(side: Side, entry: OrderType, exits: &BracketExits) -> R
         Side::Buy => ("above", "below"),
         Side::Sell => ("below", "above"),
     };
-    let (profit, stop) = (exits.take_profit.limit(), exits.stop_loss.stop());
-    if let Some(price) = entry.limit().or(entry.stop()) {
+    let (profit, stop) = (
+        exits.take_profit.limit_price(),
+        exits.stop_loss.stop_price(),
+    );
+    if let Some(price) = entry.limit_price().or(entry.stop_price()) {
         if profit.is_some_and(|profit| !is_before(price, profit)) {
             let side = beyond.0;
             return Err(format!(
@@ -267,7 +282,7 @@ fn validate_exit_prices(side: Side, entry: OrderType, exits: &BracketExits) -> R
             ));
         }
     }
-    match exits.stop_loss.limit().zip(stop) {
+    match exits.stop_loss.limit_price().zip(stop) {
         Some((limit, stop)) if is_before(stop, limit) => {
             let side = beyond.0;
             Err(format!(
@@ -283,7 +298,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::order_types::{TrailOffset, stop_at};
+    use crate::order_types::{TrailingStopOffset, stop_order_with_price};
 
     /// Parses a market order for one share, with `fields` overridden.
     fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
@@ -295,9 +310,10 @@ mod tests {
         body.to_order_request()
     }
 
-    /// A program that sent the wrong order type once bought at any price (alpacahq/Alpaca-API#80).
+    /// Guards against buying at any price because of a wrong order type, as a program once did
+    /// (alpacahq/Alpaca-API#80).
     #[test]
-    fn unused_price_is_rejected_by_field_name() {
+    fn error_for_unused_price_names_the_field() {
         for (kind, limit, stop, name) in [
             ("market", Some(100), None, "limitPrice"),
             ("market", None, Some(100), "stopPrice"),
@@ -330,14 +346,17 @@ mod tests {
     fn parses_trailing_stop_and_oco_orders() {
         let trail =
             parse_order(&json!({"type": "trailing_stop", "side": "sell", "trailPercent": 2.5}));
-        let percent = TrailOffset::Percent(Decimal::new(25, 1));
-        assert_eq!(trail.unwrap().kind, OrderType::TrailingStop(percent));
+        let percent = TrailingStopOffset::Percent(Decimal::new(25, 1));
+        assert_eq!(trail.unwrap().order_type, OrderType::TrailingStop(percent));
         let pair = |side, limit: i32, stop: i32| {
             parse_order(
                 &json!({"type": "limit", "side": side, "limitPrice": limit, "orStop": {"stopPrice": stop}}),
             )
         };
-        assert_eq!(pair("sell", 170, 140).unwrap().oco_stop, Some(stop_at(140)));
+        assert_eq!(
+            pair("sell", 170, 140).unwrap().oco_stop,
+            Some(stop_order_with_price(140))
+        );
         assert!(pair("buy", 130, 140).is_ok());
         let close_only = json!({"side": "sell", "closeOnly": true});
         assert_eq!(parse_order(&close_only).unwrap().close_only, Some(true));
@@ -366,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn every_price_has_a_maximum() {
+    fn excessive_value_is_rejected_in_every_price_field() {
         for fields in [
             json!({"type": "limit", "limitPrice": 1e26}),
             json!({"type": "stop", "stopPrice": 10_000_001}),

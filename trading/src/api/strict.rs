@@ -5,43 +5,43 @@ use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::{ApiError, bad_request};
+use super::{ApiError, bad_request_error};
 use crate::http::HttpRequest;
 
 /// Error for a non-object body. Serde alone would also accept an array of the fields in order.
-const EXPECTED_OBJECT: &str = "a JSON object is expected";
+const EXPECTED_OBJECT_MESSAGE: &str = "a JSON object is expected";
 
 /// Parses the JSON body. An empty body or `null` counts as an empty object.
 pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, ApiError> {
     match request.body().trim_ascii() {
-        [] | b"null" => from_object(Value::Null),
-        [b'{', ..] => request.json().map_err(bad_request),
-        _ => Err(bad_request(EXPECTED_OBJECT.into())),
+        [] | b"null" => deserialize_json_object(Value::Null),
+        [b'{', ..] => request.parse_json_body().map_err(bad_request_error),
+        _ => Err(bad_request_error(EXPECTED_OBJECT_MESSAGE.into())),
     }
 }
 
 /// Parses the argument of a hook event. `null` counts as an empty object.
-pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
+pub(crate) fn deserialize_json_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     let object = match value {
         Value::Null => json!({}),
         Value::Object(_) => value,
-        _ => return Err(bad_request(EXPECTED_OBJECT.into())),
+        _ => return Err(bad_request_error(EXPECTED_OBJECT_MESSAGE.into())),
     };
-    serde_json::from_value(object).map_err(|error| bad_request(error.to_string()))
+    serde_json::from_value(object).map_err(|error| bad_request_error(error.to_string()))
 }
 
 /// Rejects a query string on a mutating request, and body fields on a `DELETE`. No route reads
 /// either.
-pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError> {
+pub(super) fn reject_unused_query_or_body(request: &HttpRequest) -> Result<(), ApiError> {
     if request.method != Method::GET && request.has_query() {
-        return Err(bad_request(
+        return Err(bad_request_error(
             "this route takes no query; send the fields as a JSON body".into(),
         ));
     }
     if request.method == Method::DELETE
         && let Some(name) = parse_body::<serde_json::Map<_, _>>(request)?.keys().next()
     {
-        return Err(bad_request(format!(
+        return Err(bad_request_error(format!(
             "unknown field `{name}`: DELETE takes none"
         )));
     }
@@ -50,6 +50,6 @@ pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError
 
 /// Id of an order or a flatten job. A JSON integer is accepted as its decimal digits.
 #[derive(Clone, Debug, serde::Deserialize)]
-pub(crate) struct RequestId(
+pub(crate) struct CallerSuppliedId(
     #[serde(deserialize_with = "tidings_common::id::deserialize")] pub(crate) String,
 );

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 
-use super::{Api, ApiError, bad_request};
+use super::{Api, ApiError, bad_request_error};
 use crate::{
     account_worker::AccountWorker,
     http::{self, HttpRequest, HttpResponse},
@@ -12,7 +12,7 @@ use crate::{
 
 impl Api {
     /// Serves `GET …/accounts/{name}/trades`. Returns `None` for any other route.
-    pub(super) async fn route_trades(
+    pub(super) async fn try_handle_trades_export(
         &self,
         request: &HttpRequest,
     ) -> Option<Result<HttpResponse, ApiError>> {
@@ -25,8 +25,11 @@ impl Api {
             .filter(|_| request.method == "GET")?;
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
         Some(
-            match self.authorize(request).and_then(|()| self.worker(&name)) {
-                Ok(worker) => statement_response(worker.clone(), request).await,
+            match self
+                .authorize(request)
+                .and_then(|()| self.find_account_worker(&name))
+            {
+                Ok(worker) => build_statement_response(worker.clone(), request).await,
                 Err(error) => Err(error),
             },
         )
@@ -34,19 +37,19 @@ impl Api {
 }
 
 /// Streams an account's trades, optionally for one year, as JSON or CSV.
-async fn statement_response(
+async fn build_statement_response(
     worker: Arc<AccountWorker>,
     request: &HttpRequest,
 ) -> Result<HttpResponse, ApiError> {
-    let year: Option<i32> = request.query("year").map_err(bad_request)?;
-    let format: Option<String> = request.query("format").map_err(bad_request)?;
+    let year: Option<i32> = request.query("year").map_err(bad_request_error)?;
+    let format: Option<String> = request.query("format").map_err(bad_request_error)?;
     let is_csv = match format.as_deref() {
         None | Some("json") => false,
         Some("csv") => true,
-        Some(_) => return Err(bad_request("format must be json or csv".into())),
+        Some(_) => return Err(bad_request_error("format must be json or csv".into())),
     };
     worker.refresh_positions().await;
-    let statement = tokio::task::spawn_blocking(move || worker.statement()).await;
+    let statement = tokio::task::spawn_blocking(move || worker.build_statement()).await;
     let mut statement = statement
         .unwrap_or_else(|error| Err(error.into()))
         .map_err(|error| {
@@ -59,8 +62,8 @@ async fn statement_response(
     Ok(match is_csv {
         true => {
             let content_type = "text/csv; charset=utf-8; header=present";
-            http::stream(content_type, move |out| statement.write_csv(out))
+            http::streaming_response(content_type, move |out| statement.write_csv(out))
         }
-        false => http::stream("application/json", move |out| statement.write_json(out)),
+        false => http::streaming_response("application/json", move |out| statement.write_json(out)),
     })
 }

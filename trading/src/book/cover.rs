@@ -6,47 +6,47 @@ use rust_decimal::Decimal;
 
 use super::OrderBook;
 use crate::order::{
-    MAX_IN_FLIGHT_MS, NotificationKind, Order, OrderEvent, OrderNotification, OrderRequest,
+    MAX_REQUEST_IN_FLIGHT_MS, NotificationKind, Order, OrderEvent, OrderNotification, OrderRequest,
     OrderState,
 };
 
 /// Time for which the broker's position list may lag behind a fill.
-const POSITION_LAG_MS: u64 = 30_000;
+const MAX_POSITION_UPDATE_LAG_MS: u64 = 30_000;
 /// Time for which a replacement stop waits for the broker to release the old order's shares.
 const SHARE_RELEASE_TIMEOUT_MS: u64 = 600_000;
 
-/// A recent fill. The quantity is negative for a sale.
+/// A fill that the broker's position list may not include yet. The quantity is negative for a sale.
 #[derive(Clone, Debug)]
 pub(super) struct RecentFill {
-    at: u64,
+    filled_at: u64,
     symbol: String,
-    quantity: Decimal,
+    signed_quantity: Decimal,
 }
 
 impl OrderBook {
     /// Remembers a fill for as long as the broker's position list may not include it.
     pub(super) fn record_recent_fill(&mut self, notification: &OrderNotification) {
-        let (NotificationKind::Filled(traded) | NotificationKind::Corrected(traded)) =
+        let (NotificationKind::Filled(traded) | NotificationKind::FillsCorrected(traded)) =
             &notification.kind
         else {
             return;
         };
-        let Some(order) = self.orders.get(&notification.order) else {
+        let Some(order) = self.orders.get(&notification.order_id) else {
             return;
         };
         self.recent_fills
-            .retain(|trade| trade.at + POSITION_LAG_MS > notification.at);
+            .retain(|trade| trade.filled_at + MAX_POSITION_UPDATE_LAG_MS > notification.created_at);
         self.recent_fills.push(RecentFill {
-            at: notification.at,
+            filled_at: notification.created_at,
             symbol: order.request.symbol.clone(),
-            quantity: -traded.quantity * order.request.side.closed_position_sign(),
+            signed_quantity: -traded.quantity * order.request.side.sign_of_position_to_close(),
         });
     }
 
     /// Checks that the position covers a closing order. `held` is the position reported by the
     /// broker, and `external` the quantity that external orders may close. Returns a refusal if the
     /// shortfall cannot be temporary.
-    pub(crate) fn check_cover(
+    pub(crate) fn check_position_covers_order(
         &mut self,
         id: &str,
         held: Decimal,
@@ -55,15 +55,16 @@ impl OrderBook {
     ) -> Option<OrderEvent> {
         let order = self.orders.get(id)?;
         let (sign, symbol) = (
-            order.request.side.closed_position_sign(),
+            order.request.side.sign_of_position_to_close(),
             order.request.symbol.clone(),
         );
         let new = self.recent_fill_quantities(&order.request, now);
-        let (min_held, max_held) = position_bounds(held * sign, &new);
-        let (reserved, canceling) = self.reserved_quantity(id, &order.request, false);
+        let (min_held, max_held) = min_and_max_possible_position(held * sign, &new);
+        let (reserved, canceling) =
+            self.quantity_reserved_by_other_orders(id, &order.request, false);
         let needed = order.quantity();
         // A stop may be placed before the shares that it protects are bought.
-        let is_early = order.request.kind.is_stop()
+        let is_early = order.request.order_type.is_stop()
             && order.request.close_only.is_none()
             && max_held <= Decimal::ZERO
             && new.is_empty();
@@ -81,8 +82,8 @@ impl OrderBook {
              false to allow that"
         );
         let order = self.orders.get_mut(id)?;
-        order.record_cover_check((!is_covered).then(|| reason.clone()), now);
-        (!is_covered && !may_be_covered).then_some(OrderEvent::Refused(reason))
+        order.record_position_check((!is_covered).then(|| reason.clone()), now);
+        (!is_covered && !may_be_covered).then_some(OrderEvent::RefusedByTrader(reason))
     }
 
     /// Returns the quantity that an order can certainly trade without opening a position, assuming
@@ -94,38 +95,39 @@ impl OrderBook {
         held: Decimal,
         now: u64,
     ) -> Decimal {
-        let (min_held, _) = position_bounds(
-            held * request.side.closed_position_sign(),
+        let (min_held, _) = min_and_max_possible_position(
+            held * request.side.sign_of_position_to_close(),
             &self.recent_fill_quantities(request, now),
         );
-        min_held - self.reserved_quantity(id, request, true).0
+        min_held - self.quantity_reserved_by_other_orders(id, request, true).0
     }
 
     /// Returns the fills that the broker's positions may not include yet. Fills on the order's side
     /// are negative.
     fn recent_fill_quantities(&self, request: &OrderRequest, now: u64) -> Vec<Decimal> {
         let trades = self.recent_fills.iter();
-        let recent = trades
-            .filter(|trade| trade.at + POSITION_LAG_MS > now && trade.symbol == request.symbol);
+        let recent = trades.filter(|trade| {
+            trade.filled_at + MAX_POSITION_UPDATE_LAG_MS > now && trade.symbol == request.symbol
+        });
         recent
-            .map(|trade| trade.quantity * request.side.closed_position_sign())
+            .map(|trade| trade.signed_quantity * request.side.sign_of_position_to_close())
             .collect()
     }
 
-    /// Returns how much of the position other orders may close, and how much of that is being
-    /// canceled.
-    fn reserved_quantity(
+    /// Returns how many shares of the position orders other than `id` may close, and how many of
+    /// those belong to orders being canceled.
+    fn quantity_reserved_by_other_orders(
         &self,
         id: &str,
         request: &OrderRequest,
         counts_queued: bool,
     ) -> (Decimal, Decimal) {
         let mut pairs: BTreeMap<&str, (Decimal, Decimal)> = BTreeMap::new();
-        for other in self.open() {
+        for other in self.active_orders() {
             let is_same =
                 other.request.symbol == request.symbol && other.request.side == request.side;
             let is_live = match other.state {
-                OrderState::Unknown | OrderState::NeedsReview | OrderState::Working => true,
+                OrderState::SentUnconfirmed | OrderState::NeedsReview | OrderState::Working => true,
                 OrderState::Queued => counts_queued,
                 _ => false,
             };
@@ -133,24 +135,28 @@ impl OrderBook {
                 continue;
             }
             let entry = match other.id.rsplit_once('.') {
-                Some((entry, _)) if other.is_leg => entry,
+                Some((entry, _)) if other.is_exit_leg => entry,
                 _ => &other.id,
             };
             // Exits close only what their entry has filled.
             let opened = match self.orders.get(entry) {
-                Some(entry) if entry.request.exits.is_some() && other.is_leg => entry.filled,
+                Some(entry) if entry.request.bracket_exits.is_some() && other.is_exit_leg => {
+                    entry.filled_quantity
+                }
                 _ => other.remaining_quantity(),
             };
             let pending = other
-                .pending_replace
+                .pending_replacement
                 .as_ref()
-                .filter(|_| counts_queued && !other.is_leg);
-            let pending = pending.map_or(Decimal::ZERO, |terms| terms.quantity - other.filled);
+                .filter(|_| counts_queued && !other.is_exit_leg);
+            let pending = pending.map_or(Decimal::ZERO, |terms| {
+                terms.quantity - other.filled_quantity
+            });
             let left = other.remaining_quantity().min(opened).max(pending);
             // Only one of two exits can fill.
             let pair = pairs.entry(entry).or_default();
             pair.0 = pair.0.max(left);
-            if other.cancel_requested {
+            if other.is_cancel_requested {
                 pair.1 = pair.1.max(left);
             }
         }
@@ -162,7 +168,7 @@ impl OrderBook {
 
     /// Returns whether shares that the broker reports as reserved may be released soon, because an
     /// order for them has just ended or is being canceled.
-    pub(crate) fn may_release_shares(&self, id: &str, now: u64) -> bool {
+    pub(crate) fn may_release_reserved_shares(&self, id: &str, now: u64) -> bool {
         let Some(order) = self.orders.get(id) else {
             return false;
         };
@@ -171,23 +177,23 @@ impl OrderBook {
             let is_same = other.request.symbol == order.request.symbol
                 && other.request.side == order.request.side;
             let ends = match other.state {
-                OrderState::Working | OrderState::Unknown => other.cancel_requested,
+                OrderState::Working | OrderState::SentUnconfirmed => other.is_cancel_requested,
                 _ => other
                     .ended_at()
-                    .is_some_and(|ended| is_new(ended, MAX_IN_FLIGHT_MS)),
+                    .is_some_and(|ended| is_new(ended, MAX_REQUEST_IN_FLIGHT_MS)),
             };
             is_same && ends && other.id != order.id
         };
         order
-            .replaced_at()
+            .last_replaced_order_ended_at()
             .is_some_and(|at| is_new(at, SHARE_RELEASE_TIMEOUT_MS))
-            || self.open().any(|it| is_releasing(&it))
+            || self.active_orders().any(|it| is_releasing(&it))
     }
 }
 
 /// Returns the minimum and maximum possible position, given the `reported` one and recent fills
 /// that it may not include. The position is assumed never to have been negative.
-fn position_bounds(reported: Decimal, trades: &[Decimal]) -> (Decimal, Decimal) {
+fn min_and_max_possible_position(reported: Decimal, trades: &[Decimal]) -> (Decimal, Decimal) {
     let all: Decimal = trades.iter().sum();
     let mut candidates = Vec::new();
     for counted in 0..=trades.len() {
@@ -212,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn position_bounds_allow_for_unlisted_fills() {
+    fn position_bounds_account_for_fills_not_yet_reported() {
         for (reported, trades, expected) in [
             (3, &[][..], (3, 3)),
             // Just bought; the account was not short before.
@@ -226,7 +232,7 @@ mod tests {
             (-2, &[], (-2, -2)),
         ] {
             let trades: Vec<Decimal> = trades.iter().copied().map(Decimal::from).collect();
-            let (min_held, max_held) = position_bounds(reported.into(), &trades);
+            let (min_held, max_held) = min_and_max_possible_position(reported.into(), &trades);
             let expected = (expected.0.into(), expected.1.into());
             assert_eq!((min_held, max_held), expected, "{reported} {trades:?}");
         }

@@ -3,7 +3,7 @@
 
 use rust_decimal::Decimal;
 
-use super::{OrderBook, RECENT_WINDOW_MS};
+use super::{ENDED_ORDER_WATCH_WINDOW_MS, OrderBook};
 use crate::order::{Order, OrderEvent, OrderReport, OrderState};
 
 /// Time for which the broker's positions are rechecked before concluding that nothing is held. The
@@ -16,47 +16,50 @@ const OCO_CANCEL_GRACE_MS: u64 = 10_000;
 
 impl OrderBook {
     /// Updates whether a bracket needs monitoring. `id` is the entry order or one of its exits.
-    pub(super) fn track_bracket(&mut self, id: &str) {
-        let is_leg = self.orders.get(id).is_some_and(|order| order.is_leg);
+    pub(super) fn update_bracket_tracking(&mut self, id: &str) {
+        let is_leg = self.orders.get(id).is_some_and(|order| order.is_exit_leg);
         let entry = match id.rsplit_once('.') {
             Some((entry, _)) if is_leg => entry,
             _ => id,
         };
-        match self.protected_position(entry) {
-            Some(_) => self.open_brackets.insert(entry.to_owned()),
-            None => self.open_brackets.remove(entry),
+        match self.protected_quantity_and_exits(entry) {
+            Some(_) => self.open_bracket_entry_ids.insert(entry.to_owned()),
+            None => self.open_bracket_entry_ids.remove(entry),
         };
-        match self.orphaned_exit(entry) {
-            Some(_) => self.orphaned_brackets.insert(entry.to_owned()),
-            None => self.orphaned_brackets.remove(entry),
+        match self.find_orphaned_exit_order(entry) {
+            Some(_) => self.entry_ids_with_orphaned_exit.insert(entry.to_owned()),
+            None => self.entry_ids_with_orphaned_exit.remove(entry),
         };
     }
 
     /// Copies a modified exit's prices to its entry order, so that a replacement of the entry gets
     /// the same exits.
-    pub(super) fn sync_exit_to_entry(&mut self, id: &str) {
-        let exit = self.orders.get(id).filter(|order| order.is_leg);
-        let kind = exit.map(|exit| exit.request.kind);
+    pub(super) fn copy_exit_prices_to_entry_order(&mut self, id: &str) {
+        let exit = self.orders.get(id).filter(|order| order.is_exit_leg);
+        let kind = exit.map(|exit| exit.request.order_type);
         if let Some((kind, (entry, name))) = kind.zip(id.rsplit_once('.'))
             && let Some(entry) = self.orders.get_mut(entry)
         {
-            entry.set_exit(name, kind);
+            entry.set_exit_prices(name, kind);
         }
     }
 
-    /// Returns an exit that is still open although nothing is left to close or the user canceled
-    /// its sibling, and the time since when.
-    fn orphaned_exit(&self, entry: &str) -> Option<(u64, &Order)> {
+    /// Returns an exit order that is still open although nothing is left to close or the user
+    /// canceled the other exit, and the time at which that became so.
+    fn find_orphaned_exit_order(&self, entry: &str) -> Option<(u64, &Order)> {
         let order = self.orders.get(entry)?;
-        let (left, exits) = self.exit_pair(entry)?;
+        let (left, exits) = self.open_quantity_and_exits(entry)?;
         let (is_oco, is_over) = (order.request.oco_stop.is_some(), order.state.is_final());
         // An entry that is still working may open more.
         let is_closed = left <= Decimal::ZERO && (is_oco || is_over);
         let is_given_up =
-            is_oco && (is_over && order.cancel_requested || order.awaits_oco_stop_cancel());
+            is_oco && (is_over && order.is_cancel_requested || order.awaits_oco_stop_cancel());
         let is_open = |exit: &&&Order| {
-            let is_open_at_broker = exit.last_report.as_ref().is_some_and(OrderReport::is_open);
-            is_open_at_broker && exit.state == OrderState::Working && !exit.cancel_requested
+            let is_open_at_broker = exit
+                .last_broker_report
+                .as_ref()
+                .is_some_and(OrderReport::is_open);
+            is_open_at_broker && exit.state == OrderState::Working && !exit.is_cancel_requested
         };
         let open = *exits.iter().find(is_open)?;
         let since = exits.iter().map(|exit| exit.updated_at).max()?;
@@ -66,11 +69,11 @@ impl OrderBook {
     /// Returns the orphaned exits to cancel, which could now only open a position. Every broker
     /// cancels one exit when the other fills, but not all document that the link survives a
     /// modification.
-    pub(super) fn orphaned_exits(&self) -> impl Iterator<Item = &Order> {
+    pub(super) fn orphaned_exits_to_cancel(&self) -> impl Iterator<Item = &Order> {
         let all = self
-            .orphaned_brackets
+            .entry_ids_with_orphaned_exit
             .iter()
-            .filter_map(|entry| self.orphaned_exit(entry));
+            .filter_map(|entry| self.find_orphaned_exit_order(entry));
         let is_late =
             |(since, exit): &(u64, &Order)| exit.is_confirmed_since(since + OCO_CANCEL_GRACE_MS);
         all.filter(is_late).map(|(_, exit)| exit)
@@ -78,9 +81,9 @@ impl OrderBook {
 
     /// Returns the quantity that an order's exits still have to close, and the two exits. An OCO
     /// order is itself the take-profit; the broker reduces each leg by the other's fills.
-    fn exit_pair(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
+    fn open_quantity_and_exits(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
         let order = self.orders.get(entry)?;
-        let [profit, loss] = exit_ids(entry).map(|exit| self.orders.get(&exit));
+        let [profit, loss] = exit_order_ids(entry).map(|exit| self.orders.get(&exit));
         let loss = loss?;
         if order.request.oco_stop.is_some() {
             return Some((
@@ -89,47 +92,55 @@ impl OrderBook {
             ));
         }
         let profit = profit?;
-        Some((order.filled - profit.filled - loss.filled, [profit, loss]))
+        Some((
+            order.filled_quantity - profit.filled_quantity - loss.filled_quantity,
+            [profit, loss],
+        ))
     }
 
     /// Returns the quantity still held that the order's stop should protect, and the two exits.
-    fn protected_position(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
-        let (protected_quantity, [profit, loss]) = self.exit_pair(entry)?;
+    fn protected_quantity_and_exits(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
+        let (protected_quantity, [profit, loss]) = self.open_quantity_and_exits(entry)?;
         let order = self.orders.get(entry)?;
-        let is_given_up = order.request.oco_stop.is_some() && order.cancel_requested;
-        let is_acknowledged = loss.cancel_requested || loss.unprotected_notified || is_given_up;
+        let is_given_up = order.request.oco_stop.is_some() && order.is_cancel_requested;
+        let is_acknowledged =
+            loss.is_cancel_requested || loss.was_unprotected_warning_sent || is_given_up;
         (protected_quantity > Decimal::ZERO && !is_acknowledged)
             .then_some((protected_quantity, [profit, loss]))
     }
 
     /// Returns the stops that are no longer protecting their position, each with the time to check
     /// it and the exposed quantity.
-    pub(super) fn unprotected(&self, now: u64) -> impl Iterator<Item = (u64, &Order, Decimal)> {
-        let lost = self.open_brackets.iter().filter_map(move |entry| {
-            let (quantity, [profit, loss]) = self.protected_position(entry)?;
+    pub(super) fn ended_stops_with_open_position(
+        &self,
+        now: u64,
+    ) -> impl Iterator<Item = (u64, &Order, Decimal)> {
+        let lost = self.open_bracket_entry_ids.iter().filter_map(move |entry| {
+            let (quantity, [profit, loss]) = self.protected_quantity_and_exits(entry)?;
             // The broker cancels the stop when the take-profit fills, so the take-profit must have
             // been polled since.
             let is_gone = loss.state.is_final() && profit.is_confirmed_since(loss.updated_at);
-            let is_new = now < loss.updated_at + RECENT_WINDOW_MS;
+            let is_new = now < loss.updated_at + ENDED_ORDER_WATCH_WINDOW_MS;
             (is_gone && is_new).then_some((0, loss, quantity))
         });
         // Replacement stops that the broker has not accepted.
-        let missed = self.open().filter_map(|order| {
-            let (since, quantity) = order.missing_stop()?;
+        let missed = self.active_orders().filter_map(|order| {
+            let (since, quantity) = order.unprotected_since_and_quantity()?;
             Some((since + POSITION_CHECK_WINDOW_MS, order, quantity))
         });
         let next_check_at = |order: &Order| {
             order
-                .unprotected_checks
+                .unprotected_check_timestamps
                 .map_or(0, |(_, last)| last + POSITION_CHECK_INTERVAL_MS)
         };
         lost.chain(missed)
             .map(move |(at, order, quantity)| (at.max(next_check_at(order)), order, quantity))
     }
 
-    /// Handles the position check for a lost stop; `held` is `None` if the broker did not respond.
-    /// Returns the `Unprotected` event once the result is certain.
-    pub(crate) fn on_unprotected_check(
+    /// Handles the result of checking the position of a stop that has ended; `held` is `None` if
+    /// the broker did not respond. Returns the `PositionUnprotected` event once the result is
+    /// certain.
+    pub(crate) fn on_ended_stop_position_check(
         &mut self,
         id: &str,
         quantity: Decimal,
@@ -137,20 +148,24 @@ impl OrderBook {
         now: u64,
     ) -> Option<OrderEvent> {
         let order = self.orders.get_mut(id)?;
-        let since = order.unprotected_checks.map_or(now, |(since, _)| since);
-        order.unprotected_checks = Some((since, now));
-        let held = held.map(|held| held * order.request.side.closed_position_sign());
+        let since = order
+            .unprotected_check_timestamps
+            .map_or(now, |(since, _)| since);
+        order.unprotected_check_timestamps = Some((since, now));
+        let held = held.map(|held| held * order.request.side.sign_of_position_to_close());
         match held {
-            Some(held) if held > Decimal::ZERO => Some(OrderEvent::Unprotected(quantity.min(held))),
+            Some(held) if held > Decimal::ZERO => {
+                Some(OrderEvent::PositionUnprotected(quantity.min(held)))
+            }
             _ if now < since + POSITION_CHECK_WINDOW_MS => None,
             // The position was closed externally.
-            Some(_) => Some(OrderEvent::Unprotected(Decimal::ZERO)),
-            None => Some(OrderEvent::Unprotected(quantity)),
+            Some(_) => Some(OrderEvent::PositionUnprotected(Decimal::ZERO)),
+            None => Some(OrderEvent::PositionUnprotected(quantity)),
         }
     }
 }
 
 /// Returns the ids of an order's take-profit and stop-loss exits.
-pub(super) fn exit_ids(entry: &str) -> [String; 2] {
+pub(super) fn exit_order_ids(entry: &str) -> [String; 2] {
     ["profit", "loss"].map(|exit| format!("{entry}.{exit}"))
 }

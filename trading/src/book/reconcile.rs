@@ -4,24 +4,25 @@ use std::collections::{HashMap, HashSet};
 
 use rust_decimal::Decimal;
 
-use super::{OrderBook, RECENT_WINDOW_MS};
-use crate::order::{BrokerStatus, ListedOrder, Order, OrderEvent, OrderReport};
+use super::{ENDED_ORDER_WATCH_WINDOW_MS, OrderBook};
+use crate::order::{BrokerOrderStatus, ListedOrder, Order, OrderEvent, OrderReport};
 
 impl OrderBook {
     /// Returns the listed orders that are external, that is, not in this book.
-    pub(crate) fn filter_external(&self, mut listed: Vec<ListedOrder>) -> Vec<ListedOrder> {
+    pub(crate) fn filter_external_orders(&self, mut listed: Vec<ListedOrder>) -> Vec<ListedOrder> {
         let all = self.orders.values();
-        let (ids, names): (Vec<_>, Vec<_>) = all.partition(|order| order.last_report.is_some());
+        let (ids, names): (Vec<_>, Vec<_>) =
+            all.partition(|order| order.last_broker_report.is_some());
         let ids = ids
             .into_iter()
-            .filter_map(|order| order.last_report.as_ref());
+            .filter_map(|order| order.last_broker_report.as_ref());
         let ids: HashSet<&str> = ids.map(|report| report.id.as_str()).collect();
         let pairs = self.orders.values();
         let pairs = pairs.filter(|order| order.request.oco_stop.is_some());
         let names = names.into_iter().map(Order::client_id);
         let names: HashSet<String> = names.chain(pairs.map(Order::oco_stop_client_id)).collect();
         listed.retain(|listed| {
-            let replaced = listed.replaces.as_deref().unwrap_or_default();
+            let replaced = listed.replaced_order_id.as_deref().unwrap_or_default();
             !ids.contains(&*listed.report.id)
                 && !ids.contains(replaced)
                 && !names.contains(&listed.client_id)
@@ -33,8 +34,10 @@ impl OrderBook {
     pub(crate) fn reconcile_open_orders(&mut self, open: &[ListedOrder]) {
         let open: HashSet<&str> = open.iter().map(|listed| &*listed.report.id).collect();
         let orders = &self.orders;
-        self.unreconciled.retain(|id| {
-            let report = orders.get(id).and_then(|order| order.last_report.as_ref());
+        self.unreconciled_order_ids.retain(|id| {
+            let report = orders
+                .get(id)
+                .and_then(|order| order.last_broker_report.as_ref());
             report.is_none_or(|report| !open.contains(&*report.id))
         });
     }
@@ -48,23 +51,26 @@ impl OrderBook {
         let listed = listed.iter().map(|listed| (&*listed.report.id, listed));
         let listed: HashMap<&str, &ListedOrder> = listed.collect();
         let late = self.orders.values().flat_map(|order| {
-            let predecessor = order.late_filled_predecessors(|id| Some(&listed.get(id)?.report));
-            predecessor.map(|report| (order.id.clone(), OrderEvent::Reported(report)))
+            let predecessor =
+                order.replaced_orders_with_late_fills(|id| Some(&listed.get(id)?.report));
+            predecessor.map(|report| (order.id.clone(), OrderEvent::ReportedByBroker(report)))
         });
         let late: Vec<_> = late.collect();
         let new = self.orders.values_mut().filter_map(|order| {
-            let last_report = order.last_report.as_ref()?;
+            let last_report = order.last_broker_report.as_ref()?;
             let listed = listed.get(&*last_report.id)?;
             // Leave orders with unknown exits to a poll, which finds the exits. A finished order
             // would not be polled again.
-            if order.has_exits() && last_report.legs.is_empty() {
+            if order.has_exit_legs() && last_report.exit_legs.is_empty() {
                 return None;
             }
             let earlier = last_report.replace_chain.as_ref();
-            let earlier = earlier.map_or((Decimal::ZERO, Decimal::ZERO), |it| (it.filled, it.cost));
-            let filled = earlier.0 + listed.report.filled;
-            let is_complete =
-                listed.report.status == BrokerStatus::Filled && filled > last_report.filled;
+            let earlier = earlier.map_or((Decimal::ZERO, Decimal::ZERO), |it| {
+                (it.predecessor_filled_quantity, it.predecessor_fill_cost)
+            });
+            let filled_quantity = earlier.0 + listed.report.filled_quantity;
+            let is_complete = listed.report.status == BrokerOrderStatus::Filled
+                && filled_quantity > last_report.filled_quantity;
             let last = if is_complete {
                 &listed.report
             } else {
@@ -78,18 +84,19 @@ impl OrderBook {
                     .current_terms
                     .clone()
                     .or_else(|| last_report.current_terms.clone()),
-                filled,
-                filled_at: match filled > last_report.filled {
+                filled_quantity,
+                filled_at: match filled_quantity > last_report.filled_quantity {
                     true => listed.report.filled_at,
                     false => last_report.filled_at,
                 },
-                cost: earlier.1 + listed.report.cost,
+                filled_cost: earlier.1 + listed.report.filled_cost,
                 ..last_report.clone()
             };
             // The list omits the fills of replaced orders, so skip it unless those are already
             // known.
-            let is_complete = last_report.replace_chain.is_some() || listed.replaces.is_none();
-            let event = is_complete.then(|| order.on_found(report, now))??;
+            let is_complete =
+                last_report.replace_chain.is_some() || listed.replaced_order_id.is_none();
+            let event = is_complete.then(|| order.on_found_at_broker(report, now))??;
             Some((order.id.clone(), event))
         });
         late.into_iter().chain(new).collect()
@@ -100,6 +107,6 @@ impl OrderBook {
         let ended = self.orders.values().filter_map(Order::ended_at);
         ended
             .max()
-            .is_some_and(|ended| now < ended + RECENT_WINDOW_MS)
+            .is_some_and(|ended| now < ended + ENDED_ORDER_WATCH_WINDOW_MS)
     }
 }

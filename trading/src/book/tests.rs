@@ -5,98 +5,98 @@ use rust_decimal::Decimal;
 use super::*;
 use crate::{
     order::{
-        BrokerStatus, CurrentTerms, ListedOrder, MAX_IN_FLIGHT_MS, NotificationKind,
-        OrderNotification, ReplaceChain, ReplaceRequest,
+        BrokerOrderStatus, CurrentOrderTerms, ListedOrder, MAX_REQUEST_IN_FLIGHT_MS,
+        NotificationKind, OrderNotification, ReplaceRequest, ReplacementChainTotals,
     },
-    order_types::{BracketExits, OrderType, Side, limit_at, stop_at},
+    order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
 };
 
-fn dec(decimal: i64) -> Decimal {
+fn to_decimal(decimal: i64) -> Decimal {
     Decimal::from(decimal)
 }
 
 /// Take-profit at 12 and stop-loss at 8.
-const EXITS: BracketExits = BracketExits {
+const SAMPLE_BRACKET_EXITS: BracketExits = BracketExits {
     take_profit: OrderType::Limit {
-        limit: Decimal::from_parts(12, 0, 0, false, 0),
+        limit_price: Decimal::from_parts(12, 0, 0, false, 0),
     },
     stop_loss: OrderType::Stop {
-        stop: Decimal::from_parts(8, 0, 0, false, 0),
+        stop_price: Decimal::from_parts(8, 0, 0, false, 0),
     },
 };
 
 /// Builds a report in which all shares were filled at the same price.
-fn report(id: &str, filled: i64, price: i64, status: BrokerStatus) -> OrderReport {
+fn build_order_report(id: &str, filled: i64, price: i64, status: BrokerOrderStatus) -> OrderReport {
     OrderReport {
         id: id.into(),
         status,
         raw_status: format!("{status:?}"),
-        filled: dec(filled),
-        cost: dec(filled * price),
+        filled_quantity: to_decimal(filled),
+        filled_cost: to_decimal(filled * price),
         ..OrderReport::default()
     }
 }
 
 /// Builds an entry of the broker's order list.
-fn listed(name: &str, replaces: Option<&str>, report: OrderReport) -> ListedOrder {
+fn build_listed_order(name: &str, replaces: Option<&str>, report: OrderReport) -> ListedOrder {
     ListedOrder {
         client_id: name.into(),
-        replaces: replaces.map(str::to_owned),
+        replaced_order_id: replaces.map(str::to_owned),
         report,
         ..ListedOrder::default()
     }
 }
 
 /// Builds the current terms of an order, as the broker reports them.
-fn terms_at_broker(quantity: i64, stop: Option<i64>) -> Option<CurrentTerms> {
-    Some(CurrentTerms {
-        quantity: dec(quantity),
-        limit: None,
-        stop: stop.map(dec),
+fn build_current_order_terms(quantity: i64, stop: Option<i64>) -> Option<CurrentOrderTerms> {
+    Some(CurrentOrderTerms {
+        quantity: to_decimal(quantity),
+        limit_price: None,
+        stop_price: stop.map(to_decimal),
     })
 }
 
 /// An order book with a fake clock and a record of its notifications.
-struct Fixture {
+struct BookFixture {
     book: OrderBook,
-    now: u64,
-    notified: Vec<OrderNotification>,
+    now_ms: u64,
+    delivered_notifications: Vec<OrderNotification>,
 }
 
-impl Fixture {
+impl BookFixture {
     /// Creates a book in which order 1, for five shares, has been sent.
-    fn new(exits: Option<BracketExits>) -> Self {
+    fn new(bracket_exits: Option<BracketExits>) -> Self {
         let mut book = OrderBook::new(NonZeroU32::new(200).unwrap());
-        (book.may_send, book.is_confirmed) = (true, true);
-        let (now, notified) = (1_000_000, vec![]);
+        (book.is_sending_allowed, book.is_account_confirmed) = (true, true);
+        let (now_ms, delivered_notifications) = (1_000_000, vec![]);
         let mut fixture = Self {
             book,
-            now,
-            notified,
+            now_ms,
+            delivered_notifications,
         };
         let request = OrderRequest {
-            exits,
-            valid_until: now + 60_000,
+            bracket_exits,
+            send_deadline_ms: now_ms + 60_000,
             ..OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 5)
         };
-        fixture.apply("1", OrderEvent::Submitted(request));
-        fixture.apply("1", OrderEvent::Sending);
+        fixture.apply_event("1", OrderEvent::Submitted(request));
+        fixture.apply_event("1", OrderEvent::AboutToSend);
         fixture
     }
 
-    fn apply(&mut self, order: &str, event: OrderEvent) {
-        self.now += 1;
+    fn apply_event(&mut self, order: &str, event: OrderEvent) {
+        self.now_ms += 1;
         let record = JournalRecord {
-            at: self.now,
-            account: "ann".into(),
-            order: order.into(),
+            recorded_at: self.now_ms,
+            account_name: "ann".into(),
+            order_id: order.into(),
             event,
         };
-        self.book.apply(&record);
+        self.book.apply_journal_record(&record);
         while let Some(notification) = self.book.next_notification().cloned() {
-            self.notified.push(notification.clone());
-            let notified = OrderEvent::Notified(notification.id);
-            self.book.apply(&JournalRecord {
+            self.delivered_notifications.push(notification.clone());
+            let notified = OrderEvent::NotificationDelivered(notification.id);
+            self.book.apply_journal_record(&JournalRecord {
                 event: notified,
                 ..record.clone()
             });
@@ -105,70 +105,72 @@ impl Fixture {
 
     /// Submits and sends a copy of order 1, modified by `change`.
     fn send_order(&mut self, order: &str, change: impl FnOnce(&mut OrderRequest)) {
-        let mut request = self.book.order("1").unwrap().request.clone();
+        let mut request = self.book.find_order("1").unwrap().request.clone();
         change(&mut request);
-        self.apply(order, OrderEvent::Submitted(request));
-        self.apply(order, OrderEvent::Sending);
+        self.apply_event(order, OrderEvent::Submitted(request));
+        self.apply_event(order, OrderEvent::AboutToSend);
     }
 
     /// Builds a replace request that is valid for 5 s.
-    fn replace_request(&self, kind: OrderType, quantity: i64) -> ReplaceRequest {
+    fn build_replace_request(&self, order_type: OrderType, quantity: i64) -> ReplaceRequest {
         ReplaceRequest {
-            kind,
-            quantity: dec(quantity),
-            valid_until: self.now + 5_000,
+            order_type,
+            quantity: to_decimal(quantity),
+            send_deadline_ms: self.now_ms + 5_000,
         }
     }
 
     /// Requests the replacement of an order.
     fn request_replace(&mut self, order: &str, kind: OrderType, quantity: i64) {
-        let replace_request = self.replace_request(kind, quantity);
-        self.apply(order, OrderEvent::ReplaceRequested(replace_request));
+        let replace_request = self.build_replace_request(kind, quantity);
+        self.apply_event(order, OrderEvent::ReplaceRequested(replace_request));
     }
 
     /// Polls an order, with `report` as the broker's response.
-    fn poll(&mut self, order: &str, report: OrderReport) {
-        self.now += 1;
-        if let Some(event) = self.book.on_poll_result(order, Some(report), self.now) {
-            self.apply(order, event);
+    fn apply_poll_result(&mut self, order: &str, report: OrderReport) {
+        self.now_ms += 1;
+        if let Some(event) = self.book.on_poll_result(order, Some(report), self.now_ms) {
+            self.apply_event(order, event);
         }
     }
 
-    fn state(&self, order: &str) -> OrderState {
-        self.book.order(order).unwrap().state
+    fn order_state(&self, order: &str) -> OrderState {
+        self.book.find_order(order).unwrap().state
     }
 }
 
 /// Advances the clock to the next action and returns it.
-fn next_action(fixture: &mut Fixture) -> (String, OrderAction) {
+fn advance_to_next_action(fixture: &mut BookFixture) -> (String, OrderAction) {
     loop {
-        match fixture.book.next_action(fixture.now) {
-            NextAction::Run(id, step) => {
-                fixture.book.record_attempt(&id, step, fixture.now);
+        match fixture.book.next_action(fixture.now_ms) {
+            NextAction::RunNow(id, step) => {
+                fixture
+                    .book
+                    .record_action_attempt(&id, step, fixture.now_ms);
                 return (id, step);
             }
-            NextAction::WaitUntil(at) => fixture.now = at,
+            NextAction::WaitUntil(at) => fixture.now_ms = at,
             NextAction::Idle => panic!("no action is scheduled: {:?}", fixture.book),
         }
     }
 }
 
 /// Skips polls and returns the next other action.
-fn next_non_poll_action(fixture: &mut Fixture) -> OrderAction {
+fn advance_to_next_non_poll_action(fixture: &mut BookFixture) -> OrderAction {
     loop {
-        match next_action(fixture) {
-            (id, OrderAction::PollPredecessor(which)) => {
+        match advance_to_next_action(fixture) {
+            (id, OrderAction::PollReplacedOrder(which)) => {
                 let predecessor = fixture
                     .book
-                    .order(&id)
+                    .find_order(&id)
                     .unwrap()
-                    .as_predecessor(which)
+                    .clone_as_replaced_order(which)
                     .unwrap();
-                let event = fixture.book.on_predecessor_poll(
+                let event = fixture.book.on_replaced_order_poll(
                     &id,
                     which,
-                    predecessor.last_report,
-                    fixture.now,
+                    predecessor.last_broker_report,
+                    fixture.now_ms,
                 );
                 assert_eq!(event, None);
             }
@@ -180,216 +182,268 @@ fn next_non_poll_action(fixture: &mut Fixture) -> OrderAction {
 
 #[test]
 fn stale_final_report_with_fewer_fills_is_ignored() {
-    let mut fixture = Fixture::new(None);
-    fixture.apply(
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_event(
         "1",
-        OrderEvent::Reported(report("a", 4, 10, BrokerStatus::Open)),
+        OrderEvent::ReportedByBroker(build_order_report("a", 4, 10, BrokerOrderStatus::Open)),
     );
-    fixture.apply(
+    fixture.apply_event(
         "1",
-        OrderEvent::Reported(report("a", 2, 10, BrokerStatus::Canceled)),
+        OrderEvent::ReportedByBroker(build_order_report("a", 2, 10, BrokerOrderStatus::Canceled)),
     );
-    assert_eq!(fixture.state("1"), OrderState::Working);
+    assert_eq!(fixture.order_state("1"), OrderState::Working);
 }
 
 /// Notified quantities must add up to the position even if a trade is busted, and ids must be
 /// unique.
 #[test]
 fn fill_correction_is_notified_once_confirmed() {
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 5, 10, BrokerOrderStatus::Filled),
+    );
     for (filled, price) in [(3, 10), (3, 11)] {
-        let corrected = report("a", filled, price, BrokerStatus::Open);
-        let count = fixture.notified.len();
-        fixture.poll("1", corrected.clone());
-        fixture.now += MAX_IN_FLIGHT_MS / 2;
-        fixture.poll("1", corrected.clone());
-        assert_eq!(fixture.notified.len(), count, "the report may be stale");
-        fixture.now += MAX_IN_FLIGHT_MS / 2;
-        fixture.poll("1", corrected);
-        assert_eq!(fixture.notified.len(), count + 1);
-        assert_eq!(fixture.state("1"), OrderState::Working);
+        let corrected = build_order_report("a", filled, price, BrokerOrderStatus::Open);
+        let count = fixture.delivered_notifications.len();
+        fixture.apply_poll_result("1", corrected.clone());
+        fixture.now_ms += MAX_REQUEST_IN_FLIGHT_MS / 2;
+        fixture.apply_poll_result("1", corrected.clone());
+        assert_eq!(
+            fixture.delivered_notifications.len(),
+            count,
+            "the report may be stale"
+        );
+        fixture.now_ms += MAX_REQUEST_IN_FLIGHT_MS / 2;
+        fixture.apply_poll_result("1", corrected);
+        assert_eq!(fixture.delivered_notifications.len(), count + 1);
+        assert_eq!(fixture.order_state("1"), OrderState::Working);
     }
-    fixture.poll("1", report("a", 5, 11, BrokerStatus::Filled));
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 5, 11, BrokerOrderStatus::Filled),
+    );
     let (mut shares, mut cost) = (Decimal::ZERO, Decimal::ZERO);
     let mut ids = BTreeSet::new();
-    for notification in &fixture.notified {
+    for notification in &fixture.delivered_notifications {
         assert!(ids.insert(&notification.id), "{notification:?}");
-        let (NotificationKind::Filled(traded) | NotificationKind::Corrected(traded)) =
+        let (NotificationKind::Filled(traded) | NotificationKind::FillsCorrected(traded)) =
             &notification.kind
         else {
             panic!("{notification:?}");
         };
         (shares, cost) = (shares + traded.quantity, cost + traded.cost);
-        assert_eq!(shares, traded.filled);
+        assert_eq!(shares, traded.cumulative_quantity);
     }
-    assert_eq!((shares, cost), (dec(5), dec(55)));
+    assert_eq!((shares, cost), (to_decimal(5), to_decimal(55)));
 }
 
 /// Builds the report of a filled entry order with both its exits.
-fn bracket_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderReport {
+fn build_bracket_report(
+    profit: (i64, BrokerOrderStatus),
+    loss: (i64, BrokerOrderStatus),
+) -> OrderReport {
     OrderReport {
-        legs: vec![
-            report("p", profit.0, 12, profit.1),
-            report("l", loss.0, 8, loss.1),
+        exit_legs: vec![
+            build_order_report("p", profit.0, 12, profit.1),
+            build_order_report("l", loss.0, 8, loss.1),
         ],
-        ..report("a", 5, 10, BrokerStatus::Filled)
+        ..build_order_report("a", 5, 10, BrokerOrderStatus::Filled)
     }
 }
 
 #[test]
-fn lost_stop_is_notified_once() {
-    let open = (0, BrokerStatus::Open);
-    let warn = |fixture: &Fixture| {
+fn user_is_notified_once_of_lost_stop_order() {
+    let open = (0, BrokerOrderStatus::Open);
+    let warn = |fixture: &BookFixture| {
         matches!(
-            fixture.book.next_action(fixture.now),
-            NextAction::Run(_, OrderAction::CheckUnprotected(_))
+            fixture.book.next_action(fixture.now_ms),
+            NextAction::RunNow(_, OrderAction::CheckUnprotectedPosition(_))
         )
     };
     let bought = || {
-        let mut fixture = Fixture::new(Some(EXITS));
-        fixture.apply("1", OrderEvent::Reported(bracket_report(open, open)));
+        let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+        fixture.apply_event(
+            "1",
+            OrderEvent::ReportedByBroker(build_bracket_report(open, open)),
+        );
         assert!(!warn(&fixture));
         fixture
     };
     // The take-profit fills and the broker cancels the stop; either may be seen first.
     let mut fixture = bought();
-    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    fixture.apply_poll_result(
+        "1.loss",
+        build_order_report("l", 0, 8, BrokerOrderStatus::Canceled),
+    );
     assert!(!warn(&fixture));
-    fixture.poll("1.profit", report("p", 5, 12, BrokerStatus::Filled));
+    fixture.apply_poll_result(
+        "1.profit",
+        build_order_report("p", 5, 12, BrokerOrderStatus::Filled),
+    );
     assert!(!warn(&fixture));
 
     // Only the stop is canceled.
     let mut fixture = bought();
-    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
-    fixture.poll("1.profit", report("p", 2, 12, BrokerStatus::Open));
-    let NextAction::Run(id, OrderAction::CheckUnprotected(held)) =
-        fixture.book.next_action(fixture.now)
+    fixture.apply_poll_result(
+        "1.loss",
+        build_order_report("l", 0, 8, BrokerOrderStatus::Canceled),
+    );
+    fixture.apply_poll_result(
+        "1.profit",
+        build_order_report("p", 2, 12, BrokerOrderStatus::Open),
+    );
+    let NextAction::RunNow(id, OrderAction::CheckUnprotectedPosition(held)) =
+        fixture.book.next_action(fixture.now_ms)
     else {
         panic!("{:?}", fixture.book);
     };
-    assert_eq!((id.as_str(), held), ("1.loss", dec(3)));
-    fixture.apply(&id, OrderEvent::Unprotected(held));
+    assert_eq!((id.as_str(), held), ("1.loss", to_decimal(3)));
+    fixture.apply_event(&id, OrderEvent::PositionUnprotected(held));
     assert!(!warn(&fixture));
     assert_eq!(
-        fixture.notified.last().unwrap().kind,
-        NotificationKind::Unprotected(held)
+        fixture.delivered_notifications.last().unwrap().kind,
+        NotificationKind::PositionUnprotected(held)
     );
 
     // Both exits expired at the close.
     let mut fixture = bought();
-    let over = (0, BrokerStatus::Expired);
-    fixture.apply("1", OrderEvent::Reported(bracket_report(over, over)));
+    let over = (0, BrokerOrderStatus::Expired);
+    fixture.apply_event(
+        "1",
+        OrderEvent::ReportedByBroker(build_bracket_report(over, over)),
+    );
     assert!(warn(&fixture));
 
     // Canceling one exit also cancels the other, which the user may not expect.
     let mut fixture = bought();
-    fixture.apply("1.profit", OrderEvent::CancelRequested);
-    fixture.poll("1.profit", report("p", 0, 12, BrokerStatus::Canceled));
-    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
+    fixture.apply_event("1.profit", OrderEvent::CancelRequested);
+    fixture.apply_poll_result(
+        "1.profit",
+        build_order_report("p", 0, 12, BrokerOrderStatus::Canceled),
+    );
+    fixture.apply_poll_result(
+        "1.loss",
+        build_order_report("l", 0, 8, BrokerOrderStatus::Canceled),
+    );
     assert!(warn(&fixture));
-    fixture.now += RECENT_WINDOW_MS + 1;
+    fixture.now_ms += ENDED_ORDER_WATCH_WINDOW_MS + 1;
     assert!(!warn(&fixture), "the lost stop is no longer recent");
 
     // The user canceled the stop on purpose.
     let mut fixture = bought();
-    fixture.apply("1.loss", OrderEvent::CancelRequested);
-    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
-    fixture.poll("1.profit", report("p", 0, 12, BrokerStatus::Canceled));
+    fixture.apply_event("1.loss", OrderEvent::CancelRequested);
+    fixture.apply_poll_result(
+        "1.loss",
+        build_order_report("l", 0, 8, BrokerOrderStatus::Canceled),
+    );
+    fixture.apply_poll_result(
+        "1.profit",
+        build_order_report("p", 0, 12, BrokerOrderStatus::Canceled),
+    );
     assert!(!warn(&fixture));
 }
 
 #[test]
-fn replacement_order_gets_new_exits() {
-    let mut fixture = Fixture::new(Some(EXITS));
-    let open = (0, BrokerStatus::Open);
+fn replacement_order_gets_new_exit_orders() {
+    let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+    let open = (0, BrokerOrderStatus::Open);
     let waiting = |status| OrderReport {
-        legs: bracket_report(open, open).legs,
-        ..report("a", 0, 10, status)
+        exit_legs: build_bracket_report(open, open).exit_legs,
+        ..build_order_report("a", 0, 10, status)
     };
-    fixture.poll("1", waiting(BrokerStatus::Open));
-    let replace_request = fixture.replace_request(OrderType::Market, 3);
+    fixture.apply_poll_result("1", waiting(BrokerOrderStatus::Open));
+    let replace_request = fixture.build_replace_request(OrderType::Market, 3);
     assert!(
         fixture
             .book
-            .order("1")
+            .find_order("1")
             .unwrap()
-            .replace_blocker(&replace_request)
+            .replace_blocked_reason(&replace_request)
             .is_none()
     );
-    fixture.apply("1", OrderEvent::ReplaceRequested(replace_request));
+    fixture.apply_event("1", OrderEvent::ReplaceRequested(replace_request));
     assert_eq!(
-        fixture.book.next_action(fixture.now),
-        NextAction::Run("1".into(), OrderAction::Cancel)
+        fixture.book.next_action(fixture.now_ms),
+        NextAction::RunNow("1".into(), OrderAction::Cancel)
     );
     // After a crash at this point, the entry and both exits must be reconciled.
-    fixture.book.finish_replay(fixture.now);
+    fixture.book.finish_journal_replay(fixture.now_ms);
     assert!(fixture.book.is_reconciling());
-    fixture.poll("1", waiting(BrokerStatus::Canceled));
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    let order = fixture.book.order("1").unwrap();
+    fixture.apply_poll_result("1", waiting(BrokerOrderStatus::Canceled));
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Send
+    );
+    let order = fixture.book.find_order("1").unwrap();
     assert_eq!(order.client_id().as_str(), "1/2");
-    assert_eq!(order.quantity(), dec(3));
+    assert_eq!(order.quantity(), to_decimal(3));
     assert_eq!(fixture.book.orders().count(), 1);
-    fixture.apply("1", OrderEvent::Sending);
+    fixture.apply_event("1", OrderEvent::AboutToSend);
     let other = OrderReport {
         id: "b".into(),
-        filled: dec(3),
-        cost: dec(30),
-        ..bracket_report(open, open)
+        filled_quantity: to_decimal(3),
+        filled_cost: to_decimal(30),
+        ..build_bracket_report(open, open)
     };
-    fixture.poll("1", other);
-    assert_eq!(fixture.state("1"), OrderState::Filled);
-    assert_eq!(fixture.state("1.loss"), OrderState::Working);
+    fixture.apply_poll_result("1", other);
+    assert_eq!(fixture.order_state("1"), OrderState::Filled);
+    assert_eq!(fixture.order_state("1.loss"), OrderState::Working);
     assert!(
         fixture
-            .notified
+            .delivered_notifications
             .iter()
             .all(|notification| notification.id == "1:3"),
         "{:?}",
-        fixture.notified
+        fixture.delivered_notifications
     );
 }
 
-/// The user replaced the order in the broker's app.
+/// Simulates a user who replaces the order in the broker's app.
 #[test]
 fn order_replaced_at_broker_adopts_new_terms() {
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 2, 10, BrokerStatus::Open));
-    let replaced = ReplaceChain {
-        filled: dec(2),
-        cost: dec(20),
-        quantity: dec(4),
-        limit: None,
-        stop: None,
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result("1", build_order_report("a", 2, 10, BrokerOrderStatus::Open));
+    let replaced = ReplacementChainTotals {
+        predecessor_filled_quantity: to_decimal(2),
+        predecessor_fill_cost: to_decimal(20),
+        total_quantity: to_decimal(4),
+        limit_price: None,
+        stop_price: None,
     };
     let replaced = OrderReport {
         replace_chain: Some(replaced.into()),
-        ..report("b", 2, 10, BrokerStatus::Open)
+        ..build_order_report("b", 2, 10, BrokerOrderStatus::Open)
     };
-    fixture.poll("1", replaced.clone());
-    assert_eq!(fixture.book.order("1").unwrap().request.quantity, dec(4));
+    fixture.apply_poll_result("1", replaced.clone());
+    assert_eq!(
+        fixture.book.find_order("1").unwrap().request.quantity,
+        to_decimal(4)
+    );
     // The list shows only the replacement's own fills.
     let listed = |filled| {
-        listed(
+        build_listed_order(
             "new",
             Some("a"),
-            report("b", filled, 10, BrokerStatus::Filled),
+            build_order_report("b", filled, 10, BrokerOrderStatus::Filled),
         )
     };
     assert_eq!(
         fixture
             .book
-            .reconcile_closed_orders(&[listed(0)], fixture.now),
+            .reconcile_closed_orders(&[listed(0)], fixture.now_ms),
         []
     );
     let new = fixture
         .book
-        .reconcile_closed_orders(&[listed(2)], fixture.now);
-    let [(_, OrderEvent::Reported(report))] = &new[..] else {
+        .reconcile_closed_orders(&[listed(2)], fixture.now_ms);
+    let [(_, OrderEvent::ReportedByBroker(report))] = &new[..] else {
         panic!("{new:?}");
     };
-    assert_eq!((report.filled, report.cost), (dec(4), dec(40)));
+    assert_eq!(
+        (report.filled_quantity, report.filled_cost),
+        (to_decimal(4), to_decimal(40))
+    );
 
     // Earlier releases did not journal which fills belong to the replaced order.
     let old = OrderReport {
@@ -397,30 +451,36 @@ fn order_replaced_at_broker_adopts_new_terms() {
         predecessor: None,
         ..replaced
     };
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", old);
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result("1", old);
     assert_eq!(
         fixture
             .book
-            .reconcile_closed_orders(&[listed(0)], fixture.now),
+            .reconcile_closed_orders(&[listed(0)], fixture.now_ms),
         []
     );
-    fixture.now += MAX_IN_FLIGHT_MS;
+    fixture.now_ms += MAX_REQUEST_IN_FLIGHT_MS;
     assert_eq!(
         fixture
             .book
-            .reconcile_closed_orders(&[listed(0)], fixture.now),
+            .reconcile_closed_orders(&[listed(0)], fixture.now_ms),
         []
     );
 }
 
 #[test]
 fn external_orders_are_distinguished_from_own() {
-    let mut fixture = Fixture::new(None);
-    let listed = |id, name, replaces| listed(name, replaces, report(id, 0, 0, BrokerStatus::Open));
+    let mut fixture = BookFixture::new(None);
+    let listed = |id, name, replaces| {
+        build_listed_order(
+            name,
+            replaces,
+            build_order_report(id, 0, 0, BrokerOrderStatus::Open),
+        )
+    };
     let all = vec![listed("a", "1", None), listed("x", "other", None)];
-    let external = |fixture: &Fixture, all: &[ListedOrder]| {
-        let external = fixture.book.filter_external(all.to_vec());
+    let external = |fixture: &BookFixture, all: &[ListedOrder]| {
+        let external = fixture.book.filter_external_orders(all.to_vec());
         external
             .into_iter()
             .map(|listed| listed.report.id)
@@ -428,7 +488,7 @@ fn external_orders_are_distinguished_from_own() {
     };
     // The response to the send is still in flight.
     assert_eq!(external(&fixture, &all), ["x"]);
-    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
+    fixture.apply_poll_result("1", build_order_report("a", 0, 0, BrokerOrderStatus::Open));
     assert_eq!(external(&fixture, &all), ["x"]);
     assert_eq!(
         external(&fixture, &[listed("b", "new", Some("a"))]),
@@ -438,16 +498,25 @@ fn external_orders_are_distinguished_from_own() {
 
 #[test]
 fn finished_order_is_archived_with_its_exits() {
-    let mut fixture = Fixture::new(Some(EXITS));
-    let (open, filled) = ((0, BrokerStatus::Open), (5, BrokerStatus::Filled));
-    fixture.poll("1", bracket_report(filled, open));
-    let later = fixture.now + 1_000;
-    assert_eq!(fixture.book.archivable_before(later).len(), 0);
-    fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
-    assert_eq!(fixture.book.archivable_before(fixture.now - 1).len(), 0);
-    let old = fixture.book.archivable_before(later);
+    let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+    let (open, filled) = ((0, BrokerOrderStatus::Open), (5, BrokerOrderStatus::Filled));
+    fixture.apply_poll_result("1", build_bracket_report(filled, open));
+    let later = fixture.now_ms + 1_000;
+    assert_eq!(fixture.book.order_ids_archivable_before(later).len(), 0);
+    fixture.apply_poll_result(
+        "1.loss",
+        build_order_report("l", 0, 8, BrokerOrderStatus::Canceled),
+    );
+    assert_eq!(
+        fixture
+            .book
+            .order_ids_archivable_before(fixture.now_ms - 1)
+            .len(),
+        0
+    );
+    let old = fixture.book.order_ids_archivable_before(later);
     assert_eq!(old.len(), 3);
-    fixture.book.forget(&old);
+    fixture.book.remove_archived_orders(&old);
     assert_eq!(fixture.book.next_action(later), NextAction::Idle);
     assert_eq!(fixture.book.orders().count(), 0);
 }

@@ -10,7 +10,7 @@ pub(crate) fn select_account<'a>(
 ) -> Result<&'a str, BrokerError> {
     let list = |available: &[String]| available.join(" or ");
     match (available, selected) {
-        ([], _) => Err(BrokerError::Indeterminate(
+        ([], _) => Err(BrokerError::OutcomeUnknown(
             "the broker login has no accounts".into(),
         )),
         (available, Some(selected)) => {
@@ -18,7 +18,7 @@ pub(crate) fn select_account<'a>(
             matching
                 .next()
                 .map(String::as_str)
-                .ok_or_else(|| BrokerError::ActionRequired {
+                .ok_or_else(|| BrokerError::ManualActionRequired {
                     problem: format!("the broker login has no access to account {selected}"),
                     remedy: format!(
                         "set the account's `number` in the settings to {}",
@@ -27,7 +27,7 @@ pub(crate) fn select_account<'a>(
                 })
         }
         ([one], None) => Ok(one),
-        (several, None) => Err(BrokerError::ActionRequired {
+        (several, None) => Err(BrokerError::ManualActionRequired {
             problem: "the broker login has several accounts, and none is selected".into(),
             remedy: format!(
                 "set the account's `number` in the settings to {}",
@@ -53,7 +53,7 @@ mod tests {
         assert!(select_account(&both[..1], Some("22222222")).is_err());
         assert!(matches!(
             select_account(&[], None),
-            Err(BrokerError::Indeterminate(_))
+            Err(BrokerError::OutcomeUnknown(_))
         ));
     }
 }

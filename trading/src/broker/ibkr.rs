@@ -34,22 +34,22 @@ use tokio_tungstenite::tungstenite::Message;
 
 use self::{
     api_client::IbkrClient,
-    lookup::{ListCache, is_order_id},
-    orders::missing_exit_report,
-    portfolio::{parse_daily_pnl, parse_ledger, parse_position},
+    lookup::{OrderLookupCache, is_valid_order_id},
+    orders::build_missing_exit_report,
+    portfolio::{parse_daily_pnl, parse_ledger_balances, parse_position},
     responses::{OrderResponse, parse_order_response},
 };
 use super::{
-    AccountSnapshot, Broker, BrokerError, Position, SIMULATED_HEADER, UpdateCallback, parse_id,
-    select_account,
+    AccountSnapshot, Broker, BrokerError, OrderUpdateCallback, Position, SIMULATED_EXCHANGE_HEADER,
+    parse_id, select_account,
 };
 use crate::{
     client::HttpClient,
-    fees::Charge,
+    fees::BrokerCharge,
     fill::FillPage,
     hours::MarketHours,
     limits::RiskLimits,
-    order::{ListedOrder, Order, OrderReport, StreamUpdate},
+    order::{ListedOrder, Order, OrderReport, OrderStreamUpdate},
     order_types::OrderType,
     timestamp::now_ms,
 };
@@ -72,30 +72,30 @@ pub(crate) use auth::IbkrCredentials;
 /// Interval between keepalive ("tickle") requests, without which the session expires.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(50);
 /// Maximum number of confirmation prompts for one order.
-const MAX_CONFIRMATIONS: usize = 20;
+const MAX_CONFIRMATION_PROMPTS: usize = 20;
 /// Number of positions in a full page.
 const POSITIONS_PER_PAGE: usize = 100;
 /// Maximum number of pages of positions that are read.
 const MAX_POSITION_PAGES: usize = 100;
 
-pub(crate) struct Ibkr {
+pub(crate) struct IbkrBroker {
     client: IbkrClient,
     /// Account to trade, if the login has several.
-    pub(crate) selected_account: Option<String>,
+    pub(crate) selected_account_number: Option<String>,
     /// The account's risk limits, which decide some confirmation prompts.
-    pub(crate) limits: RiskLimits,
+    pub(crate) risk_limits: RiskLimits,
     /// The account number, and whether it is a paper account.
-    account: OnceCell<(String, bool)>,
+    account_number_and_paper_flag: OnceCell<(String, bool)>,
     /// Cache of contract ids by symbol.
-    contracts: Mutex<HashMap<String, u64>>,
-    list_cache: ListCache,
+    contract_ids_by_symbol: Mutex<HashMap<String, u64>>,
+    order_lookup_cache: OrderLookupCache,
     /// The account's base currency.
-    currency: Mutex<Option<String>>,
+    base_currency: Mutex<Option<String>>,
     /// Today's profit or loss, from the stream.
     daily_pnl: Mutex<Option<Decimal>>,
 }
 
-impl Ibkr {
+impl IbkrBroker {
     /// Creates a client. `url` is the API's base URL, and `rate` the allowed requests per minute.
     pub(crate) fn new(
         client: HttpClient,
@@ -105,33 +105,35 @@ impl Ibkr {
     ) -> Self {
         Self {
             client: IbkrClient::new(client, url, credentials, rate),
-            selected_account: None,
-            limits: RiskLimits::default(),
-            account: OnceCell::new(),
-            contracts: Mutex::default(),
-            list_cache: ListCache::default(),
-            currency: Mutex::default(),
+            selected_account_number: None,
+            risk_limits: RiskLimits::default(),
+            account_number_and_paper_flag: OnceCell::new(),
+            contract_ids_by_symbol: Mutex::default(),
+            order_lookup_cache: OrderLookupCache::default(),
+            base_currency: Mutex::default(),
             daily_pnl: Mutex::default(),
         }
     }
 
-    async fn account(&self) -> Result<&(String, bool), BrokerError> {
-        let account = self.account.get_or_try_init(async || {
-            let found = self.client.accounts().await?;
-            self.ready().await;
-            let all = found["accounts"].as_array().into_iter().flatten();
-            let all = all.filter_map(Value::as_str).map(str::to_owned);
-            let all: Vec<String> = all.collect();
-            let number = select_account(&all, self.selected_account.as_deref())?;
-            Ok::<_, BrokerError>((number.to_owned(), found["isPaper"] == true))
-        });
+    async fn account_number_and_paper_flag(&self) -> Result<&(String, bool), BrokerError> {
+        let account = self
+            .account_number_and_paper_flag
+            .get_or_try_init(async || {
+                let found = self.client.fetch_accounts().await?;
+                self.wait_for_rate_limit().await;
+                let all = found["accounts"].as_array().into_iter().flatten();
+                let all = all.filter_map(Value::as_str).map(str::to_owned);
+                let all: Vec<String> = all.collect();
+                let number = select_account(&all, self.selected_account_number.as_deref())?;
+                Ok::<_, BrokerError>((number.to_owned(), found["isPaper"] == true))
+            });
         let account = account.await?;
         self.client.select_account(&account.0).await?;
         Ok(account)
     }
 
-    async fn contract_id(&self, symbol: &str) -> Result<u64, BrokerError> {
-        let mut contracts = self.contracts.lock().await;
+    async fn resolve_contract_id(&self, symbol: &str) -> Result<u64, BrokerError> {
+        let mut contracts = self.contract_ids_by_symbol.lock().await;
         if let Some(known) = contracts.get(symbol) {
             return Ok(*known);
         }
@@ -141,48 +143,52 @@ impl Ibkr {
             .append_pair("symbols", &name)
             .finish();
         let found = self.client.get(&format!("/trsrv/stocks?{query}")).await?;
-        self.ready().await;
+        self.wait_for_rate_limit().await;
         if found[&name].is_null() {
             let reason = format!("the broker returned no contract for {symbol}");
-            return Err(BrokerError::Indeterminate(reason));
+            return Err(BrokerError::OutcomeUnknown(reason));
         }
         let number =
-            tickets::find_us_contract(symbol, &found[&name]).map_err(BrokerError::Rejected)?;
+            tickets::find_us_contract_id(symbol, &found[&name]).map_err(BrokerError::Rejected)?;
         contracts.insert(symbol.to_owned(), number);
         Ok(number)
     }
 
     /// Returns the request path and body for placing an order.
-    async fn order_path_and_body(&self, order: &Order) -> Result<(String, Value), BrokerError> {
-        let account = &self.account().await?.0;
-        let contract = self.contract_id(&order.request.symbol).await?;
-        let body = tickets::order_body(order, account, contract).map_err(BrokerError::Rejected)?;
+    async fn build_order_path_and_body(
+        &self,
+        order: &Order,
+    ) -> Result<(String, Value), BrokerError> {
+        let account = &self.account_number_and_paper_flag().await?.0;
+        let contract = self.resolve_contract_id(&order.request.symbol).await?;
+        let body =
+            tickets::build_order_body(order, account, contract).map_err(BrokerError::Rejected)?;
         Ok((format!("/iserver/account/{account}/orders"), body))
     }
 
     /// Submits a new or modified order and answers the confirmation prompts. Returns the accepted
     /// order and the rejection reasons of any legs.
-    async fn submit(
+    async fn submit_and_confirm_order(
         &self,
         path: &str,
         body: &Value,
         order: &Order,
         read: impl Fn(&Value) -> Result<OrderResponse, BrokerError> + Send + Sync,
     ) -> Result<(OrderReport, Vec<String>), BrokerError> {
-        let exclusive = self.client.exclusive().await;
+        let exclusive = self.client.lock_exclusive().await;
         let mut response = exclusive
             .post(path, body)
             .await
-            .map_err(unsent_if_rejected_early)?;
-        for _ in 0..MAX_CONFIRMATIONS {
+            .map_err(into_not_sent_if_unprocessed)?;
+        for _ in 0..MAX_CONFIRMATION_PROMPTS {
             let prompt = match read(&response)? {
                 OrderResponse::Rejected(reason) => return Err(BrokerError::Rejected(reason)),
                 OrderResponse::Accepted(report, leg_errors) => return Ok((*report, leg_errors)),
                 OrderResponse::NeedsConfirmation(prompt) => prompt,
             };
-            self.ready().await;
+            self.wait_for_rate_limit().await;
             let path = format!("/iserver/reply/{}", prompt.id);
-            let is_confirmed = prompt.should_confirm(&self.limits, order.only_closes());
+            let is_confirmed = prompt.should_confirm(&self.risk_limits, order.is_close_only());
             let reply = exclusive
                 .post(&path, &json!({ "confirmed": is_confirmed }))
                 .await;
@@ -193,33 +199,33 @@ impl Ibkr {
             response = match reply {
                 // Another request invalidated the prompt, so the order can be sent again.
                 Err(BrokerError::Rejected(reason)) => {
-                    return Err(BrokerError::Indeterminate(reason));
+                    return Err(BrokerError::OutcomeUnknown(reason));
                 }
                 reply => reply?,
             };
         }
-        Err(BrokerError::Indeterminate(
+        Err(BrokerError::OutcomeUnknown(
             "the broker sent too many confirmation prompts".into(),
         ))
     }
 
     /// Fetches all position rows of the account.
-    async fn fetch_positions(&self, account: &str) -> Result<Vec<Value>, BrokerError> {
+    async fn fetch_position_rows(&self, account: &str) -> Result<Vec<Value>, BrokerError> {
         let rows = |found: Value| match found {
             Value::Array(rows) => Ok(rows),
-            _ => Err(BrokerError::Indeterminate(
+            _ => Err(BrokerError::OutcomeUnknown(
                 "invalid broker response: expected a list of positions".into(),
             )),
         };
         let path = format!("/portfolio2/{account}/positions");
         match self.client.get(&path).await {
             // Older gateways have only the paginated endpoint.
-            Err(BrokerError::Indeterminate(_)) => {}
+            Err(BrokerError::OutcomeUnknown(_)) => {}
             found => return rows(found?),
         }
         let path = format!("/portfolio/{account}/positions");
         let (invalidate_path, empty_body) = (format!("{path}/invalidate"), json!({}));
-        self.ready().await;
+        self.wait_for_rate_limit().await;
         // The pages are cached. If invalidation fails, they are merely stale.
         drop(
             self.client
@@ -228,7 +234,7 @@ impl Ibkr {
         );
         let mut all = vec![];
         for page in 0..MAX_POSITION_PAGES {
-            self.ready().await;
+            self.wait_for_rate_limit().await;
             let found = rows(self.client.get(&format!("{path}/{page}")).await?)?;
             let is_last = found.len() < POSITIONS_PER_PAGE;
             all.extend(found);
@@ -236,39 +242,45 @@ impl Ibkr {
                 return Ok(all);
             }
         }
-        Err(BrokerError::Indeterminate(
+        Err(BrokerError::OutcomeUnknown(
             "the broker returned too many pages of positions".into(),
         ))
     }
 }
 
 #[async_trait]
-impl Broker for Ibkr {
-    async fn ready(&self) {
-        self.client.rate_limiter.ready().await;
+impl Broker for IbkrBroker {
+    async fn wait_for_rate_limit(&self) {
+        self.client.rate_limiter.wait_for_permit().await;
     }
 
-    fn rate_limited_for(&self) -> Option<Duration> {
-        self.client.rate_limiter.paused_for()
+    fn rate_limit_pause_remaining(&self) -> Option<Duration> {
+        self.client.rate_limiter.remaining_pause()
     }
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        let (path, body) = self.order_path_and_body(order).await.map_err(into_unsent)?;
+        let (path, body) = self
+            .build_order_path_and_body(order)
+            .await
+            .map_err(into_not_sent_error)?;
         let (report, leg_errors) = self
-            .submit(&path, &body, order, |response| {
+            .submit_and_confirm_order(&path, &body, order, |response| {
                 parse_order_response(response, order)
             })
             .await?;
         if leg_errors.len() > 1 {
-            let legs = leg_errors
+            let exit_legs = leg_errors
                 .iter()
-                .map(|reason| missing_exit_report(reason))
+                .map(|reason| build_missing_exit_report(reason))
                 .collect();
-            return Ok(OrderReport { legs, ..report });
+            return Ok(OrderReport {
+                exit_legs,
+                ..report
+            });
         }
         if !leg_errors.is_empty() {
-            self.list_cache
-                .record_leg_errors(order.client_id(), leg_errors);
+            self.order_lookup_cache
+                .record_exit_rejections(order.client_id(), leg_errors);
         }
         Ok(report)
     }
@@ -276,21 +288,21 @@ impl Broker for Ibkr {
     /// IBKR modifies the order in place and keeps its id.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
         let report = order
-            .last_report
+            .last_broker_report
             .as_ref()
-            .filter(|report| is_order_id(&report.id));
+            .filter(|report| is_valid_order_id(&report.id));
         let missing =
-            || BrokerError::Indeterminate("the broker has not confirmed the order yet".into());
+            || BrokerError::OutcomeUnknown("the broker has not confirmed the order yet".into());
         let id = &report.ok_or_else(missing)?.id;
-        let account = &self.account().await?.0;
-        let contract = self.contract_id(&order.request.symbol).await?;
-        let body =
-            tickets::modify_body(order, kind, account, contract).map_err(BrokerError::Rejected)?;
+        let account = &self.account_number_and_paper_flag().await?.0;
+        let contract = self.resolve_contract_id(&order.request.symbol).await?;
+        let body = tickets::build_modify_body(order, kind, account, contract)
+            .map_err(BrokerError::Rejected)?;
         let path = format!("/iserver/account/{account}/order/{id}");
         let result = self
-            .submit(&path, &body, order, responses::modify_outcome)
+            .submit_and_confirm_order(&path, &body, order, responses::parse_modify_response)
             .await;
-        self.list_cache.invalidate().await;
+        self.order_lookup_cache.invalidate_order_list().await;
         result.map(drop)
     }
 
@@ -303,11 +315,11 @@ impl Broker for Ibkr {
     }
 
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
-        if !is_order_id(id) {
+        if !is_valid_order_id(id) {
             let reason = format!("the broker has no order {id}");
             return Err(BrokerError::Rejected(reason));
         }
-        let account = &self.account().await?.0;
+        let account = &self.account_number_and_paper_flag().await?.0;
         let path = format!("/iserver/account/{account}/order/{id}");
         let response = self
             .client
@@ -319,45 +331,48 @@ impl Broker for Ibkr {
         }
     }
 
-    async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
-        self.ready().await;
-        let number = &self.account().await?.0;
+    async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {
+        self.wait_for_rate_limit().await;
+        let number = &self.account_number_and_paper_flag().await?.0;
         if let Some(accounts) = self.client.portfolios().await? {
             let mut accounts = accounts.as_array().into_iter().flatten();
             let own = accounts.find(|account| account["accountId"] == **number);
             let currency = own.and_then(|account| account["currency"].as_str());
-            *self.currency.lock().await = currency.map(str::to_owned);
+            *self.base_currency.lock().await = currency.map(str::to_owned);
         }
-        self.fetch_positions(number)
+        self.fetch_position_rows(number)
             .await?
             .iter()
             .map(parse_position)
             .collect()
     }
 
-    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
-        let positions = self.positions().await?;
-        let (number, is_paper) = self.account().await?;
-        self.ready().await;
+    async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+        let positions = self.fetch_positions().await?;
+        let (number, is_paper) = self.account_number_and_paper_flag().await?;
+        self.wait_for_rate_limit().await;
         let path = format!("/portfolio/{number}/ledger");
-        let funds = parse_ledger(&self.client.get(&path).await?)?;
+        let funds = parse_ledger_balances(&self.client.get(&path).await?)?;
         let daily_pnl = *self.daily_pnl.lock().await;
         Ok(AccountSnapshot {
             account_number: number.clone(),
             is_live: !is_paper,
             is_simulated: self.client.is_simulated(),
-            currency: funds.currency.or(self.currency.lock().await.clone()),
-            day_change: daily_pnl.unwrap_or_default(),
-            lacks_day_change: daily_pnl.is_none(),
-            buying_power: self.buying_power(number).await,
+            currency: funds.currency.or(self.base_currency.lock().await.clone()),
+            daily_pnl: daily_pnl.unwrap_or_default(),
+            is_daily_pnl_missing: daily_pnl.is_none(),
+            buying_power: self.fetch_buying_power(number).await,
             positions,
             ..funds
         })
     }
 
-    async fn restriction(&self) -> Result<Option<String>, BrokerError> {
-        self.ready().await;
-        let path = format!("/iserver/account/{}/summary", self.account().await?.0);
+    async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
+        self.wait_for_rate_limit().await;
+        let path = format!(
+            "/iserver/account/{}/summary",
+            self.account_number_and_paper_flag().await?.0
+        );
         let summary = self.client.get(&path).await?;
         // "If the account is currently non-tradeable, a status message will be displayed" (Web API,
         // OpenAPI 2.28).
@@ -367,57 +382,67 @@ impl Broker for Ibkr {
         Ok(status.map(str::to_owned))
     }
 
-    async fn last_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
-        self.ready().await;
+    async fn fetch_last_stock_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
+        self.wait_for_rate_limit().await;
         self.fetch_last_price(symbol).await
     }
 
-    async fn instrument_id(&self, symbol: &str) -> Result<Option<String>, BrokerError> {
-        Ok(Some(self.contract_id(symbol).await?.to_string()))
+    async fn fetch_instrument_id(&self, symbol: &str) -> Result<Option<String>, BrokerError> {
+        Ok(Some(self.resolve_contract_id(symbol).await?.to_string()))
     }
 
-    async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
-        self.ready().await;
+    async fn fetch_current_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
+        self.wait_for_rate_limit().await;
         self.fetch_market_hours().await
     }
 
-    async fn fills(&self, _: u64, _: Option<&str>) -> Result<FillPage, BrokerError> {
-        let fills = self.recent_fills().await?;
-        Ok(FillPage { fills, next: None })
+    async fn fetch_fill_page(&self, _: u64, _: Option<&str>) -> Result<FillPage, BrokerError> {
+        let fills = self.fetch_recent_fills().await?;
+        Ok(FillPage {
+            fills,
+            next_page_token: None,
+        })
     }
 
-    /// Covers the whole seven-day list, because an empty response proves nothing.
-    fn fill_delay_ms(&self) -> u64 {
+    /// Returns seven days, the whole span of IBKR's trade list, because an empty response does not
+    /// prove that there are no fills.
+    fn max_fill_listing_delay_ms(&self) -> u64 {
         7 * 24 * 3_600_000
     }
 
-    async fn charges(&self, _: u64) -> Result<Vec<Charge>, BrokerError> {
-        let account = &self.account().await?.0;
+    async fn fetch_charges_since(&self, _: u64) -> Result<Vec<BrokerCharge>, BrokerError> {
+        let account = &self.account_number_and_paper_flag().await?.0;
         // IBKR lists only the last seven days.
-        fees::parse_charges(&self.trades().await?, account, now_ms())
+        fees::parse_charges(&self.fetch_recent_trades().await?, account, now_ms())
     }
 
     async fn ping(&self) -> Result<(), BrokerError> {
-        let path = format!("/portfolio/{}/positions/0", self.account().await?.0);
+        let path = format!(
+            "/portfolio/{}/positions/0",
+            self.account_number_and_paper_flag().await?.0
+        );
         self.client.get(&path).await.map(drop)
     }
 
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         let all = self
-            .orders(|orders| orders.is_complete)
+            .get_or_fetch_order_list(|orders| orders.is_complete)
             .await?
             .to_listed_orders()?;
         let is_match = |listed: &ListedOrder| listed.report.is_open() == is_open;
         Ok(all.into_iter().filter(is_match).collect())
     }
 
-    async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError> {
-        self.ready().await;
-        let mut stream = self.client.open_stream().await?;
+    async fn stream_order_updates(
+        &self,
+        on_update: &OrderUpdateCallback<'_>,
+    ) -> Result<(), BrokerError> {
+        self.wait_for_rate_limit().await;
+        let mut stream = self.client.open_websocket().await?;
         for topic in ["sor+{}", "spl+{}"] {
             stream.send(Message::text(topic)).await?;
         }
-        let account = &self.account().await?.0;
+        let account = &self.account_number_and_paper_flag().await?.0;
         // Updates from before the subscription are not replayed.
         on_update(None);
         let mut last_keepalive = Instant::now();
@@ -430,23 +455,23 @@ impl Broker for Ibkr {
             if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
                 last_keepalive = Instant::now();
                 stream.send(Message::text("tic")).await?;
-                self.ready().await;
-                self.client.tickle().await?;
+                self.wait_for_rate_limit().await;
+                self.client.send_keepalive().await?;
             }
             let Some(message) = message else { continue };
             let payload: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
             match payload["topic"].as_str() {
                 Some("sts") if payload["args"]["authenticated"] == false => {
-                    return Err(BrokerError::Indeterminate("the session has ended".into()));
+                    return Err(BrokerError::OutcomeUnknown("the session has ended".into()));
                 }
                 Some("sor") => {
                     for order in payload["args"].as_array().into_iter().flatten() {
                         // Most updates contain nothing but these ids.
                         let id = parse_id(&order["orderId"]).unwrap_or_default();
                         let client_id = order["order_ref"].as_str().unwrap_or_default();
-                        on_update(Some(StreamUpdate {
+                        on_update(Some(OrderStreamUpdate {
                             client_id,
-                            broker_id: &id,
+                            broker_order_id: &id,
                         }));
                     }
                 }
@@ -461,21 +486,21 @@ impl Broker for Ibkr {
     }
 }
 
-/// Maps an error that occurred before the order was sent to `Unsent`. Rejections and errors that
-/// need a person are kept.
-fn into_unsent(error: BrokerError) -> BrokerError {
+/// Maps an error that occurred before the order was sent to `RequestNotSent`. Rejections and errors
+/// that need a person are kept.
+fn into_not_sent_error(error: BrokerError) -> BrokerError {
     match error {
-        BrokerError::Rejected(_) | BrokerError::ActionRequired { .. } => error,
-        other => BrokerError::Unsent(other.to_string()),
+        BrokerError::Rejected(_) | BrokerError::ManualActionRequired { .. } => error,
+        other => BrokerError::RequestNotSent(other.to_string()),
     }
 }
 
-/// Maps rate-limit and authentication errors to `Unsent`, since the broker did not process the
-/// request.
-fn unsent_if_rejected_early(error: BrokerError) -> BrokerError {
+/// Maps rate-limit and authentication errors to `RequestNotSent`, since the broker did not process
+/// the request.
+fn into_not_sent_if_unprocessed(error: BrokerError) -> BrokerError {
     match error {
         BrokerError::RateLimited(_) | BrokerError::Unauthorized(_) => {
-            BrokerError::Unsent(error.to_string())
+            BrokerError::RequestNotSent(error.to_string())
         }
         other => other,
     }

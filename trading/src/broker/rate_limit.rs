@@ -7,20 +7,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::locks::lock;
 
-/// One in this many requests may be sent as a burst. The rest are spread evenly, so that none of
-/// the broker's windows is exceeded.
-const BURST_DIVISOR: u32 = 20;
+/// Ratio of a window's request quota to the burst size. The remaining requests are spread evenly,
+/// so that none of the broker's windows is exceeded.
+const QUOTA_TO_BURST_RATIO: u32 = 20;
 
-pub(super) struct RequestLimiter {
+pub(super) struct RequestRateLimiter {
     limiter: DefaultDirectRateLimiter,
     /// End of the pause imposed by the broker, if any.
     paused_until: Mutex<Option<Instant>>,
 }
 
-impl RequestLimiter {
+impl RequestRateLimiter {
     /// Creates a limiter that allows `max_requests` in any sliding `window`.
     pub(super) fn new(max_requests: NonZeroU32, window: Duration) -> Self {
-        let burst = NonZeroU32::new(max_requests.get() / BURST_DIVISOR).unwrap_or(NonZeroU32::MIN);
+        let burst =
+            NonZeroU32::new(max_requests.get() / QUOTA_TO_BURST_RATIO).unwrap_or(NonZeroU32::MIN);
         let spread = (max_requests.get() - burst.get()).max(1);
         let quota = Quota::with_period(window / spread).expect("the period is not zero");
         let limiter = RateLimiter::direct(quota.allow_burst(burst));
@@ -33,27 +34,27 @@ impl RequestLimiter {
     }
 
     /// Waits until a request may be sent.
-    pub(super) async fn ready(&self) {
+    pub(super) async fn wait_for_permit(&self) {
         loop {
-            if let Some(remaining) = self.paused_for() {
+            if let Some(remaining) = self.remaining_pause() {
                 sleep(remaining).await;
             }
             self.limiter.until_ready().await;
             // Another request may have been rate-limited meanwhile.
-            if self.paused_for().is_none() {
+            if self.remaining_pause().is_none() {
                 return;
             }
         }
     }
 
     /// Returns the remaining pause imposed by the broker, if any.
-    pub(super) fn paused_for(&self) -> Option<Duration> {
+    pub(super) fn remaining_pause(&self) -> Option<Duration> {
         let remaining = (*lock(&self.paused_until))?.saturating_duration_since(Instant::now());
         (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Blocks requests for the given time, after a rate-limit response.
-    pub(super) fn pause(&self, pause: Duration) {
+    pub(super) fn pause_requests(&self, pause: Duration) {
         *lock(&self.paused_until) = Some(Instant::now() + pause);
     }
 }

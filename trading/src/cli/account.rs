@@ -14,8 +14,8 @@ use tidings_common::{
 };
 
 use super::{
-    CliError, ConfigArg, EX_USAGE,
-    api_client::{api_request, display_value, encode_path_segment, format_order},
+    CliError, ConfigArg, USAGE_ERROR_EXIT_CODE,
+    api_client::{encode_path_segment, format_json_value, format_order, send_api_request},
 };
 
 #[derive(Subcommand)]
@@ -23,13 +23,13 @@ pub(super) enum AccountCommand {
     /// List all accounts and their status
     List(ConfigArg),
     /// Add an account; it is stored encrypted with token_key
-    Add(Box<AddArgs>),
+    Add(Box<AddAccountArgs>),
     /// Replace an account's broker key
     Rekey {
         #[command(flatten)]
         account: AccountArgs,
         #[command(flatten)]
-        key: KeyArgs,
+        key: BrokerKeyArgs,
     },
     /// Delete the account's key or login but keep the account; open orders stay at the broker
     Disconnect(AccountArgs),
@@ -46,7 +46,7 @@ pub(super) struct AccountArgs {
 }
 
 #[derive(Args)]
-pub(super) struct KeyArgs {
+pub(super) struct BrokerKeyArgs {
     /// API key, or the client id of an OAuth application
     #[arg(long, requires = "secret_file")]
     key: Option<String>,
@@ -68,7 +68,7 @@ pub(super) struct KeyArgs {
 }
 
 #[derive(Args)]
-pub(super) struct AddArgs {
+pub(super) struct AddAccountArgs {
     #[command(flatten)]
     account: AccountArgs,
     /// Broker that holds the account
@@ -84,7 +84,7 @@ pub(super) struct AddArgs {
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]
-    key: KeyArgs,
+    key: BrokerKeyArgs,
     /// Alpaca: log the user in with OAuth; key and secret are then your application's
     #[arg(long)]
     oauth: bool,
@@ -96,43 +96,51 @@ pub(super) struct AddArgs {
     limits: Option<Value>,
 }
 
-pub(super) async fn account(command: AccountCommand) -> Result<(), CliError> {
+pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), CliError> {
     match command {
         AccountCommand::List(ConfigArg { config }) => {
-            let accounts = api_request(&config, Method::GET, "accounts", None).await?;
+            let accounts = send_api_request(&config, Method::GET, "accounts", None).await?;
             let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
             accounts.iter().for_each(print_account);
             if accounts.is_empty() {
                 outln!("no accounts; add one with `tidings-trader account add`");
             }
         }
-        AccountCommand::Add(options) => add(*options).await?,
+        AccountCommand::Add(options) => add_account(*options).await?,
         AccountCommand::Rekey { account, key } => {
-            let fields = without_nulls(key.fields()?);
+            let fields = remove_null_fields(key.to_request_fields()?);
             if fields == json!({}) {
                 let message = "specify the new key with --key and --secret-file";
-                return Err(CliError(EX_USAGE, message.into()));
+                return Err(CliError(USAGE_ERROR_EXIT_CODE, message.into()));
             }
-            print_account(&account.request(Method::PATCH, "", Some(fields)).await?);
+            print_account(
+                &account
+                    .send_account_request(Method::PATCH, "", Some(fields))
+                    .await?,
+            );
         }
         AccountCommand::Disconnect(account) => {
-            let response = account.request(Method::POST, "/disconnect", None).await?;
+            let response = account
+                .send_account_request(Method::POST, "/disconnect", None)
+                .await?;
             outln!("{} is disconnected", account.name);
-            print_open_orders(&response);
+            print_canceled_and_open_orders(&response);
         }
         AccountCommand::Remove(account) => {
-            let response = account.request(Method::DELETE, "", None).await?;
+            let response = account
+                .send_account_request(Method::DELETE, "", None)
+                .await?;
             outln!("removed account {}", account.name);
-            print_open_orders(&response);
+            print_canceled_and_open_orders(&response);
         }
     }
     Ok(())
 }
 
-async fn add(options: AddArgs) -> Result<(), CliError> {
+async fn add_account(options: AddAccountArgs) -> Result<(), CliError> {
     let AccountArgs { name, config } = &options.account;
     let needs_login = options.oauth || options.broker == "schwab";
-    let mut fields = options.key.fields()?;
+    let mut fields = options.key.to_request_fields()?;
     for (field, value) in [
         ("name", json!(name)),
         ("broker", json!(options.broker)),
@@ -145,8 +153,8 @@ async fn add(options: AddArgs) -> Result<(), CliError> {
     ] {
         fields[field] = value;
     }
-    let fields = Some(without_nulls(fields));
-    api_request(&config.config, Method::POST, "accounts", fields).await?;
+    let fields = Some(remove_null_fields(fields));
+    send_api_request(&config.config, Method::POST, "accounts", fields).await?;
     match needs_login {
         true => outln!("added account {name}; to log in, run `tidings-trader login {name}`"),
         false => {
@@ -159,19 +167,19 @@ async fn add(options: AddArgs) -> Result<(), CliError> {
 }
 
 impl AccountArgs {
-    async fn request(
+    async fn send_account_request(
         &self,
         method: Method,
         suffix: &str,
         body: Option<Value>,
     ) -> Result<Value, CliError> {
         let path = format!("accounts/{}{suffix}", encode_path_segment(&self.name));
-        api_request(&self.config.config, method, &path, body).await
+        send_api_request(&self.config.config, method, &path, body).await
     }
 }
 
-impl KeyArgs {
-    fn fields(&self) -> Result<Value, CliError> {
+impl BrokerKeyArgs {
+    fn to_request_fields(&self) -> Result<Value, CliError> {
         let read = |path: &Path| {
             let mut bytes = Vec::new();
             let file = match path == Path::new("-") {
@@ -182,7 +190,8 @@ impl KeyArgs {
             };
             let file =
                 file.map_err(|error| format!("--secret-file {}: {error}", redact_path(path)))?;
-            secret::warning(&file.text).inspect(|what| outln!("warning: --secret-file: {what}"));
+            secret::copy_paste_mistake_warning(&file.text)
+                .inspect(|what| outln!("warning: --secret-file: {what}"));
             Ok::<_, String>(file.text)
         };
         let secret = self.secret_file.as_deref().map(read).transpose()?;
@@ -196,7 +205,7 @@ impl KeyArgs {
     }
 }
 
-fn without_nulls(mut object: Value) -> Value {
+fn remove_null_fields(mut object: Value) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
@@ -206,7 +215,7 @@ fn without_nulls(mut object: Value) -> Value {
 fn print_account(account: &Value) {
     let [name, user, broker, environment, state] =
         ["name", "user", "broker", "environment", "state"]
-            .map(|field| display_value(&account[field]));
+            .map(|field| format_json_value(&account[field]));
     let state = match (account["reason"].as_str(), &*state) {
         (Some(reason), _) => format!("{state} ({reason})"),
         (None, "asked") => "waiting for the broker".into(),
@@ -215,7 +224,7 @@ fn print_account(account: &Value) {
     outln!("{name}  user {user}, {broker}, {environment}: {state}");
 }
 
-fn print_open_orders(response: &Value) {
+fn print_canceled_and_open_orders(response: &Value) {
     for id in response["canceledOrders"].as_array().into_iter().flatten() {
         outln!(
             "canceled before it was sent: {}",

@@ -128,7 +128,7 @@ pub(super) struct OrderArgs {
     config: ConfigArg,
 }
 
-pub(super) async fn order(order: OrderCommand) -> Result<(), CliError> {
+pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliError> {
     match order {
         OrderCommand::Buy(args) => place_order("buy", args).await,
         OrderCommand::Sell(args) => place_order("sell", args).await,
@@ -170,7 +170,7 @@ pub(super) async fn order(order: OrderCommand) -> Result<(), CliError> {
                 "accounts/{}/orders?state={state}",
                 encode_path_segment(&account)
             );
-            let orders = api_request(&config.config, Method::GET, &path, None).await?;
+            let orders = send_api_request(&config.config, Method::GET, &path, None).await?;
             let orders = orders.as_array().map(Vec::as_slice).unwrap_or_default();
             orders
                 .iter()
@@ -190,7 +190,7 @@ async fn send_order_command(
     path: &str,
     body: Option<Value>,
 ) -> Result<(), CliError> {
-    let order = api_request(config, method, &format!("orders/{path}"), body).await?;
+    let order = send_api_request(config, method, &format!("orders/{path}"), body).await?;
     outln!("{}", format_order(&order));
     Ok(())
 }
@@ -223,7 +223,7 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
     });
     let path = format!("accounts/{}/orders", encode_path_segment(&args.account));
     let config = &args.config.config;
-    let mut order = api_request(config, Method::POST, &path, Some(body)).await?;
+    let mut order = send_api_request(config, Method::POST, &path, Some(body)).await?;
     let path = format!(
         "orders/{}",
         encode_path_segment(order["id"].as_str().unwrap_or_default())
@@ -232,7 +232,7 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
     let is = |order: &Value, states: &[&str]| states.iter().any(|state| order["state"] == *state);
     while is(&order, &["queued", "unknown", "working"]) && Instant::now() < until {
         tokio::time::sleep(ORDER_POLL_INTERVAL).await;
-        order = api_request(config, Method::GET, &path, None).await?;
+        order = send_api_request(config, Method::GET, &path, None).await?;
     }
     outln!("{}", format_order(&order));
     match args.wait.is_some() && !is(&order, &["filled"]) {
@@ -243,9 +243,9 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
 
 /// Prints the broker's login URL, and completes the login with the redirect URL that the user
 /// pastes.
-pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> {
+pub(super) async fn run_login_command(config: &Path, account: &str) -> Result<(), CliError> {
     let path = format!("accounts/{}/login", encode_path_segment(account));
-    let started = api_request(config, Method::POST, &path, None).await?;
+    let started = send_api_request(config, Method::POST, &path, None).await?;
     outln!(
         "Log in here:\n\n  {}\n",
         started["url"].as_str().unwrap_or_default()
@@ -270,8 +270,8 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> 
         "code": parts.get("code"),
         "error": parts.get("error"),
     });
-    let account = api_request(config, Method::POST, "login", Some(callback)).await?;
-    let name = display_value(&account["name"]);
+    let account = send_api_request(config, Method::POST, "login", Some(callback)).await?;
+    let name = format_json_value(&account["name"]);
     match account["loginEnds"].as_str() {
         Some(ends) => outln!("{name} is logged in until {ends}"),
         None => outln!("{name} is logged in"),
@@ -280,8 +280,8 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> 
 }
 
 /// Prints an order's event history.
-pub(super) async fn print_history(config: &Path, order: &str) -> Result<(), CliError> {
-    let response = api_request(
+pub(super) async fn print_order_history(config: &Path, order: &str) -> Result<(), CliError> {
+    let response = send_api_request(
         config,
         Method::GET,
         &format!("orders/{}/story", encode_path_segment(order)),
@@ -302,8 +302,8 @@ pub(super) async fn print_history(config: &Path, order: &str) -> Result<(), CliE
 }
 
 /// Makes the running trader reload its settings.
-pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
-    let response = api_request(config, Method::POST, "reload", None).await?;
+pub(super) async fn run_reload_command(config: &Path) -> Result<(), CliError> {
+    let response = send_api_request(config, Method::POST, "reload", None).await?;
     let list = |name: &str| {
         let keys = response[name].as_array().into_iter().flatten();
         let keys: Vec<&str> = keys.filter_map(Value::as_str).collect();
@@ -321,7 +321,7 @@ pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
 }
 
 /// Formats a JSON value for display.
-pub(super) fn display_value(value: &Value) -> String {
+pub(super) fn format_json_value(value: &Value) -> String {
     match value {
         Value::String(display_text) => display_text.clone(),
         Value::Null => String::new(),
@@ -331,7 +331,7 @@ pub(super) fn display_value(value: &Value) -> String {
 
 /// Formats an order as one line.
 pub(super) fn format_order(order: &Value) -> String {
-    let text = |name: &str| display_value(&order[name]);
+    let text = |name: &str| format_json_value(&order[name]);
     let mut order_line = format!(
         "{}  {} {} {} {}",
         text("id"),
@@ -371,40 +371,40 @@ pub(super) fn encode_path_segment(id: &str) -> String {
     utf8_percent_encode(id, NON_ALPHANUMERIC).to_string()
 }
 
-pub(super) async fn api_request(
+pub(super) async fn send_api_request(
     config: &Path,
     method: Method,
     path: &str,
     body: Option<Value>,
 ) -> Result<Value, CliError> {
-    let (listen, key) = Settings::address_and_key(config)?;
+    let (listen, key) = Settings::load_api_address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
     let client = HttpClient::new();
-    let response = client.send(method, &url, &login, body.as_ref()).await;
-    let response = response.map_err(|error| connect_error(listen, &error))?;
+    let response = client.send_json(method, &url, &login, body.as_ref()).await;
+    let response = response.map_err(|error| connection_error_message(listen, &error))?;
     match response.status.is_success() {
         true => Ok(response.json()),
-        false => Err(api_error(&response.body)),
+        false => Err(parse_api_error(&response.body)),
     }
 }
 
 /// Streams a response body to `out`.
-pub(super) async fn download(
+pub(super) async fn download_response_body(
     config: &Path,
     path: &str,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
-    let (listen, key) = Settings::address_and_key(config)?;
+    let (listen, key) = Settings::load_api_address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
     let client = HttpClient::new();
-    let response = client.download(&url, &login).await;
-    let response = response.map_err(|error| connect_error(listen, &error))?;
+    let response = client.get_streaming(&url, &login).await;
+    let response = response.map_err(|error| connection_error_message(listen, &error))?;
     let incomplete = |error| format!("the response is incomplete: {error}");
     if !response.status().is_success() {
         let body = response.into_body().collect().await.map_err(incomplete)?;
-        return Err(api_error(&body.to_bytes()));
+        return Err(parse_api_error(&body.to_bytes()));
     }
     let mut chunks = response.into_body().into_data_stream();
     while let Some(chunk) = chunks.next().await {
@@ -417,11 +417,11 @@ pub(super) async fn download(
     Ok(())
 }
 
-fn connect_error(listen: SocketAddr, error: &TransportError) -> String {
+fn connection_error_message(listen: SocketAddr, error: &TransportError) -> String {
     format!("cannot reach the trader at {listen}: {error}. Is `tidings-trader serve` running?")
 }
 
-fn api_error(body: &[u8]) -> CliError {
+fn parse_api_error(body: &[u8]) -> CliError {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = body["error"]["message"].as_str();
     message.unwrap_or("the request failed").to_owned().into()

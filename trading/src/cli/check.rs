@@ -6,20 +6,20 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, Uri};
 use serde_json::Value;
 
-use super::{CliError, api_client::api_request};
+use super::{CliError, api_client::send_api_request};
 use crate::{
     account_store::AccountStore,
     broker::Broker,
     client::HttpClient,
     serve::build_broker,
-    settings::{Account, Environment, Gateway, Settings, SettingsError},
+    settings::{AccountSettings, GatewaySettings, Settings, SettingsError, TradingEnvironment},
 };
 
 /// Maximum number of accounts checked concurrently.
-const CONCURRENT_CHECKS: usize = 32;
+const MAX_CONCURRENT_ACCOUNT_CHECKS: usize = 32;
 
 /// Checks the settings, each account's broker, and the gateway.
-pub(super) async fn check(config: &Path) -> Result<(), CliError> {
+pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
     let settings = Settings::load(config)?;
     outln!("settings: good");
     let client = HttpClient::new();
@@ -34,21 +34,21 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
         .iter()
         .chain(&stored)
         .map(|(name, account)| {
-            let (dir, key) = (&*settings.data_dir, settings.token_key.as_ref());
+            let (dir, key) = (&*settings.data_dir, settings.token_encryption_key.as_ref());
             let (broker, oauth_account) = build_broker(&client, name, account, dir, key);
             async move {
                 // Prefer the running trader: refreshing the token here would invalidate its token.
                 let running = match oauth_account {
-                    Some(_) => status_from_trader(config, name).await,
+                    Some(_) => fetch_account_status_from_trader(config, name).await,
                     None => None,
                 };
                 match running {
-                    Some(status) => (name, check_trader_status(&status)),
-                    None => (name, check_with_broker(&*broker, account).await),
+                    Some(status) => (name, check_reported_account_status(&status)),
+                    None => (name, check_account_at_broker(&*broker, account).await),
                 }
             }
         });
-    let mut results = stream::iter(checks).buffered(CONCURRENT_CHECKS);
+    let mut results = stream::iter(checks).buffered(MAX_CONCURRENT_ACCOUNT_CHECKS);
     while let Some((name, found)) = results.next().await {
         // A bad key in an account added through the API must not block a deployment.
         is_ok &= found.is_ok() || stored.contains_key(name);
@@ -63,7 +63,7 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
         "gateway: {}",
         gateway.map_or_else(|reason| format!("NOT GOOD: {reason}"), |()| "good".into())
     );
-    let running = api_request(config, Method::GET, "accounts", None).await;
+    let running = send_api_request(config, Method::GET, "accounts", None).await;
     let running = running.unwrap_or_default();
     let accounts = running.as_array().into_iter().flatten();
     let halted = accounts.filter(|it| it["state"] == "halted");
@@ -82,13 +82,13 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
 }
 
 /// Returns an account's status from the running trader, or `None` if none is running.
-async fn status_from_trader(config: &Path, name: &str) -> Option<Value> {
+async fn fetch_account_status_from_trader(config: &Path, name: &str) -> Option<Value> {
     // This route queries the broker. If that fails, the account list has the reason.
-    let fresh = api_request(config, Method::GET, &format!("accounts/{name}"), None).await;
+    let fresh = send_api_request(config, Method::GET, &format!("accounts/{name}"), None).await;
     if let Ok(status) = fresh {
         return Some(status);
     }
-    let all = api_request(config, Method::GET, "accounts", None)
+    let all = send_api_request(config, Method::GET, "accounts", None)
         .await
         .ok()?;
     let mut all = all.as_array()?.iter();
@@ -96,13 +96,19 @@ async fn status_from_trader(config: &Path, name: &str) -> Option<Value> {
 }
 
 /// Checks an account by querying its broker directly.
-async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<String, String> {
+async fn check_account_at_broker(
+    broker: &dyn Broker,
+    account: &AccountSettings,
+) -> Result<String, String> {
     let funds = broker
-        .account_snapshot()
+        .fetch_account_snapshot()
         .await
         .map_err(|error| error.to_string())?;
     let configured = account.environment.name();
-    let other = match (funds.is_live, account.environment == Environment::Live) {
+    let other = match (
+        funds.is_live,
+        account.environment == TradingEnvironment::Live,
+    ) {
         (true, false) => Some("a live account"),
         (false, true) => Some("a paper account"),
         _ => None,
@@ -114,9 +120,9 @@ async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<Str
         ));
     }
     // Not all brokers report restrictions.
-    let restriction = broker.restriction().await.ok().flatten();
+    let restriction = broker.fetch_trading_restriction().await.ok().flatten();
     match restriction {
-        Some(reason) => Err(restriction_message(&funds.account_number, &reason)),
+        Some(reason) => Err(trading_restriction_message(&funds.account_number, &reason)),
         None => Ok(format!(
             "{}, {configured}, cash {}",
             funds.account_number, funds.cash
@@ -124,16 +130,16 @@ async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<Str
     }
 }
 
-fn restriction_message(number: &str, reason: &str) -> String {
+fn trading_restriction_message(number: &str, reason: &str) -> String {
     format!("{number} is restricted by the broker: {reason}")
 }
 
 /// Checks an account's status as reported by the running trader.
-fn check_trader_status(account: &Value) -> Result<String, String> {
+fn check_reported_account_status(account: &Value) -> Result<String, String> {
     let text = |name: &str| account[name].as_str();
     let number = text("number").unwrap_or_default();
     match (text("state"), text("restriction")) {
-        (Some("ok" | "halted"), Some(reason)) => Err(restriction_message(number, reason)),
+        (Some("ok" | "halted"), Some(reason)) => Err(trading_restriction_message(number, reason)),
         (Some(state @ ("ok" | "halted")), None) => Ok(format!(
             "{number}, {state} (reported by the running trader)"
         )),
@@ -147,11 +153,11 @@ fn check_trader_status(account: &Value) -> Result<String, String> {
 }
 
 /// Makes an authenticated request to the gateway to check its URL and key.
-async fn check_gateway(client: &HttpClient, gateway: &Gateway) -> Result<(), String> {
+async fn check_gateway(client: &HttpClient, gateway: &GatewaySettings) -> Result<(), String> {
     let url = format!("{}/api/v1/rooms", gateway.url);
     let bearer = format!("Bearer {}", gateway.api_key.expose());
     let login = [("Authorization", &*bearer)];
-    let response = client.send(Method::GET, &url, &login, None).await;
+    let response = client.send_json(Method::GET, &url, &login, None).await;
     let response = response.map_err(|error| error.to_string())?;
     match response.status.as_u16() {
         // 403 is fine: a key with only the `emit` scope is sufficient.

@@ -15,15 +15,15 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use uuid::Uuid;
 
-use super::{CliError, api_client::api_request};
+use super::{CliError, api_client::send_api_request};
 use crate::{broker::AccountSnapshot, client::HttpClient, serve::build_broker, settings::Settings};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-const KILLS_PER_ORDER: u32 = 5;
+const TRADER_KILLS_PER_ORDER: u32 = 5;
 
 /// A child trader that uses the configured accounts and a temporary data directory.
 struct TraderProcess {
-    settings: std::path::PathBuf,
+    settings_path: std::path::PathBuf,
     child: Child,
 }
 
@@ -37,14 +37,14 @@ impl TraderProcess {
             .kill_on_drop(true)
             .spawn();
         Ok(Self {
-            settings: settings.to_owned(),
+            settings_path: settings.to_owned(),
             child: child.map_err(|error| error.to_string())?,
         })
     }
 
     async fn kill_and_restart(&mut self) -> Result<(), CliError> {
         self.child.kill().await.map_err(|error| error.to_string())?;
-        *self = Self::start(&self.settings)?;
+        *self = Self::start(&self.settings_path)?;
         Ok(())
     }
 
@@ -57,7 +57,7 @@ impl TraderProcess {
     ) -> Result<Value, CliError> {
         let started_at = Instant::now();
         loop {
-            match api_request(&self.settings, method.clone(), path, body.clone()).await {
+            match send_api_request(&self.settings_path, method.clone(), path, body.clone()).await {
                 Err(_) if started_at.elapsed() < STEP_TIMEOUT => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -67,11 +67,15 @@ impl TraderProcess {
     }
 }
 
-pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<(), CliError> {
+pub(super) async fn run_crash_recovery_drill(
+    config: &Path,
+    account: &str,
+    symbol: &str,
+) -> Result<(), CliError> {
     let settings = Settings::load(config)?;
     let found = settings.accounts.get(account);
     let found = found.ok_or_else(|| format!("the settings file has no account {account:?}"))?;
-    let (data, key) = (&*settings.data_dir, settings.token_key.as_ref());
+    let (data, key) = (&*settings.data_dir, settings.token_encryption_key.as_ref());
     let (broker, oauth_account) = build_broker(&HttpClient::new(), account, found, data, key);
     if oauth_account.is_some() {
         return Err(
@@ -82,7 +86,7 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         );
     }
     let funds = broker
-        .account_snapshot()
+        .fetch_account_snapshot()
         .await
         .map_err(|error| error.to_string())?;
     if funds.is_live {
@@ -93,15 +97,16 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         .into());
     }
     outln!("✓ {} is a paper or simulated account", funds.account_number);
-    let held =
-        |funds: &AccountSnapshot| crate::broker::held_quantity(&funds.positions, symbol, None);
+    let held = |funds: &AccountSnapshot| {
+        crate::broker::held_stock_quantity(&funds.positions, symbol, None)
+    };
     let before = held(&funds);
     let dir = std::env::temp_dir().join(format!("tidings-drill-{}", std::process::id()));
     fs::create_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let verify_position = async |expected: Decimal| {
-        broker.ready().await;
+        broker.wait_for_rate_limit().await;
         let funds = broker
-            .account_snapshot()
+            .fetch_account_snapshot()
             .await
             .map_err(|error| error.to_string())?;
         match held(&funds) - before {
@@ -111,7 +116,7 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
             )),
         }
     };
-    let result = run_round_trip(config, &dir, account, symbol, &verify_position).await;
+    let result = buy_and_sell_with_crashes(config, &dir, account, symbol, &verify_position).await;
     // Best-effort cleanup.
     let _ = fs::remove_dir_all(&dir);
     result
@@ -119,7 +124,7 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
 
 /// Buys one share and sells it again. `verify_position` checks at the broker how many additional
 /// shares are held.
-async fn run_round_trip(
+async fn buy_and_sell_with_crashes(
     config: &Path,
     dir: &Path,
     account: &str,
@@ -147,11 +152,11 @@ async fn run_round_trip(
         trader
             .request_with_retry(Method::POST, &path, Some(order))
             .await?;
-        for _ in 0..KILLS_PER_ORDER {
+        for _ in 0..TRADER_KILLS_PER_ORDER {
             tokio::time::sleep(Duration::from_millis(fastrand::u64(0..60))).await;
             trader.kill_and_restart().await?;
         }
-        outln!("✓ {side}: the trader was killed {KILLS_PER_ORDER} times during the order");
+        outln!("✓ {side}: the trader was killed {TRADER_KILLS_PER_ORDER} times during the order");
         let started_at = Instant::now();
         loop {
             let order = trader

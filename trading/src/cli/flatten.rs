@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     CliError, ConfigArg,
-    api_client::{api_request, encode_path_segment, format_order},
+    api_client::{encode_path_segment, format_order, send_api_request},
 };
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,20 +35,20 @@ pub(super) struct FlattenArgs {
 }
 
 /// Flattens an account and prints the progress.
-pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
+pub(super) async fn run_flatten_command(options: FlattenArgs) -> Result<(), CliError> {
     let config = &options.config.config;
     let path = format!("accounts/{}/flatten", encode_path_segment(&options.account));
     if options.stop {
-        let status = api_request(config, Method::DELETE, &path, None).await?;
-        outln!("{}", format_status(&status));
+        let status = send_api_request(config, Method::DELETE, &path, None).await?;
+        outln!("{}", format_flatten_status(&status));
         return Ok(());
     }
     let body = json!({ "cancelOnly": options.cancel_only });
-    let mut status = api_request(config, Method::POST, &path, Some(body)).await?;
+    let mut status = send_api_request(config, Method::POST, &path, Some(body)).await?;
     let until = Instant::now() + Duration::from_secs(options.wait);
     let mut last = String::new();
     loop {
-        let text = format_status(&status);
+        let text = format_flatten_status(&status);
         if text != last {
             outln!("{text}");
             last = text;
@@ -57,7 +57,7 @@ pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
             break;
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
-        status = api_request(config, Method::GET, &path, None).await?;
+        status = send_api_request(config, Method::GET, &path, None).await?;
     }
     for order in status["orders"].as_array().into_iter().flatten() {
         outln!("{}", format_order(order));
@@ -76,7 +76,7 @@ pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
     }
 }
 
-fn format_status(status: &Value) -> String {
+fn format_flatten_status(status: &Value) -> String {
     let what = match status["cancelOnly"].as_bool() {
         Some(true) => "all orders canceled",
         _ => "all orders canceled, all positions closed",
@@ -90,14 +90,14 @@ fn format_status(status: &Value) -> String {
 }
 
 /// Halts the sending of new orders.
-pub(super) async fn halt(
+pub(super) async fn run_halt_command(
     config: &Path,
     account: Option<String>,
     cancel: bool,
 ) -> Result<(), CliError> {
-    let (mut body, option) = account_selector(account);
+    let (mut body, option) = account_selector_body_and_flag(account);
     body["cancel"] = json!(cancel);
-    api_request(config, Method::POST, "halt", Some(body)).await?;
+    send_api_request(config, Method::POST, "halt", Some(body)).await?;
     outln!(
         "no new orders are sent until `tidings-trader resume{option}`; queued orders fail when \
          their deadline passes"
@@ -116,12 +116,15 @@ pub(super) async fn halt(
 }
 
 /// Lifts a halt.
-pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(), CliError> {
-    let response = api_request(
+pub(super) async fn run_resume_command(
+    config: &Path,
+    account: Option<String>,
+) -> Result<(), CliError> {
+    let response = send_api_request(
         config,
         Method::POST,
         "resume",
-        Some(account_selector(account).0),
+        Some(account_selector_body_and_flag(account).0),
     )
     .await?;
     outln!("resumed: new orders are sent");
@@ -133,7 +136,7 @@ pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(),
 }
 
 /// Returns the request body and command-line option that select one account or all.
-fn account_selector(account: Option<String>) -> (Value, String) {
+fn account_selector_body_and_flag(account: Option<String>) -> (Value, String) {
     match account {
         Some(name) => (json!({ "account": name }), format!(" --account {name}")),
         None => (json!({}), String::new()),

@@ -5,52 +5,56 @@ use std::{collections::BTreeMap, env, path::PathBuf, process::Stdio};
 use serde_json::Value;
 use tokio::process::Command;
 
-const NODE_PROGRAM: &str = "tidings";
-/// Each variable's name, its label in the report, and the subject of its `doctor` finding.
-const CHECKED_VARIABLES: [(&str, &str, &str); 2] = [
+const GATEWAY_EXECUTABLE_NAME: &str = "tidings";
+/// Environment variables to check. Each entry has the variable's name, its label in the validation
+/// report, and the subject of its `tidings doctor` finding.
+const CHECKED_ENV_VARS: [(&str, &str, &str); 2] = [
     ("DATABASE_URL", "database", "mongodb"),
     ("SESSION_SECRET", "sessions", "settings"),
 ];
 
-/// Result of checking one variable.
-pub(super) struct VariableCheck {
-    pub(super) subject: &'static str,
-    /// `None` if the check could not be run.
-    pub(super) passed: Option<bool>,
+/// Result of checking one of the gateway's environment variables.
+pub(super) struct EnvVarCheckResult {
+    pub(super) report_label: &'static str,
+    /// Whether the variable is valid. `None` if the check could not be run.
+    pub(super) has_passed: Option<bool>,
     pub(super) detail: String,
 }
 
-/// Checks each of the variables.
-pub(super) async fn check_variables(variables: &BTreeMap<String, String>) -> Vec<VariableCheck> {
-    let given: Vec<(&str, &String)> = CHECKED_VARIABLES
+/// Checks the values in `variables` of the gateway's environment variables, with one result for
+/// each of `CHECKED_ENV_VARS`.
+pub(super) async fn check_gateway_env_vars(
+    variables: &BTreeMap<String, String>,
+) -> Vec<EnvVarCheckResult> {
+    let given: Vec<(&str, &String)> = CHECKED_ENV_VARS
         .iter()
         .filter_map(|(name, ..)| Some((*name, variables.get(*name).filter(|it| !it.is_empty())?)))
         .collect();
     let report = match given.is_empty() {
         true => Ok(Value::Null),
-        false => run_doctor(&given).await,
+        false => run_doctor_command(&given).await,
     };
-    let found = CHECKED_VARIABLES.iter().map(|(name, subject, about)| {
-        let (passed, detail) = match &report {
+    let found = CHECKED_ENV_VARS.iter().map(|(name, report_label, about)| {
+        let (has_passed, detail) = match &report {
             _ if !given.iter().any(|(given, _)| given == name) => (None, format!("{name} not set")),
             Err(reason) => (None, reason.clone()),
-            Ok(report) => parse_finding(report, about),
+            Ok(report) => parse_doctor_finding(report, about),
         };
-        VariableCheck {
-            subject,
-            passed,
+        EnvVarCheckResult {
+            report_label,
+            has_passed,
             detail,
         }
     });
     found.collect()
 }
 
-/// Runs `tidings doctor` with these variables and a nonexistent data directory.
-async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
-    let missing = || format!("`{NODE_PROGRAM}` is not installed here");
-    let sibling = env::current_exe().map(|path| path.with_file_name(NODE_PROGRAM));
+/// Runs `tidings doctor` with the `given` environment variables and a nonexistent data directory.
+async fn run_doctor_command(given: &[(&str, &String)]) -> Result<Value, String> {
+    let missing = || format!("`{GATEWAY_EXECUTABLE_NAME}` is not installed here");
+    let sibling = env::current_exe().map(|path| path.with_file_name(GATEWAY_EXECUTABLE_NAME));
     let path = env::var_os("PATH").unwrap_or_default();
-    let others = env::split_paths(&path).map(|dir| dir.join(NODE_PROGRAM));
+    let others = env::split_paths(&path).map(|dir| dir.join(GATEWAY_EXECUTABLE_NAME));
     let mut all = sibling.into_iter().chain(others);
     let program: PathBuf = all.find(|it| it.is_file()).ok_or_else(missing)?;
     let unused_dir = env::temp_dir().join(format!("tidings-validate-{}", std::process::id()));
@@ -63,12 +67,12 @@ async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
         .await
         .map_err(|error| error.to_string())?;
     serde_json::from_slice(&output.stdout)
-        .map_err(|_| format!("`{NODE_PROGRAM} doctor` printed no valid report"))
+        .map_err(|_| format!("`{GATEWAY_EXECUTABLE_NAME} doctor` printed no valid report"))
 }
 
-/// Extracts the finding for `about`. A subject without a finding passes, unless the settings are
-/// invalid.
-fn parse_finding(report: &Value, about: &str) -> (Option<bool>, String) {
+/// Returns whether the subject `about` passed in a `tidings doctor` report, with a detail message.
+/// A subject without a finding passes, unless the settings are invalid.
+fn parse_doctor_finding(report: &Value, about: &str) -> (Option<bool>, String) {
     let all = report["findings"].as_array().into_iter().flatten();
     let finding_for = |about: &str| all.clone().find(|it| it["about"] == about);
     match (finding_for(about), finding_for("settings")) {
@@ -89,16 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unmentioned_check_passes_unless_settings_failed() {
+    fn check_without_doctor_finding_passes_unless_settings_are_invalid() {
         let finding = |about: &str, mark: &str| json!({"findings": [{"about": about, "mark": mark, "what": "a\n  b"}]});
         let wrong = finding("settings", "problem");
         assert_eq!(
-            parse_finding(&wrong, "settings"),
+            parse_doctor_finding(&wrong, "settings"),
             (Some(false), "a b".into())
         );
-        assert_eq!(parse_finding(&wrong, "mongodb").0, None);
+        assert_eq!(parse_doctor_finding(&wrong, "mongodb").0, None);
         let good = finding("mongodb", "ok");
-        assert_eq!(parse_finding(&good, "mongodb").0, Some(true));
-        assert_eq!(parse_finding(&good, "settings").0, Some(true));
+        assert_eq!(parse_doctor_finding(&good, "mongodb").0, Some(true));
+        assert_eq!(parse_doctor_finding(&good, "settings").0, Some(true));
     }
 }

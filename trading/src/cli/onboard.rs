@@ -5,11 +5,11 @@ use std::path::Path;
 use hyper::Method;
 use serde_json::Value;
 
-use super::{CliError, api_client::api_request};
+use super::{CliError, api_client::send_api_request};
 
 /// Prints a checklist of setup steps, with a hint for each incomplete one.
-pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
-    let accounts = api_request(config, Method::GET, "accounts", None).await?;
+pub(super) async fn print_onboarding_checklist(config: &Path, user: &str) -> Result<(), CliError> {
+    let accounts = send_api_request(config, Method::GET, "accounts", None).await?;
     let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
     let user_accounts: Vec<&Value> = accounts
         .iter()
@@ -22,7 +22,7 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
         )
         .into());
     }
-    let health = api_request(config, Method::GET, "health", None).await?;
+    let health = send_api_request(config, Method::GET, "health", None).await?;
     let mut is_done = true;
     let mut step = |is_complete: bool, what: &str, next: &str| {
         is_done &= is_complete;

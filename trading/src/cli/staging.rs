@@ -2,35 +2,41 @@
 
 use std::{collections::BTreeMap, num::NonZeroU32, path::Path, sync::Arc};
 
-use super::{CliError, EX_USAGE};
+use super::{CliError, USAGE_ERROR_EXIT_CODE};
 use crate::{
     broker::{
         Broker, Credentials,
-        alpaca::{Alpaca, Auth},
-        ibkr::{Ibkr, IbkrCredentials},
+        alpaca::{AlpacaAuth, AlpacaBroker},
+        ibkr::{IbkrBroker, IbkrCredentials},
         logins::BrokerLogin,
-        schwab::Schwab,
+        schwab::SchwabBroker,
     },
     client::HttpClient,
 };
 
 /// A broker client, or the reason why it is not configured.
-pub(super) type BrokerResult = Result<Box<dyn Broker>, String>;
+pub(super) type BrokerClientResult = Result<Box<dyn Broker>, String>;
 
 /// Reads a file of `NAME=value` lines in shell or dotenv syntax.
 pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
     let text = tidings_common::text_file::read(path);
-    let text = text.map_err(|error| CliError(EX_USAGE, format!("{}: {error}", path.display())))?;
+    let text = text.map_err(|error| {
+        CliError(
+            USAGE_ERROR_EXIT_CODE,
+            format!("{}: {error}", path.display()),
+        )
+    })?;
     parse_env(&text).map_err(|line| {
         let path = path.display();
         CliError(
-            EX_USAGE,
+            USAGE_ERROR_EXIT_CODE,
             format!("{path}, line {line}: expected NAME=value"),
         )
     })
 }
 
-/// Parses the variables. The error is the number of the first invalid line.
+/// Parses the `NAME=value` lines of an environment file. The error is the number of the first
+/// invalid line.
 fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
     let mut variables = BTreeMap::new();
     // Some editors add a byte-order mark.
@@ -60,11 +66,12 @@ fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
     Ok(variables)
 }
 
-/// Builds a client for each broker. Disable `is_limited` only for the simulated exchange.
+/// Builds a client for each broker from environment variables. `is_limited` enables the client-side
+/// rate limiter; disable it only for the simulated exchange.
 pub(super) fn brokers_from_env(
     variables: &BTreeMap<String, String>,
     is_limited: bool,
-) -> Vec<(&'static str, BrokerResult)> {
+) -> Vec<(&'static str, BrokerClientResult)> {
     let client = HttpClient::new();
     let text = |name: &str| {
         variables
@@ -87,7 +94,7 @@ pub(super) fn brokers_from_env(
         credentials.map(|(key, secret)| Credentials { key, secret })
     };
 
-    let ibkr: BrokerResult = match (
+    let ibkr: BrokerClientResult = match (
         credentials("IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"),
         text("IBKR_BASE_URL"),
     ) {
@@ -100,18 +107,18 @@ pub(super) fn brokers_from_env(
                 client_id: credentials.key,
                 private_key: credentials.secret,
                 key_id: part("IBKR_KEY_ID"),
-                user: part("IBKR_CREDENTIAL"),
-                ip: part("IBKR_IP"),
+                username: part("IBKR_CREDENTIAL"),
+                source_ip: part("IBKR_IP"),
             });
             // The Client Portal gateway has a lower rate limit than the direct API.
             let max_rate = if credentials.is_some() { 3_000 } else { 600 };
             let url = url.unwrap_or_else(|| "https://api.ibkr.com/v1/api".into());
-            let mut ibkr = Ibkr::new(client.clone(), &url, credentials, rate(max_rate));
-            ibkr.selected_account = text("IBKR_ACCOUNT");
+            let mut ibkr = IbkrBroker::new(client.clone(), &url, credentials, rate(max_rate));
+            ibkr.selected_account_number = text("IBKR_ACCOUNT");
             Ok(Box::new(ibkr))
         }
     };
-    let schwab: BrokerResult = match (
+    let schwab: BrokerClientResult = match (
         credentials("SCHWAB_CLIENT_ID", "SCHWAB_CLIENT_SECRET"),
         text("SCHWAB_REFRESH_TOKEN"),
     ) {
@@ -120,17 +127,17 @@ pub(super) fn brokers_from_env(
         (Some(credentials), Some(token)) => {
             let url = text("SCHWAB_BASE_URL").unwrap_or_else(|| "https://api.schwabapi.com".into());
             let login = Arc::new(BrokerLogin::from_token(&token));
-            let mut schwab = Schwab::new(client.clone(), &url, credentials, login, rate(120));
-            schwab.selected_account = text("SCHWAB_ACCOUNT");
+            let mut schwab = SchwabBroker::new(client.clone(), &url, credentials, login, rate(120));
+            schwab.configured_account_number = text("SCHWAB_ACCOUNT");
             Ok(Box::new(schwab))
         }
     };
-    let alpaca: BrokerResult = match credentials("ALPACA_API_KEY", "ALPACA_SECRET_KEY") {
+    let alpaca: BrokerClientResult = match credentials("ALPACA_API_KEY", "ALPACA_SECRET_KEY") {
         None => missing(&["ALPACA_API_KEY", "ALPACA_SECRET_KEY"]),
         Some(login) => {
             let url = text("ALPACA_BASE_URL")
                 .unwrap_or_else(|| "https://paper-api.alpaca.markets".into());
-            let alpaca = Alpaca::new(client, &url, Auth::Key(login), rate(200));
+            let alpaca = AlpacaBroker::new(client, &url, AlpacaAuth::ApiKey(login), rate(200));
             Ok(Box::new(alpaca))
         }
     };

@@ -18,7 +18,7 @@ const MIN_SUCCESS_PERCENT: usize = 95;
 const MAX_P95_LATENCY: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum StressTarget {
+enum StressTestBroker {
     /// 50 requests a second for 10 s
     Ibkr,
     /// 120 requests a minute for 60 s
@@ -27,9 +27,9 @@ enum StressTarget {
     Alpaca,
 }
 
-impl StressTarget {
+impl StressTestBroker {
     /// Returns the number of requests and the time over which they are spread.
-    fn load(self) -> (u32, Duration) {
+    fn request_count_and_duration(self) -> (u32, Duration) {
         match self {
             Self::Ibkr => (500, Duration::from_secs(10)),
             Self::Schwab => (120, Duration::from_secs(60)),
@@ -49,7 +49,7 @@ impl StressTarget {
 #[derive(Args)]
 pub(super) struct StressArgs {
     /// Broker to test, which determines the load
-    broker: StressTarget,
+    broker: StressTestBroker,
     /// Environment file with the broker credentials (see docs/brokers.md)
     #[arg(long, value_name = "FILE", default_value = ".env.staging")]
     env_file: PathBuf,
@@ -60,39 +60,42 @@ pub(super) struct StressArgs {
 
 /// Latency or error of each request.
 struct StressReport {
-    results: Vec<Result<Duration, BrokerError>>,
+    request_results: Vec<Result<Duration, BrokerError>>,
 }
 
 impl StressReport {
-    fn succeeded(&self) -> usize {
-        self.results.iter().filter(|result| result.is_ok()).count()
+    fn success_count(&self) -> usize {
+        self.request_results
+            .iter()
+            .filter(|result| result.is_ok())
+            .count()
     }
 
     /// Returns a percentile of the latency of successful requests.
     fn latency_percentile(&self, percent: usize) -> Duration {
-        let mut times: Vec<Duration> = self.results.iter().flatten().copied().collect();
+        let mut times: Vec<Duration> = self.request_results.iter().flatten().copied().collect();
         times.sort();
         let at = (times.len() * percent).div_ceil(100).max(1) - 1;
         times.get(at).copied().unwrap_or_default()
     }
 
-    fn summary(&self) -> String {
+    fn format_summary(&self) -> String {
         let busy =
             |result: &&Result<_, BrokerError>| matches!(result, Err(BrokerError::RateLimited(_)));
-        let rate_limited = self.results.iter().filter(busy).count();
+        let rate_limited = self.request_results.iter().filter(busy).count();
         format!(
             "{} of {} succeeded, P50 {} ms, P95 {} ms; {rate_limited} were rate-limited (429)",
-            self.succeeded(),
-            self.results.len(),
+            self.success_count(),
+            self.request_results.len(),
             self.latency_percentile(50).as_millis(),
             self.latency_percentile(95).as_millis(),
         )
     }
 }
 
-pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
+pub(super) async fn run_stress_command(options: StressArgs) -> Result<(), CliError> {
     let variables = staging::read_env_file(&options.env_file)?;
-    let (count, duration) = options.broker.load();
+    let (count, duration) = options.broker.request_count_and_duration();
     let seconds = options
         .seconds
         .map_or(duration, Duration::from_secs)
@@ -105,7 +108,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
     };
     let broker: Arc<dyn Broker> = find(true)?.into();
     let funds = broker
-        .account_snapshot()
+        .fetch_account_snapshot()
         .await
         .map_err(|error| error.to_string())?;
     let env_name = environment_name(&funds);
@@ -114,15 +117,18 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
         options.broker.name(),
         seconds.as_secs()
     );
-    let report = run_load(&broker, count, seconds, true).await;
-    outln!("with the rate limiter: {}", report.summary());
+    let report = send_requests_at_fixed_rate(&broker, count, seconds, true).await;
+    outln!("with the rate limiter: {}", report.format_summary());
     if env_name == "exchange" {
         // A real broker would block the account for exceeding its limit.
         let unlimited: Arc<dyn Broker> = find(false)?.into();
-        let report = run_load(&unlimited, count * 2, seconds, false).await;
-        outln!("twice as many requests without it: {}", report.summary());
+        let report = send_requests_at_fixed_rate(&unlimited, count * 2, seconds, false).await;
+        outln!(
+            "twice as many requests without it: {}",
+            report.format_summary()
+        );
     }
-    let is_ok = report.succeeded() * 100 >= report.results.len() * MIN_SUCCESS_PERCENT;
+    let is_ok = report.success_count() * 100 >= report.request_results.len() * MIN_SUCCESS_PERCENT;
     match is_ok && report.latency_percentile(95) < MAX_P95_LATENCY {
         true => Ok(()),
         false => Err(format!(
@@ -134,7 +140,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
 }
 
 /// Sends requests at an even pace, without waiting for earlier responses.
-async fn run_load(
+async fn send_requests_at_fixed_rate(
     broker: &Arc<dyn Broker>,
     count: u32,
     duration: Duration,
@@ -150,9 +156,9 @@ async fn run_load(
                 return broker.ping().await.map(|()| due.elapsed());
             }
             tokio::select! {
-                () = broker.ready() => {}
+                () = broker.wait_for_rate_limit() => {}
                 // Fail instead of waiting, since a block can last minutes.
-                left = wait_for_rate_limit(&*broker) => return Err(BrokerError::RateLimited(left)),
+                left = wait_until_rate_limited(&*broker) => return Err(BrokerError::RateLimited(left)),
             }
             // Measure only the broker's latency, not the wait for our rate limiter.
             let sent_at = Instant::now();
@@ -160,17 +166,17 @@ async fn run_load(
         });
         draw_progress(number + 1, count);
     }
-    let results = work.join_all().await;
+    let request_results = work.join_all().await;
     if std::io::stdout().is_terminal() {
         outln!("");
     }
-    StressReport { results }
+    StressReport { request_results }
 }
 
 /// Waits until the broker rate-limits the client, and returns the length of the block.
-async fn wait_for_rate_limit(broker: &dyn Broker) -> Duration {
+async fn wait_until_rate_limited(broker: &dyn Broker) -> Duration {
     loop {
-        if let Some(left) = broker.rate_limited_for() {
+        if let Some(left) = broker.rate_limit_pause_remaining() {
             return left;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     CliError, ConfigArg,
-    api_client::{display_value, download, encode_path_segment},
+    api_client::{download_response_body, encode_path_segment, format_json_value},
 };
 
 #[derive(Args)]
@@ -23,7 +23,7 @@ pub(super) struct TradesArgs {
     config: ConfigArg,
 }
 
-pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
+pub(super) async fn run_trades_command(options: TradesArgs) -> Result<(), CliError> {
     let config = &options.config.config;
     let year = options.year.map(|year| format!("&year={year}"));
     let format = if options.csv { "csv" } else { "json" };
@@ -33,20 +33,20 @@ pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
         year.unwrap_or_default()
     );
     if options.csv {
-        return download(config, &path, &mut std::io::stdout()).await;
+        return download_response_body(config, &path, &mut std::io::stdout()).await;
     }
     let mut body = Vec::new();
-    download(config, &path, &mut body).await?;
+    download_response_body(config, &path, &mut body).await?;
     let found: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
     for trade in found["trades"].as_array().into_iter().flatten() {
-        let part = |name: &str| display_value(&trade[name]);
+        let part = |name: &str| format_json_value(&trade[name]);
         let profit = match &trade["profit"] {
             Value::Null => String::new(),
-            profit => format!(", profit {}", display_value(profit)),
+            profit => format!(", profit {}", format_json_value(profit)),
         };
         let fee = match &trade["fee"] {
             Value::Null => String::new(),
-            fee => format!(", fee {}", display_value(fee)),
+            fee => format!(", fee {}", format_json_value(fee)),
         };
         let external = if trade["elsewhere"] == true {
             ", placed externally"
@@ -65,16 +65,16 @@ pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
         );
     }
     for charge in found["charges"].as_array().into_iter().flatten() {
-        let part = |name: &str| display_value(&charge[name]);
+        let part = |name: &str| format_json_value(&charge[name]);
         outln!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
     }
-    outln!("total profit: {}", display_value(&found["profit"]));
+    outln!("total profit: {}", format_json_value(&found["profit"]));
     if let Some(count @ 1..) = found["unknownProfits"].as_u64() {
         outln!("trades with unknown profit, not included in the total: {count}");
     }
     match &found["netProfit"] {
         Value::Null => outln!("after fees: unknown, because the broker has not reported all fees"),
-        net => outln!("after fees: {}", display_value(net)),
+        net => outln!("after fees: {}", format_json_value(net)),
     }
     Ok(())
 }

@@ -6,14 +6,14 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::PathBuf, time::Instant};
 use clap::Args;
 use serde::Serialize;
 
-use super::{CliError, EX_USAGE, node_check, staging};
+use super::{CliError, USAGE_ERROR_EXIT_CODE, node_check, staging};
 use crate::broker::{AccountSnapshot, Broker};
 
 mod stop_signal;
 mod trial_order;
 
 use stop_signal::StopSignal;
-use trial_order::TrialOrder;
+use trial_order::TrialOrderRunner;
 
 #[derive(Args)]
 pub(super) struct ValidateArgs {
@@ -34,7 +34,7 @@ pub(super) struct ValidateArgs {
 /// Result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Outcome {
+enum CheckOutcome {
     Passed,
     Failed,
     Skipped,
@@ -42,43 +42,47 @@ enum Outcome {
 
 /// One row of the validation report.
 #[derive(Debug, Serialize)]
-struct ReportRow {
+struct ValidationReportRow {
     broker: &'static str,
-    what: &'static str,
-    /// `exchange`, `paper` or `live`; `node` for a gateway check; `None` if nothing ran.
+    #[serde(rename = "what")]
+    check_name: &'static str,
+    /// Where the check ran: `exchange` (simulated), `paper` or `live`; `node` for a gateway check;
+    /// `None` if nothing ran.
     environment: Option<&'static str>,
-    outcome: Outcome,
+    outcome: CheckOutcome,
     detail: String,
-    ms: u128,
+    #[serde(rename = "ms")]
+    duration_ms: u128,
 }
 
 /// Returns the order types to try at a broker. `pair` is an OCO order.
-fn order_types_for(broker: &str) -> &'static [&'static str] {
+fn trial_order_types_for_broker(broker: &str) -> &'static [&'static str] {
     match broker {
         "schwab" => &["market", "limit", "pair"],
         _ => &["market", "limit", "stop", "stop_limit", "bracket", "pair"],
     }
 }
 
-pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
+pub(super) async fn run_validate_command(options: ValidateArgs) -> Result<(), CliError> {
     let variables = staging::read_env_file(&options.env_file)?;
     // Check the report directory before placing any order.
     let dir = options.report.parent();
     let dir = dir.filter(|dir| !dir.as_os_str().is_empty());
     if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
         return Err(CliError(
-            EX_USAGE,
+            USAGE_ERROR_EXIT_CODE,
             format!("directory {} does not exist", dir.display()),
         ));
     }
-    let stop = StopSignal::install()?;
+    let stop = StopSignal::install_handlers()?;
     let mut rows = Vec::new();
     for (name, staged) in staging::brokers_from_env(&variables, true) {
         let more = match staged {
             Ok(broker) => validate_broker(&options, name, &*broker, &stop).await,
             Err(reason) => {
-                let skip = |what| row(name, what, None, Outcome::Skipped, &reason);
-                order_types_for(name)
+                let skip =
+                    |what| build_report_row(name, what, None, CheckOutcome::Skipped, &reason);
+                trial_order_types_for_broker(name)
                     .iter()
                     .map(|what| skip(what))
                     .collect()
@@ -89,21 +93,21 @@ pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
         }
         rows.extend(more);
     }
-    if stop.is_requested() {
+    if stop.is_stop_requested() {
         outln!("stopped: the remaining checks were skipped");
     }
-    for found in node_check::check_variables(&variables).await {
-        let outcome = match found.passed {
-            Some(true) => Outcome::Passed,
-            Some(false) => Outcome::Failed,
-            None => Outcome::Skipped,
+    for found in node_check::check_gateway_env_vars(&variables).await {
+        let outcome = match found.has_passed {
+            Some(true) => CheckOutcome::Passed,
+            Some(false) => CheckOutcome::Failed,
+            None => CheckOutcome::Skipped,
         };
-        let env_name = found.passed.map(|_| "node");
-        let row = row("node", found.subject, env_name, outcome, &found.detail);
+        let env_name = found.has_passed.map(|_| "node");
+        let row = build_report_row("node", found.report_label, env_name, outcome, &found.detail);
         outln!("{}", format_row(&row));
         rows.push(row);
     }
-    let notes = unused_variable_notes(&variables);
+    let notes = unused_env_var_notes(&variables);
     notes.iter().for_each(|note| outln!("{note}"));
     let text = render_markdown(&rows, &notes);
     let json = serde_json::to_string_pretty(&rows).map_err(|error| error.to_string())?;
@@ -112,46 +116,46 @@ pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         outln!("written to {}", path.display());
     }
-    if stop.is_requested() {
+    if stop.is_stop_requested() {
         return Err("stopped".to_owned().into());
     }
-    match rows.iter().any(|row| row.outcome == Outcome::Failed) {
+    match rows.iter().any(|row| row.outcome == CheckOutcome::Failed) {
         true => Err("some checks failed".to_owned().into()),
         false => Ok(()),
     }
 }
 
-fn row(
+fn build_report_row(
     broker: &'static str,
-    what: &'static str,
+    check_name: &'static str,
     environment: Option<&'static str>,
-    outcome: Outcome,
+    outcome: CheckOutcome,
     detail: &str,
-) -> ReportRow {
-    ReportRow {
+) -> ValidationReportRow {
+    ValidationReportRow {
         broker,
-        what,
+        check_name,
         environment,
         outcome,
         detail: detail.to_owned(),
-        ms: 0,
+        duration_ms: 0,
     }
 }
 
-fn format_row(row: &ReportRow) -> String {
+fn format_row(row: &ValidationReportRow) -> String {
     let sign = match row.outcome {
-        Outcome::Passed => "✓",
-        Outcome::Failed => "✗",
-        Outcome::Skipped => "–",
+        CheckOutcome::Passed => "✓",
+        CheckOutcome::Failed => "✗",
+        CheckOutcome::Skipped => "–",
     };
     let env_name = row.environment.unwrap_or("not run");
     format!(
         "{sign} {:<7} {:<10} {env_name:<9} {}",
-        row.broker, row.what, row.detail
+        row.broker, row.check_name, row.detail
     )
 }
 
-fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
+fn render_markdown(rows: &[ValidationReportRow], notes: &[String]) -> String {
     let mut text =
         "# Validation\n\nA row counts only for the environment that it names: `exchange` is a \
          simulation on this machine and says nothing about the broker.\n\n| broker | order | \
@@ -165,7 +169,7 @@ fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
         let _ = writeln!(
             text,
             "| {} | {} | {env_name} | {outcome} | {} | {detail} |",
-            row.broker, row.what, row.ms
+            row.broker, row.check_name, row.duration_ms
         );
     }
     for note in notes {
@@ -175,7 +179,7 @@ fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
 }
 
 /// Returns notes about variables that are set but unused.
-fn unused_variable_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
+fn unused_env_var_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
     let redis = variables.contains_key("REDIS_URL");
     let redis = redis.then(|| "REDIS_URL is set but not used.".to_owned());
     redis.into_iter().collect()
@@ -187,18 +191,18 @@ async fn validate_broker(
     name: &'static str,
     broker: &dyn Broker,
     stop: &StopSignal,
-) -> Vec<ReportRow> {
+) -> Vec<ValidationReportRow> {
     let all = |outcome, environment, reason: &str| {
-        let rows = order_types_for(name).iter();
-        rows.map(|what| row(name, what, environment, outcome, reason))
+        let rows = trial_order_types_for_broker(name).iter();
+        rows.map(|what| build_report_row(name, what, environment, outcome, reason))
             .collect()
     };
-    if stop.is_requested() {
-        return all(Outcome::Skipped, None, "stopped");
+    if stop.is_stop_requested() {
+        return all(CheckOutcome::Skipped, None, "stopped");
     }
-    let funds = match broker.account_snapshot().await {
+    let funds = match broker.fetch_account_snapshot().await {
         Ok(funds) => funds,
-        Err(error) => return all(Outcome::Failed, None, &error.to_string()),
+        Err(error) => return all(CheckOutcome::Failed, None, &error.to_string()),
     };
     let env_name = environment_name(&funds);
     if env_name == "live" && !options.live {
@@ -206,27 +210,33 @@ async fn validate_broker(
             "{} is a live account: pass --live to trade on it",
             funds.account_number
         );
-        return all(Outcome::Skipped, None, &reason);
+        return all(CheckOutcome::Skipped, None, &reason);
     }
     let (mut rows, mut price) = (Vec::new(), None);
-    for what in order_types_for(name) {
-        if stop.is_requested() {
-            rows.push(row(name, what, None, Outcome::Skipped, "stopped"));
+    for what in trial_order_types_for_broker(name) {
+        if stop.is_stop_requested() {
+            rows.push(build_report_row(
+                name,
+                what,
+                None,
+                CheckOutcome::Skipped,
+                "stopped",
+            ));
             continue;
         }
         let started_at = Instant::now();
-        let trial = TrialOrder::new(broker, &options.symbol, stop);
+        let trial = TrialOrderRunner::new(broker, &options.symbol, stop);
         let result = match trial.run(what, &mut price).await {
             Err(reason) => Err(format!("{reason}; {}", trial.clean_up().await)),
             result => result,
         };
         let (outcome, detail) = match result {
-            Ok(detail) => (Outcome::Passed, detail),
-            Err(reason) => (Outcome::Failed, reason),
+            Ok(detail) => (CheckOutcome::Passed, detail),
+            Err(reason) => (CheckOutcome::Failed, reason),
         };
-        rows.push(ReportRow {
-            ms: started_at.elapsed().as_millis(),
-            ..row(name, what, Some(env_name), outcome, &detail)
+        rows.push(ValidationReportRow {
+            duration_ms: started_at.elapsed().as_millis(),
+            ..build_report_row(name, what, Some(env_name), outcome, &detail)
         });
     }
     rows

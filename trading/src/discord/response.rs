@@ -12,8 +12,9 @@ use crate::client::ClientResponse;
 
 /// Longest delay requested by Discord that is honored.
 const MAX_RETRY_AFTER_SECS: f64 = 24.0 * 3_600.0;
-const REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
-const RESET_AFTER: HeaderName = HeaderName::from_static("x-ratelimit-reset-after");
+const RATE_LIMIT_REMAINING_HEADER: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
+const RATE_LIMIT_RESET_AFTER_HEADER: HeaderName =
+    HeaderName::from_static("x-ratelimit-reset-after");
 
 /// Result of posting a message.
 #[derive(Debug, PartialEq)]
@@ -30,17 +31,17 @@ pub(super) enum PostOutcome {
 }
 
 /// Returns the error message for a deleted webhook.
-pub(super) fn deleted_message() -> String {
+pub(super) fn webhook_deleted_message() -> String {
     "the webhook of discord_url was deleted: it is not used again until you set another one".into()
 }
 
 pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
-    let seconds = |name| header_number(&response.headers, name);
+    let seconds = |name| parse_numeric_header(&response.headers, name);
     match response.status {
         status if status.is_success() => {
-            let is_last = seconds(REMAINING) == Some(0.0);
-            let delay = seconds(RESET_AFTER).filter(|_| is_last);
-            PostOutcome::Delivered(clamped_duration(delay.unwrap_or_default()))
+            let is_last = seconds(RATE_LIMIT_REMAINING_HEADER) == Some(0.0);
+            let delay = seconds(RATE_LIMIT_RESET_AFTER_HEADER).filter(|_| is_last);
+            PostOutcome::Delivered(seconds_to_clamped_duration(delay.unwrap_or_default()))
         }
         StatusCode::TOO_MANY_REQUESTS => {
             // The header has only whole seconds, and Discord's front proxy sends no JSON body.
@@ -49,7 +50,7 @@ pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
                 seconds(RETRY_AFTER),
             ];
             let delay = both.into_iter().flatten().reduce(f64::max);
-            let delay = delay.map_or(RETRY_DELAY, clamped_duration);
+            let delay = delay.map_or(RETRY_DELAY, seconds_to_clamped_duration);
             PostOutcome::RetryAfter("rate-limited by Discord".into(), delay)
         }
         // The webhook's token is invalid, or the webhook was deleted.
@@ -63,12 +64,12 @@ pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
     }
 }
 
-fn header_number(headers: &HeaderMap, name: HeaderName) -> Option<f64> {
+fn parse_numeric_header(headers: &HeaderMap, name: HeaderName) -> Option<f64> {
     let header_number: f64 = headers.get(name)?.to_str().ok()?.trim().parse().ok()?;
     header_number.is_finite().then_some(header_number)
 }
 
-fn clamped_duration(seconds: f64) -> Duration {
+fn seconds_to_clamped_duration(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds.clamp(0.0, MAX_RETRY_AFTER_SECS))
 }
 
@@ -76,13 +77,17 @@ fn clamped_duration(seconds: f64) -> Duration {
 mod tests {
     use super::*;
 
-    fn classify(status: u16, headers: &[(&'static str, &str)], body: &str) -> PostOutcome {
+    fn classify_response_parts(
+        status: u16,
+        headers: &[(&'static str, &str)],
+        body: &str,
+    ) -> PostOutcome {
         classify_response(&ClientResponse::new(status, headers, body))
     }
 
     #[test]
-    fn longer_of_header_and_body_delay_wins() {
-        let delay = |headers: &[_], body| match classify(429, headers, body) {
+    fn retry_delay_is_maximum_of_header_and_body_values() {
+        let delay = |headers: &[_], body| match classify_response_parts(429, headers, body) {
             PostOutcome::RetryAfter(_, delay) => delay.as_millis(),
             other => panic!("{other:?}"),
         };
@@ -100,7 +105,7 @@ mod tests {
             ("x-ratelimit-reset-after", "1.5"),
         ];
         assert_eq!(
-            classify(204, &last, ""),
+            classify_response_parts(204, &last, ""),
             PostOutcome::Delivered(Duration::from_millis(1_500))
         );
     }
@@ -108,11 +113,17 @@ mod tests {
     #[test]
     fn deleted_webhook_is_distinguished_from_outage() {
         for status in [401, 403, 404] {
-            assert_eq!(classify(status, &[], ""), PostOutcome::WebhookDeleted);
+            assert_eq!(
+                classify_response_parts(status, &[], ""),
+                PostOutcome::WebhookDeleted
+            );
         }
-        assert!(matches!(classify(400, &[], ""), PostOutcome::Rejected(_)));
         assert!(matches!(
-            classify(502, &[], ""),
+            classify_response_parts(400, &[], ""),
+            PostOutcome::Rejected(_)
+        ));
+        assert!(matches!(
+            classify_response_parts(502, &[], ""),
             PostOutcome::RetryAfter(..)
         ));
     }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 use rust_decimal::Decimal;
 use uuid::Uuid;
 
-use super::order::{Delays, Order, OrderLink, Quote, Status};
+use super::order::{InjectedDelays, Order, OrderGroupRole, OrderStatus, Quote};
 use crate::order_types::{OrderType, Side, TimeInForce};
 
 mod buying_power;
@@ -19,26 +19,26 @@ mod oco;
 /// A request for a new order.
 #[derive(Clone, Debug)]
 pub(super) struct OrderRequest {
-    pub(super) client_id: Option<String>,
+    pub(super) client_order_id: Option<String>,
     pub(super) symbol: String,
     pub(super) side: Side,
-    pub(super) kind: OrderType,
+    pub(super) order_type: OrderType,
     pub(super) time_in_force: TimeInForce,
     pub(super) quantity: Decimal,
     /// Take-profit and stop-loss legs, for a bracket order.
-    pub(super) exits: Option<(OrderType, OrderType)>,
-    /// For an OCO order on an existing position: the stop leg and its client order id. The order
-    /// itself is then the take-profit leg, and has no `exits`.
-    pub(super) oco_stop: Option<(OrderType, Option<String>)>,
+    pub(super) bracket_exits: Option<(OrderType, OrderType)>,
+    /// Stop leg and its client order id, if this is a one-cancels-other (OCO) order on an existing
+    /// position. The order itself is then the take-profit leg, and has no `bracket_exits`.
+    pub(super) oco_stop_leg: Option<(OrderType, Option<String>)>,
 }
 
 /// Fields to change when replacing an order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplaceRequest {
-    pub(super) client_id: Option<String>,
+    pub(super) client_order_id: Option<String>,
     pub(super) quantity: Option<Decimal>,
-    pub(super) limit: Option<Decimal>,
-    pub(super) stop: Option<Decimal>,
+    pub(super) limit_price: Option<Decimal>,
+    pub(super) stop_price: Option<Decimal>,
     pub(super) time_in_force: Option<TimeInForce>,
 }
 
@@ -60,16 +60,16 @@ pub(super) enum OrderError {
     },
     NotFound(String),
     /// The order is in a final state.
-    AlreadyFinal(Box<Order>),
+    AlreadyInFinalState(Box<Order>),
     /// The new quantity does not exceed the filled quantity.
-    QuantityAlreadyFilled,
+    NewQuantityNotAboveFilled,
 }
 
 /// A change in an order's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OrderEvent {
     New,
-    Held,
+    AwaitingEntryFill,
     Filled { quantity: Decimal, price: Decimal },
     Canceled,
     Replaced,
@@ -90,7 +90,7 @@ pub(super) struct OrderUpdate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) quantity: Decimal,
-    pub(super) cost: Decimal,
+    pub(super) cost_basis: Decimal,
 }
 
 /// A single fill.
@@ -118,7 +118,7 @@ pub(super) struct Account {
     /// Whether a partial fill of one OCO leg cancels the other. Otherwise the other leg is reduced.
     pub(super) cancels_oco_on_partial_fill: bool,
     /// Injected fault: the next divisible order is half filled, and the rest only after this delay.
-    pub(super) half_fill_delay: Option<Duration>,
+    pub(super) injected_partial_fill_delay: Option<Duration>,
     pub(super) positions: BTreeMap<String, Position>,
     /// Injected fault: an old snapshot of the positions, which is reported until the given time.
     stale_positions: Option<(SystemTime, BTreeMap<String, Position>)>,
@@ -127,60 +127,60 @@ pub(super) struct Account {
     /// Orders, oldest first.
     orders: Vec<Order>,
     rng: Rng,
-    pending_updates: Vec<OrderUpdate>,
+    pending_order_updates: Vec<OrderUpdate>,
 }
 
 impl Account {
     pub(super) fn new(number: String, cash: Decimal, mut rng: Rng, now: SystemTime) -> Self {
         Self {
-            id: new_id(&mut rng),
+            id: random_uuid(&mut rng),
             number,
             created_at: now,
             initial_cash: cash,
             cash,
             deposits: Vec::new(),
             cancels_oco_on_partial_fill: false,
-            half_fill_delay: None,
+            injected_partial_fill_delay: None,
             positions: BTreeMap::new(),
             stale_positions: None,
             trades: Vec::new(),
             orders: Vec::new(),
             rng,
-            pending_updates: Vec::new(),
+            pending_order_updates: Vec::new(),
         }
     }
 
     /// Places an order with its legs, and returns its id.
-    pub(super) fn place(
+    pub(super) fn place_order(
         &mut self,
         request: OrderRequest,
         quote: Quote,
         now: SystemTime,
     ) -> Result<Uuid, OrderError> {
-        if let Some((stop, name)) = request.oco_stop.clone() {
-            return self.place_oco(request, stop, name, quote, now);
+        if let Some((stop, name)) = request.oco_stop_leg.clone() {
+            return self.place_oco_pair(request, stop, name, quote, now);
         }
-        if let Some(id) = &request.client_id
-            && self.orders.iter().any(|order| order.client_id == *id)
+        if let Some(id) = &request.client_order_id
+            && self.orders.iter().any(|order| order.client_order_id == *id)
         {
             return Err(OrderError::DuplicateClientId);
         }
         let (mut entry, exits) = self.build_orders(&request, now);
-        entry.reserved_per_share = self.check_buying_power(&entry, quote, now)?;
+        entry.reserved_cash_per_share = self.check_buying_power(&entry, quote, now)?;
         let id = entry.id;
         for order in [entry].into_iter().chain(exits) {
             let event = match order.status {
-                Status::Held => OrderEvent::Held,
+                OrderStatus::AwaitingEntryFill => OrderEvent::AwaitingEntryFill,
                 _ => OrderEvent::New,
             };
             self.orders.push(order);
-            self.push_update(self.orders.len() - 1, event);
+            self.push_order_update(self.orders.len() - 1, event);
         }
         Ok(id)
     }
 
     /// Records an order as accepted and then rejected, as brokers that reject asynchronously do.
-    pub(super) fn reject(
+    pub(super) fn record_rejected_order(
         &mut self,
         request: &OrderRequest,
         reason: String,
@@ -189,69 +189,74 @@ impl Account {
         let (entry, _) = self.build_orders(request, now);
         let id = entry.id;
         let standalone = Order {
-            link: OrderLink::Standalone,
+            group_role: OrderGroupRole::Standalone,
             ..entry
         };
-        let all = match &request.oco_stop {
+        let all = match &request.oco_stop_leg {
             None => vec![standalone],
             Some((stop, name)) => self
-                .link_oco(standalone, request, *stop, name.clone(), now)
+                .build_oco_pair(standalone, request, *stop, name.clone(), now)
                 .into(),
         };
         for order in all {
             self.orders.push(Order {
-                status: Status::Rejected,
-                reason: Some(reason.clone()),
+                status: OrderStatus::Rejected,
+                rejection_reason: Some(reason.clone()),
                 ..order
             });
-            self.push_update(self.orders.len() - 1, OrderEvent::Rejected);
+            self.push_order_update(self.orders.len() - 1, OrderEvent::Rejected);
         }
         id
     }
 
     /// Builds the order for a request, and its bracket exits if any.
     fn build_orders(&mut self, request: &OrderRequest, now: SystemTime) -> (Order, Vec<Order>) {
-        let mut build = |kind, side, client_id: Option<String>| {
-            let id = new_id(&mut self.rng);
+        let mut build = |order_type, side, client_id: Option<String>| {
+            let id = random_uuid(&mut self.rng);
             Order {
                 id,
-                client_id: client_id.unwrap_or_else(|| new_id(&mut self.rng).to_string()),
+                client_order_id: client_id
+                    .unwrap_or_else(|| random_uuid(&mut self.rng).to_string()),
                 symbol: request.symbol.clone(),
                 side,
-                kind,
+                order_type,
                 time_in_force: request.time_in_force,
                 quantity: request.quantity,
-                filled: Decimal::ZERO,
-                cost: Decimal::ZERO,
-                reserved_per_share: Decimal::ZERO,
-                status: Status::Working,
-                is_triggered: false,
-                best_price: None,
-                delays: Delays::default(),
-                link: OrderLink::Standalone,
-                reason: None,
-                replaces: None,
+                filled_quantity: Decimal::ZERO,
+                filled_cost: Decimal::ZERO,
+                reserved_cash_per_share: Decimal::ZERO,
+                status: OrderStatus::Open,
+                is_stop_triggered: false,
+                trailing_best_price: None,
+                injected_delays: InjectedDelays::default(),
+                group_role: OrderGroupRole::Standalone,
+                rejection_reason: None,
+                replaced_order_id: None,
                 replaced_by: None,
                 created_at: now,
                 updated_at: now,
             }
         };
-        let mut entry = build(request.kind, request.side, request.client_id.clone());
+        let mut entry = build(
+            request.order_type,
+            request.side,
+            request.client_order_id.clone(),
+        );
         let mut exits = Vec::new();
-        if let Some((profit, loss)) = request.exits {
+        if let Some((profit, loss)) = request.bracket_exits {
             let mut profit = build(profit, request.side.opposite(), None);
             let mut loss = build(loss, request.side.opposite(), None);
             let ids = (profit.id, loss.id);
-            for (exit, sibling) in [(&mut profit, ids.1), (&mut loss, ids.0)] {
-                exit.status = Status::Held;
-                exit.link = OrderLink::Exit {
-                    entry: entry.id,
-                    sibling,
+            for (exit, sibling_id) in [(&mut profit, ids.1), (&mut loss, ids.0)] {
+                exit.status = OrderStatus::AwaitingEntryFill;
+                exit.group_role = OrderGroupRole::Exit {
+                    entry_id: entry.id,
+                    sibling_id,
                 };
             }
-            entry.link = OrderLink::Entry {
-                profit: profit.id,
-                loss: loss.id,
+            entry.group_role = OrderGroupRole::Entry {
+                take_profit_id: profit.id,
+                stop_loss_id: loss.id,
             };
             exits.extend([profit, loss]);
         }
@@ -259,97 +264,108 @@ impl Account {
     }
 
     /// Cancels an order and its linked orders, with the injected `delays`.
-    pub(super) fn cancel_with_delays(
+    pub(super) fn cancel_with_injected_delays(
         &mut self,
         id: Uuid,
-        delays: Delays,
+        delays: InjectedDelays,
         now: SystemTime,
     ) -> Result<(), OrderError> {
-        let index = self.open_order_index(id)?;
-        self.orders[index].delays = delays;
+        let index = self.find_open_order_index(id)?;
+        self.orders[index].injected_delays = delays;
         match delays.cancel_at {
             Some(_) => Ok(()),
-            None => self.cancel(id, now),
+            None => self.cancel_order(id, now),
         }
     }
 
     /// Cancels an order and its linked orders.
-    pub(super) fn cancel(&mut self, id: Uuid, now: SystemTime) -> Result<(), OrderError> {
-        let index = self.open_order_index(id)?;
-        self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
+    pub(super) fn cancel_order(&mut self, id: Uuid, now: SystemTime) -> Result<(), OrderError> {
+        let index = self.find_open_order_index(id)?;
+        self.set_final_order_status(index, OrderStatus::Canceled, OrderEvent::Canceled, now);
         self.cancel_linked_orders(index, now);
         Ok(())
     }
 
     /// Replaces an order with a new one, and returns the new id.
-    pub(super) fn replace(
+    pub(super) fn replace_order(
         &mut self,
         id: Uuid,
         change: ReplaceRequest,
         mut quote: impl FnMut(&str) -> Quote,
         now: SystemTime,
     ) -> Result<Uuid, OrderError> {
-        let index = self.open_order_index(id)?;
+        let index = self.find_open_order_index(id)?;
         let old = &self.orders[index];
-        if let Some(name) = &change.client_id
-            && self.orders.iter().any(|order| order.client_id == *name)
+        if let Some(name) = &change.client_order_id
+            && self
+                .orders
+                .iter()
+                .any(|order| order.client_order_id == *name)
         {
             return Err(OrderError::DuplicateClientId);
         }
-        let kind = old.kind.with_prices(change.stop, change.limit);
+        let order_type = old
+            .order_type
+            .with_prices(change.stop_price, change.limit_price);
         let quantity = change.quantity.unwrap_or(old.quantity);
-        if quantity <= old.filled {
-            return Err(OrderError::QuantityAlreadyFilled);
+        if quantity <= old.filled_quantity {
+            return Err(OrderError::NewQuantityNotAboveFilled);
         }
         let mut next = Order {
-            id: new_id(&mut self.rng),
-            client_id: match change.client_id {
+            id: random_uuid(&mut self.rng),
+            client_order_id: match change.client_order_id {
                 Some(name) => name,
-                None => new_id(&mut self.rng).to_string(),
+                None => random_uuid(&mut self.rng).to_string(),
             },
-            kind,
+            order_type,
             time_in_force: change.time_in_force.unwrap_or(old.time_in_force),
             // The filled quantity stays with the old order.
-            quantity: quantity - old.filled,
-            filled: Decimal::ZERO,
-            cost: Decimal::ZERO,
-            is_triggered: false,
-            best_price: None,
-            delays: Delays {
-                remainder_at: None,
-                ..old.delays
+            quantity: quantity - old.filled_quantity,
+            filled_quantity: Decimal::ZERO,
+            filled_cost: Decimal::ZERO,
+            is_stop_triggered: false,
+            trailing_best_price: None,
+            injected_delays: InjectedDelays {
+                remaining_fill_allowed_at: None,
+                ..old.injected_delays
             },
-            replaces: Some(id),
+            replaced_order_id: Some(id),
             created_at: now,
             updated_at: now,
             ..old.clone()
         };
         // The old order's reserved cash and shares are available to the new one.
-        let status = std::mem::replace(&mut self.orders[index].status, Status::Replaced);
+        let status = std::mem::replace(&mut self.orders[index].status, OrderStatus::Replaced);
         let reserves = self.check_buying_power(&next, quote(&next.symbol), now);
         self.orders[index].status = status;
-        next.reserved_per_share = reserves?;
+        next.reserved_cash_per_share = reserves?;
         let next_id = next.id;
-        next.link = next.link.replace_id(id, next_id);
+        next.group_role = next.group_role.replace_order_id(id, next_id);
         self.orders[index].replaced_by = Some(next_id);
-        self.finalize(index, Status::Replaced, OrderEvent::Replaced, now);
+        self.set_final_order_status(index, OrderStatus::Replaced, OrderEvent::Replaced, now);
         for order in &mut self.orders {
-            order.link = order.link.replace_id(id, next_id);
+            order.group_role = order.group_role.replace_order_id(id, next_id);
         }
         self.orders.push(next);
-        self.push_update(self.orders.len() - 1, OrderEvent::New);
+        self.push_order_update(self.orders.len() - 1, OrderEvent::New);
         Ok(next_id)
     }
 
     /// Applies a stock split: each share becomes `ratio` shares. Open orders are adjusted in place.
-    pub(super) fn split(&mut self, symbol: &str, ratio: Decimal) {
+    pub(super) fn apply_stock_split(&mut self, symbol: &str, ratio: Decimal) {
         let price = |price: Decimal| (price / ratio).round_dp(2);
         for order in &mut self.orders {
-            if order.symbol == symbol && !order.status.is_final() && order.filled.is_zero() {
+            if order.symbol == symbol && !order.status.is_final() && order.filled_quantity.is_zero()
+            {
                 order.quantity *= ratio;
-                order.reserved_per_share = price(order.reserved_per_share);
-                let (stop, limit) = (order.kind.stop(), order.kind.limit());
-                order.kind = order.kind.with_prices(stop.map(price), limit.map(price));
+                order.reserved_cash_per_share = price(order.reserved_cash_per_share);
+                let (stop, limit) = (
+                    order.order_type.stop_price(),
+                    order.order_type.limit_price(),
+                );
+                order.order_type = order
+                    .order_type
+                    .with_prices(stop.map(price), limit.map(price));
             }
         }
         if let Some(held) = self.positions.get_mut(symbol) {
@@ -389,43 +405,49 @@ impl Account {
         &self.orders
     }
 
-    pub(super) fn order(&self, id: Uuid) -> Option<&Order> {
+    pub(super) fn find_order(&self, id: Uuid) -> Option<&Order> {
         self.orders.iter().find(|order| order.id == id)
     }
 
     /// Returns the order updates since the last call.
-    pub(super) fn take_updates(&mut self) -> Vec<OrderUpdate> {
-        std::mem::take(&mut self.pending_updates)
+    pub(super) fn take_order_updates(&mut self) -> Vec<OrderUpdate> {
+        std::mem::take(&mut self.pending_order_updates)
     }
 
-    fn index_of(&self, id: Uuid) -> Result<usize, OrderError> {
+    fn find_order_index(&self, id: Uuid) -> Result<usize, OrderError> {
         let order_index = self.orders.iter().position(|order| order.id == id);
         order_index.ok_or_else(|| OrderError::NotFound(id.to_string()))
     }
 
     /// Returns the index of an order. Fails if the order is unknown or final.
-    fn open_order_index(&self, id: Uuid) -> Result<usize, OrderError> {
-        let index = self.index_of(id)?;
+    fn find_open_order_index(&self, id: Uuid) -> Result<usize, OrderError> {
+        let index = self.find_order_index(id)?;
         match self.orders[index].status.is_final() {
-            true => Err(OrderError::AlreadyFinal(Box::new(
+            true => Err(OrderError::AlreadyInFinalState(Box::new(
                 self.orders[index].clone(),
             ))),
             false => Ok(index),
         }
     }
 
-    fn finalize(&mut self, index: usize, status: Status, event: OrderEvent, now: SystemTime) {
+    fn set_final_order_status(
+        &mut self,
+        index: usize,
+        status: OrderStatus,
+        event: OrderEvent,
+        now: SystemTime,
+    ) {
         self.orders[index].status = status;
         self.orders[index].updated_at = now;
-        self.push_update(index, event);
+        self.push_order_update(index, event);
     }
 
-    fn push_update(&mut self, index: usize, event: OrderEvent) {
+    fn push_order_update(&mut self, index: usize, event: OrderEvent) {
         let order = self.orders[index].clone();
         let position = self.positions.get(&order.symbol);
         let position_quantity = position.map_or(Decimal::ZERO, |position| position.quantity);
-        let id = new_id(&mut self.rng);
-        self.pending_updates.push(OrderUpdate {
+        let id = random_uuid(&mut self.rng);
+        self.pending_order_updates.push(OrderUpdate {
             id,
             event,
             order,
@@ -434,19 +456,25 @@ impl Account {
     }
 }
 
-impl OrderLink {
+impl OrderGroupRole {
     /// Returns the link with order id `old` replaced by `new`.
-    fn replace_id(self, old: Uuid, new: Uuid) -> Self {
+    fn replace_order_id(self, old: Uuid, new: Uuid) -> Self {
         let swap = |id| if id == old { new } else { id };
         match self {
             Self::Standalone => Self::Standalone,
-            Self::Entry { profit, loss } => Self::Entry {
-                profit: swap(profit),
-                loss: swap(loss),
+            Self::Entry {
+                take_profit_id,
+                stop_loss_id,
+            } => Self::Entry {
+                take_profit_id: swap(take_profit_id),
+                stop_loss_id: swap(stop_loss_id),
             },
-            Self::Exit { entry, sibling } => Self::Exit {
-                entry: swap(entry),
-                sibling: swap(sibling),
+            Self::Exit {
+                entry_id,
+                sibling_id,
+            } => Self::Exit {
+                entry_id: swap(entry_id),
+                sibling_id: swap(sibling_id),
             },
         }
     }
@@ -457,7 +485,7 @@ impl Position {
     pub(super) fn average_price(&self) -> Decimal {
         match self.quantity.is_zero() {
             true => Decimal::ZERO,
-            false => (self.cost / self.quantity).round_dp(6).normalize(),
+            false => (self.cost_basis / self.quantity).round_dp(6).normalize(),
         }
     }
 
@@ -467,16 +495,16 @@ impl Position {
         let grows =
             self.quantity.is_zero() || (self.quantity > Decimal::ZERO) == (signed > Decimal::ZERO);
         let flips_side = !grows && (after > Decimal::ZERO) != (self.quantity > Decimal::ZERO);
-        self.cost = match (grows, flips_side) {
-            (true, _) => self.cost + signed * price,
+        self.cost_basis = match (grows, flips_side) {
+            (true, _) => self.cost_basis + signed * price,
             (false, true) => after * price,
-            (false, false) => self.cost / self.quantity * after,
+            (false, false) => self.cost_basis / self.quantity * after,
         };
         self.quantity = after;
     }
 }
 
-fn new_id(rng: &mut Rng) -> Uuid {
+fn random_uuid(rng: &mut Rng) -> Uuid {
     uuid::Builder::from_random_bytes(rng.u128(..).to_be_bytes()).into_uuid()
 }
 

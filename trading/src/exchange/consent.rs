@@ -11,10 +11,10 @@ use hyper::{
 };
 use serde_json::json;
 
-use super::venue::Venue;
+use super::venue::SimulatedExchange;
 use crate::http::{self, HttpRequest, HttpResponse};
 
-const CODE_LIFETIME: Duration = Duration::from_secs(30);
+const AUTHORIZATION_CODE_LIFETIME: Duration = Duration::from_secs(30);
 
 /// An account's key and secret.
 pub(super) type Credentials = (String, String);
@@ -26,7 +26,7 @@ pub(super) struct AuthorizationCodes(BTreeMap<String, (Credentials, String, Inst
 impl AuthorizationCodes {
     fn issue(&mut self, login: Credentials, client: &str) -> String {
         let code = format!("C0.{}@", random_token());
-        let expires_at = Instant::now() + CODE_LIFETIME;
+        let expires_at = Instant::now() + AUTHORIZATION_CODE_LIFETIME;
         self.0
             .insert(code.clone(), (login, client.to_owned(), expires_at));
         code
@@ -44,16 +44,19 @@ pub(super) fn random_token() -> String {
 }
 
 /// Handles a broker's OAuth authorization endpoint.
-pub(super) fn authorize(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+pub(super) fn handle_authorize_request(
+    venue: &SimulatedExchange,
+    request: &HttpRequest,
+) -> HttpResponse {
     match request.method {
-        Method::GET => page(),
-        Method::POST => log_in(venue, request),
-        _ => http::empty(StatusCode::NOT_FOUND),
+        Method::GET => render_consent_page(),
+        Method::POST => handle_consent_form(venue, request),
+        _ => http::empty_response(StatusCode::NOT_FOUND),
     }
 }
 
 /// Renders the consent page: a form that submits to its own URL.
-fn page() -> HttpResponse {
+fn render_consent_page() -> HttpResponse {
     const FORM: &str = "<form method=post>\
         <p><label>Name <input name=user required></label>\
         <p><label>Password <input name=password type=password required></label>\
@@ -61,19 +64,19 @@ fn page() -> HttpResponse {
         <button name=answer value=deny formnovalidate>Deny</button></form>";
     let text =
         "Log in at the exchange. Any name with any password opens an account with play money.";
-    http::html(StatusCode::OK, text, FORM)
+    http::html_response(StatusCode::OK, text, FORM)
 }
 
-fn log_in(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+fn handle_consent_form(venue: &SimulatedExchange, request: &HttpRequest) -> HttpResponse {
     let bad_request = |message: &str| {
         let body = json!({"error": "invalid_request", "error_description": message});
-        http::json(StatusCode::BAD_REQUEST, &body)
+        http::json_response(StatusCode::BAD_REQUEST, &body)
     };
     let query = |name| request.query::<String>(name).ok().flatten();
     let (Some(client), Some(redirect_uri)) = (query("client_id"), query("redirect_uri")) else {
         return bad_request("client_id and redirect_uri are required");
     };
-    let form = request.form();
+    let form = request.parse_form_body();
     let field = |name: &str| form.get(name).cloned().unwrap_or_default();
     let mut parts = form_urlencoded::Serializer::new(String::new());
     if field("answer") == "deny" {
@@ -84,14 +87,14 @@ fn log_in(venue: &Venue, request: &HttpRequest) -> HttpResponse {
         if login.0.is_empty() || state.authenticate(&login.0, &login.1).is_none() {
             return bad_request("wrong password");
         }
-        let code = state.codes.issue(login, &client);
+        let code = state.authorization_codes.issue(login, &client);
         parts.append_pair("code", &code);
         parts.append_pair("session", &random_token());
     }
     if let Some(state) = query("state") {
         parts.append_pair("state", &state);
     }
-    let mut response = http::empty(StatusCode::FOUND);
+    let mut response = http::empty_response(StatusCode::FOUND);
     let separator = if redirect_uri.contains('?') { '&' } else { '?' };
     match HeaderValue::try_from(format!("{redirect_uri}{separator}{}", parts.finish())) {
         Ok(redirect_uri) => {

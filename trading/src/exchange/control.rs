@@ -10,10 +10,10 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::{
     alpaca,
-    external::{AppOrder, Transfer},
+    external::{ExternalOrderRequest, Transfer},
     faults::{Fault, FaultKind, FaultQueue},
     hours::MarketHours,
-    venue::Venue,
+    venue::SimulatedExchange,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
@@ -23,40 +23,44 @@ struct SetPriceBody {
     price: Decimal,
 }
 
-/// Closes the market until `opens`.
+/// Body of a request that closes the market until the RFC 3339 time `opens`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SetHoursBody {
+struct CloseMarketUntilBody {
     opens: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SplitBody {
+struct StockSplitBody {
     /// Number of shares that each share becomes.
     into: Decimal,
 }
 
 /// Handles requests to `/exchange/…`.
-pub(super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+pub(super) fn handle_request(venue: &SimulatedExchange, request: &HttpRequest) -> HttpResponse {
     let route = request.path.trim_start_matches("/exchange/");
-    match apply_command(venue, request, route) {
-        Ok(true) => http::empty(StatusCode::NO_CONTENT),
-        Ok(false) => http::empty(StatusCode::NOT_FOUND),
+    match execute_control_request(venue, request, route) {
+        Ok(true) => http::empty_response(StatusCode::NO_CONTENT),
+        Ok(false) => http::empty_response(StatusCode::NOT_FOUND),
         Err(message) => {
             let status = StatusCode::UNPROCESSABLE_ENTITY;
-            http::json(status, &json!({ "message": message }))
+            http::json_response(status, &json!({ "message": message }))
         }
     }
 }
 
 /// Executes a control request. Returns false if the route does not exist.
-fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bool, String> {
+fn execute_control_request(
+    venue: &SimulatedExchange,
+    request: &HttpRequest,
+    route: &str,
+) -> Result<bool, String> {
     let mut state = venue.lock();
     if let Some(symbol) = route.strip_prefix("prices/") {
         let cents = match request.method {
             Method::PUT => {
-                let SetPriceBody { price } = request.json()?;
+                let SetPriceBody { price } = request.parse_json_body()?;
                 let cents = (price * Decimal::ONE_HUNDRED).to_u64();
                 Some(
                     cents
@@ -73,7 +77,7 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
     if route == "hours" {
         state.market.hours = match request.method {
             Method::PUT => {
-                let SetHoursBody { opens } = request.json()?;
+                let CloseMarketUntilBody { opens } = request.parse_json_body()?;
                 let opens = OffsetDateTime::parse(&opens, &Rfc3339);
                 MarketHours(Some(opens.map_err(|error| format!("opens: {error}"))?))
             }
@@ -93,34 +97,36 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
         if request.method != Method::POST {
             return Ok(false);
         }
-        let SplitBody { into } = request.json()?;
+        let StockSplitBody { into } = request.parse_json_body()?;
         let is_valid = into > Decimal::ZERO && into <= Decimal::ONE_THOUSAND;
         if !is_valid {
             return Err("into must be greater than 0 and at most 1000".into());
         }
-        state.split(symbol, into);
+        state.apply_stock_split(symbol, into);
         return Ok(true);
     }
     if !["faults", "schwab", "orders", "transfers", "tokens"].contains(&route) {
         return Ok(false);
     }
-    let (key, secret) = alpaca::credentials(request).unwrap_or_default();
+    let (key, secret) = alpaca::extract_credentials(request).unwrap_or_default();
     let login = state
         .authenticate(&key, &secret)
         .filter(|_| !key.is_empty());
     let (market, customer) =
         login.ok_or("cannot identify the account: the key is missing or the secret is wrong")?;
     match request.method {
-        Method::PUT if route == "schwab" => state.schwab.set_quirks(&key, request.json()?),
+        Method::PUT if route == "schwab" => state
+            .schwab_logins
+            .set_quirks(&key, request.parse_json_body()?),
         Method::POST if route == "orders" => {
             request
-                .json::<AppOrder>()?
+                .parse_json_body::<ExternalOrderRequest>()?
                 .place(&mut customer.account, market)?;
-            customer.publish_updates();
+            customer.publish_order_updates();
         }
         Method::POST if route == "transfers" => {
             request
-                .json::<Transfer>()?
+                .parse_json_body::<Transfer>()?
                 .apply(&mut customer.account, market)?;
         }
         Method::DELETE if route == "tokens" => {
@@ -128,14 +134,15 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
         }
         _ if route != "faults" => return Ok(false),
         Method::POST => {
-            let fault: Fault = request.json()?;
-            match fault.fault {
-                FaultKind::LatePositions => {
-                    let until = SystemTime::now() + Duration::from_millis(fault.ms);
+            let fault: Fault = request.parse_json_body()?;
+            match fault.kind {
+                FaultKind::StalePositions => {
+                    let until = SystemTime::now() + Duration::from_millis(fault.delay_ms);
                     customer.account.freeze_reported_positions(until);
                 }
-                FaultKind::PartFill => {
-                    customer.account.half_fill_delay = Some(Duration::from_millis(fault.ms))
+                FaultKind::PartialFill => {
+                    customer.account.injected_partial_fill_delay =
+                        Some(Duration::from_millis(fault.delay_ms))
                 }
                 _ => customer.faults.add(fault),
             }
@@ -145,7 +152,7 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
             customer
                 .account
                 .freeze_reported_positions(SystemTime::UNIX_EPOCH);
-            customer.account.half_fill_delay = None;
+            customer.account.injected_partial_fill_delay = None;
         }
         _ => return Ok(false),
     }

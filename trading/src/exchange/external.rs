@@ -12,14 +12,14 @@ use super::{
 };
 use crate::{
     json_fields::{self, JsonDecimal, PriceField},
-    order_types::{OrderType, Side, TimeInForce, limit_at, stop_at},
+    order_types::{OrderType, Side, TimeInForce, limit_order_with_price, stop_order_with_price},
 };
 
-const MAX_CASH: i64 = 1_000_000_000_000;
+const MAX_CASH_TRANSFER_AMOUNT: i64 = 1_000_000_000_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AppOrder {
+pub(super) struct ExternalOrderRequest {
     symbol: String,
     side: Side,
     quantity: JsonDecimal,
@@ -43,28 +43,28 @@ pub(super) enum Transfer {
     },
 }
 
-impl AppOrder {
+impl ExternalOrderRequest {
     pub(super) fn place(self, account: &mut Account, market: &mut Market) -> Result<(), String> {
         let price = |name, number| json_fields::parse_price(PriceField::new(name, Some(number)));
-        let kind = match (self.limit, self.stop) {
+        let order_type = match (self.limit, self.stop) {
             (None, None) => OrderType::Market,
-            (Some(limit), None) => limit_at(price("limit", limit)?),
-            (None, Some(stop)) => stop_at(price("stop", stop)?),
+            (Some(limit), None) => limit_order_with_price(price("limit", limit)?),
+            (None, Some(stop)) => stop_order_with_price(price("stop", stop)?),
             (Some(_), Some(_)) => return Err("an order cannot have both `limit` and `stop`".into()),
         };
-        let quote = market.quote(&self.symbol);
+        let quote = market.current_quote(&self.symbol);
         let request = OrderRequest {
-            client_id: Some(format!("app-{}", account.orders().len())),
+            client_order_id: Some(format!("app-{}", account.orders().len())),
             symbol: self.symbol,
             side: self.side,
-            kind,
+            order_type,
             time_in_force: TimeInForce::GoodTillCanceled,
             quantity: json_fields::parse_quantity("quantity", self.quantity)?,
-            exits: None,
-            oco_stop: None,
+            bracket_exits: None,
+            oco_stop_leg: None,
         };
         let age = Duration::from_secs(u64::from(self.days_ago) * 24 * 3_600);
-        let placed = account.place(request, quote, SystemTime::now() - age);
+        let placed = account.place_order(request, quote, SystemTime::now() - age);
         placed
             .map(drop)
             .map_err(|_| "insufficient cash or shares".into())
@@ -76,13 +76,15 @@ impl Transfer {
         match self {
             Self::Cash {
                 cash: JsonDecimal(cash),
-            } if cash.abs() <= Decimal::from(MAX_CASH) => {
+            } if cash.abs() <= Decimal::from(MAX_CASH_TRANSFER_AMOUNT) => {
                 account.deposit(cash, SystemTime::now());
             }
-            Self::Cash { .. } => return Err(format!("cash must be at most {MAX_CASH}")),
+            Self::Cash { .. } => {
+                return Err(format!("cash must be at most {MAX_CASH_TRANSFER_AMOUNT}"));
+            }
             Self::Shares { symbol, quantity } => {
                 json_fields::parse_quantity("quantity", JsonDecimal(quantity.0.abs()))?;
-                let price = market.quote(&symbol).mid();
+                let price = market.current_quote(&symbol).mid_price();
                 account.add_to_position(&symbol, quantity.0, price);
             }
         }

@@ -4,67 +4,85 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
-use super::order::Delays;
+use super::order::InjectedDelays;
 
 /// An injected fault.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fault {
-    pub(super) fault: FaultKind,
+    #[serde(rename = "fault")]
+    pub(super) kind: FaultKind,
     #[serde(default = "once")]
-    times: u32,
+    #[serde(rename = "times")]
+    remaining_uses: u32,
     /// Restricts the fault to requests with this HTTP method.
     method: Option<String>,
     /// Delay in milliseconds, for faults that delay something.
     #[serde(default)]
-    pub(super) ms: u64,
+    #[serde(rename = "ms")]
+    pub(super) delay_ms: u64,
     /// HTTP status of an injected failure.
     #[serde(default = "unavailable")]
-    pub(super) status: u16,
+    #[serde(rename = "status")]
+    pub(super) http_status: u16,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum FaultKind {
     /// Returns an error without executing the request.
-    Fail,
+    #[serde(rename = "fail")]
+    FailWithoutExecuting,
     /// Executes the request, but returns an error.
-    FailAfter,
+    #[serde(rename = "fail_after")]
+    FailAfterExecuting,
     /// Executes the request, then closes the connection without a response.
     #[serde(rename = "lose_answer")]
     LoseResponse,
     /// Executes the request after a delay, even if the caller has disconnected.
     Delay,
     /// Omits one order update from the stream.
-    DropUpdate,
+    #[serde(rename = "drop_update")]
+    DropOrderUpdate,
     /// Fills half of an order, and the rest after a delay.
-    PartFill,
+    #[serde(rename = "part_fill")]
+    PartialFill,
     /// Completes a cancel only after a delay, as outside market hours.
     LateCancel,
     /// Fills an order after it was canceled.
-    LateFill,
+    #[serde(rename = "late_fill")]
+    FillAfterCancel,
     /// Releases the shares of a canceled order only after a delay.
-    LateShares,
+    #[serde(rename = "late_shares")]
+    LateShareRelease,
     /// Keeps reporting the current positions for a while, even if they change.
-    LatePositions,
+    #[serde(rename = "late_positions")]
+    StalePositions,
     /// Rejects a request because the user has a competing session elsewhere.
     LoggedInElsewhere,
     /// Ends the broker session and starts a new one.
-    NewSession,
+    #[serde(rename = "new_session")]
+    RestartSession,
     /// Returns an empty order list, as before the broker has loaded the orders.
-    BlankList,
+    #[serde(rename = "blank_list")]
+    EmptyOrderList,
     /// Accepts an order and rejects it asynchronously.
-    RefuseLater,
+    #[serde(rename = "refuse_later")]
+    RejectAfterAccepting,
     /// Accepts a bracket's entry but rejects its exits.
-    RefuseExits,
+    #[serde(rename = "refuse_exits")]
+    RejectBracketExits,
 }
 
 impl FaultKind {
     /// Returns whether the fault applies to the next HTTP request as a whole.
-    fn affects_request(self) -> bool {
+    fn affects_whole_request(self) -> bool {
         matches!(
             self,
-            Self::Fail | Self::FailAfter | Self::LoseResponse | Self::Delay
+            Self::FailWithoutExecuting
+                | Self::FailAfterExecuting
+                | Self::LoseResponse
+                | Self::Delay
         )
     }
 }
@@ -90,38 +108,38 @@ impl FaultQueue {
     pub(super) fn take_for_request(&mut self, method: &str) -> Option<Fault> {
         self.take_matching(|fault| {
             let matches = fault.method.as_ref().is_none_or(|only| only == method);
-            fault.fault.affects_request() && matches
+            fault.kind.affects_whole_request() && matches
         })
     }
 
     /// Consumes a `DropUpdate` fault, and returns whether there was one.
-    pub(super) fn take_dropped_update(&mut self) -> bool {
-        self.take(FaultKind::DropUpdate)
+    pub(super) fn take_drop_order_update_fault(&mut self) -> bool {
+        self.take_fault_of_kind(FaultKind::DropOrderUpdate)
     }
 
     /// Consumes a fault of this kind, and returns whether there was one.
-    pub(super) fn take(&mut self, kind: FaultKind) -> bool {
-        self.take_matching(|fault| fault.fault == kind).is_some()
+    pub(super) fn take_fault_of_kind(&mut self, kind: FaultKind) -> bool {
+        self.take_matching(|fault| fault.kind == kind).is_some()
     }
 
     /// Consumes the faults that affect a cancel at `now`, and returns the resulting delays.
-    pub(super) fn take_cancel_delays(&mut self, now: SystemTime) -> Delays {
-        let mut late = Delays::default();
+    pub(super) fn take_cancel_delays(&mut self, now: SystemTime) -> InjectedDelays {
+        let mut late = InjectedDelays::default();
         for (kind, then) in [
             (FaultKind::LateCancel, &mut late.cancel_at),
-            (FaultKind::LateFill, &mut late.late_fill_at),
-            (FaultKind::LateShares, &mut late.shares_released_at),
+            (FaultKind::FillAfterCancel, &mut late.late_fill_at),
+            (FaultKind::LateShareRelease, &mut late.shares_released_at),
         ] {
-            let fault = self.take_matching(|fault| fault.fault == kind);
-            *then = fault.map(|fault| now + Duration::from_millis(fault.ms));
+            let fault = self.take_matching(|fault| fault.kind == kind);
+            *then = fault.map(|fault| now + Duration::from_millis(fault.delay_ms));
         }
         late
     }
 
     fn take_matching(&mut self, matches: impl Fn(&Fault) -> bool) -> Option<Fault> {
-        self.0.retain(|fault| fault.times > 0);
+        self.0.retain(|fault| fault.remaining_uses > 0);
         let fault = self.0.iter_mut().find(|fault| matches(fault))?;
-        fault.times -= 1;
+        fault.remaining_uses -= 1;
         Some(fault.clone())
     }
 }
@@ -145,14 +163,17 @@ mod tests {
         let mut next = |method| {
             faults
                 .take_for_request(method)
-                .map(|fault| (fault.fault, fault.status))
+                .map(|fault| (fault.kind, fault.http_status))
         };
-        assert_eq!(next("GET"), Some((FaultKind::Fail, 429)));
+        assert_eq!(next("GET"), Some((FaultKind::FailWithoutExecuting, 429)));
         assert_eq!(next("POST"), Some((FaultKind::LoseResponse, 503)));
-        assert_eq!(next("POST"), Some((FaultKind::Fail, 429)));
+        assert_eq!(next("POST"), Some((FaultKind::FailWithoutExecuting, 429)));
         assert_eq!(next("POST"), None);
         assert_eq!(
-            [faults.take_dropped_update(), faults.take_dropped_update()],
+            [
+                faults.take_drop_order_update_fault(),
+                faults.take_drop_order_update_fault()
+            ],
             [true, false]
         );
 
@@ -164,7 +185,7 @@ mod tests {
         assert_eq!(late.late_fill_at, Some(now + Duration::from_millis(5)));
         assert_eq!(
             (late.cancel_at, faults.take_cancel_delays(now)),
-            (None, Delays::default())
+            (None, InjectedDelays::default())
         );
     }
 }

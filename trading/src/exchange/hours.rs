@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 use time::{Date, Duration, OffsetDateTime, Time};
 
 use crate::{
-    hours::{from_new_york, to_new_york},
+    hours::{from_new_york_time, to_new_york_time},
     timestamp,
 };
 
 /// Number of days in an IBKR trading schedule.
-const SCHEDULE_DAYS: i64 = 14;
+const IBKR_SCHEDULE_DAYS: i64 = 14;
 
 /// The time until which the market is closed, if any.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,9 +24,9 @@ impl MarketHours {
 
     /// Returns the opening and closing time of a New York date, or `None` if the market is closed
     /// all day.
-    fn session(self, date: Date, now: OffsetDateTime) -> Option<(Time, Time)> {
+    fn open_and_close_times(self, date: Date, now: OffsetDateTime) -> Option<(Time, Time)> {
         let last = Time::from_hms(23, 59, 0).unwrap_or(Time::MIDNIGHT);
-        let Some(opens) = self.reopens_at(now).map(to_new_york) else {
+        let Some(opens) = self.reopens_at(now).map(to_new_york_time) else {
             return Some((Time::MIDNIGHT, last));
         };
         match date.cmp(&opens.date()) {
@@ -37,7 +37,7 @@ impl MarketHours {
     }
 
     /// Renders the response of Alpaca's clock endpoint.
-    pub(super) fn alpaca_clock(self, now: OffsetDateTime) -> Value {
+    pub(super) fn render_alpaca_clock(self, now: OffsetDateTime) -> Value {
         let midnight = now.replace_time(Time::MIDNIGHT) + Duration::days(1);
         let opens = self.reopens_at(now);
         json!({
@@ -49,12 +49,13 @@ impl MarketHours {
     }
 
     /// Renders Schwab's market hours for a day.
-    pub(super) fn schwab_market_hours(self, day: Option<&str>, now: OffsetDateTime) -> Value {
+    pub(super) fn render_schwab_hours(self, day: Option<&str>, now: OffsetDateTime) -> Value {
         // A missing or invalid date means today.
         let noon = day.and_then(|day| timestamp::parse_rfc3339(&format!("{day}T12:00:00Z")));
-        let date = noon.unwrap_or_else(|| to_new_york(now)).date();
-        let session = self.session(date, now).map(|(opens, closes)| {
-            let text = |time| timestamp::format_rfc3339(to_new_york(from_new_york(date, time)));
+        let date = noon.unwrap_or_else(|| to_new_york_time(now)).date();
+        let session = self.open_and_close_times(date, now).map(|(opens, closes)| {
+            let text =
+                |time| timestamp::format_rfc3339(to_new_york_time(from_new_york_time(date, time)));
             json!({"regularMarket": [{"start": text(opens), "end": text(closes)}]})
         });
         json!({"equity": {"EQ": {
@@ -68,11 +69,11 @@ impl MarketHours {
     }
 
     /// Renders Interactive Brokers' trading schedule.
-    pub(super) fn ibkr_schedule(self, now: OffsetDateTime) -> Value {
-        let today = to_new_york(now).date();
-        let days = (0..SCHEDULE_DAYS).map(|day| {
+    pub(super) fn render_ibkr_schedule(self, now: OffsetDateTime) -> Value {
+        let today = to_new_york_time(now).date();
+        let days = (0..IBKR_SCHEDULE_DAYS).map(|day| {
             let date = today + Duration::days(day);
-            let (opens, closes) = match self.session(date, now) {
+            let (opens, closes) = match self.open_and_close_times(date, now) {
                 Some(session) => session,
                 None => (Time::MIDNIGHT, Time::MIDNIGHT),
             };
@@ -104,19 +105,19 @@ mod tests {
         let at = |text| timestamp::parse_rfc3339(text).unwrap();
         let (now, opens) = (at("2026-12-25T18:00:00Z"), at("2026-12-28T14:30:00Z"));
         let (open, closed) = (MarketHours::default(), MarketHours(Some(opens)));
-        assert_eq!(open.alpaca_clock(now)["is_open"], true);
+        assert_eq!(open.render_alpaca_clock(now)["is_open"], true);
         assert_eq!(
-            closed.alpaca_clock(now)["next_open"],
+            closed.render_alpaca_clock(now)["next_open"],
             "2026-12-28T14:30:00Z"
         );
-        assert_eq!(closed.alpaca_clock(opens)["is_open"], true);
-        let day = |date: u8| closed.schwab_market_hours(Some(&format!("2026-12-{date}")), now);
-        let today = closed.schwab_market_hours(None, now);
+        assert_eq!(closed.render_alpaca_clock(opens)["is_open"], true);
+        let day = |date: u8| closed.render_schwab_hours(Some(&format!("2026-12-{date}")), now);
+        let today = closed.render_schwab_hours(None, now);
         assert_eq!(today["equity"]["EQ"]["date"], "2026-12-25");
         assert_eq!(day(27)["equity"]["EQ"]["isOpen"], false);
         let session = &day(28)["equity"]["EQ"]["sessionHours"]["regularMarket"][0];
         assert_eq!(session["start"], "2026-12-28T09:30:00-05:00");
-        let day = &closed.ibkr_schedule(now)[0]["schedules"][3];
+        let day = &closed.render_ibkr_schedule(now)[0]["schedules"][3];
         assert_eq!(day["tradingScheduleDate"], "20261228");
         assert_eq!(day["sessions"][0]["openingTime"], "0930");
     }

@@ -2,7 +2,7 @@
 
 use rust_decimal::Decimal;
 
-use crate::instrument::{US_OPTION_MULTIPLIER, option_right};
+use crate::instrument::{SHARES_PER_US_OPTION_CONTRACT, parse_option_right};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InstrumentKind {
@@ -17,11 +17,11 @@ pub(super) enum InstrumentKind {
 }
 
 impl InstrumentKind {
-    pub(super) fn of(symbol: &str) -> Self {
+    pub(super) fn from_symbol(symbol: &str) -> Self {
         match () {
             () if symbol.contains(':') => Self::ForeignStock,
             () if symbol.contains('/') => Self::Crypto,
-            () if option_right(symbol).is_some() => Self::Option,
+            () if parse_option_right(symbol).is_some() => Self::Option,
             () => Self::UsStock,
         }
     }
@@ -35,16 +35,16 @@ impl InstrumentKind {
 }
 
 /// Returns the contract multiplier: the number of units per contract.
-pub(super) fn multiplier(symbol: &str) -> Decimal {
-    match InstrumentKind::of(symbol) {
-        InstrumentKind::Option => US_OPTION_MULTIPLIER.into(),
+pub(super) fn contract_multiplier(symbol: &str) -> Decimal {
+    match InstrumentKind::from_symbol(symbol) {
+        InstrumentKind::Option => SHARES_PER_US_OPTION_CONTRACT.into(),
         _ => Decimal::ONE,
     }
 }
 
 /// Returns the base ticker, which a foreign listing or an option may share with a US stock.
-pub(super) fn ticker(symbol: &str) -> &str {
-    match InstrumentKind::of(symbol) {
+pub(super) fn base_ticker(symbol: &str) -> &str {
+    match InstrumentKind::from_symbol(symbol) {
         InstrumentKind::UsStock => symbol,
         _ => (symbol.split(|c: char| !c.is_ascii_alphabetic()).next()).unwrap_or(symbol),
     }

@@ -22,9 +22,9 @@ use uuid::Uuid;
 use super::{
     account::{Account, OrderError, OrderRequest},
     market::Market,
-    order::{Order, OrderLink},
-    run_with_fault,
-    venue::{Customer, RateLimit, Venue},
+    order::{Order, OrderGroupRole},
+    run_with_injected_fault,
+    venue::{CustomerAccount, RateLimit, SimulatedExchange},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -38,19 +38,19 @@ mod render;
 mod streamer;
 mod transactions;
 
-pub(super) use logins::Logins;
-use quirks::LocationHeader;
-pub(super) use quirks::Quirks;
-pub(super) use streamer::stream;
+pub(super) use logins::OAuthLogins;
+use quirks::LocationHeaderTarget;
+pub(super) use quirks::LoginQuirks;
+pub(super) use streamer::accept_websocket;
 
 /// Base URL in `Location` headers. Always the real API's, because Schwab's client libraries match
 /// on it.
-const LOCATION_BASE_URL: &str = "https://api.schwabapi.com/trader/v1";
+const LOCATION_HEADER_BASE_URL: &str = "https://api.schwabapi.com/trader/v1";
 /// An account's order ids count up from this value plus one.
 const ORDER_ID_BASE: usize = 1_000_000_000;
 /// Schwab's rate limit per account.
 const RATE_LIMIT: RateLimit = RateLimit {
-    requests: 120,
+    max_requests: 120,
     window: Duration::from_secs(60),
 };
 
@@ -70,14 +70,17 @@ fn ok_response(body: Value) -> ApiResult {
 }
 
 /// Handles a request. Returns `None` if an injected fault drops the response.
-pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
+pub(super) async fn handle_request(
+    venue: &SimulatedExchange,
+    request: &HttpRequest,
+) -> Option<HttpResponse> {
     if let Some(endpoint) = request.path.strip_prefix("/v1/oauth/") {
         return Some(logins::handle_request(venue, request, endpoint));
     }
     let authenticated = {
         let mut state = venue.lock();
         let login = state
-            .schwab
+            .schwab_logins
             .credentials_for_token(request.bearer_token().unwrap_or_default());
         login.and_then(|(key, secret)| {
             let (_, customer) = state.authenticate(&key, &secret)?;
@@ -85,23 +88,26 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
             // Only requests that change orders count against the limit.
             let is_counted = request.method != "GET";
             let rate_limit = is_counted
-                .then(|| state.count_request(&key, RATE_LIMIT))
+                .then(|| state.apply_rate_limit(&key, RATE_LIMIT))
                 .flatten();
             let is_rate_limited = rate_limit.is_some_and(|rate_limit| rate_limit.is_exceeded);
             Some((
                 fault,
                 is_rate_limited,
-                state.schwab.quirks(&key),
+                state.schwab_logins.quirks(&key),
                 (key, secret),
             ))
         })
     };
     let Some((fault, is_rate_limited, quirks, (key, secret))) = authenticated else {
         let detail = "Client not authorized".to_owned();
-        return Some(to_response(Err((StatusCode::UNAUTHORIZED, detail))));
+        return Some(result_to_http_response(Err((
+            StatusCode::UNAUTHORIZED,
+            detail,
+        ))));
     };
     if is_rate_limited {
-        return Some(to_response(Err((
+        return Some(result_to_http_response(Err((
             StatusCode::TOO_MANY_REQUESTS,
             String::new(),
         ))));
@@ -112,7 +118,7 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
         let mut selected_key = key.clone();
         for one in quirks.account_keys(&key) {
             let Some((_, customer)) = state.authenticate(&one, &secret) else {
-                return to_response(Err(not_found()));
+                return result_to_http_response(Err(not_found()));
             };
             let hash = render::account_hash(&customer.account);
             if request.path.split('/').any(|part| part == hash) {
@@ -121,19 +127,19 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
             all.push(json!({"accountNumber": render::account_number(&customer.account), "hashValue": hash}));
         }
         let Some((market, customer)) = state.authenticate(&selected_key, &secret) else {
-            return to_response(Err(not_found()));
+            return result_to_http_response(Err(not_found()));
         };
         if request.path == "/trader/v1/accounts/accountNumbers" && request.method == "GET" {
-            return to_response(ok_response(json!(all)));
+            return result_to_http_response(ok_response(json!(all)));
         }
-        let result = route(market, customer, request, &quirks);
-        customer.publish_updates();
-        to_response(result)
+        let result = route_request(market, customer, request, &quirks);
+        customer.publish_order_updates();
+        result_to_http_response(result)
     };
-    let fail = |status| to_response(Err((status, "injected failure".into())));
-    let mut response = run_with_fault(fault, action, fail).await?;
+    let fail = |status| result_to_http_response(Err((status, "injected failure".into())));
+    let mut response = run_with_injected_fault(fault, action, fail).await?;
     if quirks.clock_skew_secs != 0 {
-        let date = render::http_date(quirks.broker_time(SystemTime::now()));
+        let date = render::format_http_date(quirks.to_broker_time(SystemTime::now()));
         if let Ok(date) = HeaderValue::try_from(date) {
             response.headers_mut().insert(DATE, date);
         }
@@ -141,7 +147,7 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
     Some(response)
 }
 
-fn to_response(result: ApiResult) -> HttpResponse {
+fn result_to_http_response(result: ApiResult) -> HttpResponse {
     let (status, body, location) = match result {
         Ok(result) => result,
         Err((status, message)) => {
@@ -158,8 +164,8 @@ fn to_response(result: ApiResult) -> HttpResponse {
         }
     };
     let mut response = match body {
-        Value::Null => http::empty(status),
-        body => http::json(status, &body),
+        Value::Null => http::empty_response(status),
+        body => http::json_response(status, &body),
     };
     let headers = response.headers_mut();
     let correlation = Uuid::from_u128(fastrand::u128(..)).to_string();
@@ -177,11 +183,11 @@ fn to_response(result: ApiResult) -> HttpResponse {
     response
 }
 
-fn route(
+fn route_request(
     market: &mut Market,
-    customer: &mut Customer,
+    customer: &mut CustomerAccount,
     request: &HttpRequest,
-    quirks: &Quirks,
+    quirks: &LoginQuirks,
 ) -> ApiResult {
     let path: Vec<&str> = request.path.trim_matches('/').split('/').collect();
     let account = &mut customer.account;
@@ -197,28 +203,28 @@ fn route(
                 .map_err(bad_request)?
                 .unwrap_or_default();
             let symbols = symbols.split(',').filter(|symbol| !symbol.is_empty());
-            ok_response(quotes(market, symbols))
+            ok_response(render_quotes(market, symbols))
         }
         ("GET", ["marketdata", "v1", symbol, "quotes"]) => {
-            ok_response(quotes(market, [*symbol].into_iter()))
+            ok_response(render_quotes(market, [*symbol].into_iter()))
         }
         ("GET", ["marketdata", "v1", "markets"]) => {
             let day: Option<String> = request.query("date").map_err(bad_request)?;
             ok_response(
                 market
                     .hours
-                    .schwab_market_hours(day.as_deref(), SystemTime::now().into()),
+                    .render_schwab_hours(day.as_deref(), SystemTime::now().into()),
             )
         }
         ("GET", ["trader", "v1", "userPreference"]) => {
             let host = request.header("host").unwrap_or_default();
-            ok_response(render::preferences(account, host))
+            ok_response(render::user_preferences_json(account, host))
         }
         ("GET", ["trader", "v1", "accounts"]) => {
-            ok_response(json!([render::account(account, market, quirks)]))
+            ok_response(json!([render::account_json(account, market, quirks)]))
         }
         ("GET", ["trader", "v1", "accounts", account_hash]) if *account_hash == hash => {
-            ok_response(render::account(account, market, quirks))
+            ok_response(render::account_json(account, market, quirks))
         }
         ("GET", ["trader", "v1", "accounts", account_hash, "transactions"])
             if *account_hash == hash =>
@@ -242,8 +248,8 @@ fn route(
     }
 }
 
-fn quotes<'a>(market: &mut Market, symbols: impl Iterator<Item = &'a str>) -> Value {
-    let quotes = symbols.map(|symbol| (symbol.to_owned(), render::quote(symbol, market)));
+fn render_quotes<'a>(market: &mut Market, symbols: impl Iterator<Item = &'a str>) -> Value {
+    let quotes = symbols.map(|symbol| (symbol.to_owned(), render::quote_json(symbol, market)));
     Value::Object(quotes.collect())
 }
 
@@ -253,19 +259,19 @@ fn handle_orders(
     request: &HttpRequest,
     market: &mut Market,
     account: &mut Account,
-    quirks: &Quirks,
+    quirks: &LoginQuirks,
 ) -> ApiResult {
     let now = SystemTime::now();
     let created_response = |account: &Account, id: Uuid| {
-        let reported_id = account.oco_legs(id).map_or(id, |[_, last]| last);
+        let reported_id = account.oco_leg_ids(id).map_or(id, |[_, last]| last);
         let number = match quirks.location_header {
-            LocationHeader::NewOrder => Some(render::order_number(account, reported_id)),
-            LocationHeader::OtherOrder => Some(ORDER_ID_BASE + 1),
-            LocationHeader::Missing => None,
+            LocationHeaderTarget::NewOrder => Some(render::schwab_order_id(account, reported_id)),
+            LocationHeaderTarget::OtherOrder => Some(ORDER_ID_BASE + 1),
+            LocationHeaderTarget::Missing => None,
         };
         let location = |number| {
             format!(
-                "{LOCATION_BASE_URL}/accounts/{}/orders/{number}",
+                "{LOCATION_HEADER_BASE_URL}/accounts/{}/orders/{number}",
                 render::account_hash(account)
             )
         };
@@ -274,20 +280,24 @@ fn handle_orders(
     match (method, path) {
         ("POST", []) => {
             let order_request = request
-                .json::<parse::OrderBody>()
+                .parse_json_body::<parse::OrderBody>()
                 .and_then(parse::OrderBody::into_request);
             let order_request = order_request.map_err(bad_request)?;
             // Schwab accepts the request and reports a rejection later, in the order's status.
-            let id = match quirks.closing_only && !is_closing(account, &order_request) {
+            let id = match quirks.is_closing_only && !reduces_position(account, &order_request) {
                 true => {
                     let reason = "This account may only close positions.".to_owned();
-                    account.reject(&order_request, reason, now)
+                    account.record_rejected_order(&order_request, reason, now)
                 }
                 false => {
-                    let quote = market.quote(&order_request.symbol);
-                    let placed = account.place(order_request.clone(), quote, now);
+                    let quote = market.current_quote(&order_request.symbol);
+                    let placed = account.place_order(order_request.clone(), quote, now);
                     placed.unwrap_or_else(|error| {
-                        account.reject(&order_request, render::order_error(&error), now)
+                        account.record_rejected_order(
+                            &order_request,
+                            render::order_error_message(&error),
+                            now,
+                        )
                     })
                 }
             };
@@ -296,7 +306,7 @@ fn handle_orders(
         ("GET", []) => {
             let time_param = |name| -> Result<SystemTime, String> {
                 let text: Option<String> = request.query(name)?;
-                super::query_time(&text.ok_or_else(|| format!("{name} is required"))?)
+                super::parse_query_time(&text.ok_or_else(|| format!("{name} is required"))?)
             };
             let from = time_param("fromEnteredTime").map_err(bad_request)?;
             let to = time_param("toEnteredTime").map_err(bad_request)?;
@@ -305,19 +315,19 @@ fn handle_orders(
                 .map_err(bad_request)?
                 .unwrap_or(3_000);
             let orders = account.orders().iter().rev();
-            let entered_at = |order: &Order| quirks.broker_time(order.created_at);
+            let entered_at = |order: &Order| quirks.to_broker_time(order.created_at);
             let orders = orders.filter(|order| (from..=to).contains(&entered_at(order)));
             // List exits under their entry, and an OCO pair as one order.
-            let is_first = |order: &Order| match account.oco_legs(order.id) {
+            let is_first = |order: &Order| match account.oco_leg_ids(order.id) {
                 Some([first, _]) => order.is_oco_leg() && order.id == first,
                 None => true,
             };
             let orders = orders.filter(|order| is_first(order)).take(max_results);
             ok_response(
                 orders
-                    .map(|order| match account.oco_legs(order.id) {
-                        Some(both) => render::oco_order(account, both, quirks),
-                        None => render::order(account, order, quirks),
+                    .map(|order| match account.oco_leg_ids(order.id) {
+                        Some(both) => render::oco_order_json(account, both, quirks),
+                        None => render::order_json(account, order, quirks),
                     })
                     .collect(),
             )
@@ -329,33 +339,37 @@ fn handle_orders(
             let order = order.ok_or_else(not_found)?.clone();
             match method {
                 // The OCO container has the same id as its last leg.
-                "GET" => ok_response(match account.oco_legs(order.id) {
-                    Some(both) if both[1] == order.id => render::oco_order(account, both, quirks),
-                    _ => render::order(account, &order, quirks),
+                "GET" => ok_response(match account.oco_leg_ids(order.id) {
+                    Some(both) if both[1] == order.id => {
+                        render::oco_order_json(account, both, quirks)
+                    }
+                    _ => render::order_json(account, &order, quirks),
                 }),
-                "DELETE" => match account.cancel(order.id, now) {
+                "DELETE" => match account.cancel_order(order.id, now) {
                     Ok(()) => ok_response(Value::Null),
-                    Err(error) => Err(bad_request(render::order_error(&error))),
+                    Err(error) => Err(bad_request(render::order_error_message(&error))),
                 },
-                "PUT" if !matches!(order.link, OrderLink::Standalone) => {
+                "PUT" if !matches!(order.group_role, OrderGroupRole::Standalone) => {
                     let order_request = request
-                        .json::<parse::OrderBody>()
+                        .parse_json_body::<parse::OrderBody>()
                         .and_then(parse::OrderBody::into_request);
                     let order_request = order_request.map_err(bad_request)?;
-                    let id = replace_group(account, &order, order_request, market)
+                    let id = replace_order_group(account, &order, order_request, market)
                         .map_err(bad_request)?;
                     created_response(account, id)
                 }
                 "PUT" => {
                     let order_request = request
-                        .json::<parse::OrderBody>()
+                        .parse_json_body::<parse::OrderBody>()
                         .and_then(parse::OrderBody::into_replace_request);
                     let change = order_request.map_err(bad_request)?;
-                    let quote = |symbol: &str| market.quote(symbol);
-                    let id = account.replace(order.id, change, quote, now);
+                    let quote = |symbol: &str| market.current_quote(symbol);
+                    let id = account.replace_order(order.id, change, quote, now);
                     created_response(
                         account,
-                        id.map_err(|error: OrderError| bad_request(render::order_error(&error)))?,
+                        id.map_err(|error: OrderError| {
+                            bad_request(render::order_error_message(&error))
+                        })?,
                     )
                 }
                 _ => Err(not_found()),
@@ -367,33 +381,46 @@ fn handle_orders(
 
 /// Replaces a whole bracket or OCO group. Replacing a single leg is rejected, because its effect on
 /// the group is undocumented.
-fn replace_group(
+fn replace_order_group(
     account: &mut Account,
     order: &Order,
     order_request: OrderRequest,
     market: &mut Market,
 ) -> Result<Uuid, String> {
-    let old = match (order.link, account.oco_legs(order.id)) {
-        (OrderLink::Entry { profit, loss }, _) if order_request.exits.is_some() => {
-            vec![order.id, profit, loss]
+    let old = match (order.group_role, account.oco_leg_ids(order.id)) {
+        (
+            OrderGroupRole::Entry {
+                take_profit_id,
+                stop_loss_id,
+            },
+            _,
+        ) if order_request.bracket_exits.is_some() => {
+            vec![order.id, take_profit_id, stop_loss_id]
         }
-        (_, Some(both)) if order_request.oco_stop.is_some() => both.to_vec(),
+        (_, Some(both)) if order_request.oco_stop_leg.is_some() => both.to_vec(),
         _ => return Err("an order in a group can only be replaced together with the group".into()),
     };
-    let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
-    match account.replace_all(&old, order_request.clone(), quote, now) {
+    let (quote, now) = (
+        market.current_quote(&order_request.symbol),
+        SystemTime::now(),
+    );
+    match account.replace_order_group(&old, order_request.clone(), quote, now) {
         Err(
             error @ (OrderError::InsufficientFunds { .. } | OrderError::InsufficientShares { .. }),
         ) => {
             // Rejections are reported later, in the new order's status; the old orders remain.
-            Ok(account.reject(&order_request, render::order_error(&error), now))
+            Ok(account.record_rejected_order(
+                &order_request,
+                render::order_error_message(&error),
+                now,
+            ))
         }
-        placed => placed.map_err(|error| render::order_error(&error)),
+        placed => placed.map_err(|error| render::order_error_message(&error)),
     }
 }
 
 /// Returns whether an order reduces a position.
-fn is_closing(account: &Account, order_request: &OrderRequest) -> bool {
+fn reduces_position(account: &Account, order_request: &OrderRequest) -> bool {
     let held = account.positions.get(&order_request.symbol);
     let held = held.map_or(Decimal::ZERO, |held| held.quantity);
     match order_request.side {

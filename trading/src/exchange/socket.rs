@@ -10,19 +10,19 @@ use tokio_tungstenite::{
 
 use crate::http::{self, HttpResponse};
 
-pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
+pub(super) type UpgradedWebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// Returns the upgrade response, and runs `serve` on the resulting WebSocket in a new task.
 pub(super) fn accept_upgrade<F>(
     request: &mut Request<Incoming>,
-    serve: impl FnOnce(Socket) -> F + Send + 'static,
+    serve: impl FnOnce(UpgradedWebSocket) -> F + Send + 'static,
 ) -> HttpResponse
 where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
     let Ok(response) = create_response_with_body(request, Default::default) else {
         let message = json!({"message": "this endpoint requires a WebSocket upgrade"});
-        return http::json(StatusCode::BAD_REQUEST, &message);
+        return http::json_response(StatusCode::BAD_REQUEST, &message);
     };
     let upgrade = hyper::upgrade::on(request);
     tokio::spawn(async move {

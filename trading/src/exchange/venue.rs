@@ -27,35 +27,35 @@ use crate::locks::lock;
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Number of order updates buffered per account. A stream that lags further misses some.
-const UPDATE_CHANNEL_CAPACITY: usize = 1000;
+const ORDER_UPDATE_CHANNEL_CAPACITY: usize = 1000;
 
-pub(super) struct Venue(Mutex<VenueState>);
+pub(super) struct SimulatedExchange(Mutex<ExchangeState>);
 
-pub(super) struct VenueState {
+pub(super) struct ExchangeState {
     config: ExchangeConfig,
     pub(super) market: Market,
-    customers: BTreeMap<String, Customer>,
-    pub(super) codes: AuthorizationCodes,
+    customers_by_key: BTreeMap<String, CustomerAccount>,
+    pub(super) authorization_codes: AuthorizationCodes,
     /// Access tokens issued by Alpaca's OAuth login.
     pub(super) alpaca_tokens: BTreeMap<String, Credentials>,
-    pub(super) schwab: schwab::Logins,
-    pub(super) ibkr: ibkr::Sessions,
+    pub(super) schwab_logins: schwab::OAuthLogins,
+    pub(super) ibkr_sessions: ibkr::Sessions,
 }
 
 /// An account with its secret, injected faults, update stream and rate limiter.
-pub(super) struct Customer {
+pub(super) struct CustomerAccount {
     secret: String,
     pub(super) account: Account,
     pub(super) faults: FaultQueue,
-    pub(super) updates: Sender<OrderUpdate>,
+    pub(super) order_update_tx: Sender<OrderUpdate>,
     /// Times of the requests in the current rate limit window.
-    request_times: VecDeque<Instant>,
+    recent_request_timestamps: VecDeque<Instant>,
 }
 
 /// Maximum number of requests in a sliding window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RateLimit {
-    pub(super) requests: u32,
+    pub(super) max_requests: u32,
     pub(super) window: Duration,
 }
 
@@ -69,75 +69,77 @@ pub(super) struct RateLimitStatus {
     pub(super) is_exceeded: bool,
 }
 
-impl Venue {
+impl SimulatedExchange {
     pub(super) fn new(config: ExchangeConfig) -> Self {
-        Self(Mutex::new(VenueState {
-            market: Market::new(config.seed),
+        Self(Mutex::new(ExchangeState {
+            market: Market::new(config.price_seed),
             config,
-            customers: BTreeMap::new(),
-            codes: AuthorizationCodes::default(),
+            customers_by_key: BTreeMap::new(),
+            authorization_codes: AuthorizationCodes::default(),
             alpaca_tokens: BTreeMap::new(),
-            schwab: schwab::Logins::default(),
-            ibkr: ibkr::Sessions::default(),
+            schwab_logins: schwab::OAuthLogins::default(),
+            ibkr_sessions: ibkr::Sessions::default(),
         }))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, VenueState> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ExchangeState> {
         lock(&self.0)
     }
 
     /// Moves prices, matches orders and publishes updates on every tick. Never returns.
-    pub(super) async fn run(&self) {
+    pub(super) async fn run_tick_loop(&self) {
         let mut steps = tokio::time::interval(TICK_INTERVAL);
         loop {
             steps.tick().await;
             let now = SystemTime::now();
-            let VenueState {
-                market, customers, ..
+            let ExchangeState {
+                market,
+                customers_by_key,
+                ..
             } = &mut *self.lock();
             let is_open = market.hours.reopens_at(now.into()).is_none();
-            market.step();
-            for customer in customers.values_mut() {
+            market.advance_prices();
+            for customer in customers_by_key.values_mut() {
                 if is_open {
                     customer
                         .account
-                        .match_orders(|symbol| market.quote(symbol), now);
+                        .fill_executable_orders(|symbol| market.current_quote(symbol), now);
                 }
-                customer.publish_updates();
+                customer.publish_order_updates();
             }
         }
     }
 }
 
-impl VenueState {
+impl ExchangeState {
     /// Returns the account for `key`, creating it on first use. Returns `None` if the secret is
     /// wrong.
     pub(super) fn authenticate(
         &mut self,
         key: &str,
         secret: &str,
-    ) -> Option<(&mut Market, &mut Customer)> {
+    ) -> Option<(&mut Market, &mut CustomerAccount)> {
         let customer = self
-            .customers
+            .customers_by_key
             .entry(key.to_owned())
-            .or_insert_with(|| Customer {
+            .or_insert_with(|| CustomerAccount {
                 secret: secret.to_owned(),
                 account: Account::new(
                     account_number(key),
-                    self.config.cash,
+                    self.config.initial_cash,
                     Rng::new(),
                     SystemTime::now(),
                 ),
                 faults: FaultQueue::default(),
-                updates: Sender::new(UPDATE_CHANNEL_CAPACITY),
-                request_times: VecDeque::new(),
+                order_update_tx: Sender::new(ORDER_UPDATE_CHANNEL_CAPACITY),
+                recent_request_timestamps: VecDeque::new(),
             });
         (customer.secret == secret).then_some((&mut self.market, customer))
     }
 
     /// Resolves an access token to its key and secret; other credentials pass through. Returns
     /// `None` for a revoked token.
-    pub(super) fn resolve_token(&self, login: Credentials) -> Option<Credentials> {
+    pub(super) fn resolve_alpaca_token(&self, login: Credentials) -> Option<Credentials> {
         match login.0.starts_with(TOKEN_PREFIX) && login.1.is_empty() {
             true => self.alpaca_tokens.get(&login.0).cloned(),
             false => Some(login),
@@ -145,16 +147,16 @@ impl VenueState {
     }
 
     /// Applies a stock split to the market and to all accounts.
-    pub(super) fn split(&mut self, symbol: &str, into: Decimal) {
-        self.market.split(symbol, into);
-        for customer in self.customers.values_mut() {
-            customer.account.split(symbol, into);
+    pub(super) fn apply_stock_split(&mut self, symbol: &str, into: Decimal) {
+        self.market.apply_stock_split(symbol, into);
+        for customer in self.customers_by_key.values_mut() {
+            customer.account.apply_stock_split(symbol, into);
         }
     }
 
     /// Counts a request against the configured rate limit, or else against `broker_limit`. Returns
     /// `None` if there is no limit.
-    pub(super) fn count_request(
+    pub(super) fn apply_rate_limit(
         &mut self,
         key: &str,
         broker_limit: RateLimit,
@@ -162,11 +164,11 @@ impl VenueState {
         let (limit, window) = self
             .config
             .requests_per_minute
-            .map_or((broker_limit.requests, broker_limit.window), |rate| {
+            .map_or((broker_limit.max_requests, broker_limit.window), |rate| {
                 (rate, MINUTE)
             });
-        let customer = self.customers.get_mut(key)?;
-        (limit > 0).then(|| customer.count_request(limit, window, Instant::now()))
+        let customer = self.customers_by_key.get_mut(key)?;
+        (limit > 0).then(|| customer.apply_rate_limit(limit, window, Instant::now()))
     }
 }
 
@@ -176,7 +178,7 @@ fn account_number(key: &str) -> String {
 }
 
 /// Waits for the next order update. Never resolves if there is no subscription.
-pub(super) async fn next_update(updates: Option<&mut Receiver<OrderUpdate>>) -> OrderUpdate {
+pub(super) async fn next_order_update(updates: Option<&mut Receiver<OrderUpdate>>) -> OrderUpdate {
     if let Some(updates) = updates {
         loop {
             match updates.recv().await {
@@ -189,36 +191,36 @@ pub(super) async fn next_update(updates: Option<&mut Receiver<OrderUpdate>>) -> 
     std::future::pending().await
 }
 
-impl Customer {
+impl CustomerAccount {
     /// Sends the account's pending order updates to its streams.
-    pub(super) fn publish_updates(&mut self) {
-        for update in self.account.take_updates() {
-            if !self.faults.take_dropped_update() {
+    pub(super) fn publish_order_updates(&mut self) {
+        for update in self.account.take_order_updates() {
+            if !self.faults.take_drop_order_update_fault() {
                 // Fails only if no stream is subscribed.
-                let _ = self.updates.send(update);
+                let _ = self.order_update_tx.send(update);
             }
         }
     }
 
-    fn count_request(&mut self, limit: u32, window: Duration, now: Instant) -> RateLimitStatus {
+    fn apply_rate_limit(&mut self, limit: u32, window: Duration, now: Instant) -> RateLimitStatus {
         while self
-            .request_times
+            .recent_request_timestamps
             .front()
             .is_some_and(|at| now - *at >= window)
         {
-            self.request_times.pop_front();
+            self.recent_request_timestamps.pop_front();
         }
-        let is_exceeded = self.request_times.len() >= limit as usize;
+        let is_exceeded = self.recent_request_timestamps.len() >= limit as usize;
         if !is_exceeded {
-            self.request_times.push_back(now);
+            self.recent_request_timestamps.push_back(now);
         }
         let waits = self
-            .request_times
+            .recent_request_timestamps
             .front()
             .map_or(window, |at| window - (now - *at));
         RateLimitStatus {
             limit,
-            remaining: limit - self.request_times.len() as u32,
+            remaining: limit - self.recent_request_timestamps.len() as u32,
             reset_at: SystemTime::now() + waits,
             is_exceeded,
         }
@@ -234,18 +236,18 @@ mod tests {
     #[test]
     fn rate_limit_is_per_account_sliding_window() {
         let config = ExchangeConfig {
-            seed: 1,
-            cash: Decimal::ONE_HUNDRED,
+            price_seed: 1,
+            initial_cash: Decimal::ONE_HUNDRED,
             requests_per_minute: Some(2),
         };
-        let venue = Venue::new(config);
+        let venue = SimulatedExchange::new(config);
         let mut state = venue.lock();
         assert!(state.authenticate("a", "secret").is_some());
         assert!(state.authenticate("a", "other").is_none());
         let (_, customer) = state.authenticate("a", "secret").unwrap();
         let begin = Instant::now();
         let mut remaining = |seconds| {
-            let status = customer.count_request(2, MINUTE, begin + Duration::from_secs(seconds));
+            let status = customer.apply_rate_limit(2, MINUTE, begin + Duration::from_secs(seconds));
             (status.remaining, status.is_exceeded)
         };
         assert_eq!(
@@ -255,12 +257,12 @@ mod tests {
         assert_eq!([remaining(60), remaining(61)], [(0, false), (0, true)]);
         state.authenticate("b", "secret").unwrap();
         let broker_limit = RateLimit {
-            requests: 9,
+            max_requests: 9,
             window: MINUTE,
         };
         assert_eq!(
             state
-                .count_request("b", broker_limit)
+                .apply_rate_limit("b", broker_limit)
                 .map(|status| status.remaining),
             Some(1)
         );

@@ -18,7 +18,7 @@ use super::HttpResponse;
 
 const CHUNK_SIZE: usize = 64 << 10;
 /// Number of chunks buffered for the client. A full buffer applies backpressure to the writer.
-const QUEUED_CHUNKS: usize = 4;
+const MAX_QUEUED_CHUNKS: usize = 4;
 /// Maximum time that the writer blocks, so that a stalled client cannot hold a thread forever.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -27,16 +27,16 @@ pub(crate) struct BodyWriter(mpsc::Sender<Option<Bytes>>);
 
 /// Streams what `write` produces on a blocking thread. On failure the connection is reset, so that
 /// the client cannot mistake a partial body for a complete one.
-pub(crate) fn stream(
+pub(crate) fn streaming_response(
     content_type: &'static str,
     write: impl FnOnce(&mut BufWriter<BodyWriter>) -> io::Result<()> + Send + 'static,
 ) -> HttpResponse {
-    let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
+    let (sender, mut receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
     tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_SIZE, BodyWriter(sender));
         write(&mut out)?;
         out.flush()?;
-        out.get_ref().send(None)
+        out.get_ref().send_chunk(None)
     });
     let frames = futures_util::stream::poll_fn(move |context| {
         receiver.poll_recv(context).map(|chunk| match chunk {
@@ -51,7 +51,7 @@ pub(crate) fn stream(
 }
 
 impl BodyWriter {
-    fn send(&self, chunk: Option<Bytes>) -> io::Result<()> {
+    fn send_chunk(&self, chunk: Option<Bytes>) -> io::Result<()> {
         let sent = Handle::current().block_on(self.0.send_timeout(chunk, WRITE_TIMEOUT));
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -59,7 +59,7 @@ impl BodyWriter {
 
 impl Write for BodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.send(Some(Bytes::copy_from_slice(bytes)))?;
+        self.send_chunk(Some(Bytes::copy_from_slice(bytes)))?;
         Ok(bytes.len())
     }
 

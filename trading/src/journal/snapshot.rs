@@ -18,7 +18,7 @@ pub(crate) struct JournalSnapshot {
 }
 
 impl Journal {
-    pub(crate) fn snapshot(&self) -> io::Result<JournalSnapshot> {
+    pub(crate) fn open_snapshot(&self) -> io::Result<JournalSnapshot> {
         // Open the journal first, so that a record being archived is in at least one of the files.
         let mut files = vec![File::open(&self.path)?];
         match File::open(self.path.with_file_name(ARCHIVE_FILE)) {
@@ -30,35 +30,35 @@ impl Journal {
     }
 
     /// Returns an account's records that are not archived.
-    pub(crate) fn account_records(&self, account: &str) -> io::Result<Vec<JournalRecord>> {
+    pub(crate) fn read_account_records(&self, account: &str) -> io::Result<Vec<JournalRecord>> {
         let mut records = Vec::new();
         for_each_record(&File::open(&self.path)?, |record| {
-            records.extend((record.account == account).then_some(record));
+            records.extend((record.account_name == account).then_some(record));
         })?;
         Ok(records)
     }
 
     /// Returns all records of an order, including archived ones.
-    pub(crate) fn order_history(&self, order: &str) -> io::Result<Vec<JournalRecord>> {
+    pub(crate) fn read_order_history(&self, order: &str) -> io::Result<Vec<JournalRecord>> {
         let mut order_history = Vec::new();
-        let is_match = |record: &JournalRecord| record.order == order;
-        self.snapshot()?
-            .scan_where(is_match, |record| order_history.push(record))?;
+        let is_match = |record: &JournalRecord| record.order_id == order;
+        self.open_snapshot()?
+            .visit_matching_records(is_match, |record| order_history.push(record))?;
         Ok(order_history)
     }
 }
 
 impl JournalSnapshot {
     /// Visits an account's records. Each order's records come in chronological order.
-    pub(crate) fn scan(
+    pub(crate) fn visit_account_records(
         &mut self,
         account: &str,
         visit: impl FnMut(JournalRecord),
     ) -> io::Result<()> {
-        self.scan_where(|record| record.account == account, visit)
+        self.visit_matching_records(|record| record.account_name == account, visit)
     }
 
-    fn scan_where(
+    fn visit_matching_records(
         &mut self,
         is_match: impl Fn(&JournalRecord) -> bool,
         mut visit: impl FnMut(JournalRecord),
@@ -68,7 +68,7 @@ impl JournalSnapshot {
             file.rewind()?;
             for_each_record(file, |record| {
                 // A crash during compaction leaves records in both files.
-                if is_match(&record) && known.insert(fingerprint(&record)) {
+                if is_match(&record) && known.insert(hash_record(&record)) {
                     visit(record);
                 }
             })?;
@@ -88,7 +88,7 @@ fn for_each_record(file: &File, mut visit: impl FnMut(JournalRecord)) -> io::Res
     Ok(())
 }
 
-fn fingerprint(record: &JournalRecord) -> u64 {
+fn hash_record(record: &JournalRecord) -> u64 {
     let mut hasher = DefaultHasher::new();
     let text = serde_json::to_vec(record).unwrap_or_default();
     text.hash(&mut hasher);

@@ -5,19 +5,19 @@ use std::collections::HashMap;
 use rust_decimal::Decimal;
 
 use super::{Ledger, Trade};
-use crate::fees::{ChargeKind, Fee, KnownFees};
+use crate::fees::{ChargeKind, RecordedAccountFees, TradeFee};
 
 /// Maximum time by which an execution may appear later than the trade that contains it, due to
 /// clock skew.
 const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
 /// Time after a trade by which its day's fees have been booked. Alpaca books them in the evening or
 /// the next day.
-const DAILY_FEE_DELAY_MS: u64 = 2 * 24 * 3_600_000;
+const MAX_DAILY_FEE_BOOKING_DELAY_MS: u64 = 2 * 24 * 3_600_000;
 
 /// Quantity and fee of one execution.
 struct ExecutionFee<'a> {
-    at: u64,
-    id: &'a str,
+    executed_at: u64,
+    charge_id: &'a str,
     quantity: Decimal,
     fee: Option<Decimal>,
 }
@@ -27,12 +27,12 @@ struct ExecutionFee<'a> {
 /// Brokers report fees per execution, and a trade may span several executions or part of one. Both
 /// are laid out along the order's cumulative quantity, and an execution's fee is prorated over the
 /// trades that overlap it.
-pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
+pub(crate) fn assign_fees_to_trades(ledger: &mut Ledger, known: &RecordedAccountFees) {
     if let Some(polled_at) = known.daily_fees_polled_at {
         for trade in &mut ledger.trades {
-            trade.fee = match trade.at + DAILY_FEE_DELAY_MS <= polled_at {
-                true => Fee::InDailyCharge,
-                false => Fee::Unknown,
+            trade.fee = match trade.traded_at + MAX_DAILY_FEE_BOOKING_DELAY_MS <= polled_at {
+                true => TradeFee::IncludedInDailyCharge,
+                false => TradeFee::Unknown,
             };
         }
         return;
@@ -40,21 +40,21 @@ pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
     // Keyed by whether the order is external, and its id in the ledger.
     let mut parts: HashMap<(bool, &str), Vec<ExecutionFee<'_>>> = HashMap::new();
     for charge in &known.charges {
-        let ChargeKind::Execution {
-            order,
+        let ChargeKind::PerExecution {
+            broker_order_id,
             client_id,
             quantity,
-        } = &charge.reason
+        } = &charge.kind
         else {
             continue;
         };
         let part = || ExecutionFee {
-            at: charge.at,
-            id: &charge.id,
+            executed_at: charge.charged_at,
+            charge_id: &charge.id,
             quantity: *quantity,
             fee: charge.fee,
         };
-        let broker_id = order.as_deref();
+        let broker_id = broker_order_id.as_deref();
         let known = broker_id.and_then(|order| ledger.order_ids_by_broker_id.get(order));
         // A replacement's client id is the order id, a slash and a number.
         let name = client_id.as_deref().and_then(|name| name.split('/').next());
@@ -67,18 +67,21 @@ pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
         }
     }
     for order_parts in parts.values_mut() {
-        order_parts.sort_by_key(|part| (part.at, part.id));
+        order_parts.sort_by_key(|part| (part.executed_at, part.charge_id));
     }
     for trade in &mut ledger.trades {
-        let fee = parts.get(&(trade.is_external, &*trade.order));
-        let fee = fee.and_then(|order_parts| self::fee(trade, order_parts));
-        trade.fee = fee.map_or(Fee::Unknown, Fee::Reported);
+        let fee = parts.get(&(trade.is_from_external_order, &*trade.order_id));
+        let fee = fee.and_then(|order_parts| self::compute_trade_fee(trade, order_parts));
+        trade.fee = fee.map_or(TradeFee::Unknown, TradeFee::Reported);
     }
 }
 
 /// Returns a trade's fee, or `None` unless it is known for all its shares.
-fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
-    let (begin, end) = (trade.filled - trade.quantity, trade.filled);
+fn compute_trade_fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
+    let (begin, end) = (
+        trade.cumulative_quantity - trade.quantity,
+        trade.cumulative_quantity,
+    );
     let (mut from, mut covered, mut sum) = (Decimal::ZERO, Decimal::ZERO, Decimal::ZERO);
     for part in parts {
         let to = from + part.quantity;
@@ -87,7 +90,7 @@ fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
             // An execution later than the trade means that an earlier one was never reported.
             let fee = part
                 .fee
-                .filter(|_| part.at <= trade.at + MAX_CLOCK_SKEW_MS)?;
+                .filter(|_| part.executed_at <= trade.traded_at + MAX_CLOCK_SKEW_MS)?;
             covered += common;
             sum += match common == part.quantity {
                 true => fee,
@@ -102,30 +105,38 @@ fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{fees::Charge, ledger, order_types::Side};
+    use crate::{fees::BrokerCharge, ledger, order_types::Side};
 
-    fn trade(at: u64, order: &str, quantity: i64, filled: i64) -> Trade {
+    fn build_trade(at: u64, order: &str, quantity: i64, filled: i64) -> Trade {
         Trade {
-            order: order.into(),
-            filled: filled.into(),
-            ..ledger::tests::trade(at, Side::Buy, quantity, 100)
+            order_id: order.into(),
+            cumulative_quantity: filled.into(),
+            ..ledger::tests::build_trade(at, Side::Buy, quantity, 100)
         }
     }
 
-    fn part(at: u64, order: &str, quantity: i64, cents: Option<i64>) -> Charge {
-        Charge {
-            id: format!("{order} {at}"),
-            at,
+    fn build_execution_charge(
+        charged_at: u64,
+        order: &str,
+        quantity: i64,
+        cents: Option<i64>,
+    ) -> BrokerCharge {
+        BrokerCharge {
+            id: format!("{order} {charged_at}"),
+            charged_at,
             fee: cents.map(|cents| Decimal::new(cents, 2)),
-            reason: ChargeKind::Execution {
-                order: Some(order.into()),
+            kind: ChargeKind::PerExecution {
+                broker_order_id: Some(order.into()),
                 client_id: None,
                 quantity: quantity.into(),
             },
         }
     }
 
-    fn cents(trades: Vec<Trade>, charges: Vec<Charge>) -> Vec<Option<Decimal>> {
+    fn compute_trade_fees_in_cents(
+        trades: Vec<Trade>,
+        charges: Vec<BrokerCharge>,
+    ) -> Vec<Option<Decimal>> {
         let orders = [("17", "one"), ("18", "one")];
         let orders =
             orders.map(|(broker_id, order_id)| (broker_id.to_owned(), order_id.to_owned()));
@@ -134,68 +145,83 @@ mod tests {
             order_ids_by_broker_id: orders.into(),
         };
         let daily_fees_polled_at = None;
-        assign_fees(
+        assign_fees_to_trades(
             &mut ledger,
-            &KnownFees {
+            &RecordedAccountFees {
                 charges,
                 daily_fees_polled_at,
             },
         );
-        let fees = ledger.trades.iter().map(|trade| trade.fee.trade_amount());
+        let fees = ledger
+            .trades
+            .iter()
+            .map(|trade| trade.fee.amount_charged_to_trade());
         fees.map(|fee| fee.map(|fee| fee * Decimal::ONE_HUNDRED))
             .collect()
     }
 
-    fn known<const N: usize>(cents: [i64; N]) -> [Option<Decimal>; N] {
+    fn known_fees_in_cents<const N: usize>(cents: [i64; N]) -> [Option<Decimal>; N] {
         cents.map(|cents| Some(cents.into()))
     }
 
     #[test]
     fn execution_fees_are_allocated_to_trades() {
         // The second trade spans two executions, one of them after the order was replaced.
-        let trades = || vec![trade(10, "one", 3, 3), trade(30, "one", 5, 8)];
+        let trades = || vec![build_trade(10, "one", 3, 3), build_trade(30, "one", 5, 8)];
         let mut parts = vec![
-            part(29, "18", 4, Some(20)),
-            part(9, "17", 3, Some(100)),
-            part(20, "17", 1, Some(0)),
+            build_execution_charge(29, "18", 4, Some(20)),
+            build_execution_charge(9, "17", 3, Some(100)),
+            build_execution_charge(20, "17", 1, Some(0)),
         ];
-        assert_eq!(cents(trades(), parts.clone()), known([100, 20]));
+        assert_eq!(
+            compute_trade_fees_in_cents(trades(), parts.clone()),
+            known_fees_in_cents([100, 20])
+        );
         // One execution covers both trades, so its fee is prorated.
-        let whole = vec![part(9, "17", 8, Some(80))];
-        assert_eq!(cents(trades(), whole), known([30, 50]));
+        let whole = vec![build_execution_charge(9, "17", 8, Some(80))];
+        assert_eq!(
+            compute_trade_fees_in_cents(trades(), whole),
+            known_fees_in_cents([30, 50])
+        );
         // The fee of one share is not reported yet.
         parts[2].fee = None;
-        assert_eq!(cents(trades(), parts.clone()), [known([100])[0], None]);
+        assert_eq!(
+            compute_trade_fees_in_cents(trades(), parts.clone()),
+            [known_fees_in_cents([100])[0], None]
+        );
         parts.remove(2);
-        assert_eq!(cents(trades(), parts), [known([100])[0], None]);
+        assert_eq!(
+            compute_trade_fees_in_cents(trades(), parts),
+            [known_fees_in_cents([100])[0], None]
+        );
     }
 
     #[test]
     fn missing_execution_fee_is_not_taken_from_later_trade() {
         let week = 7 * 24 * 3_600_000;
-        let trades = vec![trade(10, "one", 3, 3), trade(week, "one", 3, 6)];
-        let parts = vec![part(week, "17", 3, Some(100))];
-        assert_eq!(cents(trades, parts), [None, None]);
+        let trades = vec![build_trade(10, "one", 3, 3), build_trade(week, "one", 3, 6)];
+        let parts = vec![build_execution_charge(week, "17", 3, Some(100))];
+        assert_eq!(compute_trade_fees_in_cents(trades, parts), [None, None]);
     }
 
     #[test]
     fn fees_match_orders_by_broker_id_or_client_id() {
-        let mut named = part(1, "99", 2, Some(7));
-        let ChargeKind::Execution { client_id, .. } = &mut named.reason else {
+        let mut named = build_execution_charge(1, "99", 2, Some(7));
+        let ChargeKind::PerExecution { client_id, .. } = &mut named.kind else {
             unreachable!("expected an execution fee");
         };
         *client_id = Some("two/3".into());
         // External orders are matched by broker id. Order 99 had filled one share before it was
         // first seen.
         let mut trades = vec![
-            trade(5, "two", 2, 2),
-            trade(5, "99", 1, 2),
-            trade(5, "98", 1, 1),
+            build_trade(5, "two", 2, 2),
+            build_trade(5, "99", 1, 2),
+            build_trade(5, "98", 1, 1),
         ];
-        trades[1].is_external = true;
-        trades[2].is_external = true;
-        let fees = cents(trades, vec![named]);
-        assert_eq!(fees[0], known([7])[0]);
+        trades[1].is_from_external_order = true;
+        trades[2].is_from_external_order = true;
+        let fees = compute_trade_fees_in_cents(trades, vec![named]);
+        assert_eq!(fees[0], known_fees_in_cents([7])[0]);
         assert_eq!(fees[1], Some(Decimal::new(35, 1)));
         assert_eq!(fees[2], None);
     }
@@ -203,22 +229,25 @@ mod tests {
     #[test]
     fn daily_fees_are_complete_after_two_days() {
         let fees = |polled_at| {
-            let trades = vec![trade(5, "one", 1, 1)];
+            let trades = vec![build_trade(5, "one", 1, 1)];
             let order_ids_by_broker_id = HashMap::new();
             let mut ledger = Ledger {
                 trades,
                 order_ids_by_broker_id,
             };
-            let known = KnownFees {
+            let known = RecordedAccountFees {
                 daily_fees_polled_at: Some(polled_at),
-                ..KnownFees::default()
+                ..RecordedAccountFees::default()
             };
-            assign_fees(&mut ledger, &known);
+            assign_fees_to_trades(&mut ledger, &known);
             ledger.trades[0].fee
         };
         assert_eq!(
-            [fees(DAILY_FEE_DELAY_MS), fees(5 + DAILY_FEE_DELAY_MS)],
-            [Fee::Unknown, Fee::InDailyCharge]
+            [
+                fees(MAX_DAILY_FEE_BOOKING_DELAY_MS),
+                fees(5 + MAX_DAILY_FEE_BOOKING_DELAY_MS)
+            ],
+            [TradeFee::Unknown, TradeFee::IncludedInDailyCharge]
         );
     }
 }

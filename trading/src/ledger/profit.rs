@@ -6,67 +6,74 @@ use rust_decimal::Decimal;
 
 use super::{
     LedgerEntry, Trade, UnknownPnlReason,
-    cost_basis::{Discrepancy, Holdings, find_discrepancies},
+    cost_basis::{HoldingsSnapshot, PositionDiscrepancy, find_position_discrepancies},
 };
 use crate::order_types::Side;
 
 /// Tax lot: shares bought or sold short in one trade.
-struct Lot {
-    /// Negative for a short position.
+struct TaxLot {
+    /// Number of shares, negative for a short position.
     shares: Decimal,
     /// Price per share, or the reason why it is unknown.
     price: Result<Decimal, UnknownPnlReason>,
     /// Fee per share, if known.
-    fee: Option<Decimal>,
+    fee_per_share: Option<Decimal>,
 }
 
 /// Returns the trades, oldest first, with their realized profits. `holdings` must be sorted oldest
 /// first.
-pub(crate) fn compute_entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> Vec<LedgerEntry> {
-    trades.sort_by_key(|trade| trade.at);
+pub(crate) fn compute_ledger_entries(
+    mut trades: Vec<Trade>,
+    holdings: &[HoldingsSnapshot],
+) -> Vec<LedgerEntry> {
+    trades.sort_by_key(|trade| trade.traded_at);
     let mut ledger_entries: Vec<LedgerEntry> = trades.into_iter().map(LedgerEntry::from).collect();
     let mut by_symbol: BTreeMap<String, Vec<&mut LedgerEntry>> = BTreeMap::new();
     for entry in &mut ledger_entries {
         match entry.trade.instrument.is_tradable() {
             true => (by_symbol.entry(entry.trade.symbol.clone()).or_default()).push(entry),
             // Option exercises and exchange rates are not tracked.
-            false => entry.unknown_pnl_reason = Some(UnknownPnlReason::Instrument),
+            false => entry.unknown_pnl_reason = Some(UnknownPnlReason::UnsupportedInstrument),
         }
     }
     for ledger_entries in by_symbol.values_mut() {
         let trades: Vec<&Trade> = ledger_entries.iter().map(|entry| &entry.trade).collect();
-        let discrepancies = find_discrepancies(&trades, holdings);
-        match_lots(ledger_entries, &discrepancies);
+        let discrepancies = find_position_discrepancies(&trades, holdings);
+        match_lots_fifo(ledger_entries, &discrepancies);
     }
     ledger_entries
 }
 
 /// Computes the realized profits of one symbol's trades.
-fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
+fn match_lots_fifo(entries: &mut [&mut LedgerEntry], discrepancies: &[PositionDiscrepancy]) {
     let mut lots = VecDeque::new();
     let mut pending = discrepancies.iter().peekable();
     let mut oversold_orders = HashMap::new();
     for (index, entry) in entries.iter_mut().enumerate() {
-        while let Some(discrepancy) = pending.next_if(|it| it.next <= index) {
-            let unknown = (!discrepancy.held.is_zero()).then_some(Lot {
-                shares: discrepancy.held,
+        while let Some(discrepancy) = pending.next_if(|it| it.next_trade_index <= index) {
+            let unknown = (!discrepancy.held_quantity.is_zero()).then_some(TaxLot {
+                shares: discrepancy.held_quantity,
                 price: Err(discrepancy.reason),
-                fee: None,
+                fee_per_share: None,
             });
             lots = unknown.into_iter().collect();
         }
-        let left = close_lots(entry, &mut lots);
+        let left = close_oldest_lots(entry, &mut lots);
         let trade = &entry.trade;
-        let ahead = pending.peek().filter(|it| it.verified <= index);
-        if trade.only_closes && !left.is_zero() {
+        let ahead = pending
+            .peek()
+            .filter(|it| it.first_unverified_trade_index <= index);
+        if trade.is_close_only && !left.is_zero() {
             // The trade closed shares that no known trade opened.
-            let reason = ahead.map_or(UnknownPnlReason::PositionChanged, |it| it.reason);
-            oversold_orders.insert(trade.order.clone(), reason);
+            let reason = ahead.map_or(UnknownPnlReason::PositionChangedWithoutTrade, |it| {
+                it.reason
+            });
+            oversold_orders.insert(trade.order_id.clone(), reason);
         } else if !left.is_zero() {
-            lots.push_back(Lot {
+            lots.push_back(TaxLot {
                 shares: left,
                 price: Ok(trade.price()),
-                fee: fee_per_share(trade),
+                fee_per_share: fee_per_share(trade),
             });
         }
         // It is unknown whether the position changed before or after this trade.
@@ -77,7 +84,7 @@ fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
         }
     }
     for entry in entries {
-        if let Some(reason) = oversold_orders.get(&entry.trade.order) {
+        if let Some(reason) = oversold_orders.get(&entry.trade.order_id) {
             entry.mark_pnl_unknown(*reason);
         }
     }
@@ -85,7 +92,7 @@ fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
 
 /// Closes the oldest opposite lots and sets the trade's profit. Returns the signed quantity that
 /// closed nothing.
-fn close_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<Lot>) -> Decimal {
+fn close_oldest_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<TaxLot>) -> Decimal {
     let (price, fee) = (entry.trade.price(), fee_per_share(&entry.trade));
     let mut left = entry.trade.signed_quantity();
     let (mut profit, mut fees) = (Ok(Decimal::ZERO), Some(Decimal::ZERO));
@@ -102,8 +109,9 @@ fn close_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<Lot>) -> Decimal {
             let gain = closed.saturating_mul(price.saturating_sub(lot.price?));
             Ok(sum.saturating_add(gain))
         });
-        fees =
-            fees.and_then(|sum| sum.checked_add(count.checked_mul(fee?.checked_add(lot.fee?)?)?));
+        fees = fees.and_then(|sum| {
+            sum.checked_add(count.checked_mul(fee?.checked_add(lot.fee_per_share?)?)?)
+        });
         lot.shares -= closed;
         left += closed;
         if lot.shares.is_zero() {
@@ -123,7 +131,10 @@ fn close_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<Lot>) -> Decimal {
 }
 
 fn fee_per_share(trade: &Trade) -> Option<Decimal> {
-    trade.fee.trade_amount()?.checked_div(trade.quantity)
+    trade
+        .fee
+        .amount_charged_to_trade()?
+        .checked_div(trade.quantity)
 }
 
 #[cfg(test)]

@@ -8,90 +8,103 @@ use crate::{
     order::{Execution, NotificationKind, OrderEvent},
 };
 
-/// Two-pass replay of an account's records: call `count` for each, then `apply` for each. An order
-/// is thus in memory only between its first and last record.
+/// Two-pass replay of an account's journal records: call `count_record` for each, then
+/// `apply_record` for each. An order is thus in memory only between its first and last record.
 #[derive(Debug, Default)]
 pub(crate) struct JournalReplay {
     /// Number of records not yet applied, by entry order id.
-    remaining: HashMap<String, u32>,
+    remaining_record_counts: HashMap<String, u32>,
     /// Book and trades of each entry order, with its exits, that is being replayed.
-    open: HashMap<String, (OrderBook, Vec<Trade>)>,
+    replay_state_by_order_id: HashMap<String, (OrderBook, Vec<Trade>)>,
     ledger: Ledger,
 }
 
 impl JournalReplay {
-    pub(crate) fn count(&mut self, record: &JournalRecord) {
-        if let Some(entry) = entry_id(record) {
-            *self.remaining.entry(entry.to_owned()).or_default() += 1;
+    pub(crate) fn count_record(&mut self, record: &JournalRecord) {
+        if let Some(entry) = entry_order_id(record) {
+            *self
+                .remaining_record_counts
+                .entry(entry.to_owned())
+                .or_default() += 1;
         }
     }
 
     /// Applies a record in the second pass. Records written after the first pass are ignored.
-    pub(crate) fn apply(&mut self, record: JournalRecord) {
-        let Some(entry) = entry_id(&record).map(str::to_owned) else {
+    pub(crate) fn apply_record(&mut self, record: JournalRecord) {
+        let Some(entry) = entry_order_id(&record).map(str::to_owned) else {
             return;
         };
-        let Some(remaining) = self.remaining.get_mut(&entry) else {
+        let Some(remaining) = self.remaining_record_counts.get_mut(&entry) else {
             return;
         };
         *remaining -= 1;
-        let open = self.open.remove(&entry);
+        let open = self.replay_state_by_order_id.remove(&entry);
         let (mut book, mut trades) =
             open.unwrap_or_else(|| (OrderBook::new(NonZeroU32::MIN), vec![]));
-        book.apply(&record);
-        take_trades(&mut book, &record, &mut trades);
+        book.apply_journal_record(&record);
+        convert_notifications_to_trades(&mut book, &record, &mut trades);
         if *remaining > 0 {
-            self.open.insert(entry, (book, trades));
+            self.replay_state_by_order_id.insert(entry, (book, trades));
             return;
         }
-        self.remaining.remove(&entry);
+        self.remaining_record_counts.remove(&entry);
         self.ledger.trades.extend(trades);
         self.ledger
             .order_ids_by_broker_id
-            .extend(book.into_broker_ids());
+            .extend(book.into_broker_id_map());
     }
 
-    pub(crate) fn finish(self) -> Ledger {
+    pub(crate) fn into_ledger(self) -> Ledger {
         self.ledger
     }
 }
 
 /// Returns the id of a record's entry order, or `None` for a record irrelevant to trades.
-fn entry_id(record: &JournalRecord) -> Option<&str> {
+fn entry_order_id(record: &JournalRecord) -> Option<&str> {
     let suffixes = [".profit", ".loss"];
-    let entry = suffixes.iter().find_map(|it| record.order.strip_suffix(it));
-    (!matches!(record.event, OrderEvent::Notified(_))).then(|| entry.unwrap_or(&record.order))
+    let entry = suffixes
+        .iter()
+        .find_map(|it| record.order_id.strip_suffix(it));
+    (!matches!(record.event, OrderEvent::NotificationDelivered(_)))
+        .then(|| entry.unwrap_or(&record.order_id))
 }
 
-fn take_trades(book: &mut OrderBook, record: &JournalRecord, trades: &mut Vec<Trade>) {
+fn convert_notifications_to_trades(
+    book: &mut OrderBook,
+    record: &JournalRecord,
+    trades: &mut Vec<Trade>,
+) {
     while let Some(notification) = book.next_notification().cloned() {
-        if let Some(order) = book.order(&notification.order) {
+        if let Some(order) = book.find_order(&notification.order_id) {
             let trade = |execution: Execution| Trade {
-                at: execution.filled_at.unwrap_or(notification.at),
-                local_bounds: Some((
-                    order.sent_at.max(order.created_at).min(notification.at),
-                    notification.at,
+                traded_at: execution.filled_at.unwrap_or(notification.created_at),
+                sent_and_first_seen_at: Some((
+                    order
+                        .sent_at
+                        .max(order.created_at)
+                        .min(notification.created_at),
+                    notification.created_at,
                 )),
                 id: notification.id.clone(),
-                order: notification.order.clone(),
+                order_id: notification.order_id.clone(),
                 symbol: order.request.symbol.clone(),
                 side: order.request.side,
                 quantity: execution.quantity,
                 cost: execution.cost,
-                filled: execution.filled,
-                only_closes: order.only_closes(),
+                cumulative_quantity: execution.cumulative_quantity,
+                is_close_only: order.is_close_only(),
                 ..Trade::default()
             };
             match notification.kind {
                 NotificationKind::Filled(execution) => trades.push(trade(execution)),
-                NotificationKind::Corrected(execution) => {
-                    apply_correction(trades, trade(execution))
+                NotificationKind::FillsCorrected(execution) => {
+                    apply_fill_correction(trades, trade(execution))
                 }
-                NotificationKind::Failed(_) | NotificationKind::Unprotected(_) => {}
+                NotificationKind::Failed(_) | NotificationKind::PositionUnprotected(_) => {}
             }
         }
-        book.apply(&JournalRecord {
-            event: OrderEvent::Notified(notification.id),
+        book.apply_journal_record(&JournalRecord {
+            event: OrderEvent::NotificationDelivered(notification.id),
             ..record.clone()
         });
     }
@@ -99,15 +112,15 @@ fn take_trades(book: &mut OrderBook, record: &JournalRecord, trades: &mut Vec<Tr
 
 /// Applies a broker's correction to the order's last trade, and drops the trade if no quantity is
 /// left.
-fn apply_correction(trades: &mut Vec<Trade>, correction: Trade) {
+fn apply_fill_correction(trades: &mut Vec<Trade>, correction: Trade) {
     let last = trades
         .iter_mut()
-        .rfind(|trade| trade.order == correction.order);
+        .rfind(|trade| trade.order_id == correction.order_id);
     match last {
         Some(last) => {
             last.quantity += correction.quantity;
             last.cost += correction.cost;
-            last.filled = correction.filled;
+            last.cumulative_quantity = correction.cumulative_quantity;
         }
         None => trades.push(correction),
     }
@@ -118,7 +131,7 @@ fn apply_correction(trades: &mut Vec<Trade>, correction: Trade) {
 mod tests {
     use rust_decimal::Decimal;
 
-    use super::{super::tests::trade, *};
+    use super::{super::tests::build_trade, *};
     use crate::order_types::Side;
 
     #[test]
@@ -129,23 +142,27 @@ mod tests {
         let records =
             lines.flat_map(|(_, json)| serde_json::from_slice::<Vec<JournalRecord>>(json).unwrap());
         let mut replay = JournalReplay::default();
-        records.clone().for_each(|record| replay.count(&record));
-        records.for_each(|record| replay.apply(record));
-        assert!(replay.open.is_empty() && replay.remaining.is_empty());
-        let trades = replay.finish().trades;
+        records
+            .clone()
+            .for_each(|record| replay.count_record(&record));
+        records.for_each(|record| replay.apply_record(record));
+        assert!(
+            replay.replay_state_by_order_id.is_empty() && replay.remaining_record_counts.is_empty()
+        );
+        let trades = replay.into_ledger().trades;
         for (order, shares) in [("market", 3), ("lost", 1), ("dear", 0)] {
-            let order_trades = trades.iter().filter(|trade| trade.order == order);
+            let order_trades = trades.iter().filter(|trade| trade.order_id == order);
             let sum: Decimal = order_trades.map(|trade| trade.quantity).sum();
             assert_eq!(sum, shares.into(), "{order}");
         }
 
-        let mut all = vec![trade(1, Side::Buy, 10, 100)];
+        let mut all = vec![build_trade(1, Side::Buy, 10, 100)];
         let reversal = Trade {
             quantity: (-4).into(),
             cost: (-400).into(),
             ..all[0].clone()
         };
-        apply_correction(&mut all, reversal);
+        apply_fill_correction(&mut all, reversal);
         assert_eq!((all[0].quantity, all[0].cost), (6.into(), 600.into()));
     }
 }

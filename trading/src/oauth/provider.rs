@@ -2,23 +2,23 @@
 
 use super::{LoginError, OAuthAccount};
 use crate::{
-    broker::{BrokerError, TokenError, alpaca, schwab},
+    broker::{BrokerError, TokenExchangeError, alpaca, schwab},
     client::HttpClient,
-    settings::Environment,
+    settings::TradingEnvironment,
 };
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Provider {
-    Alpaca(Environment),
+pub(crate) enum OAuthProvider {
+    Alpaca(TradingEnvironment),
     Schwab,
 }
 
 /// Result of redeeming an authorization code.
-pub(super) struct Grant {
+pub(super) struct TokenGrant {
     /// Token to store: an access token at Alpaca, a refresh token at Schwab.
     pub(super) token: String,
     /// Numbers of the accounts that the token gives access to.
-    pub(super) accounts: Result<Vec<String>, BrokerError>,
+    pub(super) account_numbers: Result<Vec<String>, BrokerError>,
 }
 
 impl OAuthAccount {
@@ -26,58 +26,72 @@ impl OAuthAccount {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query
             .append_pair("client_id", &self.credentials.key)
-            .append_pair("redirect_uri", &self.redirect)
+            .append_pair("redirect_uri", &self.redirect_url)
             .append_pair("response_type", "code")
             .append_pair("state", state);
         let page = match self.provider {
-            Provider::Schwab => format!("{}/v1/oauth/authorize", self.url),
-            Provider::Alpaca(environment) => {
+            OAuthProvider::Schwab => format!("{}/v1/oauth/authorize", self.api_base_url),
+            OAuthProvider::Alpaca(environment) => {
                 // Without `env`, Alpaca asks the user to authorize both the paper and the live
                 // account.
                 query.append_pair("env", environment.name());
-                query.append_pair("scope", alpaca::oauth::SCOPE);
-                alpaca::oauth::authorize_url(&self.url)
+                query.append_pair("scope", alpaca::oauth::OAUTH_SCOPES);
+                alpaca::oauth::authorize_url(&self.api_base_url)
             }
         };
         format!("{page}?{}", query.finish().replace('+', "%20"))
     }
 
-    pub(super) async fn redeem_code(
+    pub(super) async fn redeem_authorization_code(
         &self,
         client: &HttpClient,
         code: &str,
-    ) -> Result<Grant, LoginError> {
-        let (url, application, redirect) = (&self.url, &self.credentials, &*self.redirect);
+    ) -> Result<TokenGrant, LoginError> {
+        let (url, application, redirect) =
+            (&self.api_base_url, &self.credentials, &*self.redirect_url);
         match self.provider {
-            Provider::Alpaca(_) => {
-                let token = alpaca::oauth::access_token(client, url, application, code, redirect);
+            OAuthProvider::Alpaca(_) => {
+                let token = alpaca::oauth::exchange_code_for_token(
+                    client,
+                    url,
+                    application,
+                    code,
+                    redirect,
+                );
                 let token = token.await?;
-                let number = alpaca::oauth::account_number(client, url, &token).await;
-                let accounts = number.map(|number| vec![number]);
-                Ok(Grant { token, accounts })
+                let number = alpaca::oauth::fetch_account_number(client, url, &token).await;
+                let account_numbers = number.map(|number| vec![number]);
+                Ok(TokenGrant {
+                    token,
+                    account_numbers,
+                })
             }
-            Provider::Schwab => {
+            OAuthProvider::Schwab => {
                 let form = [
                     ("grant_type", "authorization_code"),
                     ("code", code),
                     ("redirect_uri", redirect),
                 ];
                 let tokens = schwab::request_tokens(client, url, application, &form).await?;
-                Ok(Grant {
-                    token: tokens.refresh_token.ok_or(LoginError::UnknownState)?,
-                    accounts: schwab::fetch_account_numbers(client, url, &tokens.access_token)
-                        .await,
+                Ok(TokenGrant {
+                    token: tokens.refresh_token.ok_or(LoginError::UnknownOAuthState)?,
+                    account_numbers: schwab::fetch_account_numbers(
+                        client,
+                        url,
+                        &tokens.access_token,
+                    )
+                    .await,
                 })
             }
         }
     }
 }
 
-impl From<TokenError> for LoginError {
-    fn from(error: TokenError) -> Self {
+impl From<TokenExchangeError> for LoginError {
+    fn from(error: TokenExchangeError) -> Self {
         match error {
-            TokenError::Rejected(reason) => Self::Rejected(reason),
-            TokenError::Other(error) => error.into(),
+            TokenExchangeError::Rejected(reason) => Self::RejectedByBroker(reason),
+            TokenExchangeError::Other(error) => error.into(),
         }
     }
 }

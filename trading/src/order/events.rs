@@ -16,13 +16,15 @@ use crate::{
 pub(crate) struct OrderRequest {
     pub(crate) symbol: String,
     pub(crate) side: Side,
-    pub(crate) kind: OrderType,
+    #[serde(rename = "kind")]
+    pub(crate) order_type: OrderType,
     #[serde(rename = "holds")]
     pub(crate) time_in_force: TimeInForce,
     pub(crate) quantity: Decimal,
     /// Take-profit and stop-loss of a bracket order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) exits: Option<BracketExits>,
+    #[serde(rename = "exits")]
+    pub(crate) bracket_exits: Option<BracketExits>,
     /// Stop that forms a one-cancels-other (OCO) pair with this limit order, to close an existing
     /// position. Such an order opens nothing and has no `exits`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -33,14 +35,15 @@ pub(crate) struct OrderRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) close_only: Option<bool>,
     /// Deadline for sending the order. Like all times here, it is in ms since the Unix epoch.
-    pub(crate) valid_until: u64,
+    #[serde(rename = "valid_until")]
+    pub(crate) send_deadline_ms: u64,
 }
 
 impl OrderRequest {
     /// Returns whether the order must not open a position. That is the default for a sale without
     /// exits.
-    pub(crate) fn only_closes(&self) -> bool {
-        let is_sale = self.side == Side::Sell && self.exits.is_none();
+    pub(crate) fn is_close_only(&self) -> bool {
+        let is_sale = self.side == Side::Sell && self.bracket_exits.is_none();
         self.close_only.unwrap_or(is_sale)
     }
 
@@ -48,15 +51,15 @@ impl OrderRequest {
     pub(crate) fn new(
         symbol: &str,
         side: Side,
-        kind: OrderType,
+        order_type: OrderType,
         quantity: impl Into<Decimal>,
     ) -> Self {
         Self {
             symbol: symbol.to_owned(),
             side,
-            kind,
+            order_type,
             quantity: quantity.into(),
-            valid_until: u64::MAX,
+            send_deadline_ms: u64::MAX,
             ..Self::default()
         }
     }
@@ -65,10 +68,12 @@ impl OrderRequest {
 /// New terms requested for an existing order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ReplaceRequest {
-    pub(crate) kind: OrderType,
+    #[serde(rename = "kind")]
+    pub(crate) order_type: OrderType,
     /// Total quantity, including shares already filled.
     pub(crate) quantity: Decimal,
-    pub(crate) valid_until: u64,
+    #[serde(rename = "valid_until")]
+    pub(crate) send_deadline_ms: u64,
 }
 
 /// A filled quantity and its total cost.
@@ -92,38 +97,46 @@ impl Add for FillTotals {
 impl OrderReport {
     /// Returns whether the order can still fill.
     pub(crate) fn is_open(&self) -> bool {
-        self.status == BrokerStatus::Open
+        self.status == BrokerOrderStatus::Open
     }
 
-    pub(crate) fn fills(&self) -> FillTotals {
+    pub(crate) fn fill_totals(&self) -> FillTotals {
         FillTotals {
-            quantity: self.filled,
-            cost: self.cost,
+            quantity: self.filled_quantity,
+            cost: self.filled_cost,
         }
     }
 }
 
 /// Totals of a chain of broker orders that replaced one another, and the last order's prices.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct ReplaceChain {
-    /// Quantity filled by the replaced orders. This and `cost` are included in the report's totals.
-    pub(crate) filled: Decimal,
-    pub(crate) cost: Decimal,
+pub(crate) struct ReplacementChainTotals {
+    /// Quantity filled by the replaced orders. This and their cost are included in the totals of
+    /// the enclosing `OrderReport`.
+    #[serde(rename = "filled")]
+    pub(crate) predecessor_filled_quantity: Decimal,
+    #[serde(rename = "cost")]
+    pub(crate) predecessor_fill_cost: Decimal,
     /// Total quantity of the whole chain.
-    pub(crate) quantity: Decimal,
-    pub(crate) limit: Option<Decimal>,
-    pub(crate) stop: Option<Decimal>,
+    #[serde(rename = "quantity")]
+    pub(crate) total_quantity: Decimal,
+    #[serde(rename = "limit")]
+    pub(crate) limit_price: Option<Decimal>,
+    #[serde(rename = "stop")]
+    pub(crate) stop_price: Option<Decimal>,
 }
 
 /// An order's quantity and prices at the broker, which a split or the user may have changed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct CurrentTerms {
+pub(crate) struct CurrentOrderTerms {
     /// Quantity including the order's own fills, but not those of orders that it replaced.
     pub(crate) quantity: Decimal,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) limit: Option<Decimal>,
+    #[serde(rename = "limit")]
+    pub(crate) limit_price: Option<Decimal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stop: Option<Decimal>,
+    #[serde(rename = "stop")]
+    pub(crate) stop_price: Option<Decimal>,
 }
 
 /// State of an order as reported by the broker.
@@ -132,13 +145,15 @@ pub(crate) struct OrderReport {
     /// The broker's order id.
     pub(crate) id: String,
     #[serde(rename = "standing")]
-    pub(crate) status: BrokerStatus,
+    pub(crate) status: BrokerOrderStatus,
     /// Status in the broker's own wording.
     #[serde(rename = "status")]
     pub(crate) raw_status: String,
-    pub(crate) filled: Decimal,
+    #[serde(rename = "filled")]
+    pub(crate) filled_quantity: Decimal,
     /// Total cost of the filled shares.
-    pub(crate) cost: Decimal,
+    #[serde(rename = "cost")]
+    pub(crate) filled_cost: Decimal,
     /// Time of the last fill by the broker's clock, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filled_at: Option<u64>,
@@ -154,11 +169,12 @@ pub(crate) struct OrderReport {
     /// Current quantity and prices, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "now")]
-    pub(crate) current_terms: Option<CurrentTerms>,
-    /// Set if this order replaced others and the totals include their fills.
+    pub(crate) current_terms: Option<CurrentOrderTerms>,
+    /// Totals of the chain of replacements, if this order replaced others and this report's totals
+    /// include their fills.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "replaced")]
-    pub(crate) replace_chain: Option<Box<ReplaceChain>>,
+    pub(crate) replace_chain: Option<Box<ReplacementChainTotals>>,
     /// The order that this one replaced, if the broker reports the two separately. Its fills are
     /// not included in this report's totals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -166,7 +182,8 @@ pub(crate) struct OrderReport {
     pub(crate) predecessor: Option<Box<OrderReport>>,
     /// Reports of the exits, take-profit first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) legs: Vec<OrderReport>,
+    #[serde(rename = "legs")]
+    pub(crate) exit_legs: Vec<OrderReport>,
 }
 
 /// An own or external order in the broker's order list.
@@ -175,44 +192,44 @@ pub(crate) struct ListedOrder {
     /// Client order id, set by the program that placed the order.
     pub(crate) client_id: String,
     /// Broker id of the order that this one replaced.
-    pub(crate) replaces: Option<String>,
+    pub(crate) replaced_order_id: Option<String>,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
     /// Id shared by orders of which only one can fill, if the broker links them.
-    pub(crate) group: Option<String>,
+    pub(crate) oco_group_id: Option<String>,
     /// Whether the order trades several instruments at once.
-    pub(crate) is_spread: bool,
-    /// Side in the broker's own spelling, as are `kind` and `time_in_force`.
+    pub(crate) is_multi_instrument: bool,
+    /// Side in the broker's own spelling, as are `order_type` and `time_in_force`.
     pub(crate) side: String,
-    pub(crate) kind: String,
+    pub(crate) order_type: String,
     pub(crate) time_in_force: String,
     pub(crate) quantity: Decimal,
     /// Dollar amount of an order that has no share quantity.
-    pub(crate) notional: Option<Decimal>,
-    pub(crate) limit: Option<Decimal>,
-    pub(crate) stop: Option<Decimal>,
+    pub(crate) notional_amount: Option<Decimal>,
+    pub(crate) limit_price: Option<Decimal>,
+    pub(crate) stop_price: Option<Decimal>,
     pub(crate) report: OrderReport,
 }
 
 impl ListedOrder {
     /// Parses the side. Returns `None` for some spreads.
-    pub(crate) fn known_side(&self) -> Option<Side> {
-        Side::from_broker(&self.side)
+    pub(crate) fn parsed_side(&self) -> Option<Side> {
+        Side::parse_any_broker_format(&self.side)
     }
 }
 
 /// Identifies the order that a stream event refers to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StreamUpdate<'a> {
+pub(crate) struct OrderStreamUpdate<'a> {
     /// Client order id; empty if the event has none.
     pub(crate) client_id: &'a str,
-    pub(crate) broker_id: &'a str,
+    pub(crate) broker_order_id: &'a str,
 }
 
 /// Order status at the broker, normalized across brokers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum BrokerStatus {
+pub(crate) enum BrokerOrderStatus {
     #[default]
     Open,
     /// Completely filled. The reported quantity must confirm the broker's status.
@@ -231,23 +248,28 @@ pub(crate) enum OrderEvent {
     #[serde(rename = "wanted")]
     Submitted(OrderRequest),
     /// The order is about to be sent.
-    Sending,
+    #[serde(rename = "sending")]
+    AboutToSend,
     #[serde(rename = "seen")]
-    Reported(OrderReport),
+    ReportedByBroker(OrderReport),
     /// The broker rejected the send request.
-    Rejected(String),
+    #[serde(rename = "rejected")]
+    RejectedByBroker(String),
     /// The send request got no response, or an inconclusive one.
-    Unanswered(String),
+    #[serde(rename = "unanswered")]
+    SendUnanswered(String),
     /// The send request certainly did not reach the broker.
-    Unsent(String),
+    #[serde(rename = "unsent")]
+    SendNotDelivered(String),
     /// Several broker orders could be this one.
     #[serde(rename = "several")]
-    Ambiguous(Vec<String>),
+    AmbiguousMatch(Vec<String>),
     /// A person identified the broker order, or declared that there is none.
     #[serde(rename = "settled")]
     ManuallyResolved(Option<String>),
     /// The trader refused to send the order or its replacement.
-    Refused(String),
+    #[serde(rename = "refused")]
+    RefusedByTrader(String),
     #[serde(rename = "cancel_wanted")]
     CancelRequested,
     /// The user requested a replacement.
@@ -259,13 +281,15 @@ pub(crate) enum OrderEvent {
     /// The broker does not have the order, and no request is in flight.
     NotPlaced,
     /// The broker has busted or repriced fills that it reported earlier.
-    Corrected(OrderReport),
+    #[serde(rename = "corrected")]
+    FillsCorrected(OrderReport),
     /// The stop is gone while this many shares are still held. Zero means that the position is
     /// closed.
-    Unprotected(Decimal),
+    #[serde(rename = "unprotected")]
+    PositionUnprotected(Decimal),
     /// The notification with this id was delivered.
     #[serde(rename = "told")]
-    Notified(String),
+    NotificationDelivered(String),
 }
 
 /// Lifecycle state of an order in the trader.
@@ -276,7 +300,8 @@ pub(crate) enum OrderState {
     #[default]
     Queued,
     /// Sent, but not yet confirmed by the broker.
-    Unknown,
+    #[serde(rename = "unknown")]
+    SentUnconfirmed,
     /// Several broker orders could be this one, so a person must resolve it.
     #[serde(rename = "ask_person")]
     NeedsReview,
@@ -285,8 +310,10 @@ pub(crate) enum OrderState {
     Filled,
     Canceled,
     Expired,
-    Rejected,
-    Refused,
+    #[serde(rename = "rejected")]
+    RejectedByBroker,
+    #[serde(rename = "refused")]
+    RefusedByTrader,
     NotPlaced,
 }
 
@@ -295,7 +322,7 @@ impl OrderState {
     pub(crate) fn is_final(self) -> bool {
         !matches!(
             self,
-            Self::Queued | Self::Unknown | Self::NeedsReview | Self::Working
+            Self::Queued | Self::SentUnconfirmed | Self::NeedsReview | Self::Working
         )
     }
 }
@@ -305,17 +332,17 @@ impl OrderState {
 pub(crate) struct OrderNotification {
     /// Stable id, for deduplication.
     pub(crate) id: String,
-    pub(crate) order: String,
-    pub(crate) at: u64,
+    pub(crate) order_id: String,
+    pub(crate) created_at: u64,
     pub(crate) kind: NotificationKind,
 }
 
-/// Quantity and cost of a fill, with the order's cumulative quantity in `filled`.
+/// Quantity and cost of a fill, with the order's cumulative filled quantity after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Execution {
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
-    pub(crate) filled: Decimal,
+    pub(crate) cumulative_quantity: Decimal,
     /// Time of the fill by the broker's clock, if reported.
     pub(crate) filled_at: Option<u64>,
 }
@@ -324,56 +351,56 @@ pub(crate) struct Execution {
 pub(crate) enum NotificationKind {
     Filled(Execution),
     /// Adjustment of earlier fills. A negative quantity reduces them.
-    Corrected(Execution),
+    FillsCorrected(Execution),
     Failed(String),
     /// This many shares are held without a stop.
-    Unprotected(Decimal),
+    PositionUnprotected(Decimal),
 }
 
 /// Action that the worker performs for an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderAction {
-    Refuse(&'static str),
+    RefuseAfterSendDeadline(&'static str),
     /// Check whether this many shares are held without a stop, and warn the user if so.
-    CheckUnprotected(Decimal),
+    CheckUnprotectedPosition(Decimal),
     /// Cancel an exit that has nothing left to close, since the broker has not.
-    CancelOrphan,
+    CancelOrphanedExitLeg,
     /// Check that the account holds the shares that the order closes.
-    CheckCover,
+    CheckEnoughSharesToClose,
     Send,
     Poll,
     /// Poll the predecessor with this index for late fills.
-    PollPredecessor(usize),
+    PollReplacedOrder(usize),
     /// Change the order's prices in place.
-    Modify,
+    ModifyPricesInPlace,
     Cancel,
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn journal_samples_have_every_event_and_field() {
-        Samples::load("trader", "journal")
-            .assert_covers::<OrderEvent>()
-            .assert_covers::<OrderRequest>()
-            .assert_covers::<ReplaceRequest>()
-            .assert_covers::<OrderReport>()
-            .assert_covers::<BrokerStatus>()
-            .assert_covers::<FillTotals>()
-            .assert_covers::<CurrentTerms>()
-            .assert_covers::<ReplaceChain>()
-            .assert_covers::<BracketExits>()
-            .assert_covers::<OrderType>()
-            .assert_covers::<Side>()
-            .assert_covers::<TimeInForce>();
+        GoldenSamples::load("trader", "journal")
+            .assert_covers_fields_and_variants::<OrderEvent>()
+            .assert_covers_fields_and_variants::<OrderRequest>()
+            .assert_covers_fields_and_variants::<ReplaceRequest>()
+            .assert_covers_fields_and_variants::<OrderReport>()
+            .assert_covers_fields_and_variants::<BrokerOrderStatus>()
+            .assert_covers_fields_and_variants::<FillTotals>()
+            .assert_covers_fields_and_variants::<CurrentOrderTerms>()
+            .assert_covers_fields_and_variants::<ReplacementChainTotals>()
+            .assert_covers_fields_and_variants::<BracketExits>()
+            .assert_covers_fields_and_variants::<OrderType>()
+            .assert_covers_fields_and_variants::<Side>()
+            .assert_covers_fields_and_variants::<TimeInForce>();
     }
 
     #[test]
     fn state_names_are_unchanged() {
-        Samples::load("trader", "order-state").assert_round_trip::<OrderState>();
+        GoldenSamples::load("trader", "order-state").assert_round_trip::<OrderState>();
     }
 }

@@ -5,159 +5,191 @@ use std::{fmt::Display, io};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use super::Supervisor;
+use super::AccountSupervisor;
 use crate::{
-    account_store::{AccountFields, AccountStore, StoredAccount},
-    api::{AccountChange, ApiError, ApiResult, bad_request, list_orders, not_found},
+    account_store::{AccountJsonFields, AccountStore, StoredAccount},
+    api::{AccountChange, ApiError, ApiResult, bad_request_error, list_orders, not_found_error},
     broker::logins,
     files, log,
-    settings::{Account, SettingsError},
+    settings::{AccountSettings, SettingsError},
 };
 
 /// Unfinished orders of an account that was disconnected or removed.
 #[derive(Default)]
-pub(super) struct RemainingOrders {
+pub(super) struct UnfinishedOrders {
     /// Orders that stay open at the broker.
-    open: Vec<Value>,
+    open_at_broker: Vec<Value>,
     /// Ids of unsent orders, which were canceled.
-    canceled: Vec<String>,
+    canceled_order_ids: Vec<String>,
 }
 
-impl RemainingOrders {
+impl UnfinishedOrders {
     fn add_to_response(self, mut response: Value) -> Value {
-        response["openOrders"] = self.open.into();
-        response["canceledOrders"] = self.canceled.into();
+        response["openOrders"] = self.open_at_broker.into();
+        response["canceledOrders"] = self.canceled_order_ids.into();
         response
     }
 }
 
-impl Supervisor {
-    pub(super) async fn change_account(&mut self, name: &str, change: AccountChange) -> ApiResult {
+impl AccountSupervisor {
+    pub(super) async fn handle_account_command(
+        &mut self,
+        name: &str,
+        change: AccountChange,
+    ) -> ApiResult {
         let (outcome, verb) = match change {
-            AccountChange::Add(fields) => (self.add(name, fields).await, "added"),
-            AccountChange::Update(fields) => (self.update(name, fields).await, "changed"),
-            AccountChange::Disconnect => (self.disconnect(name).await, "disconnected"),
-            AccountChange::Remove => (self.remove(name).await, "removed"),
+            AccountChange::Add(fields) => (self.add_account(name, fields).await, "added"),
+            AccountChange::Update(fields) => (self.update_account(name, fields).await, "changed"),
+            AccountChange::Disconnect => (self.disconnect_account(name).await, "disconnected"),
+            AccountChange::Remove => (self.remove_account(name).await, "removed"),
         };
         outcome.inspect(|_| log::write(format_args!("account {name}: {verb}")))
     }
 
-    async fn add(&mut self, name: &str, fields: AccountFields) -> ApiResult {
+    async fn add_account(&mut self, name: &str, request_fields: AccountJsonFields) -> ApiResult {
         let stored = StoredAccount {
-            fields,
+            request_fields,
             is_disconnected: false,
         };
-        let account = stored.resolve(name).map_err(invalid_settings)?;
-        if self.settings.token_key.is_none() {
+        let account = stored
+            .to_account_settings(name)
+            .map_err(invalid_settings_error)?;
+        if self.settings.token_encryption_key.is_none() {
             let message = "set token_key first: accounts are stored encrypted with it";
-            return Err(conflict("no_token_key", message));
+            return Err(conflict_error("no_token_key", message));
         }
-        if let Some(running) = self.running.get(name) {
+        if let Some(running) = self.running_accounts.get(name) {
             // An identical retry is not a conflict.
-            return match running.worker.account == account && !self.is_in_settings(name) {
-                true => self.respond(StatusCode::OK, name),
-                false => Err(conflict("exists", format!("account {name:?} exists"))),
+            return match running.worker.account_settings == account
+                && !self.is_in_settings_file(name)
+            {
+                true => self.account_status_response(StatusCode::OK, name),
+                false => Err(conflict_error("exists", format!("account {name:?} exists"))),
             };
         }
-        let former_user = files::read_if_exists(&self.user_file(name)).map_err(storage_error)?;
-        if former_user.is_some_and(|user| user != account.user.as_bytes()) {
+        let former_user =
+            files::read_if_exists(&self.account_owner_file_path(name)).map_err(storage_error)?;
+        if former_user.is_some_and(|user| user != account.gateway_user.as_bytes()) {
             let message = format!("another user's orders are stored under the name {name:?}");
-            return Err(conflict("name_taken", message));
+            return Err(conflict_error("name_taken", message));
         }
-        logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
-        self.store().save(name, &stored).map_err(storage_error)?;
+        logins::delete_login(&self.settings.data_dir, name).map_err(storage_error)?;
+        self.account_store()
+            .save(name, &stored)
+            .map_err(storage_error)?;
         if let Err(error) = self.restart_account(name, account).await {
             // Remove the stored account, or it would also fail the next startup.
-            self.store().remove(name).map_err(storage_error)?;
+            self.account_store().remove(name).map_err(storage_error)?;
             return Err(error);
         }
-        self.respond(StatusCode::CREATED, name)
+        self.account_status_response(StatusCode::CREATED, name)
     }
 
-    async fn update(&mut self, name: &str, fields: AccountFields) -> ApiResult {
-        let mut stored = self.load_stored(name)?;
+    async fn update_account(&mut self, name: &str, fields: AccountJsonFields) -> ApiResult {
+        let mut stored = self.load_stored_account(name)?;
         if fields.contains_key("key") != fields.contains_key("secret") && stored.is_disconnected {
-            return Err(bad_request(
+            return Err(bad_request_error(
                 "a disconnected account needs key and secret".into(),
             ));
         }
         stored.is_disconnected &= !fields.contains_key("key");
-        stored.fields.extend(fields);
-        let account = stored.resolve(name).map_err(invalid_settings)?;
-        if account != *self.account(name)? {
-            self.store().save(name, &stored).map_err(storage_error)?;
+        stored.request_fields.extend(fields);
+        let account = stored
+            .to_account_settings(name)
+            .map_err(invalid_settings_error)?;
+        if account != *self.running_account_settings(name)? {
+            self.account_store()
+                .save(name, &stored)
+                .map_err(storage_error)?;
             self.restart_account(name, account).await?;
         }
-        self.respond(StatusCode::OK, name)
+        self.account_status_response(StatusCode::OK, name)
     }
 
     /// Deletes an account's login or key. The account keeps its orders and trades.
-    async fn disconnect(&mut self, name: &str) -> ApiResult {
-        let mut account = self.account(name)?.clone();
-        self.ensure_not_flattening(name)?;
+    async fn disconnect_account(&mut self, name: &str) -> ApiResult {
+        let mut account = self.running_account_settings(name)?.clone();
+        self.ensure_not_closing_positions(name)?;
         if !account.uses_oauth() {
-            let mut stored = self.load_stored(name)?;
-            stored.fields.remove("secret");
-            if stored.fields.remove("key").is_none() && !stored.is_disconnected {
+            let mut stored = self.load_stored_account(name)?;
+            stored.request_fields.remove("secret");
+            if stored.request_fields.remove("key").is_none() && !stored.is_disconnected {
                 let message = "the account has no key and no login to delete: remove it instead";
-                return Err(conflict("no_login", message));
+                return Err(conflict_error("no_login", message));
             }
             stored.is_disconnected = true;
-            account = stored.resolve(name).map_err(invalid_settings)?;
-            self.store().save(name, &stored).map_err(storage_error)?;
+            account = stored
+                .to_account_settings(name)
+                .map_err(invalid_settings_error)?;
+            self.account_store()
+                .save(name, &stored)
+                .map_err(storage_error)?;
         }
-        let remaining = self.retire(name).await.map_err(storage_error)?;
+        let remaining = self
+            .stop_account_and_cancel_unsent(name)
+            .await
+            .map_err(storage_error)?;
         // Delete the login only now that no token refresh can write it again.
         let deleted = match account.uses_oauth() {
-            true => logins::disconnect(&self.settings.data_dir, name),
+            true => logins::mark_disconnected(&self.settings.data_dir, name),
             false => Ok(()),
         };
         self.restart_account(name, account).await?;
         deleted.map_err(storage_error)?;
-        let (status, body) = self.respond(StatusCode::OK, name)?;
+        let (status, body) = self.account_status_response(StatusCode::OK, name)?;
         Ok((status, remaining.add_to_response(body)))
     }
 
-    async fn remove(&mut self, name: &str) -> ApiResult {
-        self.ensure_stored(name)?;
-        self.ensure_not_flattening(name)?;
-        let remaining = self.retire(name).await;
-        self.publish();
-        self.store().remove(name).map_err(storage_error)?;
-        logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
+    async fn remove_account(&mut self, name: &str) -> ApiResult {
+        self.ensure_account_is_api_managed(name)?;
+        self.ensure_not_closing_positions(name)?;
+        let remaining = self.stop_account_and_cancel_unsent(name).await;
+        self.publish_api_state();
+        self.account_store().remove(name).map_err(storage_error)?;
+        logins::delete_login(&self.settings.data_dir, name).map_err(storage_error)?;
         let body = remaining
             .map_err(storage_error)?
             .add_to_response(json!({"name": name}));
         Ok((StatusCode::OK, body))
     }
 
-    /// Stops an account and cancels its pending work, so that nothing resumes if it returns.
-    pub(super) async fn retire(&mut self, name: &str) -> io::Result<RemainingOrders> {
-        self.pending_logins.cancel(name);
-        let Some(worker) = self.running.get(name).map(|it| it.worker.clone()) else {
-            return Ok(RemainingOrders::default());
+    /// Stops an account's worker and cancels its unsent orders, flatten job and pending logins, so
+    /// that nothing resumes if the account is added or connected again.
+    pub(super) async fn stop_account_and_cancel_unsent(
+        &mut self,
+        name: &str,
+    ) -> io::Result<UnfinishedOrders> {
+        self.pending_logins.cancel_for_account(name);
+        let Some(worker) = self.running_accounts.get(name).map(|it| it.worker.clone()) else {
+            return Ok(UnfinishedOrders::default());
         };
-        let canceled = worker.retire();
+        let canceled = worker.close_and_cancel_unsent_orders();
         self.stop_account(name).await;
-        self.journal.flushed().await.map_err(io::Error::other)?;
-        let open: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
-        if !open.is_empty() {
-            let count = open.len();
+        self.journal
+            .wait_until_flushed()
+            .await
+            .map_err(io::Error::other)?;
+        let open_at_broker: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
+        if !open_at_broker.is_empty() {
+            let count = open_at_broker.len();
             log::write(format_args!(
                 "account {name}: orders left open at the broker, unmonitored: {count}"
             ));
         }
-        canceled.map(|canceled| RemainingOrders { open, canceled })
+        canceled.map(|canceled_order_ids| UnfinishedOrders {
+            open_at_broker,
+            canceled_order_ids,
+        })
     }
 
     /// Fails during a flatten job, since interrupting one may leave positions without their stops.
-    pub(super) fn ensure_not_flattening(&self, name: &str) -> Result<(), ApiError> {
+    pub(super) fn ensure_not_closing_positions(&self, name: &str) -> Result<(), ApiError> {
         match self
-            .running
+            .running_accounts
             .get(name)
             .is_some_and(|it| it.worker.is_flattening())
         {
-            true => Err(conflict(
+            true => Err(conflict_error(
                 "flattening",
                 format!("account {name} is being flattened: wait until that finishes, or abort it"),
             )),
@@ -165,27 +197,31 @@ impl Supervisor {
         }
     }
 
-    async fn restart_account(&mut self, name: &str, account: Account) -> Result<(), ApiError> {
+    async fn restart_account(
+        &mut self,
+        name: &str,
+        account: AccountSettings,
+    ) -> Result<(), ApiError> {
         let started = self.replace_account(name, account).await;
-        self.publish();
+        self.publish_api_state();
         started.map_err(storage_error)
     }
 
-    fn account(&self, name: &str) -> Result<&Account, ApiError> {
-        let running = self.running.get(name);
-        let running = running.ok_or_else(|| not_found(&format!("account {name:?}")))?;
-        Ok(&running.worker.account)
+    fn running_account_settings(&self, name: &str) -> Result<&AccountSettings, ApiError> {
+        let running = self.running_accounts.get(name);
+        let running = running.ok_or_else(|| not_found_error(&format!("account {name:?}")))?;
+        Ok(&running.worker.account_settings)
     }
 
-    fn load_stored(&self, name: &str) -> Result<StoredAccount, ApiError> {
-        self.ensure_stored(name)?;
-        self.store().load(name).map_err(storage_error)
+    fn load_stored_account(&self, name: &str) -> Result<StoredAccount, ApiError> {
+        self.ensure_account_is_api_managed(name)?;
+        self.account_store().load(name).map_err(storage_error)
     }
 
-    fn ensure_stored(&self, name: &str) -> Result<(), ApiError> {
-        self.account(name)?;
-        match self.is_in_settings(name) {
-            true => Err(conflict(
+    fn ensure_account_is_api_managed(&self, name: &str) -> Result<(), ApiError> {
+        self.running_account_settings(name)?;
+        match self.is_in_settings_file(name) {
+            true => Err(conflict_error(
                 "in_settings",
                 format!("account {name} is in the settings file: change it there, and reload"),
             )),
@@ -193,28 +229,31 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn is_in_settings(&self, name: &str) -> bool {
+    pub(super) fn is_in_settings_file(&self, name: &str) -> bool {
         self.settings.accounts.contains_key(name)
     }
 
-    fn respond(&self, status: StatusCode, name: &str) -> ApiResult {
+    fn account_status_response(&self, status: StatusCode, name: &str) -> ApiResult {
         let api = self.api.load();
-        Ok((status, api.account_status(api.worker(name)?)))
+        Ok((
+            status,
+            api.account_status_json(api.find_account_worker(name)?),
+        ))
     }
 
-    fn store(&self) -> AccountStore {
+    fn account_store(&self) -> AccountStore {
         AccountStore::new(&self.settings)
     }
 }
 
-fn conflict(code: &'static str, message: impl Into<String>) -> ApiError {
+fn conflict_error(code: &'static str, message: impl Into<String>) -> ApiError {
     (StatusCode::CONFLICT, code, message.into())
 }
 
-fn invalid_settings(error: SettingsError) -> ApiError {
-    bad_request(match error {
+fn invalid_settings_error(error: SettingsError) -> ApiError {
+    bad_request_error(match error {
         // Omit the hint about `_file`, which the API does not offer.
-        SettingsError::Missing { name } => format!("{name} is missing"),
+        SettingsError::MissingSetting { name } => format!("{name} is missing"),
         other => other.to_string(),
     })
 }

@@ -5,17 +5,17 @@ use std::{collections::BTreeSet, io};
 
 use sd_notify::NotifyState;
 
-use super::Supervisor;
+use super::AccountSupervisor;
 use crate::{
     api::ReloadOutcome,
     broker::logins,
     log,
-    settings::{Account, Settings, SettingsError},
+    settings::{AccountSettings, Settings, SettingsError},
 };
 
-impl Supervisor {
+impl AccountSupervisor {
     /// Reloads the settings, and reports the result to systemd and the log.
-    pub(super) async fn reload_and_report(&mut self) -> Result<ReloadOutcome, String> {
+    pub(super) async fn reload_settings_and_report(&mut self) -> Result<ReloadOutcome, String> {
         // With `Type=notify-reload`, systemd matches the notification to its signal by this
         // timestamp.
         let began = NotifyState::monotonic_usec_now().ok();
@@ -23,18 +23,18 @@ impl Supervisor {
         let states: Vec<_> = states.into_iter().flatten().collect();
         // Errors are ignored: the trader may not be running under systemd.
         let _ = sd_notify::notify(&states);
-        let outcome = self.apply_settings().await;
+        let outcome = self.load_and_apply_settings().await;
         match &outcome {
             Ok(ReloadOutcome {
-                applied,
-                needs_restart,
+                applied_settings,
+                settings_needing_restart,
             }) => {
-                log::write(match &applied[..] {
+                log::write(match &applied_settings[..] {
                     [] => "reloaded: no reloadable setting has changed".to_owned(),
                     applied => format!("reloaded: {}", applied.join(", ")),
                 });
-                if !needs_restart.is_empty() {
-                    let keys = needs_restart.join(", ");
+                if !settings_needing_restart.is_empty() {
+                    let keys = settings_needing_restart.join(", ");
                     log::write(format_args!("changed, but requires a restart: {keys}"));
                 }
             }
@@ -45,32 +45,38 @@ impl Supervisor {
     }
 
     /// Loads the settings file and applies the changes that need no restart.
-    async fn apply_settings(&mut self) -> Result<ReloadOutcome, String> {
-        let new = Settings::load(&self.path).map_err(|error| error.to_string())?;
+    async fn load_and_apply_settings(&mut self) -> Result<ReloadOutcome, String> {
+        let new = Settings::load(&self.settings_path).map_err(|error| error.to_string())?;
         let (reloaded, accounts) = diff_settings(&self.settings, &new);
         for name in &accounts {
-            if !self.is_in_settings(name) && self.running.contains_key(name) {
+            if !self.is_in_settings_file(name) && self.running_accounts.contains_key(name) {
                 return Err(SettingsError::DuplicateAccount(name.clone()).to_string());
             }
             if !new.accounts.contains_key(name) {
-                self.ensure_not_flattening(name)
+                self.ensure_not_closing_positions(name)
                     .map_err(|(.., reason)| reason)?;
             }
         }
-        self.api.load().discord.set_url(new.discord_url.clone());
+        self.api
+            .load()
+            .discord_webhook
+            .set_url(new.discord_url.clone());
         let old = &mut self.settings;
-        old.keys = new.keys;
+        old.api_keys = new.api_keys;
         old.hook_secret = new.hook_secret;
         old.discord_url = new.discord_url;
         // A first `token_key` can be adopted, since nothing is encrypted yet.
-        old.token_key = old.token_key.take().or(new.token_key);
+        old.token_encryption_key = old.token_encryption_key.take().or(new.token_encryption_key);
         let mut errors = Vec::new();
         for name in accounts {
-            if let Err(error) = self.apply_account(&name, new.accounts.get(&name)).await {
+            if let Err(error) = self
+                .apply_account_change(&name, new.accounts.get(&name))
+                .await
+            {
                 errors.push(format!("accounts.{name} is stopped: {error}"));
             }
         }
-        self.publish();
+        self.publish_api_state();
         match errors.is_empty() {
             true => Ok(reloaded),
             false => Err(format!(
@@ -82,16 +88,20 @@ impl Supervisor {
 
     /// Adds, changes or removes an account from the settings file. After a failure, the next reload
     /// treats it as new.
-    async fn apply_account(&mut self, name: &str, new: Option<&Account>) -> io::Result<()> {
+    async fn apply_account_change(
+        &mut self,
+        name: &str,
+        new: Option<&AccountSettings>,
+    ) -> io::Result<()> {
         let old = self.settings.accounts.remove(name);
         let Some(new) = new else {
-            let retired = self.retire(name).await;
-            return retired.and(logins::delete(&self.settings.data_dir, name));
+            let retired = self.stop_account_and_cancel_unsent(name).await;
+            return retired.and(logins::delete_login(&self.settings.data_dir, name));
         };
         if old.is_some_and(|old| old.broker != new.broker) {
             // One broker's token must not be sent to another.
             self.stop_account(name).await;
-            logins::delete(&self.settings.data_dir, name)?;
+            logins::delete_login(&self.settings.data_dir, name)?;
         }
         self.replace_account(name, new.clone()).await?;
         self.settings.accounts.insert(name.to_owned(), new.clone());
@@ -102,20 +112,24 @@ impl Supervisor {
 /// Returns the changed settings and the names of the changed accounts.
 fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>) {
     let mut change = ReloadOutcome::default();
-    let is_first_key = old.token_key.is_none();
+    let is_first_key = old.token_encryption_key.is_none();
     for (name, has_changed, can_change) in [
-        ("api_key or api_keys", old.keys != new.keys, true),
+        ("api_key or api_keys", old.api_keys != new.api_keys, true),
         ("hook_secret", old.hook_secret != new.hook_secret, true),
         ("discord_url", old.discord_url != new.discord_url, true),
-        ("token_key", old.token_key != new.token_key, is_first_key),
-        ("listen", old.listen != new.listen, false),
+        (
+            "token_key",
+            old.token_encryption_key != new.token_encryption_key,
+            is_first_key,
+        ),
+        ("listen", old.listen_address != new.listen_address, false),
         ("data_dir", old.data_dir != new.data_dir, false),
         ("gateway", old.gateway != new.gateway, false),
     ] {
         if has_changed {
             match can_change {
-                true => change.applied.push(name.into()),
-                false => change.needs_restart.push(name.into()),
+                true => change.applied_settings.push(name.into()),
+                false => change.settings_needing_restart.push(name.into()),
             }
         }
     }
@@ -123,7 +137,7 @@ fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>)
     let has_changed = |name: &&String| old.accounts.get(*name) != new.accounts.get(*name);
     let accounts: Vec<String> = names.into_iter().filter(has_changed).cloned().collect();
     let keys = accounts.iter().map(|name| format!("accounts.{name}"));
-    change.applied.extend(keys);
+    change.applied_settings.extend(keys);
     (change, accounts)
 }
 
@@ -134,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changed_accounts_are_applied() {
+    fn settings_diff_lists_only_changed_accounts() {
         let dir = tempfile::tempdir().unwrap();
         let load = |top: &str, accounts: &[(&str, &str)]| {
             let path = dir.path().join("trader.toml");
@@ -154,7 +168,7 @@ mod tests {
         );
         let (change, accounts) = diff_settings(&old, &new);
         assert_eq!(
-            change.applied,
+            change.applied_settings,
             [
                 "discord_url",
                 "accounts.bob",
@@ -162,7 +176,7 @@ mod tests {
                 "accounts.joe"
             ]
         );
-        assert_eq!(change.needs_restart, ["listen"]);
+        assert_eq!(change.settings_needing_restart, ["listen"]);
         assert_eq!(accounts, ["bob", "eve", "joe"]);
         assert_eq!(diff_settings(&old, &old).0, ReloadOutcome::default());
     }

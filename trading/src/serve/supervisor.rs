@@ -17,51 +17,51 @@ use super::{ServeError, build_broker};
 use crate::{
     account_store::AccountStore,
     account_worker::AccountWorker,
-    api::{AccountCommand, Api, ReloadRequest},
+    api::{AccountChangeRequest, Api, ReloadReplySender},
     book::JournalRecord,
     client::HttpClient,
     discord::DiscordWebhook,
     files,
     journal::{Journal, JournalWriteError},
     notifier::Notifier,
-    oauth::{OAuth, OAuthAccount, PendingLogins},
-    settings::{Account, Settings, SettingsError},
+    oauth::{OAuthAccount, OAuthFlow, PendingLogins},
+    settings::{AccountSettings, Settings, SettingsError},
 };
 
-pub(super) struct Supervisor {
+pub(super) struct AccountSupervisor {
     /// Path of the settings file.
-    pub(super) path: PathBuf,
+    pub(super) settings_path: PathBuf,
     /// Settings in effect. These include only the accounts defined in the file.
     pub(super) settings: Settings,
     client: HttpClient,
     pub(super) journal: Journal,
     /// Names of the accounts that may have records in the journal.
-    journaled: HashSet<String>,
+    account_names_in_journal: HashSet<String>,
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
-    pub(super) running: BTreeMap<String, RunningAccount>,
+    pub(super) running_accounts: BTreeMap<String, RunningAccount>,
     /// API state that new requests use.
     pub(super) api: Reloadable<Api>,
     /// One task per account. A task fails if a journal write has failed.
-    pub(super) tasks: JoinSet<Result<(), JournalWriteError>>,
+    pub(super) account_tasks: JoinSet<Result<(), JournalWriteError>>,
 }
 
 pub(super) struct RunningAccount {
     pub(super) worker: Arc<AccountWorker>,
-    oauth: Option<OAuthAccount>,
-    task: AbortHandle,
-    /// Closed once the task has been dropped.
-    stopped: oneshot::Receiver<()>,
+    oauth_account: Option<OAuthAccount>,
+    task_abort_handle: AbortHandle,
+    /// Channel that closes once the account's task has been dropped.
+    task_stopped_receiver: oneshot::Receiver<()>,
 }
 
-impl Supervisor {
+impl AccountSupervisor {
     /// Starts the accounts from the settings file and from the account store.
     pub(super) fn open(
         path: &Path,
         settings: Settings,
         (journal, records): (Journal, Vec<JournalRecord>),
-        reload: mpsc::Sender<ReloadRequest>,
-        account_commands: mpsc::Sender<AccountCommand>,
+        reload_sender: mpsc::Sender<ReloadReplySender>,
+        account_command_sender: mpsc::Sender<AccountChangeRequest>,
     ) -> Result<Self, ServeError> {
         let mut accounts = AccountStore::new(&settings).load_all()?;
         for (name, account) in &settings.accounts {
@@ -71,57 +71,70 @@ impl Supervisor {
         }
         let mut by_account: HashMap<String, Vec<JournalRecord>> = HashMap::new();
         for record in records {
-            let records = by_account.entry(record.account.clone()).or_default();
+            let records = by_account.entry(record.account_name.clone()).or_default();
             records.push(record);
         }
         let client = HttpClient::new();
         let url = settings.discord_url.clone();
-        let discord = Arc::new(DiscordWebhook::new(client.clone(), url, &settings.data_dir));
-        let notifier = Notifier::new(client.clone(), settings.gateway.clone(), discord.clone());
+        let discord_webhook =
+            Arc::new(DiscordWebhook::new(client.clone(), url, &settings.data_dir));
+        let notifier = Notifier::new(
+            client.clone(),
+            settings.gateway.clone(),
+            discord_webhook.clone(),
+        );
         let pending_logins = PendingLogins::default();
-        let oauth = OAuth::new(client.clone(), BTreeMap::new(), pending_logins.clone());
+        let oauth = OAuthFlow::new(client.clone(), BTreeMap::new(), pending_logins.clone());
         let api = Api {
-            keys: settings.keys.clone(),
+            api_keys: settings.api_keys.clone(),
             hook_secret: settings.hook_secret.clone(),
-            oauth: Arc::new(oauth),
+            oauth_flow: Arc::new(oauth),
             metrics: Arc::default(),
-            discord,
-            workers: vec![],
+            discord_webhook,
+            account_workers: vec![],
             data_dir: settings.data_dir.clone(),
             journal: journal.clone(),
-            reload,
-            account_commands,
+            reload_sender,
+            account_command_sender,
         };
         let mut house = Self {
-            path: path.to_owned(),
+            settings_path: path.to_owned(),
             settings,
             client,
             journal,
-            journaled: by_account.keys().cloned().collect(),
+            account_names_in_journal: by_account.keys().cloned().collect(),
             notifier: Arc::new(notifier),
             pending_logins,
-            running: BTreeMap::new(),
+            running_accounts: BTreeMap::new(),
             api: Reloadable::new(api),
-            tasks: JoinSet::new(),
+            account_tasks: JoinSet::new(),
         };
         for (name, account) in accounts {
             let records = by_account.remove(&name).unwrap_or_default();
             let started = house.start_account(&name, account, &records);
-            started.map_err(|error| ServeError::Account(name, error))?;
+            started.map_err(|error| ServeError::OpenAccountFailed(name, error))?;
         }
-        house.publish();
+        house.publish_api_state();
         Ok(house)
     }
 
     /// Starts an account, first stopping any with the same name. Its orders are replayed as after a
     /// restart.
-    pub(super) async fn replace_account(&mut self, name: &str, account: Account) -> io::Result<()> {
+    pub(super) async fn replace_account(
+        &mut self,
+        name: &str,
+        account: AccountSettings,
+    ) -> io::Result<()> {
         self.stop_account(name).await;
         let mut records = Vec::new();
-        if self.journaled.contains(name) {
-            self.journal.flushed().await.map_err(io::Error::other)?;
+        if self.account_names_in_journal.contains(name) {
+            self.journal
+                .wait_until_flushed()
+                .await
+                .map_err(io::Error::other)?;
             let (journal, name) = (self.journal.clone(), name.to_owned());
-            records = tokio::task::spawn_blocking(move || journal.account_records(&name)).await??;
+            records =
+                tokio::task::spawn_blocking(move || journal.read_account_records(&name)).await??;
         }
         self.start_account(name, account, &records)
     }
@@ -129,21 +142,27 @@ impl Supervisor {
     fn start_account(
         &mut self,
         name: &str,
-        account: Account,
+        account: AccountSettings,
         records: &[JournalRecord],
     ) -> io::Result<()> {
-        let (dir, key) = (&*self.settings.data_dir, self.settings.token_key.as_ref());
-        let (user_file, user) = (self.user_file(name), account.user.as_bytes());
+        let (dir, key) = (
+            &*self.settings.data_dir,
+            self.settings.token_encryption_key.as_ref(),
+        );
+        let (user_file, user) = (
+            self.account_owner_file_path(name),
+            account.gateway_user.as_bytes(),
+        );
         if files::read_if_exists(&user_file)?.as_deref() != Some(user) {
             files::write_atomic(&user_file, user)?;
         }
-        let (broker, oauth) = build_broker(&self.client, name, &account, dir, key);
+        let (broker, oauth_account) = build_broker(&self.client, name, &account, dir, key);
         let (journal, metrics) = (self.journal.clone(), self.api.load().metrics.clone());
         let worker = AccountWorker::new(name, account, broker, journal, records, dir, metrics)?;
         let (worker, notifier) = (Arc::new(worker), self.notifier.clone());
-        let (alive, stopped) = oneshot::channel();
+        let (alive, task_stopped_receiver) = oneshot::channel();
         let task_worker = worker.clone();
-        let task = self.tasks.spawn(async move {
+        let task_abort_handle = self.account_tasks.spawn(async move {
             let _alive = alive;
             let error = tokio::select! {
                 error = task_worker.run() => error,
@@ -154,47 +173,52 @@ impl Supervisor {
         });
         let running = RunningAccount {
             worker,
-            oauth,
-            task,
-            stopped,
+            oauth_account,
+            task_abort_handle,
+            task_stopped_receiver,
         };
-        self.running.insert(name.to_owned(), running);
+        self.running_accounts.insert(name.to_owned(), running);
         Ok(())
     }
 
     /// Returns the path of the file that records which user owns the data stored under an account
     /// name. The file outlives the account.
-    pub(super) fn user_file(&self, name: &str) -> PathBuf {
+    pub(super) fn account_owner_file_path(&self, name: &str) -> PathBuf {
         self.settings.data_dir.join(format!("user-{name}"))
     }
 
     /// Stops an account. Once this returns, it neither sends nor writes anything.
     pub(super) async fn stop_account(&mut self, name: &str) {
-        let Some(running) = self.running.remove(name) else {
+        let Some(running) = self.running_accounts.remove(name) else {
             return;
         };
         running.worker.close();
-        if let Some(oauth) = &running.oauth {
-            oauth.login.close();
+        if let Some(oauth) = &running.oauth_account {
+            oauth.login.disable_writes();
         }
-        running.task.abort();
-        let _ = running.stopped.await;
-        if running.worker.book().orders().next().is_some() {
-            self.journaled.insert(name.to_owned());
+        running.task_abort_handle.abort();
+        let _ = running.task_stopped_receiver.await;
+        if running.worker.order_book().orders().next().is_some() {
+            self.account_names_in_journal.insert(name.to_owned());
         }
     }
 
     /// Publishes the current accounts and keys to new API requests.
-    pub(super) fn publish(&self) {
-        let running = self.running.iter();
-        let logins = running.filter_map(|(name, it)| Some((name.clone(), it.oauth.clone()?)));
+    pub(super) fn publish_api_state(&self) {
+        let running = self.running_accounts.iter();
+        let logins =
+            running.filter_map(|(name, it)| Some((name.clone(), it.oauth_account.clone()?)));
         let pending = self.pending_logins.clone();
-        let oauth = OAuth::new(self.client.clone(), logins.collect(), pending);
+        let oauth = OAuthFlow::new(self.client.clone(), logins.collect(), pending);
         self.api.replace(Api {
-            keys: self.settings.keys.clone(),
+            api_keys: self.settings.api_keys.clone(),
             hook_secret: self.settings.hook_secret.clone(),
-            oauth: Arc::new(oauth),
-            workers: self.running.values().map(|it| it.worker.clone()).collect(),
+            oauth_flow: Arc::new(oauth),
+            account_workers: self
+                .running_accounts
+                .values()
+                .map(|it| it.worker.clone())
+                .collect(),
             ..Api::clone(&self.api.load())
         });
     }

@@ -7,23 +7,23 @@ use tidings_common::shell_syntax;
 
 use super::{
     SettingsError,
-    secret::{Secret, SecretSource, optional_secret},
+    secret::{Secret, SecretSource, resolve_optional_secret},
     validate_url,
 };
 use crate::limits::RiskLimits;
 
 /// OAuth redirect URL for applications without their own.
 const DEFAULT_REDIRECT_URL: &str = "https://127.0.0.1:8182";
-const DEFAULT_PORTFOLIO_SECONDS: u32 = 60;
+const DEFAULT_PORTFOLIO_INTERVAL_SECS: u32 = 60;
 
 /// An account as written in the settings file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AccountFile {
+pub(super) struct AccountFileSection {
     user: Option<String>,
     broker: BrokerName,
     #[serde(default)]
-    environment: Environment,
+    environment: TradingEnvironment,
     url: Option<String>,
     key: Option<SecretSource>,
     key_file: Option<PathBuf>,
@@ -50,7 +50,7 @@ pub(crate) struct AccountRequest {
     user: Option<String>,
     broker: BrokerName,
     #[serde(default)]
-    environment: Environment,
+    environment: TradingEnvironment,
     url: Option<String>,
     key: Option<String>,
     secret: Option<String>,
@@ -75,14 +75,14 @@ pub(crate) struct AccountRequest {
 )]
 enum AccountNumber {
     Text(String),
-    Digits(u64),
+    Integer(u64),
 }
 
 impl AccountNumber {
     fn into_string(self) -> String {
         match self {
             Self::Text(text) => text.trim().to_owned(),
-            Self::Digits(number) => number.to_string(),
+            Self::Integer(number) => number.to_string(),
         }
     }
 }
@@ -120,7 +120,7 @@ impl BrokerName {
 /// Whether an account trades simulated or real money.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Environment {
+pub(crate) enum TradingEnvironment {
     /// Simulated money.
     #[default]
     Paper,
@@ -128,7 +128,7 @@ pub(crate) enum Environment {
     Live,
 }
 
-impl Environment {
+impl TradingEnvironment {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Paper => "paper",
@@ -138,50 +138,50 @@ impl Environment {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Account {
+pub(crate) struct AccountSettings {
     /// Gateway user who receives the account's notifications.
-    pub(crate) user: String,
+    pub(crate) gateway_user: String,
     pub(crate) broker: BrokerName,
-    pub(crate) environment: Environment,
-    pub(crate) url: Option<String>,
-    pub(crate) key: Secret,
-    pub(crate) secret: Secret,
+    pub(crate) environment: TradingEnvironment,
+    pub(crate) broker_api_url: Option<String>,
+    pub(crate) broker_key: Secret,
+    pub(crate) broker_secret: Secret,
     /// Whether the user logs in at Alpaca with OAuth.
-    pub(crate) oauth: bool,
+    pub(crate) uses_alpaca_oauth: bool,
     /// Whether the account's key was deleted.
     pub(crate) is_disconnected: bool,
     /// Key id, username and source IP address for OAuth at Interactive Brokers.
-    pub(crate) ibkr_identity: (String, String, String),
+    pub(crate) ibkr_key_id_user_and_ip: (String, String, String),
     /// OAuth redirect URL.
-    pub(crate) redirect: String,
+    pub(crate) oauth_redirect_url: String,
     /// Broker account number, for a login with several accounts.
-    pub(crate) number: Option<String>,
+    pub(crate) broker_account_number: Option<String>,
     /// Rate limit for requests to the broker.
     pub(crate) requests_per_minute: NonZeroU32,
     /// Interval between portfolio updates when nothing is traded.
-    pub(crate) portfolio_interval: Duration,
+    pub(crate) portfolio_update_interval: Duration,
     /// Pre-trade risk limits.
-    pub(crate) limits: RiskLimits,
+    pub(crate) risk_limits: RiskLimits,
 }
 
-impl Account {
-    /// Returns whether the user logs in with OAuth. If so, `key` and `secret` are the
-    /// application's.
+impl AccountSettings {
+    /// Returns whether the user logs in with OAuth. If so, `broker_key` and `broker_secret` are the
+    /// OAuth application's.
     pub(crate) fn uses_oauth(&self) -> bool {
-        self.oauth || self.broker == BrokerName::Schwab
+        self.uses_alpaca_oauth || self.broker == BrokerName::Schwab
     }
 }
 
 impl AccountRequest {
     /// Validates the request. A disconnected account needs no key.
-    pub(crate) fn resolve(
+    pub(crate) fn into_account_settings(
         self,
         name: &str,
         is_disconnected: bool,
-    ) -> Result<Account, SettingsError> {
+    ) -> Result<AccountSettings, SettingsError> {
         // Pasted secrets often include whitespace.
-        let secret = |text: Option<String>| text.map(|it| SecretSource::Text(it.trim().into()));
-        let file = AccountFile {
+        let secret = |text: Option<String>| text.map(|it| SecretSource::Inline(it.trim().into()));
+        let file = AccountFileSection {
             user: self.user,
             broker: self.broker,
             environment: self.environment,
@@ -200,24 +200,24 @@ impl AccountRequest {
             portfolio_seconds: self.portfolio_seconds,
             limits: self.limits,
         };
-        file.resolve(name, is_disconnected)
+        file.into_account_settings(name, is_disconnected)
     }
 }
 
-impl AccountFile {
+impl AccountFileSection {
     /// Reads the secrets and validates the account.
-    pub(super) fn resolve(
+    pub(super) fn into_account_settings(
         self,
         name: &str,
         is_disconnected: bool,
-    ) -> Result<Account, SettingsError> {
+    ) -> Result<AccountSettings, SettingsError> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         if !name.chars().all(is_allowed) {
             return Err(SettingsError::InvalidAccountName(name.to_owned()));
         }
         let field = |field| format!("accounts.{name}.{field}");
         if self.user.as_ref().is_some_and(String::is_empty) {
-            return Err(SettingsError::Empty(field("user")));
+            return Err(SettingsError::EmptySetting(field("user")));
         }
         for (key, text) in [
             ("user", &self.user),
@@ -228,49 +228,49 @@ impl AccountFile {
         ] {
             let unexpanded = text
                 .as_deref()
-                .and_then(|it| shell_syntax::check_text(it, "write the value itself"));
-            super::check_shell_syntax(&field(key), unexpanded)?;
+                .and_then(|it| shell_syntax::check_unexpanded_text(it, "write the value itself"));
+            super::report_unexpanded_shell_syntax(&field(key), unexpanded)?;
         }
         if self.oauth && self.broker == BrokerName::Ibkr {
             return Err(SettingsError::OAuthUnsupported(field("oauth")));
         }
         if let Some(reason) = self.limits.validation_error() {
             let name = name.to_owned();
-            return Err(SettingsError::InvalidLimit { name, why: reason });
+            return Err(SettingsError::InvalidRiskLimit { name, why: reason });
         }
         // Interactive Brokers needs no key when a person logs in at its gateway.
         let needs_key = self.broker != BrokerName::Ibkr && !is_disconnected;
-        let secret = |name, text, path| match optional_secret(&field(name), text, path)? {
-            None if needs_key => Err(SettingsError::Missing { name: field(name) }),
+        let secret = |name, text, path| match resolve_optional_secret(&field(name), text, path)? {
+            None if needs_key => Err(SettingsError::MissingSetting { name: field(name) }),
             secret => Ok(secret.unwrap_or_default()),
         };
         let portfolio_seconds = self.portfolio_seconds.map(NonZeroU32::get);
-        let portfolio_seconds = portfolio_seconds.unwrap_or(DEFAULT_PORTFOLIO_SECONDS);
-        Ok(Account {
-            user: self.user.unwrap_or_else(|| name.to_owned()),
+        let portfolio_seconds = portfolio_seconds.unwrap_or(DEFAULT_PORTFOLIO_INTERVAL_SECS);
+        Ok(AccountSettings {
+            gateway_user: self.user.unwrap_or_else(|| name.to_owned()),
             broker: self.broker,
             environment: self.environment,
-            url: (self
+            broker_api_url: (self
                 .url
                 .map(|url| normalize_api_url(&url, self.broker, name)))
             .transpose()?,
-            key: secret("key", self.key, self.key_file)?,
-            secret: secret("secret", self.secret, self.secret_file)?,
-            oauth: self.oauth,
+            broker_key: secret("key", self.key, self.key_file)?,
+            broker_secret: secret("secret", self.secret, self.secret_file)?,
+            uses_alpaca_oauth: self.oauth,
             is_disconnected,
-            ibkr_identity: (
+            ibkr_key_id_user_and_ip: (
                 self.key_id.unwrap_or_default(),
                 self.login.unwrap_or_default(),
                 self.ip.unwrap_or_default(),
             ),
-            redirect: self
+            oauth_redirect_url: self
                 .redirect
                 .unwrap_or_else(|| DEFAULT_REDIRECT_URL.to_owned()),
-            number: self.number.map(AccountNumber::into_string),
+            broker_account_number: self.number.map(AccountNumber::into_string),
             requests_per_minute: (self.requests_per_minute)
                 .unwrap_or_else(|| self.broker.default_requests_per_minute()),
-            portfolio_interval: Duration::from_secs(portfolio_seconds.into()),
-            limits: self.limits,
+            portfolio_update_interval: Duration::from_secs(portfolio_seconds.into()),
+            risk_limits: self.limits,
         })
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use serde::Deserialize;
 use tidings_common::{
     secret::{self, SecretFile},
-    shell_syntax::{self, Finding},
+    shell_syntax::{self, UnexpandedShellSyntax},
     text_file::redact_path,
 };
 
@@ -43,8 +43,8 @@ impl fmt::Debug for Secret {
     expecting = "a secret must be a string, or { env = \"VARIABLE\" }"
 )]
 pub(super) enum SecretSource {
-    Text(String),
-    Variable { env: String },
+    Inline(String),
+    EnvVariable { env: String },
 }
 
 impl fmt::Debug for SecretSource {
@@ -54,90 +54,99 @@ impl fmt::Debug for SecretSource {
 }
 
 /// Resolves a secret that may be unset.
-pub(super) fn optional_secret(
+pub(super) fn resolve_optional_secret(
     name: &str,
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Option<Secret>, SettingsError> {
     match (&text, &file) {
         (None, None) => Ok(None),
-        _ => required_secret(name, text, file).map(Some),
+        _ => resolve_required_secret(name, text, file).map(Some),
     }
 }
 
 /// Resolves a secret from exactly one of its inline and file settings.
-pub(super) fn required_secret(
+pub(super) fn resolve_required_secret(
     name: &str,
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
-    let secret = read(name.to_owned(), text, file)?;
+    let secret = read_secret(name.to_owned(), text, file)?;
     match secret.0.trim().is_empty() {
-        true => Err(SettingsError::Empty(name.to_owned())),
+        true => Err(SettingsError::EmptySetting(name.to_owned())),
         false => Ok(secret),
     }
 }
 
-fn read(
+fn read_secret(
     name: String,
     text: Option<SecretSource>,
     file: Option<PathBuf>,
 ) -> Result<Secret, SettingsError> {
     let secret = match (text, file) {
-        (Some(_), Some(_)) => return Err(SettingsError::ConflictingSources { name }),
-        (None, None) => return Err(SettingsError::Missing { name }),
-        (Some(SecretSource::Text(text)), None) => text,
-        (Some(SecretSource::Variable { env: variable }), None) => match env::var(&variable) {
+        (Some(_), Some(_)) => return Err(SettingsError::ConflictingSecretSources { name }),
+        (None, None) => return Err(SettingsError::MissingSetting { name }),
+        (Some(SecretSource::Inline(text)), None) => text,
+        (Some(SecretSource::EnvVariable { env: variable }), None) => match env::var(&variable) {
             Ok(text) if !text.is_empty() => text,
             _ => {
-                let variable = redact_variable(variable);
-                return Err(SettingsError::UnsetVariable { name, variable });
+                let variable = redact_if_secret_like(variable);
+                return Err(SettingsError::UnsetEnvVariable { name, variable });
             }
         },
         (None, Some(path)) => {
             let key = format!("{name}_file");
-            check_shell_syntax(&key, shell_syntax::check_path(&path.to_string_lossy()))?;
-            let file = SecretFile::read(&credential_path(&path)).map_err(|error| {
+            report_unexpanded_shell_syntax(
+                &key,
+                shell_syntax::check_unexpanded_path(&path.to_string_lossy()),
+            )?;
+            let file = SecretFile::read(&resolve_credential_path(&path)).map_err(|error| {
                 let path = redact_path(&path);
-                SettingsError::Invalid {
+                SettingsError::InvalidSetting {
                     name: key,
                     why: format!("{path} cannot be read: {error}"),
                 }
             })?;
-            file.bom_warning().inspect(|message| warn(&name, message));
+            file.bom_warning()
+                .inspect(|message| log_setting_warning(&name, message));
             file.text
         }
     };
     let advice = format!("write the value itself, {{ env = \"VARIABLE\" }}, or set {name}_file");
-    check_shell_syntax(&name, shell_syntax::check_secret(&secret, &advice))?;
-    secret::warning(&secret).inspect(|message| warn(&name, message));
+    report_unexpanded_shell_syntax(
+        &name,
+        shell_syntax::check_unexpanded_secret(&secret, &advice),
+    )?;
+    secret::copy_paste_mistake_warning(&secret)
+        .inspect(|message| log_setting_warning(&name, message));
     Ok(Secret(secret))
 }
 
-/// Turns a finding about unexpanded shell syntax into an error or a warning.
-pub(super) fn check_shell_syntax(
+/// Returns an error or logs a warning if the `finding` says that setting `name` contains unexpanded
+/// shell syntax, such as `$VAR`.
+pub(super) fn report_unexpanded_shell_syntax(
     name: &str,
-    finding: Option<Finding>,
+    finding: Option<UnexpandedShellSyntax>,
 ) -> Result<(), SettingsError> {
     match finding {
-        Some(Finding::Reject(reason)) => {
-            return Err(SettingsError::Invalid {
+        Some(UnexpandedShellSyntax::Reject(reason)) => {
+            return Err(SettingsError::InvalidSetting {
                 name: name.to_owned(),
                 why: reason,
             });
         }
-        Some(Finding::Warn(message)) => warn(name, &message),
+        Some(UnexpandedShellSyntax::Warn(message)) => log_setting_warning(name, &message),
         None => {}
     }
     Ok(())
 }
 
-fn warn(name: &str, message: &str) {
+fn log_setting_warning(name: &str, message: &str) {
     log::write(format_args!("warning: {name}: {message}"));
 }
 
 /// Returns a variable name for display, or `***` if it looks like a secret itself.
-fn redact_variable(variable: String) -> String {
+fn redact_if_secret_like(variable: String) -> String {
     let is_name =
         variable.len() < 16 || variable.contains('_') && variable == variable.to_uppercase();
     if is_name { variable } else { "***".into() }
@@ -146,7 +155,7 @@ fn redact_variable(variable: String) -> String {
 /// Resolves the path of a secret file. Under systemd, `LoadCredential=` files are in
 /// `$CREDENTIALS_DIRECTORY`. Interactive commands lack that directory and fall back to
 /// `/etc/credstore`.
-fn credential_path(path: &Path) -> PathBuf {
+fn resolve_credential_path(path: &Path) -> PathBuf {
     if let Some(dir) = env::var_os("CREDENTIALS_DIRECTORY") {
         return Path::new(&dir).join(path);
     }

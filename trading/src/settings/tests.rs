@@ -13,18 +13,18 @@ const VALID_SETTINGS: &str = "
     secret = 'shown nowhere'
 ";
 
-fn parse(text: &str) -> Result<Settings, SettingsError> {
+fn parse_settings(text: &str) -> Result<Settings, SettingsError> {
     Settings::parse(Path::new("trader.toml"), text)
 }
 
 #[test]
 fn defaults_to_paper_and_redacts_secrets() {
-    let settings = parse(VALID_SETTINGS).unwrap();
+    let settings = parse_settings(VALID_SETTINGS).unwrap();
     let ann = &settings.accounts["ann"];
-    assert_eq!(ann.environment, Environment::Paper);
-    assert_eq!(ann.user.as_str(), "ann");
+    assert_eq!(ann.environment, TradingEnvironment::Paper);
+    assert_eq!(ann.gateway_user.as_str(), "ann");
     assert!(!format!("{settings:?}").contains("nowhere"));
-    let error = parse(&VALID_SETTINGS.replace("secret =", "secrte ="))
+    let error = parse_settings(&VALID_SETTINGS.replace("secret =", "secrte ="))
         .unwrap_err()
         .to_string();
     assert!(
@@ -37,13 +37,17 @@ fn defaults_to_paper_and_redacts_secrets() {
 #[test]
 fn secret_can_come_from_environment() {
     // Cargo sets this variable for tests.
-    let settings = parse(&VALID_SETTINGS.replace("'key'", "{ env = 'CARGO_PKG_NAME' }")).unwrap();
-    assert_eq!(settings.accounts["ann"].key.expose(), "tidings-trader");
-    let missing =
-        parse(&VALID_SETTINGS.replace("'key'", "{ env = 'NOBODY_HAS_SET_IT' }")).unwrap_err();
+    let settings =
+        parse_settings(&VALID_SETTINGS.replace("'key'", "{ env = 'CARGO_PKG_NAME' }")).unwrap();
+    assert_eq!(
+        settings.accounts["ann"].broker_key.expose(),
+        "tidings-trader"
+    );
+    let missing = parse_settings(&VALID_SETTINGS.replace("'key'", "{ env = 'NOBODY_HAS_SET_IT' }"))
+        .unwrap_err();
     let expected = "accounts.ann.key: environment variable NOBODY_HAS_SET_IT is not set";
     assert_eq!(missing.to_string(), expected);
-    let error = parse(&VALID_SETTINGS.replace("'key'", "5"))
+    let error = parse_settings(&VALID_SETTINGS.replace("'key'", "5"))
         .unwrap_err()
         .to_string();
     assert!(error.contains("a secret must be a string, or"), "{error}");
@@ -52,33 +56,33 @@ fn secret_can_come_from_environment() {
 #[test]
 fn api_version_is_stripped_from_url() {
     let with = "key = 'key'\nurl = 'http://localhost/v2/'";
-    let settings = parse(&VALID_SETTINGS.replace("key = 'key'", with)).unwrap();
-    let url = settings.accounts["ann"].url.as_deref();
+    let settings = parse_settings(&VALID_SETTINGS.replace("key = 'key'", with)).unwrap();
+    let url = settings.accounts["ann"].broker_api_url.as_deref();
     assert_eq!(url, Some("http://localhost"));
 }
 
 #[test]
-fn manual_example_parses() {
+fn settings_example_in_docs_parses() {
     let page = include_str!("../../../docs/trading.md");
     let (_, example) = page.split_once("```toml run=settings\n").unwrap();
     let (example, _) = example.split_once("```").unwrap();
-    parse(example).unwrap();
+    parse_settings(example).unwrap();
 }
 
 #[test]
-fn packaged_example_parses() {
+fn packaged_settings_file_parses() {
     let text = include_str!("../../../packaging/tidings-trader.toml");
     let is_example = |line: &&str| !line.starts_with("# ");
     let lines = text.lines().filter(is_example);
     let lines = lines.map(|line| line.strip_prefix('#').unwrap_or(line));
-    let settings = parse(&lines.collect::<Vec<_>>().join("\n")).unwrap();
+    let settings = parse_settings(&lines.collect::<Vec<_>>().join("\n")).unwrap();
     assert_eq!(settings.accounts.len(), 1);
 }
 
 #[test]
 fn errors_name_the_invalid_setting() {
     let assert_rejected = |text: &str, expected: &str| {
-        let error = parse(text).unwrap_err().to_string();
+        let error = parse_settings(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     };
     for (from, to, expected) in [
@@ -136,18 +140,22 @@ fn no_secret_may_be_empty() {
             "accounts.ann.secret is empty",
         ),
     ] {
-        let message = parse(&text).unwrap_err().to_string();
+        let message = parse_settings(&text).unwrap_err().to_string();
         assert!(message.starts_with(error), "{message}");
     }
 }
 
 #[test]
-fn secret_files_follow_the_gateway_rules() {
+fn secret_files_are_trimmed_and_unexpanded_shell_syntax_is_rejected() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), "\u{feff}from a file\r\n").unwrap();
-    let with = |line: &str| parse(&VALID_SETTINGS.replace("secret = 'shown nowhere'", line));
+    let with =
+        |line: &str| parse_settings(&VALID_SETTINGS.replace("secret = 'shown nowhere'", line));
     let settings = with(&format!("secret_file = {:?}", file.path())).unwrap();
-    assert_eq!(settings.accounts["ann"].secret.expose(), "from a file");
+    assert_eq!(
+        settings.accounts["ann"].broker_secret.expose(),
+        "from a file"
+    );
     for (line, expected) in [
         ("secret = '${ALPACA_SECRET}'", "{ env = "),
         ("secret_file = '~/secret'", "absolute path"),
@@ -168,7 +176,7 @@ fn secret_files_follow_the_gateway_rules() {
         "api_keys.short = 'Zq7Zq7Zq7Zq7Zq7'",
         "discord_url = 'htp://d/Zq7Zq7'",
     ] {
-        let error = parse(&format!("{line}\n{VALID_SETTINGS}"))
+        let error = parse_settings(&format!("{line}\n{VALID_SETTINGS}"))
             .unwrap_err()
             .to_string();
         assert!(!error.contains("Zq7"), "{error}");

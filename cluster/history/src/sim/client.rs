@@ -6,25 +6,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::oracle::Oracle;
-use crate::slots::{Cursor, Position, Room, SlotNo};
+use crate::slots::{DeliveryCursor, Position, Room, SlotNo};
 use tidings_test_support::sim::SimRng;
 
 /// The offset that a client presents when it reconnects. Without a cursor it is an arbitrary string
 /// that the server did not issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Offset {
+pub(super) struct RecoveryOffset {
     pub(super) text: Bytes,
-    pub(super) cursor: Option<Cursor>,
+    pub(super) cursor: Option<DeliveryCursor>,
     /// Position of the last write of the socket's record when this offset was sent.
-    pub(super) record_position: Position,
+    pub(super) record_write_position: Position,
 }
 
-impl Offset {
-    pub(super) fn new(cursor: &Cursor, written: Position) -> Self {
+impl RecoveryOffset {
+    pub(super) fn new(cursor: &DeliveryCursor, written: Position) -> Self {
         Self {
             text: Bytes::from(format!("{written:?} {cursor:?}")),
             cursor: Some(cursor.clone()),
-            record_position: written,
+            record_write_position: written,
         }
     }
 }
@@ -32,18 +32,18 @@ impl Offset {
 /// A frame sent to the client. Frames arrive in order until the connection breaks.
 #[derive(Debug)]
 pub(super) enum Frame {
-    Connect {
+    ConnectReply {
         pid: Bytes,
-        recovered: Option<BTreeMap<Room, Position>>,
+        recovered_rooms: Option<BTreeMap<Room, Position>>,
         quorum_committed: bool,
     },
     /// Acknowledges a join.
-    Joined {
+    JoinAck {
         room: Room,
-        start: Position,
+        join_position: Position,
         quorum_committed: bool,
     },
-    Left {
+    LeaveAck {
         room: Room,
         quorum_committed: bool,
     },
@@ -51,9 +51,9 @@ pub(super) enum Frame {
         room: Room,
         slot: SlotNo,
         /// Position at which the client joined the room, which identifies the membership.
-        start: Position,
+        join_position: Position,
         position: Position,
-        offset: Offset,
+        offset: RecoveryOffset,
     },
 }
 
@@ -65,7 +65,7 @@ type ProcessedPositions = BTreeMap<Room, (Position, Position)>;
 pub(super) struct Client {
     pub(super) pid: Option<Bytes>,
     /// The last offset received. Survives a change of pid.
-    pub(super) offset: Option<Offset>,
+    pub(super) last_received_offset: Option<RecoveryOffset>,
     /// Frames that were sent and are not processed yet.
     pub(super) inbox: VecDeque<Frame>,
     /// Host, boot and connection number of the current connection.
@@ -73,22 +73,22 @@ pub(super) struct Client {
     /// Rooms that the server confirmed, each with its join position.
     pub(super) rooms: BTreeMap<Room, Position>,
     /// Number of unacknowledged joins and leaves.
-    pub(super) pending_requests: usize,
+    pub(super) pending_room_change_count: usize,
     /// Whether the server may legitimately restore different rooms, because a change was
     /// unacknowledged or not quorum-committed.
-    pub(super) rooms_uncertain: bool,
+    pub(super) may_restore_other_rooms: bool,
     pub(super) is_connected: bool,
     /// Whether the connection lost its record although the client had not reconnected elsewhere.
-    pub(super) is_forked: bool,
-    /// Whether the offset was received after all confirmed room changes, and so names the write
-    /// that recorded them.
-    offset_matches_rooms: bool,
+    pub(super) has_lost_recovery_record: bool,
+    /// Whether the client received its offset after all confirmed room changes, so that the offset
+    /// refers to the record write that stored them.
+    offset_reflects_room_changes: bool,
     /// Memberships that the client has left. A minority partition or a lost change may restore
     /// them, in which case their events are not checked.
     pub(super) left_rooms: BTreeSet<(Room, Position)>,
-    processed: ProcessedPositions,
+    processed_positions: ProcessedPositions,
     /// Each offset since the last reconnect, with what had been processed at that point.
-    checkpoints: Vec<(Option<Offset>, ProcessedPositions)>,
+    offset_checkpoints: Vec<(Option<RecoveryOffset>, ProcessedPositions)>,
 }
 
 impl Client {
@@ -98,23 +98,23 @@ impl Client {
             return Ok(false);
         };
         match frame {
-            Frame::Connect {
+            Frame::ConnectReply {
                 pid,
-                recovered,
+                recovered_rooms,
                 quorum_committed,
             } => {
-                self.on_connect(pid, recovered, quorum_committed)?;
-                self.rooms_uncertain = !quorum_committed;
+                self.on_connect(pid, recovered_rooms, quorum_committed)?;
+                self.may_restore_other_rooms = !quorum_committed;
             }
-            Frame::Joined {
+            Frame::JoinAck {
                 room,
-                start,
+                join_position,
                 quorum_committed,
             } => {
-                self.rooms.insert(room, start);
+                self.rooms.insert(room, join_position);
                 self.on_rooms_changed(quorum_committed);
             }
-            Frame::Left {
+            Frame::LeaveAck {
                 room,
                 quorum_committed,
             } => {
@@ -124,28 +124,30 @@ impl Client {
             Frame::Event {
                 room,
                 slot,
-                start,
+                join_position,
                 position,
                 offset,
             } => {
                 let oracle = &oracles[usize::from(slot)];
-                self.on_event(&room, start, position, oracle)?;
-                self.offset = Some(offset);
-                self.offset_matches_rooms = self.pending_requests == 0;
-                self.checkpoints
-                    .push((self.offset.clone(), self.processed.clone()));
+                self.on_event(&room, join_position, position, oracle)?;
+                self.last_received_offset = Some(offset);
+                self.offset_reflects_room_changes = self.pending_room_change_count == 0;
+                self.offset_checkpoints.push((
+                    self.last_received_offset.clone(),
+                    self.processed_positions.clone(),
+                ));
             }
         }
         Ok(true)
     }
 
     fn on_rooms_changed(&mut self, quorum_committed: bool) {
-        self.offset_matches_rooms = false;
-        self.pending_requests -= 1;
+        self.offset_reflects_room_changes = false;
+        self.pending_room_change_count -= 1;
         if !quorum_committed {
-            self.rooms_uncertain = true;
-        } else if self.pending_requests == 0 {
-            self.rooms_uncertain = false;
+            self.may_restore_other_rooms = true;
+        } else if self.pending_room_change_count == 0 {
+            self.may_restore_other_rooms = false;
         }
     }
 
@@ -156,14 +158,15 @@ impl Client {
         quorum_committed: bool,
     ) -> Result<(), String> {
         self.is_connected = true;
-        let is_forked = std::mem::take(&mut self.is_forked);
-        let offset_matches_rooms = std::mem::take(&mut self.offset_matches_rooms);
+        let is_forked = std::mem::take(&mut self.has_lost_recovery_record);
+        let offset_matches_rooms = std::mem::take(&mut self.offset_reflects_room_changes);
         let Some(rooms) = recovered else {
             self.pid = Some(pid);
             self.rooms.clear();
-            self.processed.clear();
+            self.processed_positions.clear();
             self.left_rooms.clear();
-            self.checkpoints = vec![(self.offset.clone(), ProcessedPositions::new())];
+            self.offset_checkpoints =
+                vec![(self.last_received_offset.clone(), ProcessedPositions::new())];
             return Ok(());
         };
         if self.pid.as_ref() != Some(&pid) {
@@ -171,7 +174,7 @@ impl Client {
         }
         // A side without a quorum may lack changes of the other side. The client finds out when the
         // partition heals.
-        if quorum_committed && !self.rooms_uncertain && self.rooms != rooms {
+        if quorum_committed && !self.may_restore_other_rooms && self.rooms != rooms {
             return Err(format!(
                 "10: {pid:?} is in {:?}, but recovery restored {rooms:?}",
                 self.rooms
@@ -226,13 +229,14 @@ impl Client {
                  {expected:?}"
             ));
         }
-        self.processed.insert(room.clone(), (start, position));
+        self.processed_positions
+            .insert(room.clone(), (start, position));
         Ok(())
     }
 
     /// Returns the position up to which the client has all events of a room.
     pub(super) fn received_up_to(&self, room: &Room, start: Position) -> Position {
-        match self.processed.get(room) {
+        match self.processed_positions.get(room) {
             Some((known, seen)) if *known == start => start.max(*seen),
             _ => start,
         }
@@ -242,13 +246,16 @@ impl Client {
     /// client takes the name as its offset, and no failing handler can leave an earlier one in
     /// place.
     pub(super) fn receive_invalid_offset(&mut self, text: Bytes) {
-        self.offset = Some(Offset {
+        self.last_received_offset = Some(RecoveryOffset {
             text,
             cursor: None,
-            record_position: Position::default(),
+            record_write_position: Position::default(),
         });
-        self.checkpoints = vec![(self.offset.clone(), self.processed.clone())];
-        self.offset_matches_rooms = false;
+        self.offset_checkpoints = vec![(
+            self.last_received_offset.clone(),
+            self.processed_positions.clone(),
+        )];
+        self.offset_reflects_room_changes = false;
     }
 
     /// Breaks the connection and drops the frames in flight.
@@ -256,29 +263,33 @@ impl Client {
         self.inbox.clear();
         self.connection = None;
         self.is_connected = false;
-        self.rooms_uncertain |= self.pending_requests > 0;
-        self.offset_matches_rooms &= self.pending_requests == 0;
-        self.pending_requests = 0;
+        self.may_restore_other_rooms |= self.pending_room_change_count > 0;
+        self.offset_reflects_room_changes &= self.pending_room_change_count == 0;
+        self.pending_room_change_count = 0;
     }
 
     /// Returns the offset to reconnect with. Sometimes it is that of an earlier event, as if a
     /// handler had thrown, but never earlier than the offset of the previous reconnect.
-    pub(super) fn reconnect_offset(&mut self, rng: &mut SimRng) -> Option<Offset> {
-        if !self.checkpoints.is_empty() && rng.percent(10) {
-            let at = rng.below(self.checkpoints.len() as u64) as usize;
-            (self.offset, self.processed) = self.checkpoints[at].clone();
-            self.offset_matches_rooms = false;
+    pub(super) fn choose_reconnect_offset(&mut self, rng: &mut SimRng) -> Option<RecoveryOffset> {
+        if !self.offset_checkpoints.is_empty() && rng.true_with_percent_chance(10) {
+            let at = rng.next_below(self.offset_checkpoints.len() as u64) as usize;
+            (self.last_received_offset, self.processed_positions) =
+                self.offset_checkpoints[at].clone();
+            self.offset_reflects_room_changes = false;
         }
-        if rng.percent(2) {
+        if rng.true_with_percent_chance(2) {
             // An unrelated event ended in a string, which the client mistook for an offset.
-            self.offset_matches_rooms = false;
-            self.offset = Some(Offset {
+            self.offset_reflects_room_changes = false;
+            self.last_received_offset = Some(RecoveryOffset {
                 text: Bytes::from(format!("broken{}", rng.next())),
                 cursor: None,
-                record_position: Position::default(),
+                record_write_position: Position::default(),
             });
         }
-        self.checkpoints = vec![(self.offset.clone(), self.processed.clone())];
-        self.offset.clone()
+        self.offset_checkpoints = vec![(
+            self.last_received_offset.clone(),
+            self.processed_positions.clone(),
+        )];
+        self.last_received_offset.clone()
     }
 }

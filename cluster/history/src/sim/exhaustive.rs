@@ -17,27 +17,26 @@ use bytes::Bytes;
 use super::disk::SimDisk;
 use super::oracle::Oracle;
 use crate::slots::{
-    Action, ClockReading, ClusterView, EpochId, LogLimits, LogWrite, NodeId, RoomLimitsFn, Rule,
-    Rules, SlotMessage, SlotRequest, SlotSettings, Slots,
+    Action, ClockReading, ClusterView, EnabledRules, EpochId, LogLimits, LogWrite, NodeId,
+    RoomLimitsFn, Rule, SlotMessage, SlotProtocol, SlotRequest, SlotSettings,
 };
 
-const SLOT: u8 = 0;
-const NOW: ClockReading = ClockReading {
+const TESTED_SLOT: u8 = 0;
+const FROZEN_CLOCK: ClockReading = ClockReading {
     monotonic_ms: 0,
-    wall_ms: 0,
+    wall_clock_ms: 0,
 };
 
 /// Limits on what may happen in a search, apart from message delivery.
 struct SearchBounds {
-    nodes: u64,
+    node_count: u64,
     /// Nodes that may open the slot, once each, with the nodes that they see at that time.
-    opens: &'static [(u64, &'static [u64])],
+    slot_open_attempts: &'static [(u64, &'static [u64])],
     /// Number of appends.
-    emits: usize,
-    /// Nodes that may be killed and restarted at once. The next field lists those that may lose
-    /// power.
-    kills: &'static [u64],
-    power_cuts: &'static [u64],
+    max_emits: usize,
+    /// Nodes that may be killed once and restarted immediately.
+    killable_nodes: &'static [u64],
+    nodes_that_may_lose_power: &'static [u64],
     /// Number of states at which the search gives up.
     max_states: usize,
 }
@@ -45,35 +44,35 @@ struct SearchBounds {
 /// A node's core and its disk.
 #[derive(Clone)]
 struct Node {
-    core: Slots,
+    slot_protocol: SlotProtocol,
     disk: SimDisk,
-    boot: u64,
-    promise: EpochId,
-    fingerprint: u64,
+    boot_number: u64,
+    last_promised_epoch: EpochId,
+    state_hash: u64,
 }
 
 /// A message in flight, with its sender and receiver.
-type Envelope = (u64, u64, SlotMessage);
+type InFlightMessage = (u64, u64, SlotMessage);
 
 #[derive(Clone)]
-struct State {
+struct SearchState {
     nodes: BTreeMap<u64, Rc<Node>>,
     /// Messages keyed by a hash of their content, so that duplicates collapse.
-    in_flight: BTreeMap<u64, Rc<Envelope>>,
+    in_flight_messages: BTreeMap<u64, Rc<InFlightMessage>>,
     oracle: Rc<Oracle>,
-    /// The remaining budget from `SearchBounds`, in this and the following fields.
-    opens: BTreeSet<usize>,
-    emits: usize,
-    kills: BTreeSet<u64>,
-    power_cuts: BTreeSet<u64>,
+    /// Indexes of the attempts in `SearchBounds::slot_open_attempts` that have not been made yet.
+    remaining_slot_opens: BTreeSet<usize>,
+    remaining_emits: usize,
+    remaining_kills: BTreeSet<u64>,
+    remaining_power_cuts: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step {
-    Open(usize),
+enum SearchStep {
+    OpenSlot(usize),
     Emit(u64),
-    Deliver(u64),
-    Kill(u64),
+    DeliverMessage(u64),
+    KillNode(u64),
     PowerCut(u64),
 }
 
@@ -85,21 +84,21 @@ fn hash(it: &impl Hash) -> u64 {
 
 fn start_node(
     id: u64,
-    boot: u64,
+    boot_number: u64,
     cluster_size: u64,
     disk: SimDisk,
     unclean: bool,
-    rules: Rules,
+    rules: EnabledRules,
 ) -> Node {
     let settings = SlotSettings {
-        remove_after_ms: u64::MAX,
+        remove_dead_voter_after_ms: u64::MAX,
         requires_quorum: false,
         slot_count: 1,
         cluster_size,
         recovery_window_ms: 1000,
-        limits: LogLimits {
-            id_ttl_ms: 1000,
-            max_watermarks: 10,
+        log_limits: LogLimits {
+            emit_id_ttl_ms: 1000,
+            max_trim_watermarks: 10,
             max_memory_bytes: u64::MAX,
         },
         room_limits: RoomLimitsFn::default(),
@@ -107,45 +106,56 @@ fn start_node(
         max_chunk_bytes: 10_000,
     };
     let stored = disk.load().expect("stored rows decode");
-    let seed = id << 8 | boot;
-    let mut core = Slots::new(NodeId(id), boot, settings, stored, unclean, seed, rules);
-    core.update_view(ClusterView::all_ready((1..=cluster_size).map(NodeId)), NOW);
-    let promise = core.snapshot(SLOT).promise;
+    let seed = id << 8 | boot_number;
+    let mut slot_protocol = SlotProtocol::new(
+        NodeId(id),
+        boot_number,
+        settings,
+        stored,
+        unclean,
+        seed,
+        rules,
+    );
+    slot_protocol.update_cluster_view(
+        ClusterView::with_all_nodes_ready((1..=cluster_size).map(NodeId)),
+        FROZEN_CLOCK,
+    );
+    let last_promised_epoch = slot_protocol.replica_snapshot(TESTED_SLOT).promised_epoch;
     Node {
-        core,
+        slot_protocol,
         disk,
-        boot,
-        promise,
-        fingerprint: 0,
+        boot_number,
+        last_promised_epoch,
+        state_hash: 0,
     }
 }
 
-impl State {
+impl SearchState {
     /// Creates the initial state: node 1 owns the slot, which has one quorum-committed entry.
-    fn new(bounds: &SearchBounds, rules: Rules) -> Result<Self, String> {
+    fn new(bounds: &SearchBounds, rules: EnabledRules) -> Result<Self, String> {
         let node = |id| {
             Rc::new(start_node(
                 id,
                 1,
-                bounds.nodes,
+                bounds.node_count,
                 SimDisk::new(1),
                 false,
                 rules,
             ))
         };
         let mut state = Self {
-            nodes: (1..=bounds.nodes).map(|id| (id, node(id))).collect(),
-            in_flight: BTreeMap::new(),
+            nodes: (1..=bounds.node_count).map(|id| (id, node(id))).collect(),
+            in_flight_messages: BTreeMap::new(),
             oracle: Rc::default(),
-            opens: (0..bounds.opens.len()).collect(),
-            emits: bounds.emits + 1,
-            kills: bounds.kills.iter().copied().collect(),
-            power_cuts: bounds.power_cuts.iter().copied().collect(),
+            remaining_slot_opens: (0..bounds.slot_open_attempts.len()).collect(),
+            remaining_emits: bounds.max_emits + 1,
+            remaining_kills: bounds.killable_nodes.iter().copied().collect(),
+            remaining_power_cuts: bounds.nodes_that_may_lose_power.iter().copied().collect(),
         };
-        state.with_node(1, |core| core.open_now(SLOT))?;
-        state.deliver_all()?;
+        state.run_on_node(1, |core| core.start_opening_slot(TESTED_SLOT))?;
+        state.deliver_all_messages()?;
         state.emit(1)?;
-        state.deliver_all()?;
+        state.deliver_all_messages()?;
         for node in state.nodes.values_mut() {
             Rc::make_mut(node).disk.shut_down_cleanly();
         }
@@ -153,107 +163,121 @@ impl State {
     }
 
     /// Delivers messages until none is in flight.
-    fn deliver_all(&mut self) -> Result<(), String> {
-        while let Some(key) = self.in_flight.keys().next().copied() {
-            self.deliver(key)?;
+    fn deliver_all_messages(&mut self) -> Result<(), String> {
+        while let Some(key) = self.in_flight_messages.keys().next().copied() {
+            self.deliver_message(key)?;
         }
         Ok(())
     }
 
-    fn deliver(&mut self, key: u64) -> Result<(), String> {
-        let Some(sent) = self.in_flight.remove(&key) else {
+    fn deliver_message(&mut self, key: u64) -> Result<(), String> {
+        let Some(sent) = self.in_flight_messages.remove(&key) else {
             return Ok(());
         };
         let (from, to, message) = &*sent;
         let (from, message) = (NodeId(*from), message.clone());
-        self.with_node(*to, |core| core.on_message(from, SLOT, message, NOW))
+        self.run_on_node(*to, |core| {
+            core.on_message(from, TESTED_SLOT, message, FROZEN_CLOCK)
+        })
     }
 
     fn emit(&mut self, id: u64) -> Result<(), String> {
-        self.emits -= 1;
-        let text = Bytes::from(format!("{id} {}", self.emits));
+        self.remaining_emits -= 1;
+        let text = Bytes::from(format!("{id} {}", self.remaining_emits));
         let request = SlotRequest::Emit {
             room: Bytes::from_static(b"a:0"),
-            id: text.clone(),
+            emit_id: text.clone(),
             payload: text,
         };
-        let request_id = self.emits as u64;
-        self.with_node(id, |core| core.request(request_id, SLOT, request, NOW))
+        let request_id = self.remaining_emits as u64;
+        self.run_on_node(id, |core| {
+            core.submit_request(request_id, TESTED_SLOT, request, FROZEN_CLOCK)
+        })
     }
 
-    fn restart(
+    fn restart_node(
         &mut self,
         id: u64,
         bounds: &SearchBounds,
-        rules: Rules,
+        rules: EnabledRules,
         lose_power: bool,
     ) -> Result<(), String> {
         let node = &self.nodes[&id];
-        let (mut disk, boot) = (node.disk.clone(), node.boot + 1);
+        let (mut disk, boot) = (node.disk.clone(), node.boot_number + 1);
         if lose_power {
-            disk.lose_unsynced();
+            disk.lose_unsynced_writes();
         } else {
             disk.shut_down_cleanly();
         }
-        let node = start_node(id, boot, bounds.nodes, disk, lose_power, rules);
+        let node = start_node(id, boot, bounds.node_count, disk, lose_power, rules);
         self.nodes.insert(id, Rc::new(node));
-        self.with_node(id, |_| {})
+        self.run_on_node(id, |_| {})
     }
 
     /// Applies `action` to a node's core and executes all resulting actions.
-    fn with_node(&mut self, id: u64, action: impl FnOnce(&mut Slots)) -> Result<(), String> {
+    fn run_on_node(
+        &mut self,
+        id: u64,
+        action: impl FnOnce(&mut SlotProtocol),
+    ) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).expect("nodes are not removed");
         let node = Rc::make_mut(node);
-        action(&mut node.core);
+        action(&mut node.slot_protocol);
         loop {
-            let actions = node.core.take_actions();
+            let actions = node.slot_protocol.take_actions();
             if actions.is_empty() {
                 break;
             }
             for action in actions {
                 let oracle = Rc::make_mut(&mut self.oracle);
                 match action {
-                    Action::Send { to, message, .. } => {
+                    Action::SendMessage { to, message, .. } => {
                         let sent = (id, to.0, message);
                         let key = hash(&format!("{sent:?}"));
-                        self.in_flight.insert(key, Rc::new(sent));
+                        self.in_flight_messages.insert(key, Rc::new(sent));
                     }
-                    Action::StoreLog { writes, token, .. } => {
-                        for write in &writes {
-                            if let LogWrite::PutEntry(entry) = write {
-                                oracle.record_stored(entry, 0, None)?;
-                            }
-                        }
-                        let up_to = node.disk.write(SLOT, writes);
-                        node.disk.flush(up_to);
-                        token
-                            .into_iter()
-                            .for_each(|it| node.core.on_persisted(it, NOW));
-                    }
-                    Action::SyncPromise {
-                        promise,
-                        assignment,
-                        token,
+                    Action::StoreLogWrites {
+                        writes,
+                        write_token,
                         ..
                     } => {
-                        node.disk.promises[usize::from(SLOT)] = (promise, assignment);
-                        node.core.on_persisted(token, NOW);
+                        for write in &writes {
+                            if let LogWrite::PutEntry(entry) = write {
+                                oracle.record_stored_entry(entry, 0, None)?;
+                            }
+                        }
+                        let up_to = node.disk.queue_batch(TESTED_SLOT, writes);
+                        node.disk.flush(up_to);
+                        write_token
+                            .into_iter()
+                            .for_each(|it| node.slot_protocol.on_write_persisted(it, FROZEN_CLOCK));
                     }
-                    Action::OpenStarted { epoch, .. } => {
-                        oracle.record_opening(epoch, NodeId(id))?
+                    Action::FsyncEpochPromise {
+                        promised_epoch,
+                        replica_assignment,
+                        write_token,
+                        ..
+                    } => {
+                        node.disk.epoch_promises[usize::from(TESTED_SLOT)] =
+                            (promised_epoch, replica_assignment);
+                        node.slot_protocol
+                            .on_write_persisted(write_token, FROZEN_CLOCK);
                     }
-                    Action::Opened {
+                    Action::SlotOpenStarted { epoch, .. } => {
+                        oracle.record_epoch_open_started(epoch, NodeId(id))?
+                    }
+                    Action::SlotOpened {
                         epoch,
                         quorum_committed,
                         ..
                     } => {
-                        oracle.record_opened(
+                        oracle.record_opened_epoch(
                             epoch,
-                            &node.core.snapshot(SLOT).chain,
+                            &node.slot_protocol.replica_snapshot(TESTED_SLOT).epoch_chain,
                             quorum_committed,
                         )?;
                     }
-                    Action::Committed {
+                    Action::LogCommitted {
                         position,
                         quorum_committed,
                         ..
@@ -262,79 +286,109 @@ impl State {
                 }
             }
         }
-        let promise = node.core.snapshot(SLOT).promise;
-        if promise < node.promise {
+        let promise = node
+            .slot_protocol
+            .replica_snapshot(TESTED_SLOT)
+            .promised_epoch;
+        if promise < node.last_promised_epoch {
             return Err(format!(
                 "1: the promise decreased to {promise:?} from {:?}",
-                node.promise
+                node.last_promised_epoch
             ));
         }
-        node.promise = promise;
-        node.fingerprint = hash(&node.core.fingerprint(SLOT));
-        if self.oracle.history_resets > 0 {
+        node.last_promised_epoch = promise;
+        node.state_hash = hash(&node.slot_protocol.state_fingerprint(TESTED_SLOT));
+        if self.oracle.history_reset_count > 0 {
             return Err("7: a quorum-committed epoch reset the history".into());
         }
         Ok(())
     }
 
-    fn fingerprint(&self) -> u64 {
+    fn state_hash(&self) -> u64 {
         let nodes: Vec<_> = self
             .nodes
             .values()
-            .map(|node| (node.fingerprint, node.boot))
+            .map(|node| (node.state_hash, node.boot_number))
             .collect();
-        let sent: Vec<_> = self.in_flight.keys().collect();
-        let left = (&self.opens, self.emits, &self.kills, &self.power_cuts);
+        let sent: Vec<_> = self.in_flight_messages.keys().collect();
+        let left = (
+            &self.remaining_slot_opens,
+            self.remaining_emits,
+            &self.remaining_kills,
+            &self.remaining_power_cuts,
+        );
         hash(&(nodes, sent, left, format!("{:?}", self.oracle)))
     }
 
-    fn possible_steps(&self) -> Vec<Step> {
-        let owns = |node: &Node| node.core.snapshot(SLOT).owned_epoch.is_some();
+    fn possible_steps(&self) -> Vec<SearchStep> {
+        let owns = |node: &Node| {
+            node.slot_protocol
+                .replica_snapshot(TESTED_SLOT)
+                .owned_epoch
+                .is_some()
+        };
         let owners = self.nodes.iter().filter(|(_, node)| owns(node));
-        let emits = owners.map(|(id, _)| Step::Emit(*id));
-        let mut possible_steps: Vec<Step> = self
-            .in_flight
+        let emits = owners.map(|(id, _)| SearchStep::Emit(*id));
+        let mut possible_steps: Vec<SearchStep> = self
+            .in_flight_messages
             .keys()
-            .map(|key| Step::Deliver(*key))
+            .map(|key| SearchStep::DeliverMessage(*key))
             .collect();
-        possible_steps.extend(self.opens.iter().map(|nth| Step::Open(*nth)));
-        possible_steps.extend(emits.filter(|_| self.emits > 0));
-        possible_steps.extend(self.kills.iter().map(|id| Step::Kill(*id)));
-        possible_steps.extend(self.power_cuts.iter().map(|id| Step::PowerCut(*id)));
+        possible_steps.extend(
+            self.remaining_slot_opens
+                .iter()
+                .map(|nth| SearchStep::OpenSlot(*nth)),
+        );
+        possible_steps.extend(emits.filter(|_| self.remaining_emits > 0));
+        possible_steps.extend(
+            self.remaining_kills
+                .iter()
+                .map(|id| SearchStep::KillNode(*id)),
+        );
+        possible_steps.extend(
+            self.remaining_power_cuts
+                .iter()
+                .map(|id| SearchStep::PowerCut(*id)),
+        );
         possible_steps
     }
 
-    fn step(&mut self, step: Step, bounds: &SearchBounds, rules: Rules) -> Result<(), String> {
+    fn apply_step(
+        &mut self,
+        step: SearchStep,
+        bounds: &SearchBounds,
+        rules: EnabledRules,
+    ) -> Result<(), String> {
         match step {
-            Step::Deliver(key) => self.deliver(key),
-            Step::Emit(id) => self.emit(id),
-            Step::Open(nth) => {
-                self.opens.remove(&nth);
-                let (id, seen) = bounds.opens[nth];
-                self.with_node(id, |core| {
-                    core.update_view(
-                        ClusterView::all_ready(seen.iter().copied().map(NodeId)),
-                        NOW,
+            SearchStep::DeliverMessage(key) => self.deliver_message(key),
+            SearchStep::Emit(id) => self.emit(id),
+            SearchStep::OpenSlot(nth) => {
+                self.remaining_slot_opens.remove(&nth);
+                let (id, seen) = bounds.slot_open_attempts[nth];
+                self.run_on_node(id, |core| {
+                    core.update_cluster_view(
+                        ClusterView::with_all_nodes_ready(seen.iter().copied().map(NodeId)),
+                        FROZEN_CLOCK,
                     );
-                    core.open_now(SLOT);
+                    core.start_opening_slot(TESTED_SLOT);
                 })
             }
-            Step::Kill(id) => {
-                self.kills.remove(&id);
-                self.restart(id, bounds, rules, false)
+            SearchStep::KillNode(id) => {
+                self.remaining_kills.remove(&id);
+                self.restart_node(id, bounds, rules, false)
             }
-            Step::PowerCut(id) => {
-                self.power_cuts.remove(&id);
-                self.restart(id, bounds, rules, true)
+            SearchStep::PowerCut(id) => {
+                self.remaining_power_cuts.remove(&id);
+                self.restart_node(id, bounds, rules, true)
             }
         }
     }
 }
 
 /// Explores the reachable states. Returns their number and whether the search was complete.
-fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> {
-    let first = State::new(bounds, rules)?;
-    let mut visited = HashSet::from([first.fingerprint()]);
+fn explore_states(bounds: &SearchBounds, rules: EnabledRules) -> Result<(usize, bool), String> {
+    let first = SearchState::new(bounds, rules)?;
+    let mut visited = HashSet::from([first.state_hash()]);
     let mut stack = vec![(first, Vec::new())];
     while let Some((state, path)) = stack.pop() {
         if visited.len() > bounds.max_states {
@@ -342,19 +396,21 @@ fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> 
         }
         for step in state.possible_steps() {
             let mut next = state.clone();
-            let result = next.step(step, bounds, rules);
-            let mut path: Vec<Step> = path.clone();
+            let result = next.apply_step(step, bounds, rules);
+            let mut path: Vec<SearchStep> = path.clone();
             path.push(step);
-            result.map_err(|error| format!("{error}: {}", describe_path(bounds, rules, &path)))?;
+            result.map_err(|error| {
+                format!("{error}: {}", describe_search_path(bounds, rules, &path))
+            })?;
             // A message without any effect is equivalent to one that never arrives.
-            let is_idle = matches!(step, Step::Deliver(_)) && {
+            let is_idle = matches!(step, SearchStep::DeliverMessage(_)) && {
                 let fingerprints = next.nodes.values().zip(state.nodes.values());
                 fingerprints
                     .into_iter()
-                    .all(|(new, old)| new.fingerprint == old.fingerprint)
-                    && next.in_flight.len() < state.in_flight.len()
+                    .all(|(new, old)| new.state_hash == old.state_hash)
+                    && next.in_flight_messages.len() < state.in_flight_messages.len()
             };
-            if !is_idle && visited.insert(next.fingerprint()) {
+            if !is_idle && visited.insert(next.state_hash()) {
                 stack.push((next, path));
             }
         }
@@ -363,65 +419,68 @@ fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> 
 }
 
 /// Replays a path and describes each step, for a failure message.
-fn describe_path(bounds: &SearchBounds, rules: Rules, path: &[Step]) -> String {
+fn describe_search_path(bounds: &SearchBounds, rules: EnabledRules, path: &[SearchStep]) -> String {
     let mut text = String::new();
-    let Ok(mut state) = State::new(bounds, rules) else {
+    let Ok(mut state) = SearchState::new(bounds, rules) else {
         return text;
     };
     for step in path {
         let line = match step {
-            Step::Deliver(key) => state.in_flight.get(key).map(|sent| format!("{sent:?}")),
+            SearchStep::DeliverMessage(key) => state
+                .in_flight_messages
+                .get(key)
+                .map(|sent| format!("{sent:?}")),
             other => Some(format!("{other:?}")),
         };
         text += &format!("\n  {}", line.unwrap_or_default());
-        let _ = state.step(*step, bounds, rules);
+        let _ = state.apply_step(*step, bounds, rules);
     }
     text
 }
 
 /// Two nodes that consider each other dead, each of which opens the slot.
-const TWO_NODES: SearchBounds = SearchBounds {
-    nodes: 2,
-    opens: &[(2, &[2]), (1, &[1, 2]), (2, &[1, 2])],
-    emits: 2,
-    kills: &[1],
-    power_cuts: &[],
+const TWO_NODE_BOUNDS: SearchBounds = SearchBounds {
+    node_count: 2,
+    slot_open_attempts: &[(2, &[2]), (1, &[1, 2]), (2, &[1, 2])],
+    max_emits: 2,
+    killable_nodes: &[1],
+    nodes_that_may_lose_power: &[],
     max_states: 20_000,
 };
 
 /// Three nodes, two of which open the slot concurrently.
-const THREE_NODES: SearchBounds = SearchBounds {
-    nodes: 3,
-    opens: &[(2, &[2, 3]), (3, &[1, 3])],
-    emits: 1,
-    kills: &[],
-    power_cuts: &[],
+const THREE_NODE_BOUNDS: SearchBounds = SearchBounds {
+    node_count: 3,
+    slot_open_attempts: &[(2, &[2, 3]), (3, &[1, 3])],
+    max_emits: 1,
+    killable_nodes: &[],
+    nodes_that_may_lose_power: &[],
     max_states: 20_000,
 };
 
 #[test]
 fn exhaustive_search_finds_no_violation() {
-    for (name, bounds) in [("two", &TWO_NODES), ("three", &THREE_NODES)] {
-        let found = search(bounds, Rules::default());
+    for (name, bounds) in [("two", &TWO_NODE_BOUNDS), ("three", &THREE_NODE_BOUNDS)] {
+        let found = explore_states(bounds, EnabledRules::default());
         println!("{name}: {found:?}");
         // The three-node search must be complete; the two-node search stops at its state limit.
         assert!(
-            found.is_ok_and(|(_, all)| all || bounds.nodes == 2),
+            found.is_ok_and(|(_, all)| all || bounds.node_count == 2),
             "{name}"
         );
     }
 }
 
 #[test]
-fn exhaustive_search_detects_disabled_rules() {
+fn exhaustive_search_fails_when_safety_rule_is_disabled() {
     for rule in [
         Rule::RejectLowerEpoch,
-        Rule::ReplicateWhilePromised,
-        Rule::AwaitFollower,
+        Rule::ReplicateOnlyFollowedEpoch,
+        Rule::CommitAwaitsFollower,
     ] {
-        let all = [&TWO_NODES, &THREE_NODES].into_iter();
+        let all = [&TWO_NODE_BOUNDS, &THREE_NODE_BOUNDS].into_iter();
         let failure = all
-            .filter_map(|bounds| search(bounds, Rules::without(rule)).err())
+            .filter_map(|bounds| explore_states(bounds, EnabledRules::all_except(rule)).err())
             .next();
         assert!(
             failure.is_some(),

@@ -12,16 +12,16 @@ use crate::slots::{Entry, EntryBody, EpochChain, EpochId, NodeId, Position, Room
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WrittenEntry {
     pub(super) room: Option<Room>,
-    pub(super) id: Bytes,
+    pub(super) emit_id: Bytes,
     /// Simulated time of the write.
-    pub(super) at_ms: u64,
+    pub(super) written_at_ms: u64,
 }
 
 /// The oracle's record of one epoch.
 #[derive(Clone, Debug)]
 struct EpochInfo {
     /// This epoch and its ancestors since the last history reset.
-    chain: EpochChain,
+    epoch_chain: EpochChain,
     quorum_committed: bool,
     /// Highest sequence number that the epoch committed.
     commit_seq: u64,
@@ -32,18 +32,18 @@ struct EpochInfo {
 pub(super) struct Oracle {
     /// Every entry written, by epoch and sequence number.
     entries: BTreeMap<(EpochId, u64), WrittenEntry>,
-    by_id: BTreeMap<(Room, Bytes), Vec<(EpochId, u64)>>,
-    openers: BTreeMap<EpochId, NodeId>,
+    positions_by_emit_id: BTreeMap<(Room, Bytes), Vec<(EpochId, u64)>>,
+    opening_node_by_epoch: BTreeMap<EpochId, NodeId>,
     epochs: BTreeMap<EpochId, EpochInfo>,
     /// For each epoch, the sequence number up to which its own entries were committed, by it or by
     /// a later epoch.
-    committed: BTreeMap<EpochId, u64>,
+    committed_seq_by_epoch: BTreeMap<EpochId, u64>,
     /// Epochs whose assignment at least one node has stored.
-    stored_assignments: BTreeSet<EpochId>,
+    epochs_with_stored_assignment: BTreeSet<EpochId>,
     /// The latest quorum-committed epoch and its replica set.
     latest_assignment: Option<(EpochId, Vec<NodeId>)>,
     /// Number of history resets by quorum-committed epochs.
-    pub(super) history_resets: u64,
+    pub(super) history_reset_count: u64,
     /// Quorum-committed epochs that a later history reset has discarded.
     lost_epochs: BTreeSet<EpochId>,
 }
@@ -51,8 +51,12 @@ pub(super) struct Oracle {
 type CheckResult = Result<(), String>;
 
 impl Oracle {
-    pub(super) fn record_opening(&mut self, epoch: EpochId, node: NodeId) -> CheckResult {
-        match self.openers.insert(epoch, node) {
+    pub(super) fn record_epoch_open_started(
+        &mut self,
+        epoch: EpochId,
+        node: NodeId,
+    ) -> CheckResult {
+        match self.opening_node_by_epoch.insert(epoch, node) {
             Some(other) => Err(format!(
                 "1: {epoch:?} was opened by both {other:?} and {node:?}"
             )),
@@ -60,15 +64,15 @@ impl Oracle {
         }
     }
 
-    pub(super) fn opener(&self, epoch: EpochId) -> Option<NodeId> {
-        self.openers.get(&epoch).copied()
+    pub(super) fn node_that_opened_epoch(&self, epoch: EpochId) -> Option<NodeId> {
+        self.opening_node_by_epoch.get(&epoch).copied()
     }
 
     /// Whether an event with this id is on the branch that leads to `head`.
-    pub(super) fn is_on_branch(&self, room: &Room, id: &Bytes, head: Position) -> bool {
-        let written = self.by_id.get(&(room.clone(), id.clone()));
+    pub(super) fn is_event_on_branch(&self, room: &Room, id: &Bytes, head: Position) -> bool {
+        let written = self.positions_by_emit_id.get(&(room.clone(), id.clone()));
         let mut written = written.into_iter().flatten();
-        self.chain(head.epoch).is_some_and(|chain| {
+        self.epoch_chain(head.epoch).is_some_and(|chain| {
             written.any(|&(epoch, seq)| chain.contains_position(Position { epoch, seq }, head.seq))
         })
     }
@@ -79,12 +83,15 @@ impl Oracle {
 
     /// Records that a node stores this epoch's assignment.
     pub(super) fn record_assignment_stored(&mut self, epoch: EpochId) {
-        self.stored_assignments.insert(epoch);
+        self.epochs_with_stored_assignment.insert(epoch);
     }
 
     pub(super) fn has_assignment_between(&self, low: EpochId, high: EpochId) -> bool {
         let above = (Bound::Excluded(low), Bound::Excluded(high));
-        self.stored_assignments.range(above).next().is_some()
+        self.epochs_with_stored_assignment
+            .range(above)
+            .next()
+            .is_some()
     }
 
     /// Records the replica set of a new quorum-committed epoch.
@@ -100,7 +107,7 @@ impl Oracle {
 
     /// Records a stored entry. Checks that no position has two entries and no branch has an id
     /// twice.
-    pub(super) fn record_stored(
+    pub(super) fn record_stored_entry(
         &mut self,
         entry: &Entry,
         now_ms: u64,
@@ -108,16 +115,22 @@ impl Oracle {
     ) -> CheckResult {
         let Position { epoch, seq } = entry.position;
         let (room, id) = match &entry.body {
-            EntryBody::Event { room, id, .. } => (Some(room.clone()), id.clone()),
-            EntryBody::Record { pid, record } => (None, Bytes::from(format!("{pid:?} {record:?}"))),
+            EntryBody::Event { room, emit_id, .. } => (Some(room.clone()), emit_id.clone()),
+            EntryBody::RecoveryRecordChange {
+                private_session_id,
+                record,
+            } => (
+                None,
+                Bytes::from(format!("{private_session_id:?} {record:?}")),
+            ),
         };
         let written_entry = WrittenEntry {
             room: room.clone(),
-            id: id.clone(),
-            at_ms: now_ms,
+            emit_id: id.clone(),
+            written_at_ms: now_ms,
         };
         if let Some(known) = self.entries.get(&(epoch, seq)) {
-            if (&known.room, &known.id) != (&written_entry.room, &written_entry.id) {
+            if (&known.room, &known.emit_id) != (&written_entry.room, &written_entry.emit_id) {
                 return Err(format!(
                     "1: {epoch:?} {seq} holds both {known:?} and {written_entry:?}"
                 ));
@@ -128,16 +141,16 @@ impl Oracle {
         let Some(room) = room else {
             return Ok(());
         };
-        let same = self.by_id.entry((room, id)).or_default();
+        let same = self.positions_by_emit_id.entry((room, id)).or_default();
         same.push((epoch, seq));
         if let (Some(id_ttl_ms), Some(info)) = (id_ttl_ms, self.epochs.get(&epoch)) {
             let others = same.iter().filter(|it| **it != (epoch, seq));
             for (other, at) in others {
                 let on_branch = info
-                    .chain
-                    .epoch_range(*other, seq)
+                    .epoch_chain
+                    .epoch_seq_range(*other, seq)
                     .is_some_and(|it| *at <= it.1);
-                let age_ms = now_ms - self.entries[&(*other, *at)].at_ms;
+                let age_ms = now_ms - self.entries[&(*other, *at)].written_at_ms;
                 if on_branch && age_ms <= id_ttl_ms {
                     return Err(format!("8: {entry:?} duplicates the id at {other:?} {at}"));
                 }
@@ -147,7 +160,7 @@ impl Oracle {
     }
 
     /// Records that an epoch was opened on this chain.
-    pub(super) fn record_opened(
+    pub(super) fn record_opened_epoch(
         &mut self,
         epoch: EpochId,
         chain: &EpochChain,
@@ -157,14 +170,14 @@ impl Oracle {
         let before = chain.0.iter().rev().nth(1);
         let mut full = match before {
             Some((before, _)) => match self.epochs.get(before) {
-                Some(info) => info.chain.clone(),
+                Some(info) => info.epoch_chain.clone(),
                 // The previous epoch was never opened and exists only in the chain.
                 None => {
                     let mut full = chain.clone();
                     full.0.pop();
                     let first = full.0.first().and_then(|it| self.epochs.get(&it.0));
                     if let Some(first) = first {
-                        let mut older = first.chain.clone();
+                        let mut older = first.epoch_chain.clone();
                         older.0.pop();
                         older.0.append(&mut full.0);
                         older
@@ -177,15 +190,15 @@ impl Oracle {
         };
         full.0.push((epoch, start));
         for (own, _) in &full.0 {
-            let last = full.epoch_range(*own, start - 1).map_or(0, |it| it.1);
-            let committed = self.committed.entry(*own).or_default();
+            let last = full.epoch_seq_range(*own, start - 1).map_or(0, |it| it.1);
+            let committed = self.committed_seq_by_epoch.entry(*own).or_default();
             *committed = last.max(*committed);
         }
         if quorum_committed {
-            self.check_no_partial_loss(epoch, &full, start - 1)?;
+            self.check_no_partial_history_loss(epoch, &full, start - 1)?;
         }
         let info = EpochInfo {
-            chain: full,
+            epoch_chain: full,
             quorum_committed,
             commit_seq: start - 1,
         };
@@ -195,7 +208,7 @@ impl Oracle {
 
     /// Checks that a quorum-committed epoch has either all earlier quorum-committed entries or
     /// none.
-    fn check_no_partial_loss(
+    fn check_no_partial_history_loss(
         &mut self,
         epoch: EpochId,
         chain: &EpochChain,
@@ -218,7 +231,7 @@ impl Oracle {
         // An epoch's commit position also covers the entries of its ancestors.
         let has = |other: EpochId, commit| {
             chain
-                .epoch_range(other, end)
+                .epoch_seq_range(other, end)
                 .is_some_and(|it| commit <= it.1)
         };
         if known.iter().all(|(other, commit)| has(*other, *commit)) {
@@ -229,7 +242,7 @@ impl Oracle {
                 "3: {epoch:?} on {chain:?} up to {end} lacks some of {known:?}"
             ));
         }
-        self.history_resets += 1;
+        self.history_reset_count += 1;
         self.lost_epochs
             .extend(known.iter().map(|(other, _)| *other));
         Ok(())
@@ -252,7 +265,7 @@ impl Oracle {
         }
         // The follower may have reported a later commit first.
         info.commit_seq = seq.max(info.commit_seq);
-        let committed = self.committed.entry(epoch).or_default();
+        let committed = self.committed_seq_by_epoch.entry(epoch).or_default();
         *committed = seq.max(*committed);
         if !quorum_committed {
             return Ok(());
@@ -266,12 +279,12 @@ impl Oracle {
         let later = self.epochs.range(epoch..).skip(1);
         for (other, later) in later.filter(|(_, it)| it.quorum_committed) {
             let start = later
-                .chain
-                .epoch_range(*other, u64::MAX)
+                .epoch_chain
+                .epoch_seq_range(*other, u64::MAX)
                 .map_or(0, |it| it.0);
             if later
-                .chain
-                .epoch_range(epoch, start - 1)
+                .epoch_chain
+                .epoch_seq_range(epoch, start - 1)
                 .is_none_or(|it| it.1 < seq)
             {
                 return Err(format!(
@@ -283,7 +296,7 @@ impl Oracle {
     }
 
     pub(super) fn is_committed(&self, position: Position) -> bool {
-        let up_to = self.committed.get(&position.epoch);
+        let up_to = self.committed_seq_by_epoch.get(&position.epoch);
         up_to.is_some_and(|up_to| position.seq <= *up_to)
     }
 
@@ -292,11 +305,11 @@ impl Oracle {
     }
 
     /// Returns every position that has this id, for failure messages.
-    pub(super) fn locate_id(&self, id: &Bytes) -> Vec<(EpochId, u64, String)> {
+    pub(super) fn positions_of_emit_id(&self, id: &Bytes) -> Vec<(EpochId, u64, String)> {
         let found = self
             .entries
             .iter()
-            .filter(|(_, written_entry)| written_entry.id == *id);
+            .filter(|(_, written_entry)| written_entry.emit_id == *id);
         let chain = |epoch| format!("{:?}", self.epochs.get(&epoch));
         found
             .map(|((epoch, seq), _)| (*epoch, *seq, chain(*epoch)))
@@ -304,8 +317,8 @@ impl Oracle {
     }
 
     /// Returns an epoch's full chain since the last history reset.
-    pub(super) fn chain(&self, epoch: EpochId) -> Option<&EpochChain> {
-        self.epochs.get(&epoch).map(|info| &info.chain)
+    pub(super) fn epoch_chain(&self, epoch: EpochId) -> Option<&EpochChain> {
+        self.epochs.get(&epoch).map(|info| &info.epoch_chain)
     }
 
     /// Returns a room's events in `(after, up_to]` on the branch of `up_to`, or `None` if `after`
@@ -316,13 +329,13 @@ impl Oracle {
         after: Position,
         up_to: Position,
     ) -> Option<Vec<Position>> {
-        let chain = self.chain(up_to.epoch)?;
+        let chain = self.epoch_chain(up_to.epoch)?;
         if !chain.contains_position(after, up_to.seq) {
             return None;
         }
         let mut found = Vec::new();
         for (epoch, start) in &chain.0 {
-            let last = chain.epoch_range(*epoch, up_to.seq)?.1.min(up_to.seq);
+            let last = chain.epoch_seq_range(*epoch, up_to.seq)?.1.min(up_to.seq);
             let first = (*start).max(after.seq + 1);
             if first <= last {
                 let values = self.entries.range((*epoch, first)..=(*epoch, last));
@@ -338,13 +351,13 @@ impl Oracle {
     }
 
     /// Returns the positions of all entries on an epoch's branch up to a sequence number.
-    pub(super) fn branch_positions(&self, epoch: EpochId, up_to: u64) -> Vec<Position> {
+    pub(super) fn entry_positions_on_branch(&self, epoch: EpochId, up_to: u64) -> Vec<Position> {
         let mut found = Vec::new();
-        let Some(chain) = self.chain(epoch) else {
+        let Some(chain) = self.epoch_chain(epoch) else {
             return found;
         };
         for (epoch, start) in &chain.0 {
-            let last = chain.epoch_range(*epoch, up_to).map_or(0, |it| it.1);
+            let last = chain.epoch_seq_range(*epoch, up_to).map_or(0, |it| it.1);
             if *start <= last {
                 let values = self.entries.range((*epoch, *start)..=(*epoch, last));
                 found.extend(values.map(|((epoch, seq), _)| Position {

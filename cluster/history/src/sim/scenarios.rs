@@ -4,119 +4,123 @@
 //! of events.
 
 use super::world::World;
-use crate::slots::{Rule, Rules, SlotMessage, SlotRequest};
+use crate::slots::{EnabledRules, Rule, SlotMessage, SlotRequest};
 
-pub(super) type Scenario = fn(u64, Rules) -> Result<(), String>;
+pub(super) type Scenario = fn(u64, EnabledRules) -> Result<(), String>;
 
 /// Number of seeds per scenario. What a crashed disk loses is still random.
 const SEEDS_PER_SCENARIO: u64 = 8;
 
 /// Asserts that a scenario passes with all rules enabled and fails without `rule`.
-pub(super) fn assert_rule_required(rule: Rule, scenario: Scenario) {
+pub(super) fn assert_fails_only_without_rule(rule: Rule, scenario: Scenario) {
     for seed in 1..=SEEDS_PER_SCENARIO {
-        scenario(seed, Rules::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        scenario(seed, EnabledRules::default())
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    let failure =
-        (1..=SEEDS_PER_SCENARIO).find_map(|seed| scenario(seed, Rules::without(rule)).err());
+    let failure = (1..=SEEDS_PER_SCENARIO)
+        .find_map(|seed| scenario(seed, EnabledRules::all_except(rule)).err());
     println!("{rule:?}: {failure:?}");
     assert!(failure.is_some(), "the scenario passes without {rule:?}");
 }
 
-fn is_install(message: &SlotMessage) -> bool {
-    matches!(message, SlotMessage::Install { .. })
+fn is_install_assignment_message(message: &SlotMessage) -> bool {
+    matches!(message, SlotMessage::StoreAssignment { .. })
 }
 
 /// Two of three nodes store the slot's assignment, then two more join. Unless the slot is reopened,
 /// the three nodes without the assignment form a majority.
 #[test]
 fn slot_is_reopened_when_cluster_grows() {
-    assert_rule_required(Rule::ReopenOnGrowth, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.hold_messages(&[2], is_install);
+    assert_fails_only_without_rule(Rule::ReopenSlotOnRosterGrowth, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
+        world.hold_messages(&[2], is_install_assignment_message);
         world.run_until_healthy()?;
-        world.drop_held();
+        world.drop_held_messages();
         world.add_node()?;
         world.run_until_healthy()?;
         world.add_node()?;
         world.run_until_healthy()?;
-        world.emit_named(1, "known")?;
+        world.emit_with_id(1, "known")?;
         world.run_for(100)?;
         world.partition(&[1, 3]);
         world.run_for(6000)?;
-        world.heal();
-        world.converge_and_expect(&["known"])
+        world.heal_all_links();
+        world.converge_and_expect_events(&["known"])
     });
 }
 
 /// Three of five nodes store the assignment, but one loses power before its fsync. The three nodes
 /// without the assignment form a majority.
 #[test]
-fn assignment_survives_power_loss() {
-    assert_rule_required(Rule::SyncAssignment, |seed, rules| {
-        let mut world = World::scenario(seed, 5, &[2, 4, 5], rules)?;
+fn replica_assignment_survives_power_loss() {
+    assert_fails_only_without_rule(Rule::FsyncAssignmentBeforeReply, |seed, rules| {
+        let mut world = World::new_scenario(seed, 5, &[2, 4, 5], rules)?;
         world.run_for(4000)?;
-        world.hold_messages(&[2, 4, 5], is_install);
+        world.hold_messages(&[2, 4, 5], is_install_assignment_message);
         world.start_node(1)?;
         world.start_node(3)?;
-        world.run_until_held(3)?;
+        world.run_until_messages_held(3)?;
         world.stall_disk(5);
-        world.release_held(1, 5);
-        world.hold_messages(&[2, 4], is_install);
+        world.release_held_messages(1, 5);
+        world.hold_messages(&[2, 4], is_install_assignment_message);
         world.run_for(50)?;
         world.power_off_node(5);
-        world.drop_held();
+        world.drop_held_messages();
         world.partition(&[1, 3]);
-        world.emit_named(1, "known")?;
+        world.emit_with_id(1, "known")?;
         world.resume_disks();
         world.start_node(5)?;
         world.run_for(6000)?;
-        world.heal();
-        world.converge_and_expect(&[])
+        world.heal_all_links();
+        world.converge_and_expect_events(&[])
     });
 }
 
 /// A follower loses power and its replicated entries. Then the messages that made it the follower
 /// arrive again.
 #[test]
-fn restart_invalidates_promise() {
-    assert_rule_required(Rule::RestartInvalidatesPromise, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
-        world.capture_duplicates(&[3], |it| {
-            matches!(it, SlotMessage::Follow { .. } | SlotMessage::Fetched { .. })
+fn node_restart_invalidates_its_epoch_promise() {
+    assert_fails_only_without_rule(Rule::RestartInvalidatesPromise, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
+        world.capture_messages_for_replay(&[3], |it| {
+            matches!(
+                it,
+                SlotMessage::FollowRequest { .. } | SlotMessage::FetchLogResponse { .. }
+            )
         });
         world.run_until_healthy()?;
-        world.emit_named(1, "known")?;
+        world.emit_with_id(1, "known")?;
         world.run_for(50)?;
-        world.persist_disk(1);
+        world.make_log_writes_durable(1);
         world.power_off_node(3);
         world.start_node(3)?;
-        world.replay_duplicates();
+        world.replay_captured_messages();
         world.run_for(20)?;
         world.kill_node(1);
         world.run_for(6000)?;
         world.start_node(1)?;
-        world.converge_and_expect(&["known"])
+        world.converge_and_expect_events(&["known"])
     });
 }
 
 /// A node that has promised a higher epoch is asked to follow a lower one that is still being
 /// opened.
 #[test]
-fn follower_rejects_epoch_below_its_promise() {
-    assert_rule_required(Rule::FollowWhilePromised, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[2, 3], rules)?;
+fn follower_rejects_epoch_older_than_promised() {
+    assert_fails_only_without_rule(Rule::FollowOnlyPromisedEpoch, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[2, 3], rules)?;
         world.block_link(1, 3);
         world.block_link(3, 1);
-        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Follow { .. }));
+        world.hold_messages(&[2], |it| matches!(it, SlotMessage::FollowRequest { .. }));
         world.run_for(300)?;
         world.start_node(1)?;
         // Node 3 starts opening first and keeps retrying for a second.
-        world.run_until_held_from(1)?;
-        world.release_held(3, 2);
+        world.run_until_message_held_from(1)?;
+        world.release_held_messages(3, 2);
         world.run_for(20)?;
-        world.drop_held();
-        world.heal();
-        world.converge_and_expect(&[])
+        world.drop_held_messages();
+        world.heal_all_links();
+        world.converge_and_expect_events(&[])
     });
 }
 
@@ -125,24 +129,24 @@ fn follower_rejects_epoch_below_its_promise() {
 /// continuation.
 #[test]
 fn feed_stream_is_bound_to_one_epoch() {
-    assert_rule_required(Rule::FeedBoundToEpoch, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
+    assert_fails_only_without_rule(Rule::FeedBoundToEpoch, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
         world.run_until_healthy()?;
-        world.capture_duplicates(&[1], |it| matches!(it, SlotMessage::FeedOpen { .. }));
-        world.connect_and_join(2)?;
+        world.capture_messages_for_replay(&[1], |it| matches!(it, SlotMessage::FeedOpen { .. }));
+        world.connect_client_and_join_room(2)?;
         for name in ["one", "two", "three"] {
-            world.emit_named(1, name)?;
+            world.emit_with_id(1, name)?;
             world.run_for(30)?;
         }
         world.drain_client_inboxes()?;
         world.set_gossip_blocked(2, true);
-        world.persist_disk(3);
+        world.make_log_writes_durable(3);
         world.kill_node(3);
         world.run_for(3000)?;
-        world.replay_duplicates();
+        world.replay_captured_messages();
         world.run_for(20)?;
         for name in ["four", "five", "six", "seven", "eight", "nine"] {
-            world.emit_named(1, name)?;
+            world.emit_with_id(1, name)?;
             world.run_for(30)?;
         }
         world.drain_client_inboxes()?;
@@ -150,7 +154,7 @@ fn feed_stream_is_bound_to_one_epoch() {
         world.run_for(2000)?;
         world.drain_client_inboxes()?;
         world.start_node(3)?;
-        world.converge_and_expect(&["nine"])
+        world.converge_and_expect_events(&["nine"])
     });
 }
 
@@ -158,42 +162,48 @@ fn feed_stream_is_bound_to_one_epoch() {
 /// the first join, and the owner sends nothing for the room until it receives the second.
 #[test]
 fn late_reply_to_earlier_join_is_ignored() {
-    assert_rule_required(Rule::FeedAwaitsLatestJoin, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
+    assert_fails_only_without_rule(Rule::RoomAwaitsLatestJoinAck, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
         world.run_until_healthy()?;
-        world.connect_and_join(2)?;
+        world.connect_client_and_join_room(2)?;
         world.connect_client(1, 2)?;
         world.connect_client(2, 2)?;
         world.hold_messages(&[2], |it| {
-            matches!(it, SlotMessage::FeedData { added: Some(_), .. })
+            matches!(
+                it,
+                SlotMessage::FeedData {
+                    added_room: Some(_),
+                    ..
+                }
+            )
         });
-        world.toggle_room(1, "b:0")?;
-        world.run_until_held(1)?;
+        world.join_or_leave_room(1, "b:0")?;
+        world.run_until_messages_held(1)?;
         world.disconnect_client(1)?;
         world.run_for(20)?;
         world.hold_messages(&[1], |it| {
             matches!(
                 it,
-                SlotMessage::FeedChange {
-                    subscribe: true,
+                SlotMessage::FeedRoomChange {
+                    is_subscribe: true,
                     ..
                 }
             )
         });
-        world.toggle_room(2, "b:0")?;
+        world.join_or_leave_room(2, "b:0")?;
         world.run_for(20)?;
-        world.release_held(1, 2);
+        world.release_held_messages(1, 2);
         world.run_for(50)?;
         world.drain_client_inboxes()?;
-        world.emit_named_in("b:0", 1, "between")?;
+        world.emit_with_id_to_room("b:0", 1, "between")?;
         world.run_for(30)?;
-        world.release_held(2, 1);
+        world.release_held_messages(2, 1);
         world.run_for(300)?;
         world.drain_client_inboxes()?;
-        world.emit_named_in("b:0", 1, "after")?;
+        world.emit_with_id_to_room("b:0", 1, "after")?;
         world.run_for(300)?;
         world.drain_client_inboxes()?;
-        world.converge_and_expect(&["between", "after"])
+        world.converge_and_expect_events(&["between", "after"])
     });
 }
 
@@ -202,15 +212,15 @@ fn late_reply_to_earlier_join_is_ignored() {
 /// disconnected before its record is rewritten. Every node that knows about it dies, so the record
 /// is later found in its old state.
 #[test]
-fn offset_is_invalidated_when_record_may_be_lost() {
-    assert_rule_required(Rule::InvalidateOffset, |seed, rules| {
-        let mut world = World::scenario(seed, 5, &[1, 2, 3, 4, 5], rules)?;
+fn client_offset_is_invalidated_if_recovery_record_may_be_lost() {
+    assert_fails_only_without_rule(Rule::InvalidateOffsetOfLostRecord, |seed, rules| {
+        let mut world = World::new_scenario(seed, 5, &[1, 2, 3, 4, 5], rules)?;
         world.run_until_healthy()?;
-        world.connect_and_join(1)?;
-        world.emit_named(1, "known")?;
+        world.connect_client_and_join_room(1)?;
+        world.emit_with_id(1, "known")?;
         world.run_for(100)?;
         world.drain_client_inboxes()?;
-        (1..=5).for_each(|id| world.persist_disk(id));
+        (1..=5).for_each(|id| world.make_log_writes_durable(id));
         world.kill_node(4);
         world.kill_node(5);
         world.partition(&[3]);
@@ -221,20 +231,22 @@ fn offset_is_invalidated_when_record_may_be_lost() {
         world.run_for(4000)?;
         world.disconnect_client(0)?;
         world.connect_client(0, 2)?;
-        world.toggle_room(0, "b:0")?;
+        world.join_or_leave_room(0, "b:0")?;
         world.run_for(300)?;
         world.drain_client_inboxes()?;
-        (1..=3).for_each(|id| world.persist_disk(id));
+        (1..=3).for_each(|id| world.make_log_writes_durable(id));
         world.kill_node(1);
         world.hold_messages(&[3], |it| matches!(it, SlotMessage::Request { .. }));
-        world.heal();
-        world.run_until_open(3, &[3, 2])?;
-        world.release_held(2, 3);
-        world.hold_messages(&[2], |it| matches!(it, SlotMessage::Replicate { .. }));
+        world.heal_all_links();
+        world.run_until_slot_owned(3, &[3, 2])?;
+        world.release_held_messages(2, 3);
+        world.hold_messages(&[2], |it| {
+            matches!(it, SlotMessage::ReplicateEntries { .. })
+        });
         world.run_until_disconnected(0)?;
         world.power_off_node(3);
-        world.drop_held();
-        world.persist_disk(2);
+        world.drop_held_messages();
+        world.make_log_writes_durable(2);
         world.kill_node(2);
         for id in [1, 2, 4, 5] {
             world.start_node(id)?;
@@ -244,26 +256,26 @@ fn offset_is_invalidated_when_record_may_be_lost() {
         world.run_for(1000)?;
         world.drain_client_inboxes()?;
         world.start_node(3)?;
-        world.converge_and_expect(&["known"])
+        world.converge_and_expect_events(&["known"])
     });
 }
 
 /// A client moves twice, and both takeovers of its record are duplicated. They raise the record's
 /// version, so that the next real change looks as if it had been written already.
 #[test]
-fn record_fork_is_detected() {
-    assert_rule_required(Rule::DetectRecordFork, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
+fn diverged_recovery_record_is_detected() {
+    assert_fails_only_without_rule(Rule::DisconnectOnLostRecordWrite, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
         world.run_until_healthy()?;
-        world.connect_and_join(1)?;
+        world.connect_client_and_join_room(1)?;
         let is_take = |it: &SlotMessage| match it {
             SlotMessage::Request { request, .. } => {
-                matches!(request, SlotRequest::TakeOverRecord { .. })
+                matches!(request, SlotRequest::TakeOverRecoveryRecord { .. })
             }
             _ => false,
         };
-        world.capture_duplicates(&[1], is_take);
-        world.emit_named(1, "known")?;
+        world.capture_messages_for_replay(&[1], is_take);
+        world.emit_with_id(1, "known")?;
         for id in [2, 3] {
             world.run_for(100)?;
             world.drain_client_inboxes()?;
@@ -272,15 +284,15 @@ fn record_fork_is_detected() {
         }
         world.run_for(100)?;
         world.hold_messages(&[3], |it| {
-            matches!(it, SlotMessage::EvictRecordOwner { .. })
+            matches!(it, SlotMessage::EvictReplacedConnection { .. })
         });
-        world.replay_duplicates();
+        world.replay_captured_messages();
         world.run_for(100)?;
-        world.drop_held();
-        world.toggle_room(0, "b:0")?;
+        world.drop_held_messages();
+        world.join_or_leave_room(0, "b:0")?;
         world.run_for(300)?;
         world.drain_client_inboxes()?;
-        world.converge_and_expect(&["known"])
+        world.converge_and_expect_events(&["known"])
     });
 }
 
@@ -288,18 +300,18 @@ fn record_fork_is_detected() {
 /// replica returns, however often the slot is reopened.
 #[test]
 fn quorum_commit_waits_for_replica_of_last_assignment() {
-    assert_rule_required(Rule::ReplicaHasAssignment, |seed, rules| {
-        let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
+    assert_fails_only_without_rule(Rule::ReplicaMustHaveAssignedEpoch, |seed, rules| {
+        let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
         world.run_until_healthy()?;
-        world.emit_named(1, "known")?;
+        world.emit_with_id(1, "known")?;
         world.run_for(100)?;
-        world.persist_disk(3);
+        world.make_log_writes_durable(3);
         world.kill_node(3);
         world.power_off_node(1);
         world.start_node(1)?;
         world.run_for(8000)?;
         world.start_node(3)?;
-        world.converge_and_expect(&["known"])
+        world.converge_and_expect_events(&["known"])
     });
 }
 
@@ -307,23 +319,23 @@ fn quorum_commit_waits_for_replica_of_last_assignment() {
 /// Events that the follower commits alone survive the owner's return, although the owner's log is
 /// longer.
 #[test]
-fn base_with_later_epoch_beats_longer_log() {
-    assert_rule_required(Rule::PreferLatestEpochBase, |seed, rules| {
-        let mut world = World::scenario(seed, 2, &[1, 2], rules)?;
+fn log_with_later_epoch_is_preferred_to_longer_log() {
+    assert_fails_only_without_rule(Rule::PreferLogWithLatestEpoch, |seed, rules| {
+        let mut world = World::new_scenario(seed, 2, &[1, 2], rules)?;
         world.run_until_healthy()?;
         world.block_link(1, 2);
         for name in ["never", "answered", "to anybody"] {
-            world.emit_named(1, name)?;
+            world.emit_with_id(1, name)?;
         }
         world.run_for(20)?;
-        world.persist_disk(1);
+        world.make_log_writes_durable(1);
         world.kill_node(1);
-        world.heal();
+        world.heal_all_links();
         world.run_for(4000)?;
-        world.emit_named(2, "alone")?;
+        world.emit_with_id(2, "alone")?;
         world.run_for(500)?;
         world.start_node(1)?;
-        world.converge_and_expect(&["alone"])
+        world.converge_and_expect_events(&["alone"])
     });
 }
 
@@ -331,7 +343,7 @@ fn base_with_later_epoch_beats_longer_log() {
 /// stays down for longer.
 #[test]
 fn follower_stores_entries_before_acting_on_early_notify() {
-    assert_rule_required(Rule::StoreBeforeApplyingNotify, |seed, rules| {
+    assert_fails_only_without_rule(Rule::StoreBeforeApplyingNotify, |seed, rules| {
         (0..8).try_for_each(|nth| kill_both_replicas(8 * seed + nth, rules, [3, 1]))
     });
 }
@@ -340,25 +352,29 @@ fn follower_stores_entries_before_acting_on_early_notify() {
 /// stays down for longer.
 #[test]
 fn owner_stores_entries_before_early_notify() {
-    assert_rule_required(Rule::StoreBeforeEarlyNotify, |seed, rules| {
+    assert_fails_only_without_rule(Rule::StoreBeforeEarlyNotify, |seed, rules| {
         (0..8).try_for_each(|nth| kill_both_replicas(8 * seed + nth, rules, [1, 3]))
     });
 }
 
 /// Emits at the follower while half of all disk writes are slow, then kills both replicas and
 /// restarts them one after the other.
-fn kill_both_replicas(seed: u64, rules: Rules, [one, other]: [usize; 2]) -> Result<(), String> {
-    let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
+fn kill_both_replicas(
+    seed: u64,
+    rules: EnabledRules,
+    [one, other]: [usize; 2],
+) -> Result<(), String> {
+    let mut world = World::new_scenario(seed, 3, &[1, 2, 3], rules)?;
     world.run_until_healthy()?;
-    world.slow_disks(50);
-    world.emit_named(3, "answered or not")?;
+    world.set_slow_disk_percent(50);
+    world.emit_with_id(3, "answered or not")?;
     world.run_for(30)?;
-    world.slow_disks(0);
+    world.set_slow_disk_percent(0);
     world.kill_node(one);
-    world.persist_disk(other);
+    world.make_log_writes_durable(other);
     world.kill_node(other);
     world.start_node(one)?;
     world.run_for(8000)?;
     world.start_node(other)?;
-    world.converge_and_expect(&[])
+    world.converge_and_expect_events(&[])
 }

@@ -2,139 +2,182 @@
 //! base log and store the assignment.
 
 use super::chunk::ChunkBudget;
-use super::context::{AfterWrite, Context};
+use super::context::{NodeContext, WriteContinuation};
 use super::log::SnapshotCursor;
-use super::replica::{Role, SlotReplica};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{EpochAssignment, EpochChain, EpochId, NodeId, QuorumBasis, SealReport, SlotMessage};
+use super::{
+    EpochChain, EpochId, NodeId, QuorumBasis, ReplicaAssignment, SealedLogReport, SlotMessage,
+};
 
 impl SlotReplica {
-    /// Rule *seal*: promises to follow no lower epoch, and reports the state of this node's log.
-    pub(super) fn on_seal(&mut self, from: NodeId, epoch: EpochId, context: &mut Context) {
-        self.observe_epoch(epoch);
+    /// Handles a request to promise `epoch` (rule *seal*): promises to follow no lower epoch, and
+    /// reports the state of this node's log.
+    pub(super) fn on_seal_log_request(
+        &mut self,
+        from: NodeId,
+        epoch: EpochId,
+        context: &mut NodeContext,
+    ) {
+        self.raise_max_epoch_counter(epoch);
         // A promise from an earlier boot is used only to reject: this node may have followed that
         // epoch and lost its entries.
-        let invalidated = epoch == self.promise && self.sealed_epoch != Some(epoch);
-        let invalidated = invalidated && context.rules.is_enabled(Rule::RestartInvalidatesPromise);
+        let invalidated =
+            epoch == self.promised_epoch && self.epoch_promised_this_boot != Some(epoch);
+        let invalidated = invalidated
+            && context
+                .enabled_rules
+                .is_enabled(Rule::RestartInvalidatesPromise);
         // An assignment that came with a roster change may be later than the promise.
-        let promise = self
-            .promise
+        let promised_epoch = self
+            .promised_epoch
             .max(self.assignment_epoch().unwrap_or_default());
-        if invalidated || (epoch < promise && context.rules.is_enabled(Rule::RejectLowerEpoch)) {
-            return context.send(
+        if invalidated
+            || (epoch < promised_epoch && context.enabled_rules.is_enabled(Rule::RejectLowerEpoch))
+        {
+            return context.send_message(
                 from,
                 self.slot,
-                SlotMessage::EpochRejected { epoch, promise },
+                SlotMessage::EpochRejected {
+                    epoch,
+                    promised_epoch,
+                },
             );
         }
-        let own = matches!(&self.role, Role::Opening(opening) if opening.epoch == epoch);
+        let own =
+            matches!(&self.role, ReplicaRole::OpeningEpoch(opening) if opening.epoch == epoch);
         let roster = context.membership.roster_id();
-        if self.sealed_epoch.replace(epoch) != Some(epoch) {
-            self.sealed_roster = roster;
+        if self.epoch_promised_this_boot.replace(epoch) != Some(epoch) {
+            self.roster_id_at_last_promise = roster;
         }
-        if self.promise != epoch {
-            self.promise = epoch;
-            if !own && context.rules.is_enabled(Rule::SealClosesEpoch) {
-                self.close(context);
+        if self.promised_epoch != epoch {
+            self.promised_epoch = epoch;
+            if !own
+                && context
+                    .enabled_rules
+                    .is_enabled(Rule::NewPromiseClosesOldEpoch)
+            {
+                self.give_up_role(context);
             }
-        } else if !matches!(self.role, Role::None) && !own {
+        } else if !matches!(self.role, ReplicaRole::None) && !own {
             // A late duplicate: this node already has a role in that epoch.
             return;
         }
-        let report = SealReport {
-            assignment: self.assignment.clone(),
-            chain: self.log.chain.clone(),
+        let log_report = SealedLogReport {
+            assignment: self.replica_assignment.clone(),
+            epoch_chain: self.log.epoch_chain.clone(),
             end_seq: self.log.end_seq,
-            complete_above: self.log.complete_above,
-            suspect: self.suspect,
+            complete_above_seq: self.log.complete_above_seq,
+            may_have_lost_entries: self.may_have_lost_entries,
             quorum_basis: match roster.is_agreed() {
                 true => QuorumBasis::Agreed(roster),
                 false => QuorumBasis::Provisional(context.cluster_size()),
             },
         };
-        let message = SlotMessage::Sealed { epoch, report };
-        self.reply_after_sync(Rule::SyncPromise, from, message, context);
+        let message = SlotMessage::SealLogAck { epoch, log_report };
+        self.reply_after_fsync(Rule::FsyncPromiseBeforeReply, from, message, context);
     }
 
     /// Sends a reply once the promise and the assignment are fsynced.
-    fn reply_after_sync(
+    fn reply_after_fsync(
         &mut self,
         rule: Rule,
         to: NodeId,
         message: SlotMessage,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        let after_write = if context.rules.is_enabled(rule) {
+        let after_write = if context.enabled_rules.is_enabled(rule) {
             context.send_after_write(to, self.slot, message)
         } else {
-            context.send(to, self.slot, message.clone());
+            context.send_message(to, self.slot, message.clone());
             // A no-op continuation, since the reply was already sent.
-            AfterWrite::OwnerFlushed(self.slot, EpochId::default(), 0)
+            WriteContinuation::OwnerLogFlushed(self.slot, EpochId::default(), 0)
         };
-        context.sync_slot(self, after_write);
+        context.fsync_slot_promise(self, after_write);
     }
 
-    /// Rule *fetch*: serves a chunk of the log. The base is served only while no other epoch is
-    /// being opened, and the follower only while the opener waits for it.
-    pub(super) fn on_fetch(
+    /// Serves one chunk of this node's log (rule *fetch*). The node that opens `epoch` is served
+    /// only while that epoch is the latest promised here, and its follower only while the opener
+    /// waits for it.
+    pub(super) fn on_fetch_log_request(
         &mut self,
         from: NodeId,
         epoch: EpochId,
         chain: &EpochChain,
         end: u64,
         cursor: Option<SnapshotCursor>,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         // A log that became suspect after the promise is not the one that was chosen. Nor is that
         // of a restarted node, which may be the opener and have lost its base.
-        let invalidated = self.sealed_epoch != Some(epoch)
-            && context.rules.is_enabled(Rule::RestartInvalidatesPromise);
-        let suspect = self.suspect && context.rules.is_enabled(Rule::ExcludeSuspectBase);
-        let changed = suspect || (self.promise == epoch && invalidated);
-        let promised = self.promise == epoch || !context.rules.is_enabled(Rule::FetchWhilePromised);
-        if changed || !promised || !self.may_serve_fetch(from, epoch, &cursor, context) {
-            let promise = self.promise;
-            return context.send(
+        let invalidated = self.epoch_promised_this_boot != Some(epoch)
+            && context
+                .enabled_rules
+                .is_enabled(Rule::RestartInvalidatesPromise);
+        let suspect = self.may_have_lost_entries
+            && context
+                .enabled_rules
+                .is_enabled(Rule::NeverUseSuspectLogAsBase);
+        let changed = suspect || (self.promised_epoch == epoch && invalidated);
+        let promised = self.promised_epoch == epoch
+            || !context
+                .enabled_rules
+                .is_enabled(Rule::ServeLogOnlyToPromisedEpoch);
+        if changed || !promised || !self.may_serve_log_fetch(from, epoch, &cursor, context) {
+            let promised_epoch = self.promised_epoch;
+            return context.send_message(
                 from,
                 self.slot,
-                SlotMessage::EpochRejected { epoch, promise },
+                SlotMessage::EpochRejected {
+                    epoch,
+                    promised_epoch,
+                },
             );
         }
         let budget = ChunkBudget::new(&context.settings);
-        let (snapshot, next) = self.log.snapshot_chunk(chain, end, cursor.clone(), budget);
-        let message = SlotMessage::Fetched {
+        let (snapshot, next_cursor) = self.log.snapshot_chunk(chain, end, cursor.clone(), budget);
+        let message = SlotMessage::FetchLogResponse {
             epoch,
-            requested: cursor,
+            requested_cursor: cursor,
             snapshot,
-            next,
+            next_cursor,
         };
-        context.send(from, self.slot, message);
+        context.send_message(from, self.slot, message);
     }
 
-    /// Rule *install*: stores an epoch's assignment.
-    pub(super) fn on_install(
+    /// Stores an epoch's assignment and acknowledges it after the fsync (rule *install*).
+    pub(super) fn on_store_assignment(
         &mut self,
         from: NodeId,
-        assignment: EpochAssignment,
-        context: &mut Context,
+        assignment: ReplicaAssignment,
+        context: &mut NodeContext,
     ) {
         let epoch = assignment.epoch;
-        if self.promise != epoch && context.rules.is_enabled(Rule::InstallWhilePromised) {
+        if self.promised_epoch != epoch
+            && context
+                .enabled_rules
+                .is_enabled(Rule::AssignOnlyInPromisedEpoch)
+        {
             return;
         }
         // Rule *fence*: the next roster change may have read this node's assignments already.
-        let is_fenced = self.sealed_roster != context.membership.roster_id()
-            && context.rules.is_enabled(Rule::FenceInstall);
-        if is_fenced || (self.promise == epoch && self.assignment_epoch() > Some(epoch)) {
-            let promise = self.promise;
-            return context.send(
+        let is_fenced = self.roster_id_at_last_promise != context.membership.roster_id()
+            && context
+                .enabled_rules
+                .is_enabled(Rule::RejectStaleRosterAssignment);
+        if is_fenced || (self.promised_epoch == epoch && self.assignment_epoch() > Some(epoch)) {
+            let promised_epoch = self.promised_epoch;
+            return context.send_message(
                 from,
                 self.slot,
-                SlotMessage::EpochRejected { epoch, promise },
+                SlotMessage::EpochRejected {
+                    epoch,
+                    promised_epoch,
+                },
             );
         }
-        self.assignment = Some(assignment);
-        let message = SlotMessage::Installed { epoch };
-        self.reply_after_sync(Rule::SyncAssignment, from, message, context);
+        self.replica_assignment = Some(assignment);
+        let message = SlotMessage::StoreAssignmentAck { epoch };
+        self.reply_after_fsync(Rule::FsyncAssignmentBeforeReply, from, message, context);
     }
 }

@@ -4,37 +4,37 @@
 use std::collections::VecDeque;
 
 use super::chunk::ChunkBudget;
-use super::context::Context;
+use super::context::NodeContext;
 use super::replica::SlotReplica;
 use super::{EpochChain, NodeId, SlotMessage};
 
 /// Time to wait for a source's response.
 const REQUEST_TIMEOUT_MS: u64 = 300;
 /// Number of unanswered requests after which the next source is tried.
-const MAX_ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS_PER_SOURCE: u32 = 3;
 
 /// State of a backfill in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Backfill {
     /// Nodes that may have the missing entries. The first is being asked.
-    sources: VecDeque<NodeId>,
+    source_nodes: VecDeque<NodeId>,
     requested_at_ms: Option<u64>,
-    attempts: u32,
+    unanswered_request_count: u32,
 }
 
 impl Backfill {
     pub(super) fn new(sources: impl IntoIterator<Item = NodeId>) -> Option<Self> {
-        let sources: VecDeque<NodeId> = sources.into_iter().collect();
-        (!sources.is_empty()).then_some(Self {
-            sources,
+        let source_nodes: VecDeque<NodeId> = sources.into_iter().collect();
+        (!source_nodes.is_empty()).then_some(Self {
+            source_nodes,
             requested_at_ms: None,
-            attempts: 0,
+            unanswered_request_count: 0,
         })
     }
 }
 
 impl SlotReplica {
-    pub(super) fn request_backfill(&mut self, context: &mut Context) {
+    pub(super) fn request_backfill(&mut self, context: &mut NodeContext) {
         let now_ms = context.now.monotonic_ms;
         let Some(backfill) = &mut self.backfill else {
             return;
@@ -46,37 +46,37 @@ impl SlotReplica {
             return;
         }
         if backfill.requested_at_ms.is_some() {
-            backfill.attempts += 1;
+            backfill.unanswered_request_count += 1;
         }
-        if backfill.attempts >= MAX_ATTEMPTS {
+        if backfill.unanswered_request_count >= MAX_ATTEMPTS_PER_SOURCE {
             // Move the source to the back while it is alive, as it may respond later.
-            let late = backfill.sources.pop_front();
+            let late = backfill.source_nodes.pop_front();
             backfill
-                .sources
-                .extend(late.filter(|node| context.is_alive(*node)));
-            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
+                .source_nodes
+                .extend(late.filter(|node| context.is_node_alive(*node)));
+            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
         }
         let Some(source) = backfill
-            .sources
+            .source_nodes
             .front()
-            .filter(|_| self.log.complete_above > 0)
+            .filter(|_| self.log.complete_above_seq > 0)
         else {
             self.backfill = None;
             return;
         };
         backfill.requested_at_ms = Some(now_ms);
         let message = SlotMessage::BackfillRequest {
-            chain: self.log.chain.clone(),
+            epoch_chain: self.log.epoch_chain.clone(),
             end_seq: self.log.end_seq,
-            below: self.log.complete_above,
+            up_to_seq: self.log.complete_above_seq,
         };
-        context.send(*source, self.slot, message);
+        context.send_message(*source, self.slot, message);
     }
 
-    fn next_source(&mut self, context: &mut Context) {
+    fn try_next_backfill_source(&mut self, context: &mut NodeContext) {
         if let Some(backfill) = &mut self.backfill {
-            backfill.sources.pop_front();
-            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
+            backfill.source_nodes.pop_front();
+            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
             self.request_backfill(context);
         }
     }
@@ -86,60 +86,62 @@ impl SlotReplica {
         from: NodeId,
         chain: &EpochChain,
         end: u64,
-        below: u64,
-        context: &mut Context,
+        up_to_seq: u64,
+        context: &mut NodeContext,
     ) {
         let Some(epoch) = chain.last_epoch() else {
             return;
         };
         let common = self
             .log
-            .chain
+            .epoch_chain
             .common_prefix_end(self.log.end_seq, chain, end);
         let known = self
             .log
-            .complete_range(below)
-            .filter(|_| common.is_some_and(|it| it >= below));
+            .complete_range_start(up_to_seq)
+            .filter(|_| common.is_some_and(|it| it >= up_to_seq));
         let message = if let Some(from) = known {
             let mut budget = ChunkBudget::new(&context.settings);
             // Watermarks are not chunked: their number is bounded, and all of them apply to the
             // entries sent.
-            let (mut watermarks, size) = self.log.watermarks(from);
-            budget.reserve(size);
-            let (low, entries) = self.log.newest_entries(from, below, budget);
-            watermarks.retain(|(_, watermark)| *watermark > low);
+            let (mut trim_watermarks, size) = self.log.trim_watermarks_above(from);
+            budget.reserve_bytes(size);
+            let (after_seq, entries) = self
+                .log
+                .newest_entries_within_budget(from, up_to_seq, budget);
+            trim_watermarks.retain(|(_, watermark)| *watermark > after_seq);
             SlotMessage::BackfillResponse {
                 epoch,
-                low,
-                below,
+                after_seq,
+                up_to_seq,
                 entries,
-                watermarks,
+                trim_watermarks,
             }
         } else {
-            let (entries, watermarks) = (Vec::new(), Vec::new());
+            let (entries, trim_watermarks) = (Vec::new(), Vec::new());
             SlotMessage::BackfillResponse {
                 epoch,
-                low: below,
-                below,
+                after_seq: up_to_seq,
+                up_to_seq,
                 entries,
-                watermarks,
+                trim_watermarks,
             }
         };
-        context.send(from, self.slot, message);
+        context.send_message(from, self.slot, message);
     }
 
     pub(super) fn on_backfill_response(
         &mut self,
         from: NodeId,
         response: SlotMessage,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         let SlotMessage::BackfillResponse {
             epoch,
-            low,
-            below,
+            after_seq,
+            up_to_seq,
             entries,
-            watermarks,
+            trim_watermarks,
         } = response
         else {
             return;
@@ -147,21 +149,21 @@ impl SlotReplica {
         let Some(backfill) = &mut self.backfill else {
             return;
         };
-        let is_late =
-            self.log.chain.last_epoch() != Some(epoch) || below != self.log.complete_above;
-        if is_late || backfill.sources.front() != Some(&from) {
+        let is_late = self.log.epoch_chain.last_epoch() != Some(epoch)
+            || up_to_seq != self.log.complete_above_seq;
+        if is_late || backfill.source_nodes.front() != Some(&from) {
             return;
         }
         let mut writes = Vec::new();
         if self
             .log
-            .apply_backfill(low, below, entries, watermarks, &mut writes)
+            .apply_backfill(after_seq, up_to_seq, entries, trim_watermarks, &mut writes)
         {
-            (backfill.requested_at_ms, backfill.attempts) = (None, 0);
+            (backfill.requested_at_ms, backfill.unanswered_request_count) = (None, 0);
             self.request_backfill(context);
         } else {
-            self.next_source(context);
+            self.try_next_backfill_source(context);
         }
-        context.store(self.slot, writes, None);
+        context.store_log_writes(self.slot, writes, None);
     }
 }

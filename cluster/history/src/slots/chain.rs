@@ -3,7 +3,7 @@
 use super::{EpochId, Position};
 
 /// Maximum number of epochs in a chain. Positions in older epochs can no longer be verified.
-pub(crate) const MAX_EPOCHS: usize = 256;
+pub(crate) const MAX_CHAIN_EPOCHS: usize = 256;
 
 /// The epochs of one branch, each with its first sequence number. The last epoch may still be open.
 ///
@@ -21,10 +21,10 @@ impl EpochChain {
         self.0.iter().any(|(own, _)| *own == epoch)
     }
 
-    /// Appends an epoch that starts at `start`, and drops the oldest beyond `MAX_EPOCHS`.
+    /// Appends an epoch that starts at `start`, and drops the oldest beyond `MAX_CHAIN_EPOCHS`.
     pub(crate) fn push_epoch(&mut self, epoch: EpochId, start: u64) {
         self.0.push((epoch, start));
-        let excess = self.0.len().saturating_sub(MAX_EPOCHS);
+        let excess = self.0.len().saturating_sub(MAX_CHAIN_EPOCHS);
         self.0.drain(..excess);
     }
 
@@ -35,7 +35,7 @@ impl EpochChain {
     }
 
     /// Returns an epoch's first and last sequence number, given that the log ends at `end`.
-    pub(crate) fn epoch_range(&self, epoch: EpochId, end: u64) -> Option<(u64, u64)> {
+    pub(crate) fn epoch_seq_range(&self, epoch: EpochId, end: u64) -> Option<(u64, u64)> {
         let at = self.0.iter().rposition(|(own, _)| *own == epoch)?;
         let last = self.0.get(at + 1).map_or(end, |(_, next)| next - 1);
         Some((self.0[at].1, last))
@@ -44,7 +44,7 @@ impl EpochChain {
     /// Returns the epoch that contains `seq`, or the latest epoch if that one will soon drop out of
     /// the chain.
     pub(crate) fn epoch_for_seq(&self, seq: u64) -> Option<EpochId> {
-        let recent = &self.0[self.0.len().saturating_sub(MAX_EPOCHS / 2)..];
+        let recent = &self.0[self.0.len().saturating_sub(MAX_CHAIN_EPOCHS / 2)..];
         let at = recent.iter().rfind(|(_, start)| *start <= seq);
         at.or(recent.last()).map(|(epoch, _)| *epoch)
     }
@@ -54,7 +54,7 @@ impl EpochChain {
     /// The sequence number may precede the position's epoch, since everything before an epoch is
     /// fixed.
     pub(crate) fn contains_position(&self, position: Position, end: u64) -> bool {
-        let extent = self.epoch_range(position.epoch, end);
+        let extent = self.epoch_seq_range(position.epoch, end);
         extent.is_some_and(|(_, last)| position.seq <= last)
     }
 
@@ -62,8 +62,8 @@ impl EpochChain {
     /// share no epoch.
     pub(crate) fn common_prefix_end(&self, end: u64, other: &Self, other_end: u64) -> Option<u64> {
         self.0.iter().rev().find_map(|(epoch, _)| {
-            let (_, own) = self.epoch_range(*epoch, end)?;
-            let (_, its) = other.epoch_range(*epoch, other_end)?;
+            let (_, own) = self.epoch_seq_range(*epoch, end)?;
+            let (_, its) = other.epoch_seq_range(*epoch, other_end)?;
             Some(own.min(its))
         })
     }
@@ -74,17 +74,20 @@ mod tests {
     use super::*;
 
     fn epoch_id(counter: u64) -> EpochId {
-        EpochId { counter, random: 7 }
+        EpochId {
+            counter,
+            random_tiebreaker: 7,
+        }
     }
 
-    fn at(counter: u64, seq: u64) -> Position {
+    fn position_at(counter: u64, seq: u64) -> Position {
         Position {
             epoch: epoch_id(counter),
             seq,
         }
     }
 
-    fn chain(epochs: &[(u64, u64)]) -> EpochChain {
+    fn chain_from_epochs(epochs: &[(u64, u64)]) -> EpochChain {
         EpochChain(
             epochs
                 .iter()
@@ -94,10 +97,22 @@ mod tests {
     }
 
     #[test]
-    fn position_is_on_branch_up_to_end_of_its_epoch() {
-        let chain = chain(&[(1, 1), (2, 4), (3, 4)]);
-        let on_branch = [at(1, 0), at(1, 3), at(2, 2), at(2, 3), at(3, 1), at(3, 5)];
-        let off_branch = [at(1, 4), at(2, 4), at(3, 6), at(4, 5)];
+    fn chain_contains_positions_up_to_end_of_their_epoch() {
+        let chain = chain_from_epochs(&[(1, 1), (2, 4), (3, 4)]);
+        let on_branch = [
+            position_at(1, 0),
+            position_at(1, 3),
+            position_at(2, 2),
+            position_at(2, 3),
+            position_at(3, 1),
+            position_at(3, 5),
+        ];
+        let off_branch = [
+            position_at(1, 4),
+            position_at(2, 4),
+            position_at(3, 6),
+            position_at(4, 5),
+        ];
         assert!(
             on_branch
                 .iter()
@@ -112,31 +127,34 @@ mod tests {
 
     #[test]
     fn common_prefix_ends_with_last_shared_epoch() {
-        let one = chain(&[(1, 1), (2, 4)]);
+        let one = chain_from_epochs(&[(1, 1), (2, 4)]);
         assert_eq!(
-            one.common_prefix_end(9, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
+            one.common_prefix_end(9, &chain_from_epochs(&[(1, 1), (2, 4), (3, 8)]), 20),
             Some(7)
         );
         assert_eq!(
-            one.common_prefix_end(5, &chain(&[(1, 1), (2, 4), (3, 8)]), 20),
+            one.common_prefix_end(5, &chain_from_epochs(&[(1, 1), (2, 4), (3, 8)]), 20),
             Some(5)
         );
         assert_eq!(
-            one.common_prefix_end(9, &chain(&[(1, 1), (3, 3)]), 20),
+            one.common_prefix_end(9, &chain_from_epochs(&[(1, 1), (3, 3)]), 20),
             Some(2)
         );
-        assert_eq!(one.common_prefix_end(9, &chain(&[(3, 3)]), 20), None);
+        assert_eq!(
+            one.common_prefix_end(9, &chain_from_epochs(&[(3, 3)]), 20),
+            None
+        );
         assert_eq!(EpochChain::default().common_prefix_end(0, &one, 9), None);
     }
 
     #[test]
     fn seq_maps_to_its_epoch_unless_epoch_is_old() {
-        let mut chain = chain(&[(1, 1), (2, 4)]);
+        let mut chain = chain_from_epochs(&[(1, 1), (2, 4)]);
         assert_eq!(
             (chain.epoch_for_seq(3), chain.epoch_for_seq(4)),
             (Some(epoch_id(1)), Some(epoch_id(2)))
         );
-        for counter in 3..MAX_EPOCHS as u64 {
+        for counter in 3..MAX_CHAIN_EPOCHS as u64 {
             chain.push_epoch(epoch_id(counter), 10);
         }
         assert_eq!(chain.epoch_for_seq(3), chain.last_epoch());
@@ -146,10 +164,13 @@ mod tests {
     #[test]
     fn oldest_epoch_is_dropped_beyond_limit() {
         let mut chain = EpochChain::default();
-        for counter in 1..=MAX_EPOCHS as u64 + 1 {
+        for counter in 1..=MAX_CHAIN_EPOCHS as u64 + 1 {
             chain.push_epoch(epoch_id(counter), counter);
         }
-        assert!(!chain.contains_position(at(1, 0), 100) && chain.contains_position(at(2, 1), 100));
-        assert_eq!((chain.0.len(), chain.lowest_seq()), (MAX_EPOCHS, 2));
+        assert!(
+            !chain.contains_position(position_at(1, 0), 100)
+                && chain.contains_position(position_at(2, 1), 100)
+        );
+        assert_eq!((chain.0.len(), chain.lowest_seq()), (MAX_CHAIN_EPOCHS, 2));
     }
 }

@@ -7,7 +7,7 @@ use super::SlotSettings;
 pub(super) struct ChunkBudget {
     items_left: usize,
     bytes_left: usize,
-    is_empty: bool,
+    is_chunk_empty: bool,
 }
 
 impl ChunkBudget {
@@ -16,7 +16,7 @@ impl ChunkBudget {
         Self {
             items_left: settings.max_chunk_entries,
             bytes_left: settings.max_chunk_bytes,
-            is_empty: true,
+            is_chunk_empty: true,
         }
     }
 
@@ -30,10 +30,10 @@ impl ChunkBudget {
 
     /// Charges an item of `size` bytes to the budget. Returns false if it must wait for the next
     /// message.
-    pub(super) fn try_add(&mut self, size: usize) -> bool {
-        let fits = self.is_empty || (self.items_left > 0 && self.bytes_left >= size);
+    pub(super) fn try_add_item(&mut self, size: usize) -> bool {
+        let fits = self.is_chunk_empty || (self.items_left > 0 && self.bytes_left >= size);
         if fits {
-            self.is_empty = false;
+            self.is_chunk_empty = false;
             self.items_left = self.items_left.saturating_sub(1);
             self.bytes_left = self.bytes_left.saturating_sub(size);
         }
@@ -41,7 +41,7 @@ impl ChunkBudget {
     }
 
     /// Sets aside `size` bytes for other content.
-    pub(super) fn reserve(&mut self, size: usize) {
+    pub(super) fn reserve_bytes(&mut self, size: usize) {
         self.bytes_left = self.bytes_left.saturating_sub(size);
     }
 }
@@ -50,25 +50,25 @@ impl ChunkBudget {
 mod tests {
     use super::*;
 
-    fn budget(items_left: usize, bytes_left: usize) -> ChunkBudget {
+    fn budget_with_limits(items_left: usize, bytes_left: usize) -> ChunkBudget {
         ChunkBudget {
             items_left,
             bytes_left,
-            is_empty: true,
+            is_chunk_empty: true,
         }
     }
 
     #[test]
     fn first_item_always_fits() {
-        let mut chunk = budget(2, 10);
-        assert!(chunk.try_add(50) && !chunk.try_add(1));
+        let mut chunk = budget_with_limits(2, 10);
+        assert!(chunk.try_add_item(50) && !chunk.try_add_item(1));
     }
 
     #[test]
     fn item_and_byte_limits_both_apply() {
-        let mut few = budget(2, 10);
-        assert!(few.try_add(4) && few.try_add(4) && !few.try_add(1));
-        let mut small = budget(9, 10);
-        assert!(small.try_add(4) && !small.try_add(7) && small.try_add(6));
+        let mut few = budget_with_limits(2, 10);
+        assert!(few.try_add_item(4) && few.try_add_item(4) && !few.try_add_item(1));
+        let mut small = budget_with_limits(9, 10);
+        assert!(small.try_add_item(4) && !small.try_add_item(7) && small.try_add_item(6));
     }
 }

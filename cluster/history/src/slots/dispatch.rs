@@ -1,100 +1,110 @@
 //! Routes incoming messages to their handlers.
 
 use super::fetch::FetchedChunk;
-use super::{Action, NodeId, SlotMessage, SlotNo, Slots};
+use super::{Action, NodeId, SlotMessage, SlotNo, SlotProtocol};
 
-impl Slots {
+impl SlotProtocol {
     /// Handles loopback messages and flushes new appends until no local work is left.
     pub(super) fn process_local_work(&mut self) {
         loop {
-            while let Some((slot, message)) = self.context.loopback.pop_front() {
-                self.dispatch(self.context.id, slot, message);
+            while let Some((slot, message)) = self.node_context.loopback_messages.pop_front() {
+                self.dispatch_message(self.node_context.node_id, slot, message);
             }
-            for slot in std::mem::take(&mut self.dirty_slots) {
-                self.replicas[usize::from(slot)].flush_appends(&mut self.context);
+            for slot in std::mem::take(&mut self.slots_to_flush) {
+                self.replicas[usize::from(slot)].flush_appends(&mut self.node_context);
             }
-            for slot in std::mem::take(&mut self.context.newly_opened) {
-                self.reconcile_owner(slot);
+            for slot in std::mem::take(&mut self.node_context.newly_opened_slots) {
+                self.handle_owner_change(slot);
             }
-            if self.context.loopback.is_empty() {
+            if self.node_context.loopback_messages.is_empty() {
                 return;
             }
         }
     }
 
-    pub(super) fn dispatch(&mut self, from: NodeId, slot: SlotNo, message: SlotMessage) {
+    pub(super) fn dispatch_message(&mut self, from: NodeId, slot: SlotNo, message: SlotMessage) {
         if matches!(
             message,
-            SlotMessage::Fetch { .. } | SlotMessage::BackfillRequest { .. }
+            SlotMessage::FetchLogRequest { .. } | SlotMessage::BackfillRequest { .. }
         ) {
-            self.record_served();
+            self.record_fetch_served();
         }
         let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
         };
-        self.dirty_slots.insert(slot);
-        let context = &mut self.context;
+        self.slots_to_flush.insert(slot);
+        let context = &mut self.node_context;
         match message {
-            SlotMessage::Seal { epoch } => replica.on_seal(from, epoch, context),
-            SlotMessage::Sealed { epoch, report } => {
-                replica.on_sealed(from, epoch, report, context)
+            SlotMessage::SealLogRequest { epoch } => {
+                replica.on_seal_log_request(from, epoch, context)
             }
-            SlotMessage::EpochRejected { epoch, promise } => {
-                replica.on_epoch_rejected(epoch, promise, context)
+            SlotMessage::SealLogAck { epoch, log_report } => {
+                replica.on_seal_log_ack(from, epoch, log_report, context)
             }
-            SlotMessage::Fetch {
+            SlotMessage::EpochRejected {
                 epoch,
-                chain,
+                promised_epoch,
+            } => replica.on_epoch_rejected(epoch, promised_epoch, context),
+            SlotMessage::FetchLogRequest {
+                epoch,
+                epoch_chain,
                 end_seq,
                 cursor,
-            } => replica.on_fetch(from, epoch, &chain, end_seq, cursor, context),
-            SlotMessage::Fetched {
+            } => replica.on_fetch_log_request(from, epoch, &epoch_chain, end_seq, cursor, context),
+            SlotMessage::FetchLogResponse {
                 epoch,
-                requested,
+                requested_cursor,
                 snapshot,
-                next,
+                next_cursor,
             } => {
                 let chunk = FetchedChunk {
-                    requested,
+                    requested_cursor,
                     snapshot,
-                    cursor: next,
+                    next_cursor,
                 };
-                replica.on_fetched(from, epoch, chunk, context);
+                replica.on_fetched_log_chunk(from, epoch, chunk, context);
             }
-            SlotMessage::Follow {
+            SlotMessage::FollowRequest {
                 epoch,
                 backfill_sources,
-            } => replica.on_follow(from, epoch, backfill_sources, context),
-            SlotMessage::Followed { epoch } => replica.on_followed(from, epoch, context),
-            SlotMessage::Install { assignment } => replica.on_install(from, assignment, context),
-            SlotMessage::Installed { epoch } => replica.on_installed(from, epoch, context),
-            SlotMessage::Replicate {
+            } => replica.on_follow_request(from, epoch, backfill_sources, context),
+            SlotMessage::FollowAck { epoch } => replica.on_follow_ack(from, epoch, context),
+            SlotMessage::StoreAssignment { assignment } => {
+                replica.on_store_assignment(from, assignment, context)
+            }
+            SlotMessage::StoreAssignmentAck { epoch } => {
+                replica.on_store_assignment_ack(from, epoch, context)
+            }
+            SlotMessage::ReplicateEntries {
                 epoch,
                 prev_seq,
                 entries,
             } => {
-                replica.on_replicate(from, epoch, prev_seq, entries, context);
+                replica.on_replicate_entries(from, epoch, prev_seq, entries, context);
             }
             SlotMessage::ReplicateAck { epoch, seq } => {
                 replica.on_replicate_ack(from, epoch, seq, context)
             }
-            SlotMessage::ReplicateRejected { epoch, promise } => {
-                replica.on_replicate_rejected(epoch, promise, context)
-            }
+            SlotMessage::ReplicateRejected {
+                epoch,
+                promised_epoch,
+            } => replica.on_replicate_rejected(epoch, promised_epoch, context),
             notification @ SlotMessage::EarlyNotify { .. } => {
                 self.on_early_notify(from, slot, notification)
             }
             SlotMessage::BackfillRequest {
-                chain,
+                epoch_chain,
                 end_seq,
-                below,
+                up_to_seq,
             } => {
-                replica.on_backfill_request(from, &chain, end_seq, below, context);
+                replica.on_backfill_request(from, &epoch_chain, end_seq, up_to_seq, context);
             }
             response @ SlotMessage::BackfillResponse { .. } => {
                 replica.on_backfill_response(from, response, context)
             }
-            SlotMessage::OwnerHeartbeat { slots } => self.on_owner_heartbeat(from, slots),
+            SlotMessage::OwnerHeartbeat { slot_epochs } => {
+                self.on_owner_heartbeat(from, slot_epochs)
+            }
             SlotMessage::Request {
                 request_id,
                 request,
@@ -105,39 +115,62 @@ impl Slots {
             } => self.on_response(slot, request_id, response),
             SlotMessage::FeedOpen {
                 epoch,
-                stream,
+                stream_id,
                 rooms,
-                after,
-            } => replica.on_feed_open(from, epoch, stream, rooms, after, context),
-            SlotMessage::FeedChange {
-                stream,
-                index,
+                resume_after,
+            } => replica.on_feed_open(from, epoch, stream_id, rooms, resume_after, context),
+            SlotMessage::FeedRoomChange {
+                stream_id,
+                change_index,
                 room,
-                subscribe,
-            } => replica.on_feed_change(from, stream, index, room, subscribe, context),
-            SlotMessage::FeedMore { stream, index } => {
-                replica.on_feed_more(from, stream, index, context)
-            }
-            SlotMessage::FeedClose { stream } => replica.on_feed_close(from, stream),
+                is_subscribe,
+            } => replica.on_feed_change(from, stream_id, change_index, room, is_subscribe, context),
+            SlotMessage::FeedBacklogRequest {
+                stream_id,
+                received_message_count,
+            } => replica.on_feed_backlog_request(from, stream_id, received_message_count, context),
+            SlotMessage::FeedClose { stream_id } => replica.on_feed_close(from, stream_id),
             feed_data @ SlotMessage::FeedData { .. } => self.on_feed_data(from, slot, feed_data),
-            SlotMessage::FeedHeartbeat { streams } => self.on_feed_heartbeat(from, streams),
-            SlotMessage::Confirm { events } => replica.on_confirm(from, events, context),
-            SlotMessage::Confirmed { events } => replica.on_confirmed(events, context),
-            SlotMessage::Roster { roster } => self.on_roster(roster),
-            SlotMessage::Prepare { current, ballot } => self.on_prepare(from, current, ballot),
-            SlotMessage::Promised { ballot, promise } => self.on_promised(from, ballot, promise),
-            SlotMessage::Accept {
+            SlotMessage::FeedHeartbeat { stream_progress } => {
+                self.on_feed_heartbeat(from, stream_progress)
+            }
+            SlotMessage::ConfirmEvents { events } => {
+                replica.on_confirm_events_request(from, events, context)
+            }
+            SlotMessage::ConfirmEventsAck { events } => {
+                replica.on_confirm_events_ack(events, context)
+            }
+            SlotMessage::RosterAnnouncement { roster } => self.on_roster_announcement(roster),
+            SlotMessage::PaxosPrepare {
+                current_roster,
+                ballot,
+            } => self.on_paxos_prepare(from, current_roster, ballot),
+            SlotMessage::PaxosPromise { ballot, promise } => {
+                self.on_paxos_promise(from, ballot, promise)
+            }
+            SlotMessage::PaxosAccept {
                 ballot,
                 proposal,
-                assignments,
-            } => self.on_accept(from, ballot, proposal, assignments),
-            SlotMessage::Accepted { ballot } => self.on_accepted(from, ballot),
-            SlotMessage::BallotRejected { ballot, promised } => self.on_rejected(ballot, promised),
-            SlotMessage::HoldingsQuery { is_leaving } => self.on_holdings_query(from, is_leaving),
-            SlotMessage::Holdings { report } => self.on_holdings(from, report),
-            SlotMessage::EvictRecordOwner { pid, record_owner } => context
-                .actions
-                .push(Action::RecordEvicted { pid, record_owner }),
+                replica_assignments,
+            } => self.on_paxos_accept(from, ballot, proposal, replica_assignments),
+            SlotMessage::PaxosAccepted { ballot } => self.on_paxos_accepted(from, ballot),
+            SlotMessage::BallotRejected {
+                ballot,
+                promised_ballot,
+            } => self.on_ballot_rejected(ballot, promised_ballot),
+            SlotMessage::HeldSlotsQuery {
+                requests_roster_removal,
+            } => self.on_held_slots_query(from, requests_roster_removal),
+            SlotMessage::HeldSlotsResponse { report } => self.on_held_slots_report(from, report),
+            SlotMessage::EvictReplacedConnection {
+                private_session_id,
+                evicted_connection,
+            } => context
+                .queued_actions
+                .push(Action::RecoveryRecordTakenOver {
+                    private_session_id,
+                    evicted_connection,
+                }),
         }
     }
 }

@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use super::context::Context;
+use super::context::NodeContext;
 use super::owner::OwnerState;
-use super::replica::{Role, SlotReplica};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotResponse, Slots};
+use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotProtocol, SlotResponse};
 
 /// Number of replicas of a slot that has a follower.
 const REPLICA_COUNT: u8 = 2;
@@ -19,17 +19,21 @@ const REPLICA_COUNT: u8 = 2;
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentNotifications {
     /// Sequence number up to which the follower's requests have been notified.
-    notified_up_to: u64,
+    notified_seq: u64,
     /// Notifications that may need retransmission, each with the sequence number that it depends
     /// on.
-    unacked: VecDeque<(u64, SlotMessage)>,
+    unacked_notifications: VecDeque<(u64, SlotMessage)>,
 }
 
 impl SentNotifications {
     /// Drops the notifications that an acknowledgement up to `seq` covers.
     pub(super) fn on_acked(&mut self, seq: u64) {
-        while self.unacked.front().is_some_and(|(up_to, _)| *up_to <= seq) {
-            self.unacked.pop_front();
+        while self
+            .unacked_notifications
+            .front()
+            .is_some_and(|(up_to, _)| *up_to <= seq)
+        {
+            self.unacked_notifications.pop_front();
         }
     }
 }
@@ -38,19 +42,19 @@ impl SentNotifications {
 /// depend on.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingNotifications {
-    owner: NodeId,
+    slot_owner: NodeId,
     epoch: EpochId,
     /// Sequence number up to which this node has stored the owner's entries.
-    stored_up_to: u64,
+    stored_seq: u64,
     queue: VecDeque<(u64, SlotMessage)>,
 }
 
 impl PendingNotifications {
     /// Discards the queue if the epoch is newer. Requests that were waiting in it are retried.
-    fn switch_epoch(&mut self, owner: NodeId, epoch: EpochId) {
+    fn switch_epoch(&mut self, slot_owner: NodeId, epoch: EpochId) {
         if self.epoch < epoch {
             *self = Self {
-                owner,
+                slot_owner,
                 epoch,
                 ..Self::default()
             };
@@ -66,24 +70,26 @@ impl PendingNotifications {
     }
 
     /// Returns the sequence number that the last queued message depends on.
-    fn last_seq(&self) -> Option<u64> {
+    fn last_awaited_seq(&self) -> Option<u64> {
         self.queue.back().map(|(up_to, _)| *up_to)
     }
 
-    /// Returns whether a queued message belongs to the given feed stream.
-    fn has_stream(&self, stream_id: u64) -> bool {
+    /// Returns whether a queued message belongs to the feed stream `stream_id`.
+    fn has_message_for_stream(&self, stream_id: u64) -> bool {
         self.queue.iter().any(|(_, message)| match message {
             SlotMessage::EarlyNotify { feed_data, .. } => feed_data
                 .as_ref()
                 .is_some_and(|(stream, ..)| *stream == stream_id),
-            SlotMessage::FeedData { stream, .. } => *stream == stream_id,
+            SlotMessage::FeedData {
+                stream_id: stream, ..
+            } => *stream == stream_id,
             _ => false,
         })
     }
 
     /// Returns the lowest sequence number that a queued notification still has to read from the
     /// log.
-    pub(super) fn first_needed_seq(&self) -> Option<u64> {
+    pub(super) fn lowest_referenced_seq(&self) -> Option<u64> {
         let feed_data = self.queue.iter().filter_map(|(_, message)| match message {
             SlotMessage::EarlyNotify { feed_data, .. } => feed_data.as_ref()?.2.first().copied(),
             _ => None,
@@ -94,80 +100,91 @@ impl PendingNotifications {
 
 impl OwnerState {
     /// Returns the follower if it supports early notification.
-    fn early_notify_target(&self, context: &Context) -> Option<NodeId> {
+    fn early_notify_target(&self, context: &NodeContext) -> Option<NodeId> {
         let follower = self.follower();
-        follower.filter(|it| context.view.early_notify_peers.contains(it))
+        follower.filter(|it| {
+            context
+                .cluster_view
+                .peers_supporting_early_notify
+                .contains(it)
+        })
     }
 }
 
 impl SlotReplica {
     /// Returns whether the follower supports early notification and waits for an entry above
     /// `after`, as a requester or a subscriber.
-    pub(super) fn needs_early_notify(&self, after: u64, context: &Context) -> bool {
-        let Role::Owner(owner_state) = &self.role else {
+    pub(super) fn needs_early_notify(&self, after: u64, context: &NodeContext) -> bool {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             return false;
         };
         let Some(follower) = owner_state.early_notify_target(context) else {
             return false;
         };
-        let mut entries = self.log.range(after, self.log.end_seq);
-        owner_state.has_waiter_after(follower, after)
-            || entries.any(|it| owner_state.feeds.will_send(follower, it))
+        let mut entries = self.log.entries_in_range(after, self.log.end_seq);
+        owner_state.has_commit_waiter_after(follower, after)
+            || entries.any(|it| owner_state.subscriber_feeds.will_send_entry(follower, it))
     }
 
     /// Sends the follower its responses and feed data for all entries that this node has stored and
     /// sent.
-    pub(super) fn send_early_notify(&mut self, context: &mut Context) {
-        let Role::Owner(owner_state) = &mut self.role else {
+    pub(super) fn send_early_notify(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
         let Some(follower) = owner_state.early_notify_target(context) else {
             return;
         };
-        let (epoch, up_to) = (
+        let (epoch, up_to_seq) = (
             owner_state.epoch,
-            owner_state.sent_and_stored(context.rules),
+            owner_state.sent_and_stored_seq(context.enabled_rules),
         );
-        if up_to <= owner_state.acked_seq {
+        if up_to_seq <= owner_state.follower_acked_seq {
             // The follower has acknowledged everything, so the regular commit path notifies it.
             return;
         }
-        let position = Position { epoch, seq: up_to };
+        let position = Position {
+            epoch,
+            seq: up_to_seq,
+        };
         let feed_data = owner_state
-            .feeds
-            .next_early_chunk(follower, &self.log, position);
-        let before = std::mem::replace(&mut owner_state.notifications.notified_up_to, up_to);
-        let completed = owner_state.take_commit_waiters(follower, before, up_to);
-        if feed_data.is_some() || !completed.is_empty() {
+            .subscriber_feeds
+            .take_early_notify_chunk(follower, &self.log, position);
+        let before = std::mem::replace(
+            &mut owner_state.sent_early_notifications.notified_seq,
+            up_to_seq,
+        );
+        let completed_requests = owner_state.take_commit_waiters(follower, before, up_to_seq);
+        if feed_data.is_some() || !completed_requests.is_empty() {
             let quorum_committed = owner_state.quorum_committed;
             let message = SlotMessage::EarlyNotify {
                 epoch,
-                up_to,
+                up_to_seq,
                 quorum_committed,
                 feed_data,
-                completed,
+                completed_requests,
             };
             owner_state
-                .notifications
-                .unacked
-                .push_back((up_to, message.clone()));
-            context.send(follower, self.slot, message);
+                .sent_early_notifications
+                .unacked_notifications
+                .push_back((up_to_seq, message.clone()));
+            context.send_message(follower, self.slot, message);
         }
     }
 
     /// Resends the notifications for entries that are being retransmitted.
-    pub(super) fn resend_early_notify(&self, context: &mut Context) {
-        if let Role::Owner(owner_state) = &self.role
+    pub(super) fn resend_early_notify(&self, context: &mut NodeContext) {
+        if let ReplicaRole::Owner(owner_state) = &self.role
             && let Some(follower) = owner_state.follower()
         {
-            for (_, message) in &owner_state.notifications.unacked {
-                context.send(follower, self.slot, message.clone());
+            for (_, message) in &owner_state.sent_early_notifications.unacked_notifications {
+                context.send_message(follower, self.slot, message.clone());
             }
         }
     }
 }
 
-impl Slots {
+impl SlotProtocol {
     /// Queues the owner's notification until this node has stored the entries that it depends on.
     pub(super) fn on_early_notify(
         &mut self,
@@ -175,16 +192,19 @@ impl Slots {
         slot: SlotNo,
         notification: SlotMessage,
     ) {
-        let SlotMessage::EarlyNotify { epoch, up_to, .. } = notification else {
+        let SlotMessage::EarlyNotify {
+            epoch, up_to_seq, ..
+        } = notification
+        else {
             return;
         };
         let replica = &mut self.replicas[usize::from(slot)];
-        if matches!(replica.role, Role::Following(own) if own == epoch) {
+        if matches!(replica.role, ReplicaRole::Following(own) if own == epoch) {
             replica.pending_notifications.switch_epoch(from, epoch);
             replica
                 .pending_notifications
                 .queue
-                .push_back((up_to, notification));
+                .push_back((up_to_seq, notification));
             self.apply_ready_notifications(slot);
         }
     }
@@ -192,8 +212,10 @@ impl Slots {
     /// Handles feed data, which must not overtake queued notifications of the same stream.
     pub(super) fn on_feed_data(&mut self, from: NodeId, slot: SlotNo, feed_data: SlotMessage) {
         let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
-        match (&feed_data, pending.last_seq()) {
-            (SlotMessage::FeedData { stream, .. }, Some(up_to)) if pending.has_stream(*stream) => {
+        match (&feed_data, pending.last_awaited_seq()) {
+            (SlotMessage::FeedData { stream_id, .. }, Some(up_to))
+                if pending.has_message_for_stream(*stream_id) =>
+            {
                 pending.queue.push_back((up_to, feed_data));
             }
             _ => self.handle_feed_data(from, slot, feed_data),
@@ -207,7 +229,7 @@ impl Slots {
             .get_mut(usize::from(slot))
             .map(|it| &mut it.pending_notifications);
         if let (SlotResponse::Committed { position, .. }, Some(pending)) = (&response, pending)
-            && let Some(up_to) = pending.last_seq()
+            && let Some(up_to) = pending.last_awaited_seq()
             && position.epoch == pending.epoch
             && position.seq <= up_to
         {
@@ -222,19 +244,19 @@ impl Slots {
 
     /// Acknowledges the entries that this follower has stored up to `seq`, and applies the
     /// notifications that waited for them.
-    pub(super) fn on_replica_stored(
+    pub(super) fn on_follower_log_flushed(
         &mut self,
         owner: NodeId,
         slot: SlotNo,
         epoch: EpochId,
         seq: u64,
     ) {
-        self.context
-            .send(owner, slot, SlotMessage::ReplicateAck { epoch, seq });
+        self.node_context
+            .send_message(owner, slot, SlotMessage::ReplicateAck { epoch, seq });
         let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
         pending.switch_epoch(owner, epoch);
         if pending.epoch == epoch {
-            pending.stored_up_to = pending.stored_up_to.max(seq);
+            pending.stored_seq = pending.stored_seq.max(seq);
             self.apply_ready_notifications(slot);
         }
     }
@@ -244,15 +266,15 @@ impl Slots {
         loop {
             let replica = &mut self.replicas[usize::from(slot)];
             let stored = match self
-                .context
-                .rules
+                .node_context
+                .enabled_rules
                 .is_enabled(Rule::StoreBeforeApplyingNotify)
             {
-                true => replica.pending_notifications.stored_up_to,
+                true => replica.pending_notifications.stored_seq,
                 false => replica.log.end_seq,
             };
             let next = replica.pending_notifications.pop_ready(stored);
-            let owner = replica.pending_notifications.owner;
+            let owner = replica.pending_notifications.slot_owner;
             match next {
                 None => return,
                 Some(SlotMessage::Response {
@@ -270,45 +292,52 @@ impl Slots {
     fn apply_early_notify(&mut self, owner: NodeId, slot: SlotNo, notification: SlotMessage) {
         let SlotMessage::EarlyNotify {
             epoch,
-            up_to,
+            up_to_seq,
             quorum_committed,
             feed_data,
-            completed,
+            completed_requests,
         } = notification
         else {
             return;
         };
-        let position = Position { epoch, seq: up_to };
-        self.context.actions.push(Action::Committed {
+        let sent_up_to = Position {
+            epoch,
+            seq: up_to_seq,
+        };
+        self.node_context.queued_actions.push(Action::LogCommitted {
             slot,
-            position,
+            position: sent_up_to,
             quorum_committed,
         });
         // Deliver before responding: a requester may rely on its own node's subscribers having the
         // event.
         let log = &self.replicas[usize::from(slot)].log;
         let feed_data = feed_data.and_then(|(stream, nth, entries)| {
-            let readable = |seq| log.entries.get(seq).filter(|entry| !entry.is_stub());
+            let readable = |seq| {
+                log.entries
+                    .get(seq)
+                    .filter(|entry| !entry.is_payload_trimmed())
+            };
             let entries = entries.iter().map(|seq| readable(seq).cloned());
             Some((stream, nth, entries.collect::<Option<_>>()?))
         });
         // An entry that was trimmed meanwhile leaves a gap in the stream, which the subscriber
         // detects.
-        if let Some((stream, index, entries)) = feed_data {
+        if let Some((stream_id, message_index, entries)) = feed_data {
             let feed_data = SlotMessage::FeedData {
-                stream,
-                index,
-                interrupted: Vec::new(),
+                stream_id,
+                message_index,
+                interrupted_rooms: Vec::new(),
                 entries,
-                added: None,
-                position,
+                added_room: None,
+                sent_up_to,
                 has_more: false,
             };
             self.handle_feed_data(owner, slot, feed_data);
         }
-        for (request_id, seq) in completed {
+        for (request_id, seq) in completed_requests {
             let log = &self.replicas[usize::from(slot)].log;
-            let epoch = log.chain.epoch_for_seq(seq).unwrap_or(epoch);
+            let epoch = log.epoch_chain.epoch_for_seq(seq).unwrap_or(epoch);
             let response = SlotResponse::Committed {
                 position: Position { epoch, seq },
                 replica_count: REPLICA_COUNT,

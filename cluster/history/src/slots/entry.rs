@@ -4,21 +4,25 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{MAX_EPOCHS, NodeId, Position};
+use super::{MAX_CHAIN_EPOCHS, NodeId, Position};
 
 /// A slot's number.
 pub type SlotNo = u8;
 /// Opaque key of a room: its name and anything else that distinguishes it, such as its namespace.
 pub type Room = Bytes;
 /// Socket.IO's private session id: the secret with which a client recovers its connection state.
-pub type Pid = Bytes;
+pub type PrivateSessionId = Bytes;
 
 /// Number of epochs of a slot after which records with positions in it are rewritten. Low in tests,
 /// so that renewal occurs there.
-pub(super) const RENEW_AFTER_EPOCHS: u64 = if cfg!(test) { 3 } else { MAX_EPOCHS as u64 / 4 };
+pub(super) const RECORD_RENEWAL_INTERVAL_EPOCHS: u64 = if cfg!(test) {
+    3
+} else {
+    MAX_CHAIN_EPOCHS as u64 / 4
+};
 
 /// Maximum length of a room's key, which becomes part of a key in the store.
-pub const MAX_NAME_BYTES: usize = 2048;
+pub const MAX_ROOM_KEY_BYTES: usize = 2048;
 
 /// Maximum size of an event including its id. An event is stored as one row.
 pub(crate) const MAX_EVENT_BYTES: usize = 8 << 20;
@@ -26,10 +30,10 @@ pub(crate) const MAX_EVENT_BYTES: usize = 8 << 20;
 /// Suffix of the id of an emit to many rooms. Each room gets a *copy* with the same id, and a
 /// client in several of the rooms must receive only one. Other ids are ASCII, so none ends with
 /// this by accident.
-pub const MULTI_ROOM_SUFFIX: &str = "…";
+pub const MULTI_ROOM_ID_SUFFIX: &str = "…";
 
 /// First byte of a gap's id. Emit ids are UTF-8 and never contain it.
-pub(super) const GAP_PREFIX: u8 = 0xff;
+pub(super) const GAP_MARKER_ID_PREFIX: u8 = 0xff;
 
 /// One entry of a slot's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,21 +48,23 @@ pub struct Entry {
 
 impl Entry {
     /// Returns whether this is a trimmed event that remains only to deduplicate its id.
-    pub fn is_stub(&self) -> bool {
+    pub fn is_payload_trimmed(&self) -> bool {
         matches!(&self.body, EntryBody::Event { payload: None, .. })
     }
 
     /// Returns whether this is a gap: a marker for events of its room that were lost.
-    pub(crate) fn is_gap(&self) -> bool {
-        matches!(&self.body, EntryBody::Event { id, .. } if id.first() == Some(&GAP_PREFIX))
+    pub(crate) fn is_gap_marker(&self) -> bool {
+        matches!(&self.body, EntryBody::Event { emit_id, .. } if emit_id.first() == Some(&GAP_MARKER_ID_PREFIX))
     }
 
     /// Returns the room and the emit's id if this is a copy of a multi-room emit. See
-    /// [`MULTI_ROOM_SUFFIX`].
-    pub fn multi_room_copy(&self) -> Option<(&Room, &Bytes)> {
+    /// [`MULTI_ROOM_ID_SUFFIX`].
+    pub fn as_multi_room_event(&self) -> Option<(&Room, &Bytes)> {
         match &self.body {
-            EntryBody::Event { room, id, .. } if id.ends_with(MULTI_ROOM_SUFFIX.as_bytes()) => {
-                Some((room, id))
+            EntryBody::Event { room, emit_id, .. }
+                if emit_id.ends_with(MULTI_ROOM_ID_SUFFIX.as_bytes()) =>
+            {
+                Some((room, emit_id))
             }
             _ => None,
         }
@@ -88,14 +94,14 @@ pub enum EntryBody {
         /// Room that the event was emitted to.
         room: Room,
         /// The emit's idempotency key.
-        id: Bytes,
+        emit_id: Bytes,
         /// The encoded event, or `None` once the entry is trimmed to a stub.
         payload: Option<Bytes>,
     },
     /// A write or deletion of a connection's recovery record.
-    Record {
+    RecoveryRecordChange {
         /// Private session id of the record.
-        pid: Pid,
+        private_session_id: PrivateSessionId,
         /// The new record, or `None` if it is deleted.
         record: Option<RecoveryRecord>,
     },
@@ -106,13 +112,20 @@ impl EntryBody {
         let flags = 2;
         flags
             + match self {
-                Self::Event { room, id, payload } => {
+                Self::Event {
+                    room,
+                    emit_id,
+                    payload,
+                } => {
                     let payload = payload.as_ref().map_or(0, |it| LEN_PREFIX_BYTES + it.len());
-                    2 * LEN_PREFIX_BYTES + room.len() + id.len() + payload
+                    2 * LEN_PREFIX_BYTES + room.len() + emit_id.len() + payload
                 }
-                Self::Record { pid, record } => {
+                Self::RecoveryRecordChange {
+                    private_session_id,
+                    record,
+                } => {
                     LEN_PREFIX_BYTES
-                        + pid.len()
+                        + private_session_id.len()
                         + record.as_ref().map_or(0, RecoveryRecord::encoded_len)
                 }
             }
@@ -122,45 +135,46 @@ impl EntryBody {
 /// Uniquely identifies the connection that owns a recovery record. Only that connection may change
 /// the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RecordOwner {
+pub struct RecoveryRecordOwner {
     /// Node that holds the connection.
     pub node: NodeId,
     /// Boot of that node.
-    pub boot: u64,
+    pub boot_number: u64,
     /// Number of the connection within that boot.
-    pub connection: u64,
+    pub connection_id: u64,
 }
 
 /// The state needed to restore a client's connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryRecord {
     /// Connection that currently owns the record.
-    pub record_owner: RecordOwner,
+    pub owning_connection: RecoveryRecordOwner,
     /// Increases with each change and each takeover.
     pub version: u64,
     /// The client's recoverable rooms, each with its slot and the position after which the client
     /// is owed events.
-    pub rooms: BTreeMap<Room, (SlotNo, Position)>,
-    /// An offset issued under an earlier pid, which is ignored if the client presents it.
-    pub stale_offset: Option<Bytes>,
+    pub room_positions: BTreeMap<Room, (SlotNo, Position)>,
+    /// An offset that was issued under an earlier private session id of this client. It is ignored
+    /// if the client presents it.
+    pub previous_session_offset: Option<Bytes>,
     /// Time at which the client disconnected, in Unix milliseconds. `None` while it is connected.
-    pub released_at_ms: Option<u64>,
+    pub disconnected_at_ms: Option<u64>,
     /// Opaque data of the daemon: user, session and other rooms.
-    pub data: Bytes,
+    pub opaque_session_data: Bytes,
 }
 
 impl RecoveryRecord {
     /// Returns the record's size on the wire.
     pub fn encoded_len(&self) -> usize {
         let rooms = self
-            .rooms
+            .room_positions
             .keys()
             .map(|it| LEN_PREFIX_BYTES + it.len() + 1 + POSITION_BYTES);
         let stale = self
-            .stale_offset
+            .previous_session_offset
             .as_ref()
             .map_or(1, |it| 1 + LEN_PREFIX_BYTES + it.len());
-        let gone = self.released_at_ms.map_or(1, |_| 1 + U64_BYTES);
+        let gone = self.disconnected_at_ms.map_or(1, |_| 1 + U64_BYTES);
         let record_owner = 3 * U64_BYTES;
         record_owner
             + U64_BYTES
@@ -169,34 +183,35 @@ impl RecoveryRecord {
             + stale
             + gone
             + LEN_PREFIX_BYTES
-            + self.data.len()
+            + self.opaque_session_data.len()
     }
 
-    /// Returns whether any room's position is at least `RENEW_AFTER_EPOCHS` epochs away from that
-    /// in `older`.
+    /// Returns whether this record renews the positions in `older`: some room's position is at
+    /// least `RECORD_RENEWAL_INTERVAL_EPOCHS` epochs away from its position there.
     pub(super) fn is_renewal_of(&self, older: &Self) -> bool {
-        self.rooms.iter().any(|(room, (_, position))| {
-            let was = older.rooms.get(room);
-            let far = |was: u64| position.epoch.counter.abs_diff(was) >= RENEW_AFTER_EPOCHS;
+        self.room_positions.iter().any(|(room, (_, position))| {
+            let was = older.room_positions.get(room);
+            let far =
+                |was: u64| position.epoch.counter.abs_diff(was) >= RECORD_RENEWAL_INTERVAL_EPOCHS;
             was.is_some_and(|(_, was)| far(was.epoch.counter))
         })
     }
 
     /// Transfers the record to another connection and returns the previous owner.
-    pub(super) fn transfer_to(&mut self, record_owner: RecordOwner) -> RecordOwner {
+    pub(super) fn transfer_to(&mut self, record_owner: RecoveryRecordOwner) -> RecoveryRecordOwner {
         // The version keeps increasing across owners, so that a late write of an earlier owner is
         // recognized.
         self.version += 1;
-        self.released_at_ms = None;
-        std::mem::replace(&mut self.record_owner, record_owner)
+        self.disconnected_at_ms = None;
+        std::mem::replace(&mut self.owning_connection, record_owner)
     }
 }
 
 /// A recovery record with the sequence number of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredRecord {
+pub struct StoredRecoveryRecord {
     /// Current content of the record.
     pub record: RecoveryRecord,
     /// Sequence number of the entry that wrote it.
-    pub seq: u64,
+    pub last_write_seq: u64,
 }

@@ -3,7 +3,7 @@
 //! The source has promised the epoch, so its log changes during the transfer only by trimming.
 //! Entries are therefore sent before the trim watermarks.
 
-use super::context::Context;
+use super::context::NodeContext;
 use super::log::{LogSnapshot, SlotLog, SnapshotCursor};
 use super::{EpochId, NodeId, SlotMessage, SlotNo};
 
@@ -14,8 +14,8 @@ const RESEND_INTERVAL_MS: u64 = 250;
 #[derive(Clone, Debug)]
 pub(super) struct LogFetch {
     epoch: EpochId,
-    source: NodeId,
-    snapshot: LogSnapshot,
+    source_node: NodeId,
+    partial_snapshot: LogSnapshot,
     cursor: Option<SnapshotCursor>,
     requested_at_ms: u64,
     /// Time at which the last chunk arrived, or the fetch started.
@@ -26,19 +26,19 @@ pub(super) struct LogFetch {
 #[derive(Debug)]
 pub(super) struct FetchedChunk {
     /// The cursor of the request that this chunk answers.
-    pub(super) requested: Option<SnapshotCursor>,
+    pub(super) requested_cursor: Option<SnapshotCursor>,
     pub(super) snapshot: LogSnapshot,
     /// Start of the next chunk, or `None` if this is the last.
-    pub(super) cursor: Option<SnapshotCursor>,
+    pub(super) next_cursor: Option<SnapshotCursor>,
 }
 
 /// Result of adding a chunk to a fetch.
 #[derive(Debug)]
 pub(super) enum FetchProgress {
     /// The chunk is a duplicate or was not requested.
-    Duplicate,
+    DuplicateChunk,
     /// The chunk is from a different log than the earlier ones.
-    SourceChanged,
+    SourceLogChanged,
     /// More chunks follow.
     Partial,
     /// The snapshot is complete.
@@ -52,17 +52,17 @@ impl LogFetch {
         epoch: EpochId,
         from: NodeId,
         log: &SlotLog,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> Self {
         let mut fetch = Self {
             epoch,
-            source: from,
-            snapshot: LogSnapshot::default(),
+            source_node: from,
+            partial_snapshot: LogSnapshot::default(),
             cursor: None,
             requested_at_ms: 0,
             last_chunk_at_ms: context.now.monotonic_ms,
         };
-        fetch.request_next(slot, log, context);
+        fetch.request_next_chunk(slot, log, context);
         fetch
     }
 
@@ -71,20 +71,20 @@ impl LogFetch {
     }
 
     /// Requests the next chunk.
-    fn request_next(&mut self, slot: SlotNo, log: &SlotLog, context: &mut Context) {
+    fn request_next_chunk(&mut self, slot: SlotNo, log: &SlotLog, context: &mut NodeContext) {
         self.requested_at_ms = context.now.monotonic_ms;
-        let message = SlotMessage::Fetch {
+        let message = SlotMessage::FetchLogRequest {
             epoch: self.epoch,
-            chain: log.chain.clone(),
+            epoch_chain: log.epoch_chain.clone(),
             end_seq: log.end_seq,
             cursor: self.cursor.clone(),
         };
-        context.send(self.source, slot, message);
+        context.send_message(self.source_node, slot, message);
     }
 
-    pub(super) fn resend_if_due(&mut self, slot: SlotNo, log: &SlotLog, context: &mut Context) {
+    pub(super) fn resend_if_due(&mut self, slot: SlotNo, log: &SlotLog, context: &mut NodeContext) {
         if context.now.monotonic_ms >= self.requested_at_ms + RESEND_INTERVAL_MS {
-            self.request_next(slot, log, context);
+            self.request_next_chunk(slot, log, context);
         }
     }
 
@@ -95,34 +95,34 @@ impl LogFetch {
         from: NodeId,
         chunk: FetchedChunk,
         log: &SlotLog,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> FetchProgress {
         let FetchedChunk {
-            requested,
+            requested_cursor,
             mut snapshot,
-            cursor,
+            next_cursor,
         } = chunk;
-        if from != self.source || requested != self.cursor {
-            return FetchProgress::Duplicate;
+        if from != self.source_node || requested_cursor != self.cursor {
+            return FetchProgress::DuplicateChunk;
         }
         if self.cursor.is_some() {
-            let own = &mut self.snapshot;
-            if own.chain != snapshot.chain || own.end_seq != snapshot.end_seq {
-                return FetchProgress::SourceChanged;
+            let own = &mut self.partial_snapshot;
+            if own.epoch_chain != snapshot.epoch_chain || own.end_seq != snapshot.end_seq {
+                return FetchProgress::SourceLogChanged;
             }
-            own.payloads_above = snapshot.payloads_above;
+            own.payloads_above_seq = snapshot.payloads_above_seq;
             own.entries.append(&mut snapshot.entries);
-            own.watermarks.append(&mut snapshot.watermarks);
-            own.records.append(&mut snapshot.records);
+            own.trim_watermarks.append(&mut snapshot.trim_watermarks);
+            own.recovery_records.append(&mut snapshot.recovery_records);
         } else {
-            self.snapshot = snapshot;
+            self.partial_snapshot = snapshot;
         }
         self.last_chunk_at_ms = context.now.monotonic_ms;
-        if cursor.is_none() {
-            return FetchProgress::Complete(std::mem::take(&mut self.snapshot));
+        if next_cursor.is_none() {
+            return FetchProgress::Complete(std::mem::take(&mut self.partial_snapshot));
         }
-        self.cursor = cursor;
-        self.request_next(slot, log, context);
+        self.cursor = next_cursor;
+        self.request_next_chunk(slot, log, context);
         FetchProgress::Partial
     }
 }

@@ -2,33 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::context::Context;
-use super::message::{HeldSlot, HoldingsReport};
-use super::replica::{Role, SlotReplica};
+use super::context::NodeContext;
+use super::message::{HeldSlot, HeldSlotsReport};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{NodeId, SlotMessage, SlotNo, Slots};
+use super::{NodeId, SlotMessage, SlotNo, SlotProtocol};
 
 /// Interval at which the successors are queried.
-const QUERY_INTERVAL_MS: u64 = 200;
+const HELD_SLOTS_QUERY_INTERVAL_MS: u64 = 200;
 /// Time to wait for successors that went silent without draining.
 const SILENT_SUCCESSOR_TIMEOUT_MS: u64 = 10_000;
-/// Time without a request for entries after which a successor that cannot report is assumed to have
-/// all of them.
-const LEGACY_QUIET_MS: u64 = 1000;
+/// Idle time after which a successor that runs an earlier release, and so cannot report which slots
+/// it holds, is assumed to have fetched all entries.
+const LEGACY_PEER_IDLE_TIMEOUT_MS: u64 = 1000;
 
 /// The state of this node's handover.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Handover {
+pub(super) struct SlotHandover {
     /// Time after which the node leaves the roster with slots still pending, rather than break the
     /// quorum.
-    overdue_at_ms: u64,
-    queried_at_ms: Option<u64>,
+    forced_leave_at_ms: u64,
+    last_query_at_ms: Option<u64>,
     /// When a peer last fetched entries.
-    served_at_ms: u64,
-    reports: BTreeMap<NodeId, HoldingsReport>,
+    last_fetch_served_at_ms: u64,
+    held_slots_by_successor: BTreeMap<NodeId, HeldSlotsReport>,
     /// Nodes that were ready during the handover and have not drained since, each with the time at
     /// which it was last ready.
-    successors: BTreeMap<NodeId, u64>,
+    successor_last_ready_at_ms: BTreeMap<NodeId, u64>,
     progress: HandoverProgress,
 }
 
@@ -36,172 +36,208 @@ pub(super) struct Handover {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandoverProgress {
     /// Slots whose history the remaining nodes may not have in full.
-    pub slots: Vec<SlotNo>,
-    /// Number of events that this node has in those slots.
-    pub events: usize,
+    pub pending_slots: Vec<SlotNo>,
+    /// Number of events that this node stores in the slots that are not handed over yet.
+    pub pending_event_count: usize,
     /// Rooms with events that were accepted without a quorum, and that no quorum has seen since.
-    pub unconfirmed_rooms: usize,
+    pub unconfirmed_room_count: usize,
     /// Whether the node still counts towards the quorum although it could be removed.
-    pub awaits_removal: bool,
-    /// Whether more waiting would achieve nothing.
+    pub awaits_roster_removal: bool,
+    /// Whether the handover is over: it is complete, or more waiting would achieve nothing.
     pub is_finished: bool,
 }
 
-impl Slots {
+impl SlotProtocol {
     /// Starts the handover, to finish by `deadline_ms`, unless it has already started. The node
     /// must no longer be ready.
     pub(crate) fn start_handover(&mut self, deadline_ms: u64) {
-        let now_ms = self.context.now.monotonic_ms;
-        self.context.is_idle = false;
-        self.handover.get_or_insert(Handover {
-            overdue_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
-            served_at_ms: now_ms,
-            ..Handover::default()
+        let now_ms = self.node_context.now.monotonic_ms;
+        self.node_context.is_idle = false;
+        self.slot_handover.get_or_insert(SlotHandover {
+            forced_leave_at_ms: deadline_ms - deadline_ms.saturating_sub(now_ms) / 4,
+            last_fetch_served_at_ms: now_ms,
+            ..SlotHandover::default()
         });
     }
 
-    /// The remaining work as of the last tick.
+    /// Returns the handover's remaining work as of the last tick, or `None` if this node is not
+    /// draining.
     pub(crate) fn handover_progress(&self) -> Option<&HandoverProgress> {
-        Some(&self.handover.as_ref()?.progress)
+        Some(&self.slot_handover.as_ref()?.progress)
     }
 
     /// Records that a peer is still fetching entries.
-    pub(super) fn record_served(&mut self) {
-        if let Some(handover) = &mut self.handover {
-            handover.served_at_ms = self.context.now.monotonic_ms;
+    pub(super) fn record_fetch_served(&mut self) {
+        if let Some(handover) = &mut self.slot_handover {
+            handover.last_fetch_served_at_ms = self.node_context.now.monotonic_ms;
         }
     }
 
-    pub(super) fn on_holdings_query(&mut self, from: NodeId, is_leaving: bool) {
+    pub(super) fn on_held_slots_query(&mut self, from: NodeId, is_leaving: bool) {
         // Gossip may go from `ready` to `left` without showing the draining state in between.
-        if let Some(boot) = self.context.view.boots.get(&from) {
-            self.draining.insert(from, *boot);
+        if let Some(boot) = self
+            .node_context
+            .cluster_view
+            .boot_number_by_node
+            .get(&from)
+        {
+            self.draining_nodes.insert(from, *boot);
         }
-        if let Some(handover) = &mut self.handover {
-            handover.successors.remove(&from);
+        if let Some(handover) = &mut self.slot_handover {
+            handover.successor_last_ready_at_ms.remove(&from);
         }
         if is_leaving {
-            self.autopilot.record_leaving(from, &self.context);
+            self.roster_change_planner
+                .record_removal_request(from, &self.node_context);
         }
         // Only a successor's holdings matter.
-        let is_ready = self.context.view.ready.contains(&self.context.id);
+        let is_ready = self
+            .node_context
+            .cluster_view
+            .ready_nodes
+            .contains(&self.node_context.node_id);
         let held = self.replicas.iter().filter(|_| is_ready);
-        let report = HoldingsReport {
-            roster: self.context.membership.roster_id(),
-            cluster_size: self.context.settings.cluster_size,
-            slots: held.filter_map(SlotReplica::held_slot).collect(),
+        let report = HeldSlotsReport {
+            roster_id: self.node_context.membership.roster_id(),
+            cluster_size: self.node_context.settings.cluster_size,
+            held_slots: held.filter_map(SlotReplica::to_held_slot).collect(),
         };
-        self.context.send(from, 0, SlotMessage::Holdings { report });
+        self.node_context
+            .send_message(from, 0, SlotMessage::HeldSlotsResponse { report });
     }
 
-    pub(super) fn on_holdings(&mut self, from: NodeId, report: HoldingsReport) {
-        if let Some(handover) = &mut self.handover {
-            handover.reports.insert(from, report);
+    pub(super) fn on_held_slots_report(&mut self, from: NodeId, report: HeldSlotsReport) {
+        if let Some(handover) = &mut self.slot_handover {
+            handover.held_slots_by_successor.insert(from, report);
         }
     }
 
     pub(super) fn advance_handover(&mut self) {
-        let context = &mut self.context;
-        let handover = self.handover.as_mut();
-        let ready = handover.map(|it| (it.track_successors(&self.draining, context), it));
-        self.draining
+        let context = &mut self.node_context;
+        let handover = self.slot_handover.as_mut();
+        let ready = handover.map(|it| {
+            (
+                it.update_ready_successors(&self.draining_nodes, context),
+                it,
+            )
+        });
+        self.draining_nodes
             .retain(|node, boot| context.is_boot_alive(*node, *boot));
         let Some((ready, handover)) = ready else {
             return;
         };
-        handover.progress = handover.assess(&ready, &self.replicas, context);
+        handover.progress = handover.compute_progress(&ready, &self.replicas, context);
         let now_ms = context.now.monotonic_ms;
-        if (handover.queried_at_ms).is_some_and(|at| now_ms < at + QUERY_INTERVAL_MS) {
+        if (handover.last_query_at_ms).is_some_and(|at| now_ms < at + HELD_SLOTS_QUERY_INTERVAL_MS)
+        {
             return;
         }
-        handover.queried_at_ms = Some(now_ms);
+        handover.last_query_at_ms = Some(now_ms);
         let ready_voters = ready.iter().filter(|node| context.is_in_roster(**node));
         let breaks_quorum = ready_voters.count() as u64 <= context.cluster_size() / 2;
-        let is_leaving = !ready.is_empty()
-            && (handover.progress.slots.is_empty()
-                || (now_ms >= handover.overdue_at_ms && breaks_quorum));
+        let requests_roster_removal = !ready.is_empty()
+            && (handover.progress.pending_slots.is_empty()
+                || (now_ms >= handover.forced_leave_at_ms && breaks_quorum));
         for node in context.live_nodes() {
-            context.send(node, 0, SlotMessage::HoldingsQuery { is_leaving });
+            context.send_message(
+                node,
+                0,
+                SlotMessage::HeldSlotsQuery {
+                    requests_roster_removal,
+                },
+            );
         }
     }
 }
 
-impl Handover {
+impl SlotHandover {
     /// Updates the successors, and returns those that are ready now.
-    fn track_successors(
+    fn update_ready_successors(
         &mut self,
         draining: &BTreeMap<NodeId, u64>,
-        context: &Context,
+        context: &NodeContext,
     ) -> BTreeSet<NodeId> {
-        let stays = |node: &NodeId| *node != context.id && !draining.contains_key(node);
+        let stays = |node: &NodeId| *node != context.node_id && !draining.contains_key(node);
         let mut ready = context.live_nodes();
-        ready.retain(|node| stays(node) && context.view.ready.contains(node));
-        self.successors
-            .retain(|node, _| stays(node) && !context.is_alive(*node));
+        ready.retain(|node| stays(node) && context.cluster_view.ready_nodes.contains(node));
+        self.successor_last_ready_at_ms
+            .retain(|node, _| stays(node) && !context.is_node_alive(*node));
         let now_ms = context.now.monotonic_ms;
-        self.successors.extend(ready.iter().map(|it| (*it, now_ms)));
-        self.reports.retain(|node, _| ready.contains(node));
+        self.successor_last_ready_at_ms
+            .extend(ready.iter().map(|it| (*it, now_ms)));
+        self.held_slots_by_successor
+            .retain(|node, _| ready.contains(node));
         ready
     }
 
-    /// Rule *hand-over*: computes the remaining work.
-    fn assess(
+    /// Computes what remains to be done before this draining node can stop (rule *hand-over*).
+    fn compute_progress(
         &self,
         ready: &BTreeSet<NodeId>,
         replicas: &[SlotReplica],
-        context: &Context,
+        context: &NodeContext,
     ) -> HandoverProgress {
-        let unconfirmed_rooms = replicas.iter().map(|it| it.unconfirmed.len()).sum();
+        let unconfirmed_room_count = replicas.iter().map(|it| it.unconfirmed_events.len()).sum();
         // If all nodes are draining, none takes over, and each keeps its history on its own disk.
-        let has_successors = !self.successors.is_empty();
+        let has_successors = !self.successor_last_ready_at_ms.is_empty();
         let can_reach_quorum = context.has_quorum() && ready.len() > 1;
         let pending = replicas.iter().filter(|replica| {
-            has_successors && !self.is_handed_over(replica, ready, can_reach_quorum, context)
+            has_successors && !self.is_slot_handed_over(replica, ready, can_reach_quorum, context)
         });
         let pending: Vec<&SlotReplica> = pending.collect();
-        let events = pending
+        let pending_event_count = pending
             .iter()
-            .map(|replica| replica.log.readable_totals().0)
+            .map(|replica| replica.log.readable_count_and_bytes().0)
             .sum();
-        let awaits_removal = !ready.is_empty() && self.awaits_removal(ready, context);
+        let awaits_roster_removal = !ready.is_empty() && self.awaits_roster_removal(ready, context);
         let is_finished = if ready.is_empty() {
-            let mut last_seen = self.successors.values();
-            events == 0
+            let mut last_seen = self.successor_last_ready_at_ms.values();
+            pending_event_count == 0
                 || last_seen.all(|ms| context.now.monotonic_ms >= ms + SILENT_SUCCESSOR_TIMEOUT_MS)
         } else {
             let can_confirm =
-                can_reach_quorum && ready.iter().all(|it| context.supports_rosters(*it));
-            pending.is_empty() && !awaits_removal && (unconfirmed_rooms == 0 || !can_confirm)
+                can_reach_quorum && ready.iter().all(|it| context.supports_agreed_rosters(*it));
+            pending.is_empty()
+                && !awaits_roster_removal
+                && (unconfirmed_room_count == 0 || !can_confirm)
         };
         HandoverProgress {
-            slots: pending.iter().map(|replica| replica.slot).collect(),
-            events,
-            unconfirmed_rooms,
-            awaits_removal,
+            pending_slots: pending.iter().map(|replica| replica.slot).collect(),
+            pending_event_count,
+            unconfirmed_room_count,
+            awaits_roster_removal,
             is_finished,
         }
     }
 
-    /// Whether successors own and follow the slot, with all of its history.
-    fn is_handed_over(
+    /// Returns whether the nodes that take over from this one own and follow the slot, with all of
+    /// its history.
+    fn is_slot_handed_over(
         &self,
         replica: &SlotReplica,
         ready: &BTreeSet<NodeId>,
         can_reach_quorum: bool,
-        context: &Context,
+        context: &NodeContext,
     ) -> bool {
-        let Some((epoch, owner)) = replica.owner(context).filter(|it| ready.contains(&it.1)) else {
+        let Some((epoch, owner)) = replica
+            .presumed_owner(context)
+            .filter(|it| ready.contains(&it.1))
+        else {
             return false;
         };
-        if !context.rules.is_enabled(Rule::AwaitSuccessors) {
+        if !context
+            .enabled_rules
+            .is_enabled(Rule::DrainAwaitsSuccessorCatchUp)
+        {
             return true;
         }
-        let is_quiet = context.now.monotonic_ms >= self.served_at_ms + LEGACY_QUIET_MS;
-        if !context.supports_rosters(owner) {
-            return matches!(replica.role, Role::None) && is_quiet;
+        let is_quiet =
+            context.now.monotonic_ms >= self.last_fetch_served_at_ms + LEGACY_PEER_IDLE_TIMEOUT_MS;
+        if !context.supports_agreed_rosters(owner) {
+            return matches!(replica.role, ReplicaRole::None) && is_quiet;
         }
         let report_of = |node: NodeId| {
-            let slots = &self.reports.get(&node)?.slots;
+            let slots = &self.held_slots_by_successor.get(&node)?.held_slots;
             let at = slots.binary_search_by_key(&replica.slot, |it| it.slot);
             slots.get(at.ok()?).filter(|held| held.epoch == epoch)
         };
@@ -210,52 +246,64 @@ impl Handover {
         };
         let is_replicated = match held.follower {
             Some(follower) if !ready.contains(&follower) => false,
-            Some(follower) if !context.supports_rosters(follower) => is_quiet,
+            Some(follower) if !context.supports_agreed_rosters(follower) => is_quiet,
             Some(follower) => report_of(follower).is_some(),
             None => ready.len() == 1,
         };
         // Without the latest assignment's epoch in its log, this node cannot help the slot regain a
         // quorum.
-        let latest = replica.assignment.as_ref();
-        let has_assignment =
-            latest.is_some_and(|assignment| replica.log.chain.contains_epoch(assignment.epoch));
+        let latest = replica.replica_assignment.as_ref();
+        let has_assignment = latest
+            .is_some_and(|assignment| replica.log.epoch_chain.contains_epoch(assignment.epoch));
         is_replicated
-            && (held.quorum_committed || !can_reach_quorum || !has_assignment || replica.suspect)
+            && (held.quorum_committed
+                || !can_reach_quorum
+                || !has_assignment
+                || replica.may_have_lost_entries)
     }
 
-    /// Whether this node can be removed from the roster, and a successor does not know that it is.
-    fn awaits_removal(&self, ready: &BTreeSet<NodeId>, context: &Context) -> bool {
-        let all_agree = || (context.live_nodes().iter()).all(|it| context.supports_rosters(*it));
+    /// Returns whether this draining node must still wait for its removal from the roster: it can
+    /// be removed, or it has been and a successor does not know yet.
+    fn awaits_roster_removal(&self, ready: &BTreeSet<NodeId>, context: &NodeContext) -> bool {
+        let all_agree =
+            || (context.live_nodes().iter()).all(|it| context.supports_agreed_rosters(*it));
         if !context.has_live_majority() || !all_agree() {
             return false;
         }
         let own = context.membership.roster_id();
-        if !context.is_in_roster(context.id) {
+        if !context.is_in_roster(context.node_id) {
             let knows = |node| {
-                let report = self.reports.get(node);
-                report.is_some_and(|report| !own.supersedes(report.roster))
+                let report = self.held_slots_by_successor.get(node);
+                report.is_some_and(|report| !own.supersedes(report.roster_id))
             };
             return !ready.iter().all(knows);
         }
-        let sizes = self.reports.values().map(|report| report.cluster_size);
+        let sizes = self
+            .held_slots_by_successor
+            .values()
+            .map(|report| report.cluster_size);
         let size = sizes.fold(context.settings.cluster_size, u64::max);
         // Successors that are not voters yet are about to be promoted.
         let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
-        can_agree && voters > size && context.rules.is_enabled(Rule::AwaitRemoval)
+        can_agree
+            && voters > size
+            && context
+                .enabled_rules
+                .is_enabled(Rule::DrainAwaitsRosterRemoval)
     }
 }
 
 impl SlotReplica {
     /// Returns this node's role in the slot, if it has one and its backfill is complete.
-    fn held_slot(&self) -> Option<HeldSlot> {
+    fn to_held_slot(&self) -> Option<HeldSlot> {
         let (epoch, follower, quorum_committed) = match &self.role {
-            Role::Owner(owner_state) => (
+            ReplicaRole::Owner(owner_state) => (
                 owner_state.epoch,
                 owner_state.follower(),
                 owner_state.quorum_committed,
             ),
-            Role::Following(epoch) => (*epoch, None, false),
+            ReplicaRole::Following(epoch) => (*epoch, None, false),
             _ => return None,
         };
         self.backfill.is_none().then_some(HeldSlot {

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use super::replica::Role;
-use super::{EpochId, NodeId, SlotMessage, SlotNo, Slots};
+use super::replica::ReplicaRole;
+use super::{EpochId, NodeId, SlotMessage, SlotNo, SlotProtocol};
 
 const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
-impl Slots {
+impl SlotProtocol {
     pub(super) fn send_heartbeats(&mut self) {
-        if self.context.now.monotonic_ms < self.last_heartbeat_at_ms + HEARTBEAT_INTERVAL_MS {
+        if self.node_context.now.monotonic_ms < self.last_heartbeat_at_ms + HEARTBEAT_INTERVAL_MS {
             return;
         }
-        self.last_heartbeat_at_ms = self.context.now.monotonic_ms;
+        self.last_heartbeat_at_ms = self.node_context.now.monotonic_ms;
         let mut streams_by_node = BTreeMap::<NodeId, Vec<_>>::new();
         let mut slots_by_follower = BTreeMap::<NodeId, Vec<_>>::new();
         for replica in &self.replicas {
-            let Role::Owner(owner_state) = &replica.role else {
+            let ReplicaRole::Owner(owner_state) = &replica.role else {
                 continue;
             };
-            for (node, stream, sent) in owner_state.feeds.streams() {
+            for (node, stream, sent) in owner_state.subscriber_feeds.stream_progress() {
                 streams_by_node
                     .entry(node)
                     .or_default()
@@ -33,14 +33,14 @@ impl Slots {
                     .push((replica.slot, owner_state.epoch));
             }
         }
-        streams_by_node.remove(&self.context.id);
-        for (node, streams) in streams_by_node {
-            self.context
-                .send(node, 0, SlotMessage::FeedHeartbeat { streams });
+        streams_by_node.remove(&self.node_context.node_id);
+        for (node, stream_progress) in streams_by_node {
+            self.node_context
+                .send_message(node, 0, SlotMessage::FeedHeartbeat { stream_progress });
         }
-        for (node, slots) in slots_by_follower {
-            self.context
-                .send(node, 0, SlotMessage::OwnerHeartbeat { slots });
+        for (node, slot_epochs) in slots_by_follower {
+            self.node_context
+                .send_message(node, 0, SlotMessage::OwnerHeartbeat { slot_epochs });
         }
     }
 
@@ -51,10 +51,13 @@ impl Slots {
             let Some(replica) = self.replicas.get(usize::from(slot)) else {
                 continue;
             };
-            if !matches!(replica.role, Role::Following(own) if own == epoch) {
-                let promise = replica.promise;
-                let message = SlotMessage::ReplicateRejected { epoch, promise };
-                self.context.send(from, slot, message);
+            if !matches!(replica.role, ReplicaRole::Following(own) if own == epoch) {
+                let promised_epoch = replica.promised_epoch;
+                let message = SlotMessage::ReplicateRejected {
+                    epoch,
+                    promised_epoch,
+                };
+                self.node_context.send_message(from, slot, message);
             }
         }
     }

@@ -16,7 +16,7 @@ pub struct EpochId {
     /// Greater than every counter that the epoch's opener had seen.
     pub counter: u64,
     /// Distinguishes epochs that were opened concurrently with the same counter.
-    pub random: u64,
+    pub random_tiebreaker: u64,
 }
 
 /// A node's claim that it owns a slot.
@@ -26,8 +26,8 @@ pub struct EpochId {
 /// to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OwnershipClaim {
-    /// Whether a quorum stored the epoch's assignment when it was opened. True for versions that do
-    /// not report it.
+    /// Whether a quorum stored the epoch's assignment when the epoch was opened. True for claims
+    /// from releases that do not report it.
     pub(crate) quorum_committed: bool,
     pub(crate) epoch: EpochId,
 }
@@ -64,5 +64,5 @@ pub(crate) struct ClockReading {
     /// Milliseconds on the process's monotonic clock, used for timeouts.
     pub monotonic_ms: u64,
     /// Unix milliseconds, used for the age of entries and records. May jump.
-    pub wall_ms: u64,
+    pub wall_clock_ms: u64,
 }

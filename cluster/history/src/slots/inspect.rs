@@ -2,52 +2,52 @@
 
 use std::collections::BTreeSet;
 
-use super::replica::Role;
-use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, Slots};
+use super::replica::ReplicaRole;
+use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, SlotProtocol};
 
 /// A copy of the internal state of one slot on one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaSnapshot {
-    pub(crate) promise: EpochId,
-    pub(crate) chain: EpochChain,
-    pub(crate) complete_above: u64,
-    pub(crate) suspect: bool,
+    pub(crate) promised_epoch: EpochId,
+    pub(crate) epoch_chain: EpochChain,
+    pub(crate) complete_above_seq: u64,
+    pub(crate) may_have_lost_entries: bool,
     pub(crate) owned_epoch: Option<(EpochId, bool, u64)>,
     pub(crate) replica_set: Vec<NodeId>,
-    pub(crate) following: Option<EpochId>,
+    pub(crate) followed_epoch: Option<EpochId>,
     pub(crate) is_backfilling: bool,
     pub(crate) cluster_size: u64,
 }
 
 impl ClusterView {
     /// Returns a view in which all given nodes are alive, ready, and in their first boot.
-    pub(crate) fn all_ready(nodes: impl IntoIterator<Item = NodeId>) -> Self {
+    pub(crate) fn with_all_nodes_ready(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let all: BTreeSet<NodeId> = nodes.into_iter().collect();
         Self {
-            boots: all.iter().map(|id| (*id, 1)).collect(),
-            ready: all.clone(),
-            early_notify_peers: all.clone(),
-            alive: all,
+            boot_number_by_node: all.iter().map(|id| (*id, 1)).collect(),
+            ready_nodes: all.clone(),
+            peers_supporting_early_notify: all.clone(),
+            live_nodes: all,
             ..Self::default()
         }
     }
 }
 
-impl Slots {
+impl SlotProtocol {
     /// Asserts that a tick of an idle node produced no urgent action.
-    pub(super) fn assert_idle_tick(&self, was_idle: bool, before: usize) {
+    pub(super) fn assert_no_urgent_actions(&self, was_idle: bool, before: usize) {
         let can_wait = |action: &Action| match action {
-            Action::StoreLog { .. } | Action::Committed { .. } => true,
-            Action::Send { message, .. } => matches!(
+            Action::StoreLogWrites { .. } | Action::LogCommitted { .. } => true,
+            Action::SendMessage { message, .. } => matches!(
                 message,
                 SlotMessage::FeedHeartbeat { .. }
                     | SlotMessage::OwnerHeartbeat { .. }
-                    | SlotMessage::Replicate { .. }
-                    | SlotMessage::Roster { .. }
+                    | SlotMessage::ReplicateEntries { .. }
+                    | SlotMessage::RosterAnnouncement { .. }
             ),
             _ => false,
         };
-        let urgent = self.context.actions[before..]
+        let urgent = self.node_context.queued_actions[before..]
             .iter()
             .find(|it| !can_wait(it));
         assert!(
@@ -56,18 +56,18 @@ impl Slots {
         );
     }
 
-    pub(crate) fn snapshot(&self, slot: SlotNo) -> ReplicaSnapshot {
+    pub(crate) fn replica_snapshot(&self, slot: SlotNo) -> ReplicaSnapshot {
         let replica = &self.replicas[usize::from(slot)];
         let mut snapshot = ReplicaSnapshot {
-            promise: replica.promise,
-            chain: replica.log.chain.clone(),
-            complete_above: replica.log.complete_above,
-            suspect: replica.suspect,
+            promised_epoch: replica.promised_epoch,
+            epoch_chain: replica.log.epoch_chain.clone(),
+            complete_above_seq: replica.log.complete_above_seq,
+            may_have_lost_entries: replica.may_have_lost_entries,
             is_backfilling: replica.backfill.is_some(),
             ..ReplicaSnapshot::default()
         };
         match &replica.role {
-            Role::Owner(owner_state) => {
+            ReplicaRole::Owner(owner_state) => {
                 snapshot.owned_epoch = Some((
                     owner_state.epoch,
                     owner_state.quorum_committed,
@@ -76,34 +76,45 @@ impl Slots {
                 snapshot.replica_set.clone_from(&owner_state.replica_set);
                 snapshot.cluster_size = owner_state.cluster_size;
             }
-            Role::Following(epoch) => snapshot.following = Some(*epoch),
+            ReplicaRole::Following(epoch) => snapshot.followed_epoch = Some(*epoch),
             _ => {}
         }
         snapshot
     }
 
     /// Starts opening a slot immediately.
-    pub(crate) fn open_now(&mut self, slot: SlotNo) {
-        self.dirty_slots.insert(slot);
-        self.replicas[usize::from(slot)].start_open(&mut self.context);
+    pub(crate) fn start_opening_slot(&mut self, slot: SlotNo) {
+        self.slots_to_flush.insert(slot);
+        self.replicas[usize::from(slot)].start_opening_epoch(&mut self.node_context);
     }
 
     /// Returns all state that determines a slot's future behaviour, apart from its feeds, for
     /// deduplicating search states.
-    pub(crate) fn fingerprint(&self, slot: SlotNo) -> impl std::hash::Hash {
+    pub(crate) fn state_fingerprint(&self, slot: SlotNo) -> impl std::hash::Hash {
         let replica = &self.replicas[usize::from(slot)];
         let log = &replica.log;
         let entries: Vec<_> = log.entries.values().map(|entry| entry.position).collect();
-        let promises = (replica.promise, replica.sealed_epoch, replica.suspect);
+        let promises = (
+            replica.promised_epoch,
+            replica.epoch_promised_this_boot,
+            replica.may_have_lost_entries,
+        );
         let text = format!(
             "{:?} {:?} {:?} {:?}",
-            replica.assignment, replica.role, self.context.view.alive, log.chain
+            replica.replica_assignment,
+            replica.role,
+            self.node_context.cluster_view.live_nodes,
+            log.epoch_chain
         );
         (
             promises,
             text,
             entries,
-            (log.end_seq, log.complete_above, replica.max_epoch_counter),
+            (
+                log.end_seq,
+                log.complete_above_seq,
+                replica.max_epoch_counter,
+            ),
         )
     }
 
@@ -113,18 +124,21 @@ impl Slots {
         let entries = log
             .entries
             .iter()
-            .filter(|(seq, _)| **seq > log.complete_above);
+            .filter(|(seq, _)| **seq > log.complete_above_seq);
         entries.map(|(seq, _)| *seq).collect()
     }
 
-    pub(crate) fn trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
+    pub(crate) fn room_trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
         let log = &self.replicas[usize::from(slot)].log;
         log.trim_watermarks.get(room).copied().unwrap_or(0)
     }
 
-    pub(crate) fn records(&self, slot: SlotNo) -> Vec<(super::Pid, super::RecoveryRecord)> {
+    pub(crate) fn recovery_records(
+        &self,
+        slot: SlotNo,
+    ) -> Vec<(super::PrivateSessionId, super::RecoveryRecord)> {
         let log = &self.replicas[usize::from(slot)].log;
-        let records = log.records.iter();
+        let records = log.recovery_records.iter();
         records
             .map(|(pid, stored)| (pid.clone(), stored.record.clone()))
             .collect()

@@ -15,54 +15,56 @@ mod trim;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-pub(crate) use catch_up::{LogSnapshot, SnapshotCursor, SnapshotKey};
+pub(crate) use catch_up::{LogSnapshot, SnapshotCursor, SnapshotItemKey};
 pub use rooms::{RoomLimits, RoomLimitsFn};
 pub(crate) use stored::{LogWrite, StoredLog};
 pub use trim::LogLimits;
 
-use rooms::{ExpiryIndex, ReadableRoom};
+use rooms::{ExpiryIndex, RoomEntryIndex};
 
-use super::{Entry, EntryBody, EpochChain, EpochId, Pid, Position, Room, StoredRecord};
+use super::{
+    Entry, EntryBody, EpochChain, EpochId, Position, PrivateSessionId, Room, StoredRecoveryRecord,
+};
 
 /// One slot's log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotLog {
     /// Epochs of the log's branch.
-    pub chain: EpochChain,
+    pub epoch_chain: EpochChain,
     /// Entries by sequence number. Trimmed entries may be missing.
     pub(super) entries: BTreeMap<u64, Arc<Entry>>,
     /// Sequence number above which the log is complete, apart from `trim_watermarks`.
-    pub complete_above: u64,
+    pub complete_above_seq: u64,
     /// Highest sequence number.
     pub end_seq: u64,
-    /// A second complete range `(low, high]` below `complete_above`, which backfill may join up
+    /// A second complete range `(low, high]` below `complete_above_seq`, which backfill may join up
     /// with.
-    pub(super) older_range: Option<(u64, u64)>,
+    pub(super) older_complete_range: Option<(u64, u64)>,
     /// For each room, the sequence number up to which it is trimmed.
     pub(super) trim_watermarks: BTreeMap<Room, u64>,
     /// Index of each room's readable entries.
-    rooms: HashMap<Room, ReadableRoom>,
+    readable_entries_by_room: HashMap<Room, RoomEntryIndex>,
     /// Rooms that exceed their entry or byte limit.
     over_limit_rooms: BTreeSet<Room>,
     /// Entries grouped by their retention time.
     expiry_index: ExpiryIndex,
-    /// Number of readable entries. `payload_bytes` is their total payload size.
-    readable_entries: usize,
+    /// Number of events that still have their payload.
+    readable_entry_count: usize,
     payload_bytes: u64,
     room_limits: RoomLimitsFn,
-    /// Retention time of stubs and record entries.
-    id_ttl_ms: u64,
-    /// Whether watermarks have changed since their last compaction. `last_collapse` holds the
-    /// bounds at that time.
+    /// Retention time of entries without an event payload: trimmed events, which remain to
+    /// deduplicate their emit id, and record changes.
+    emit_id_ttl_ms: u64,
+    /// Whether the trim watermarks have changed since they were last compacted.
     watermarks_changed: bool,
-    last_collapse: (u64, u64),
+    seq_bounds_at_last_compaction: (u64, u64),
     /// Idempotency cache: the latest entry for each room and emit id.
-    seq_by_id: HashMap<(Room, bytes::Bytes), u64>,
+    seq_by_emit_id: HashMap<(Room, bytes::Bytes), u64>,
     /// Room and sequence number of each copy of a multi-room emit, for as long as its id is
     /// retained.
-    multi_room_copies: BTreeSet<(Room, u64)>,
+    multi_room_event_seqs: BTreeSet<(Room, u64)>,
     /// Current recovery records by pid.
-    pub(super) records: BTreeMap<Pid, StoredRecord>,
+    pub(super) recovery_records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
 }
 
 /// Reason why a log cannot be read from a position.
@@ -71,7 +73,7 @@ pub(crate) enum PositionError {
     /// The position's epoch is on another branch, is too old, or never reached this sequence
     /// number.
     #[error("the position is not on this branch of the log")]
-    OtherBranch,
+    OnDivergedBranch,
     /// Entries after the position have been trimmed.
     #[error("entries after the position have been trimmed")]
     Trimmed,
@@ -97,58 +99,65 @@ impl SlotLog {
             appended_at_ms,
             body,
         });
-        self.push(Arc::clone(&entry));
+        self.push_entry(Arc::clone(&entry));
         entry
     }
 
     /// Appends an entry that already has its position, and applies its record change.
-    pub(super) fn push(&mut self, entry: Arc<Entry>) {
+    pub(super) fn push_entry(&mut self, entry: Arc<Entry>) {
         self.end_seq = entry.position.seq;
-        if let EntryBody::Record { pid, record } = &entry.body {
-            let seq = entry.position.seq;
+        if let EntryBody::RecoveryRecordChange {
+            private_session_id,
+            record,
+        } = &entry.body
+        {
+            let last_write_seq = entry.position.seq;
             match record.clone() {
-                Some(record) => drop(
-                    self.records
-                        .insert(pid.clone(), StoredRecord { record, seq }),
-                ),
-                None => drop(self.records.remove(pid)),
+                Some(record) => drop(self.recovery_records.insert(
+                    private_session_id.clone(),
+                    StoredRecoveryRecord {
+                        record,
+                        last_write_seq,
+                    },
+                )),
+                None => drop(self.recovery_records.remove(private_session_id)),
             }
         }
-        self.index(entry);
+        self.insert_entry(entry);
     }
 
     /// Returns the entry with this room and emit id, if it is still retained.
-    pub(super) fn find_by_id(&self, room: &Room, id: &bytes::Bytes) -> Option<&Arc<Entry>> {
-        let seq = self.seq_by_id.get(&(room.clone(), id.clone()))?;
+    pub(super) fn find_by_emit_id(&self, room: &Room, id: &bytes::Bytes) -> Option<&Arc<Entry>> {
+        let seq = self.seq_by_emit_id.get(&(room.clone(), id.clone()))?;
         self.entries.get(seq)
     }
 
     /// Checks that all of a room's entries between `position` and `commit` are readable.
-    pub(super) fn check_position(
+    pub(super) fn check_readable_from(
         &self,
         room: &Room,
         position: Position,
         commit: u64,
     ) -> Result<(), PositionError> {
-        if !self.chain.contains_position(position, commit) {
-            return Err(PositionError::OtherBranch);
+        if !self.epoch_chain.contains_position(position, commit) {
+            return Err(PositionError::OnDivergedBranch);
         }
-        if position.seq < self.trim_watermark(room) {
+        if position.seq < self.room_trim_watermark(room) {
             return Err(PositionError::Trimmed);
         }
-        if position.seq < self.complete_above {
+        if position.seq < self.complete_above_seq {
             return Err(PositionError::NotBackfilled);
         }
         Ok(())
     }
 
     /// Returns the sequence number above which a room is complete.
-    pub(super) fn complete_above_for(&self, room: &Room) -> u64 {
-        self.complete_above.max(self.trim_watermark(room))
+    pub(super) fn room_complete_above_seq(&self, room: &Room) -> u64 {
+        self.complete_above_seq.max(self.room_trim_watermark(room))
     }
 
     /// Returns the sequence number up to which a room is trimmed.
-    fn trim_watermark(&self, room: &Room) -> u64 {
+    fn room_trim_watermark(&self, room: &Room) -> u64 {
         self.trim_watermarks.get(room).copied().unwrap_or(0)
     }
 
@@ -159,16 +168,20 @@ impl SlotLog {
         after: u64,
         up_to: u64,
     ) -> impl Iterator<Item = &Arc<Entry>> {
-        let seqs = self.rooms.get(room).into_iter().flat_map(move |readable| {
-            let start = readable.seqs.partition_point(|seq| *seq <= after);
-            readable.seqs.range(start..)
-        });
+        let seqs = self
+            .readable_entries_by_room
+            .get(room)
+            .into_iter()
+            .flat_map(move |readable| {
+                let start = readable.seqs.partition_point(|seq| *seq <= after);
+                readable.seqs.range(start..)
+            });
         let in_range = seqs.take_while(move |seq| **seq <= up_to);
         in_range.filter_map(|seq| self.entries.get(seq))
     }
 
     /// Returns all entries in `(after, up_to]`.
-    pub(super) fn range(
+    pub(super) fn entries_in_range(
         &self,
         after: u64,
         up_to: u64,

@@ -7,32 +7,32 @@ use bytes::Bytes;
 
 use super::log::{LogSnapshot, SnapshotCursor};
 use super::{
-    AgreedRoster, Entry, EpochChain, EpochId, NodeId, Pid, Position, RecordOwner, RecoveryRecord,
-    Room, RosterId, SlotNo,
+    AgreedRoster, Entry, EpochChain, EpochId, NodeId, Position, PrivateSessionId, RecoveryRecord,
+    RecoveryRecordOwner, Room, RosterId, SlotNo,
 };
 
 /// An epoch and its replica set. The epoch is *quorum-committed* once a quorum has stored this.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EpochAssignment {
+pub struct ReplicaAssignment {
     /// The assigned epoch.
     pub epoch: EpochId,
     /// The owner, then the follower if there is one.
     pub replica_set: Vec<NodeId>,
 }
 
-/// The state that a node reports along with its promise.
+/// The state of a node's log, which it reports when it promises a new epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SealReport {
+pub(crate) struct SealedLogReport {
     /// Latest assignment that the node has stored.
-    pub assignment: Option<EpochAssignment>,
+    pub assignment: Option<ReplicaAssignment>,
     /// Epoch chain of the node's log.
-    pub chain: EpochChain,
+    pub epoch_chain: EpochChain,
     /// Highest sequence number of the node's log.
     pub end_seq: u64,
     /// Sequence number above which the node's log is complete.
-    pub complete_above: u64,
+    pub complete_above_seq: u64,
     /// Whether the log's newest entries may be missing.
-    pub suspect: bool,
+    pub may_have_lost_entries: bool,
     /// Roster under which the node gave its promise.
     pub quorum_basis: QuorumBasis,
 }
@@ -63,26 +63,26 @@ impl Default for QuorumBasis {
 
 /// The state of a node that has promised a ballot for the next roster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RosterPromise {
+pub(crate) struct RosterPaxosPromise {
     /// The node's last accepted proposal, with its ballot.
-    pub accepted: Option<(EpochId, AgreedRoster)>,
+    pub accepted_proposal: Option<(EpochId, AgreedRoster)>,
     /// Nodes that count towards the node's quorum.
     pub voters: BTreeSet<NodeId>,
     /// The node's latest assignment of each slot.
-    pub assignments: Vec<(SlotNo, EpochAssignment)>,
+    pub replica_assignments: Vec<(SlotNo, ReplicaAssignment)>,
     /// Highest epoch counter that the node has promised in any slot.
-    pub highest_epoch: u64,
+    pub highest_epoch_counter: u64,
 }
 
-/// A node's response to a draining peer.
+/// The slots that a node holds, as reported to a draining peer that is handing its slots over.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HoldingsReport {
+pub(crate) struct HeldSlotsReport {
     /// The responding node's roster.
-    pub roster: RosterId,
+    pub roster_id: RosterId,
     /// The responding node's configured cluster size.
     pub cluster_size: u64,
     /// Slots that the node owns or follows and has in full, in ascending order.
-    pub slots: Vec<HeldSlot>,
+    pub held_slots: Vec<HeldSlot>,
 }
 
 /// A slot that a node owns or follows.
@@ -99,46 +99,54 @@ pub(crate) struct HeldSlot {
 /// A protocol message about one slot. Messages that concern the whole node are sent with slot 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SlotMessage {
-    /// Rule *seal*: asks the receiver to promise that it will follow no lower epoch.
-    Seal { epoch: EpochId },
-    /// Confirms that the promise is stored.
-    Sealed { epoch: EpochId, report: SealReport },
+    /// Asks the receiver to promise that it will follow no epoch below this one (rule *seal*).
+    SealLogRequest { epoch: EpochId },
+    /// Confirms that the sender has stored its promise for this epoch, and describes the sender's
+    /// log.
+    SealLogAck {
+        epoch: EpochId,
+        log_report: SealedLogReport,
+    },
     /// Rejects an epoch, usually because the sender has promised a higher one.
-    EpochRejected { epoch: EpochId, promise: EpochId },
-    /// Rule *fetch*: requests the part of the receiver's log that the sender lacks.
-    Fetch {
+    EpochRejected {
+        epoch: EpochId,
+        promised_epoch: EpochId,
+    },
+    /// Requests a chunk of the part of the receiver's log that the sender lacks (rule *fetch*).
+    FetchLogRequest {
         epoch: EpochId,
         /// Epoch chain of the sender's log.
-        chain: EpochChain,
+        epoch_chain: EpochChain,
         /// Highest sequence number of the sender's log.
         end_seq: u64,
         /// Point at which to continue, or `None` for the first chunk.
         cursor: Option<SnapshotCursor>,
     },
-    /// Response to `Fetch`.
-    Fetched {
+    /// Returns one chunk of the sender's log, in response to `FetchLogRequest`.
+    FetchLogResponse {
         epoch: EpochId,
-        /// The cursor from the request.
-        requested: Option<SnapshotCursor>,
+        /// The cursor of the request that this chunk answers.
+        requested_cursor: Option<SnapshotCursor>,
         /// One chunk of what the requester lacks.
         snapshot: LogSnapshot,
         /// Start of the next chunk, or `None` if this is the last.
-        next: Option<SnapshotCursor>,
+        next_cursor: Option<SnapshotCursor>,
     },
-    /// Rule *follow*: asks the receiver to fetch the sender's log and become this epoch's follower.
-    Follow {
+    /// Asks the receiver to fetch the sender's log and become this epoch's follower (rule
+    /// *follow*).
+    FollowRequest {
         epoch: EpochId,
         /// Nodes that may have older entries that the opener lacks.
         backfill_sources: Vec<NodeId>,
     },
     /// Confirms that the follower has stored the opener's log.
-    Followed { epoch: EpochId },
-    /// Rule *install*: asks the receiver to store an epoch's assignment.
-    Install { assignment: EpochAssignment },
+    FollowAck { epoch: EpochId },
+    /// Asks the receiver to store an epoch's assignment (rule *install*).
+    StoreAssignment { assignment: ReplicaAssignment },
     /// Confirms that the assignment is stored.
-    Installed { epoch: EpochId },
+    StoreAssignmentAck { epoch: EpochId },
     /// New entries from the owner for the follower.
-    Replicate {
+    ReplicateEntries {
         epoch: EpochId,
         /// Sequence number just before the first entry.
         prev_seq: u64,
@@ -148,45 +156,49 @@ pub(crate) enum SlotMessage {
     /// Confirms that the follower has stored all entries up to `seq`.
     ReplicateAck { epoch: EpochId, seq: u64 },
     /// Reports that the sender no longer follows this epoch.
-    ReplicateRejected { epoch: EpochId, promise: EpochId },
+    ReplicateRejected {
+        epoch: EpochId,
+        promised_epoch: EpochId,
+    },
     /// Responses and feed data that the follower may apply once it has stored all entries up to
     /// `up_to`.
     EarlyNotify {
         epoch: EpochId,
-        up_to: u64,
+        up_to_seq: u64,
         /// Whether the epoch is quorum-committed.
         quorum_committed: bool,
         /// The next feed message: stream id, message index, and the entries' sequence numbers.
         feed_data: Option<(u64, u64, Vec<u64>)>,
         /// Ids of the follower's completed requests, each with its entry's sequence number.
-        completed: Vec<(u64, u64)>,
+        completed_requests: Vec<(u64, u64)>,
     },
     /// Lists the epochs that the sender owns with the receiver as follower.
     OwnerHeartbeat {
-        /// Slot and epoch of each.
-        slots: Vec<(u8, EpochId)>,
+        /// Slot and epoch of each slot that the receiver is expected to follow.
+        slot_epochs: Vec<(u8, EpochId)>,
     },
-    /// Requests older entries of the sender's branch, which it has in full above `below`.
+    /// Requests older entries of the sender's branch. The sender already has all entries above
+    /// `up_to_seq`.
     BackfillRequest {
         /// Epoch chain of the sender's log.
-        chain: EpochChain,
+        epoch_chain: EpochChain,
         /// Highest sequence number of the sender's log.
         end_seq: u64,
         /// Highest sequence number that the sender lacks.
-        below: u64,
+        up_to_seq: u64,
     },
-    /// All entries that the sender has in `(low, below]`.
+    /// Returns all entries that the sender has in `(after_seq, up_to_seq]`.
     BackfillResponse {
         /// Latest epoch of the requester's branch.
         epoch: EpochId,
         /// Exclusive lower bound of the range.
-        low: u64,
+        after_seq: u64,
         /// Inclusive upper bound of the range.
-        below: u64,
+        up_to_seq: u64,
         /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
         /// Trim watermarks of the rooms.
-        watermarks: Vec<(Room, u64)>,
+        trim_watermarks: Vec<(Room, u64)>,
     },
     /// A request for the slot's owner.
     Request {
@@ -204,90 +216,94 @@ pub(crate) enum SlotMessage {
         /// Epoch of the addressed owner, so that a later epoch ignores a delayed request.
         epoch: EpochId,
         /// The subscriber's id for this stream. It supersedes all earlier streams.
-        stream: u64,
+        stream_id: u64,
         /// Each room, with `true` if it is new and `false` if it resumes from `after`.
         rooms: BTreeMap<Room, bool>,
         /// Position up to which the subscriber has all entries of the resuming rooms.
-        after: Option<Position>,
+        resume_after: Option<Position>,
     },
     /// Adds a room to a feed or removes one.
-    FeedChange {
-        stream: u64,
+    FeedRoomChange {
+        stream_id: u64,
         /// Number of earlier changes on this stream.
-        index: u64,
+        change_index: u64,
         room: Room,
-        subscribe: bool,
+        is_subscribe: bool,
     },
     /// Closes a feed.
-    FeedClose { stream: u64 },
+    FeedClose { stream_id: u64 },
     /// The next message of a feed.
     FeedData {
-        stream: u64,
+        stream_id: u64,
         /// Number of earlier messages on this stream.
-        index: u64,
+        message_index: u64,
         /// Rooms whose entries after the subscriber's position are no longer available.
-        interrupted: Vec<Room>,
+        interrupted_rooms: Vec<Room>,
         /// Committed entries in ascending order.
         entries: Vec<Arc<Entry>>,
         /// A room whose feed starts with this message.
-        added: Option<Room>,
+        added_room: Option<Room>,
         /// Position up to which all entries of the stream's rooms have been sent.
-        position: Position,
-        /// Whether a backlog remains that must be requested with `FeedMore`.
+        sent_up_to: Position,
+        /// Whether a backlog remains that must be requested with `FeedBacklogRequest`.
         has_more: bool,
     },
     /// Requests the next chunk after a `FeedData` with `has_more`.
-    FeedMore {
-        stream: u64,
+    FeedBacklogRequest {
+        stream_id: u64,
         /// Number of messages received on this stream.
-        index: u64,
+        received_message_count: u64,
     },
     /// Lists the sender's feeds to the receiver, so that it can detect lost messages.
     FeedHeartbeat {
         /// Slot, stream id and number of sent messages of each feed.
-        streams: Vec<(u8, u64, u64)>,
+        stream_progress: Vec<(u8, u64, u64)>,
     },
     /// Reports that one of the receiver's connections has lost its record to another.
-    EvictRecordOwner {
-        pid: Pid,
+    EvictReplacedConnection {
+        private_session_id: PrivateSessionId,
         /// The connection that lost the record.
-        record_owner: RecordOwner,
+        evicted_connection: RecoveryRecordOwner,
     },
-    /// Rule *gap*: asks the owner to confirm these events of epochs without a quorum, or to report
-    /// their loss.
-    Confirm { events: Vec<(Room, Position)> },
-    /// Confirms that each of these events, or its gap, is in a quorum-committed epoch.
-    Confirmed { events: Vec<(Room, Position)> },
+    /// Asks the slot's owner to confirm that these events, which were accepted without a quorum,
+    /// are in its log, or else to append a gap marker for each (rule *gap*).
+    ConfirmEvents { events: Vec<(Room, Position)> },
+    /// Confirms that each of these events, or the gap marker that reports its loss, is in a
+    /// quorum-committed epoch.
+    ConfirmEventsAck { events: Vec<(Room, Position)> },
     /// Announces an agreed roster.
-    Roster { roster: AgreedRoster },
+    RosterAnnouncement { roster: AgreedRoster },
     /// Paxos phase 1: asks for a promise to accept no lower ballot for the successor of `current`.
-    Prepare {
-        current: Option<AgreedRoster>,
+    PaxosPrepare {
+        current_roster: Option<AgreedRoster>,
         ballot: EpochId,
     },
     /// Confirms that the promise for a ballot is stored.
-    Promised {
+    PaxosPromise {
         ballot: EpochId,
-        promise: RosterPromise,
+        promise: RosterPaxosPromise,
     },
     /// Paxos phase 2: asks the receiver to store this proposal for the next roster, and these
     /// assignments.
-    Accept {
+    PaxosAccept {
         ballot: EpochId,
         proposal: AgreedRoster,
-        assignments: Vec<(SlotNo, EpochAssignment)>,
+        replica_assignments: Vec<(SlotNo, ReplicaAssignment)>,
     },
     /// Confirms that the proposal and the assignments are stored.
-    Accepted { ballot: EpochId },
+    PaxosAccepted { ballot: EpochId },
     /// Rejects a ballot because the sender has promised a higher one.
-    BallotRejected { ballot: EpochId, promised: EpochId },
-    /// Sent by a draining node to ask which slots the receiver holds.
-    HoldingsQuery {
-        /// Whether the sender also asks to be removed from the roster.
-        is_leaving: bool,
+    BallotRejected {
+        ballot: EpochId,
+        promised_ballot: EpochId,
     },
-    /// Response to `HoldingsQuery`.
-    Holdings { report: HoldingsReport },
+    /// Sent by a draining node to ask which slots the receiver holds.
+    HeldSlotsQuery {
+        /// Whether the sender also asks to be removed from the roster.
+        requests_roster_removal: bool,
+    },
+    /// Tells a draining node which slots the sender holds, in response to `HeldSlotsQuery`.
+    HeldSlotsResponse { report: HeldSlotsReport },
 }
 
 /// An operation that only a slot's owner can perform. All are safe to retry.
@@ -297,46 +313,52 @@ pub(crate) enum SlotRequest {
     Emit {
         room: Room,
         /// The emit's idempotency key.
-        id: Bytes,
+        emit_id: Bytes,
         payload: Bytes,
     },
     /// Write a connection's recovery record.
-    PutRecord {
-        pid: Pid,
+    PutRecoveryRecord {
+        private_session_id: PrivateSessionId,
         record: RecoveryRecord,
         /// Position at which this connection took over or created the record. `None` for the first
         /// write.
-        taken_at: Option<Position>,
+        takeover_position: Option<Position>,
         /// Position of this connection's previous write. `None` for the first write.
-        last_write: Option<Position>,
+        last_write_position: Option<Position>,
     },
     /// Transfer a record to the new connection of a client that has reconnected.
-    TakeOverRecord {
-        pid: Pid,
+    TakeOverRecoveryRecord {
+        private_session_id: PrivateSessionId,
         /// The new connection.
-        record_owner: RecordOwner,
+        new_owner: RecoveryRecordOwner,
         /// The offset that the client presented, with the position of the record's last write when
         /// that offset was sent.
-        offset: Option<(Bytes, Position)>,
+        reconnect_offset: Option<(Bytes, Position)>,
     },
     /// Mark a record as disconnected, which starts its recovery window.
-    ReleaseRecord { pid: Pid, record_owner: RecordOwner },
+    MarkClientDisconnected {
+        private_session_id: PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
+    },
     /// Delete the record of a client that will not reconnect.
-    DeleteRecord { pid: Pid, record_owner: RecordOwner },
+    DeleteRecoveryRecord {
+        private_session_id: PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
+    },
     /// Read the entries that a recovering client has missed.
-    ReadMissed {
+    ReadMissedEntries {
         /// Rooms to read, each with the position after which to start.
-        rooms: Vec<(Room, Position)>,
+        room_start_positions: Vec<(Room, Position)>,
         /// Further positions that must be on the owner's branch.
         required_positions: Vec<Position>,
         /// End of the read, or `None` for the commit position.
         up_to: Option<Position>,
     },
     /// Read one room's history for the HTTP API.
-    ReadRoom {
+    ReadRoomHistory {
         room: Room,
         /// Position after which to start, or `None` for the oldest retained entry.
-        after: Option<Position>,
+        after_position: Option<Position>,
         /// Maximum number of entries. At least one is returned if any exists.
         limit: u32,
     },
@@ -355,7 +377,7 @@ pub(crate) enum SlotResponse {
         quorum_committed: bool,
     },
     /// The takeover is committed, and the requesting connection now owns the record.
-    RecordTaken {
+    RecoveryRecordTakenOver {
         record: RecoveryRecord,
         /// Log position of the takeover.
         position: Position,
@@ -364,18 +386,18 @@ pub(crate) enum SlotResponse {
         quorum_committed: bool,
     },
     /// The record is unknown or belongs to another connection.
-    RecordLost,
+    RecoveryRecordLost,
     /// The result of a read.
     Entries {
         /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
         /// Position up to which the log was read. If it is before the requested end, continue from
         /// there.
-        up_to: Position,
+        read_up_to: Position,
     },
     /// The history after a position is unavailable, or an event or room name exceeds its size
     /// limit.
-    Invalid,
+    InvalidRequest,
     /// The node does not own the slot, or no longer does. The outcome is unknown.
     NotOwner,
     /// No owner responded in time. The outcome is unknown; retry with the same id.

@@ -8,151 +8,163 @@ mod install;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::context::{AfterWrite, Context};
+use super::context::{NodeContext, WriteContinuation};
 use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
 use super::log::{LogSnapshot, SnapshotCursor};
-use super::replica::{Role, SlotReplica};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{Action, EpochId, NodeId, SealReport, SlotMessage};
-use base::BaseChoice;
+use super::{Action, EpochId, NodeId, SealedLogReport, SlotMessage};
+use base::BaseLogChoice;
 
 /// Time to wait for the promises of all live nodes.
-const SEAL_TIMEOUT_MS: u64 = 3000;
+const COLLECT_PROMISES_TIMEOUT_MS: u64 = 3000;
 /// Minimum timeout of each step after the promises.
 const MIN_STEP_TIMEOUT_MS: u64 = 1000;
 /// Timeout of each later step as a multiple of the time that the promises took, up to
-/// [`SEAL_TIMEOUT_MS`]. With a fixed timeout, nodes that are short of CPU would time out and start
-/// over forever.
-const STEP_ROUND_TRIPS: u64 = 4;
+/// [`COLLECT_PROMISES_TIMEOUT_MS`]. With a fixed timeout, nodes that are short of CPU would time
+/// out and start over forever.
+const STEP_TIMEOUT_ROUND_TRIPS: u64 = 4;
 /// Interval at which a missing promise is requested again.
 const RESEND_INTERVAL_MS: u64 = 250;
 
-/// The current step of an `OpenAttempt`.
+/// The current step of an `EpochOpenAttempt`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum OpenStage {
+enum EpochOpenStage {
     /// Collecting promises.
     #[default]
-    Sealing,
+    CollectingPromises,
     /// Fetching the base log.
-    Fetching,
+    FetchingBaseLog,
     /// Storing the base log here and at the follower.
-    Replicating,
+    ReplicatingBaseLog,
     /// Waiting for a quorum to store the assignment.
-    Installing,
+    StoringAssignment,
 }
 
 /// State of one attempt to open an epoch.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OpenAttempt {
+pub(super) struct EpochOpenAttempt {
     pub(super) epoch: EpochId,
     started_at_ms: u64,
-    stage: OpenStage,
-    stage_since_ms: u64,
-    /// The timeout of each step after the promises.
+    stage: EpochOpenStage,
+    stage_started_at_ms: u64,
+    /// Timeout of each stage that follows the collection of promises.
     step_timeout_ms: u64,
     requested_at_ms: u64,
-    seal_reports: BTreeMap<NodeId, SealReport>,
-    fetch: Option<LogFetch>,
+    log_reports_by_node: BTreeMap<NodeId, SealedLogReport>,
+    base_log_fetch: Option<LogFetch>,
     /// Highest sequence number of the base log.
-    base_end: u64,
+    base_log_end_seq: u64,
     resets_history: bool,
     /// Whether the opener has flushed the base log.
-    is_base_stored: bool,
+    is_base_log_stored: bool,
     follower: Option<NodeId>,
     /// Cursor of the follower's latest fetch, to detect its progress.
-    follower_cursor: Option<SnapshotCursor>,
+    follower_fetch_cursor: Option<SnapshotCursor>,
     is_follower_ready: bool,
-    installed_by: BTreeSet<NodeId>,
+    nodes_that_stored_assignment: BTreeSet<NodeId>,
 }
 
 impl SlotReplica {
     /// Starts opening the slot with an epoch above all known ones.
-    pub(super) fn start_open(&mut self, context: &mut Context) {
-        self.close(context);
-        let agreed = context.membership.agreed.as_ref();
-        let floor = agreed.filter(|_| context.rules.is_enabled(Rule::EpochFloor));
-        let floor = floor.map_or(0, |roster| roster.epoch_floor);
+    pub(super) fn start_opening_epoch(&mut self, context: &mut NodeContext) {
+        self.give_up_role(context);
+        let agreed = context.membership.agreed_roster.as_ref();
+        let floor = agreed.filter(|_| {
+            context
+                .enabled_rules
+                .is_enabled(Rule::EpochsExceedEarlierPromises)
+        });
+        let floor = floor.map_or(0, |roster| roster.epoch_counter_floor);
         let epoch = EpochId {
-            counter: self.max_epoch_counter.max(self.promise.counter).max(floor) + 1,
-            random: context.next_random(),
+            counter: self
+                .max_epoch_counter
+                .max(self.promised_epoch.counter)
+                .max(floor)
+                + 1,
+            random_tiebreaker: context.next_random(),
         };
-        self.observe_epoch(epoch);
-        context.actions.push(Action::OpenStarted {
+        self.raise_max_epoch_counter(epoch);
+        context.queued_actions.push(Action::SlotOpenStarted {
             slot: self.slot,
             epoch,
         });
-        self.role = Role::Opening(Box::new(OpenAttempt {
+        self.role = ReplicaRole::OpeningEpoch(Box::new(EpochOpenAttempt {
             epoch,
             started_at_ms: context.now.monotonic_ms,
-            stage_since_ms: context.now.monotonic_ms,
+            stage_started_at_ms: context.now.monotonic_ms,
             requested_at_ms: context.now.monotonic_ms,
-            ..OpenAttempt::default()
+            ..EpochOpenAttempt::default()
         }));
-        self.send_seal_requests(context);
+        self.send_seal_log_requests(context);
     }
 
-    fn opening(&mut self, epoch: EpochId) -> Option<&mut OpenAttempt> {
+    fn open_attempt_mut(&mut self, epoch: EpochId) -> Option<&mut EpochOpenAttempt> {
         match &mut self.role {
-            Role::Opening(opening) if opening.epoch == epoch => Some(opening),
+            ReplicaRole::OpeningEpoch(opening) if opening.epoch == epoch => Some(opening),
             _ => None,
         }
     }
 
-    fn send_seal_requests(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &self.role else {
+    fn send_seal_log_requests(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &self.role else {
             return;
         };
         let mut missing = context.live_nodes();
-        missing.retain(|node| !opening.seal_reports.contains_key(node));
+        missing.retain(|node| !opening.log_reports_by_node.contains_key(node));
         for node in missing {
-            context.send(
+            context.send_message(
                 node,
                 self.slot,
-                SlotMessage::Seal {
+                SlotMessage::SealLogRequest {
                     epoch: opening.epoch,
                 },
             );
         }
     }
 
-    pub(super) fn on_sealed(
+    pub(super) fn on_seal_log_ack(
         &mut self,
         from: NodeId,
         epoch: EpochId,
-        mut report: SealReport,
-        context: &mut Context,
+        mut report: SealedLogReport,
+        context: &mut NodeContext,
     ) {
-        if context.membership.forgotten.contains(&from) {
+        if context.membership.forgotten_nodes.contains(&from) {
             return;
         }
-        let Some(opening) = self.opening(epoch) else {
+        let Some(opening) = self.open_attempt_mut(epoch) else {
             return;
         };
-        if opening.stage != OpenStage::Sealing {
+        if opening.stage != EpochOpenStage::CollectingPromises {
             return;
         }
         let (own, theirs) = (
             context.membership.roster_id(),
             report.quorum_basis.roster_id(),
         );
-        if theirs != own && context.rules.is_enabled(Rule::FenceSeal) {
-            let is_behind = own.supersedes(theirs) && context.supports_rosters(from);
+        if theirs != own
+            && context
+                .enabled_rules
+                .is_enabled(Rule::IgnoreOtherRosterPromises)
+        {
+            let is_behind = own.supersedes(theirs) && context.supports_agreed_rosters(from);
             if theirs.supersedes(own) || (is_behind && context.is_voter(from)) {
                 // Rule *fence*: try again once both have the same roster.
                 context.send_roster(from);
-                return self.abort_open(context);
+                return self.abort_open_attempt(context);
             }
-            if theirs.is_foreign_to(own) || (is_behind && !theirs.is_agreed()) {
+            if theirs.is_from_other_cluster_than(own) || (is_behind && !theirs.is_agreed()) {
                 // The node's history belongs to another cluster.
-                report = SealReport {
-                    suspect: true,
+                report = SealedLogReport {
+                    may_have_lost_entries: true,
                     quorum_basis: report.quorum_basis,
-                    ..SealReport::default()
+                    ..SealedLogReport::default()
                 };
             }
         }
-        opening.seal_reports.insert(from, report);
-        self.advance_open(context);
+        opening.log_reports_by_node.insert(from, report);
+        self.advance_open_attempt(context);
     }
 
     /// Handles the rejection of an epoch by aborting the open attempt or the catch-up. Another node
@@ -161,181 +173,189 @@ impl SlotReplica {
         &mut self,
         epoch: EpochId,
         promise: EpochId,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        self.observe_epoch(promise);
-        if self.opening(epoch).is_some() {
-            self.abort_open(context);
+        self.raise_max_epoch_counter(promise);
+        if self.open_attempt_mut(epoch).is_some() {
+            self.abort_open_attempt(context);
         } else {
             self.abort_catch_up(epoch);
         }
     }
 
-    fn abort_open(&mut self, context: &mut Context) {
-        self.role = Role::None;
-        self.start_backoff(context);
+    fn abort_open_attempt(&mut self, context: &mut NodeContext) {
+        self.role = ReplicaRole::None;
+        self.start_open_backoff(context);
         context
-            .actions
-            .push(Action::OpenAborted { slot: self.slot });
+            .queued_actions
+            .push(Action::SlotOpenAborted { slot: self.slot });
     }
 
     /// Delays the next attempt by a randomized exponential backoff.
-    pub(super) fn start_backoff(&mut self, context: &mut Context) {
-        self.failed_attempts += 1;
-        let max_backoff_ms = 200 << self.failed_attempts.min(5);
-        self.backoff_until_ms =
+    pub(super) fn start_open_backoff(&mut self, context: &mut NodeContext) {
+        self.failed_open_attempts += 1;
+        let max_backoff_ms = 200 << self.failed_open_attempts.min(5);
+        self.open_backoff_until_ms =
             context.now.monotonic_ms + 50 + context.next_random() % max_backoff_ms;
     }
 
     /// Moves to the next stage if the current one is complete or has timed out, and resends
     /// requests otherwise.
-    pub(super) fn advance_open(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &mut self.role else {
+    pub(super) fn advance_open_attempt(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
         if context.was_paused_since(opening.started_at_ms) {
             // After a pause, other nodes have opened the slot without this one, or are about to.
-            return self.abort_open(context);
+            return self.abort_open_attempt(context);
         }
         let waited = context
             .now
             .monotonic_ms
-            .saturating_sub(opening.stage_since_ms);
+            .saturating_sub(opening.stage_started_at_ms);
         match opening.stage {
-            OpenStage::Sealing => {
+            EpochOpenStage::CollectingPromises => {
                 let mut alive = context
-                    .view
-                    .alive
+                    .cluster_view
+                    .live_nodes
                     .iter()
-                    .filter(|it| context.is_alive(**it));
-                let all = alive.all(|node| opening.seal_reports.contains_key(node));
-                let own = opening.seal_reports.contains_key(&context.id);
-                let enough = install::is_quorum_sealed(&opening.seal_reports, context)
-                    || !context.in_resume_grace();
-                if own && enough && (all || waited >= SEAL_TIMEOUT_MS) {
-                    let is_measured = all && context.rules.is_enabled(Rule::AdaptTimeout);
+                    .filter(|it| context.is_node_alive(**it));
+                let all = alive.all(|node| opening.log_reports_by_node.contains_key(node));
+                let own = opening.log_reports_by_node.contains_key(&context.node_id);
+                let enough = install::has_quorum_promised(&opening.log_reports_by_node, context)
+                    || !context.has_recently_resumed();
+                if own && enough && (all || waited >= COLLECT_PROMISES_TIMEOUT_MS) {
+                    let is_measured = all
+                        && context
+                            .enabled_rules
+                            .is_enabled(Rule::AdaptEpochOpenTimeout);
                     let round_trip_ms = if is_measured { waited } else { 0 };
-                    opening.step_timeout_ms = (STEP_ROUND_TRIPS * round_trip_ms)
-                        .clamp(MIN_STEP_TIMEOUT_MS, SEAL_TIMEOUT_MS);
-                    self.choose_base(context);
-                } else if waited >= 2 * SEAL_TIMEOUT_MS {
-                    self.abort_open(context);
+                    opening.step_timeout_ms = (STEP_TIMEOUT_ROUND_TRIPS * round_trip_ms)
+                        .clamp(MIN_STEP_TIMEOUT_MS, COLLECT_PROMISES_TIMEOUT_MS);
+                    self.choose_base_log(context);
+                } else if waited >= 2 * COLLECT_PROMISES_TIMEOUT_MS {
+                    self.abort_open_attempt(context);
                 } else if context.now.monotonic_ms >= opening.requested_at_ms + RESEND_INTERVAL_MS {
                     opening.requested_at_ms = context.now.monotonic_ms;
-                    self.send_seal_requests(context);
+                    self.send_seal_log_requests(context);
                 }
             }
-            OpenStage::Fetching => match &mut opening.fetch {
+            EpochOpenStage::FetchingBaseLog => match &mut opening.base_log_fetch {
                 Some(it)
                     if context.now.monotonic_ms < it.last_chunk_at_ms + opening.step_timeout_ms =>
                 {
                     it.resend_if_due(self.slot, &self.log, context);
                 }
-                _ => self.abort_open(context),
+                _ => self.abort_open_attempt(context),
             },
-            OpenStage::Replicating if opening.is_base_stored => {
+            EpochOpenStage::ReplicatingBaseLog if opening.is_base_log_stored => {
                 if opening.is_follower_ready
                     || opening.follower.is_none()
                     || waited >= opening.step_timeout_ms
                 {
-                    self.start_install(context);
+                    self.start_storing_assignment(context);
                 } else if context.now.monotonic_ms >= opening.retry_at_ms() {
                     self.send_follow_request(context);
                 }
             }
-            OpenStage::Installing => {
+            EpochOpenStage::StoringAssignment => {
                 let voters = opening
-                    .installed_by
+                    .nodes_that_stored_assignment
                     .iter()
                     .filter(|it| context.is_voter(**it));
                 let enough = voters.count() as u64
-                    >= install::quorum_size(&opening.seal_reports, context)
-                    || !context.rules.is_enabled(Rule::QuorumInstalled);
+                    >= install::quorum_size(&opening.log_reports_by_node, context)
+                    || !context
+                        .enabled_rules
+                        .is_enabled(Rule::CommitNeedsAssignmentQuorum);
                 if enough || waited >= opening.step_timeout_ms {
-                    self.finish_open(enough, context);
+                    self.finish_opening_epoch(enough, context);
                 } else if context.now.monotonic_ms >= opening.retry_at_ms() {
-                    self.send_install_requests(context);
+                    self.send_store_assignment_requests(context);
                 }
             }
-            OpenStage::Replicating => {}
+            EpochOpenStage::ReplicatingBaseLog => {}
         }
     }
 
-    fn enter_stage(&mut self, stage: OpenStage, context: &Context) {
-        if let Role::Opening(opening) = &mut self.role {
+    fn enter_open_stage(&mut self, stage: EpochOpenStage, context: &NodeContext) {
+        if let ReplicaRole::OpeningEpoch(opening) = &mut self.role {
             opening.stage = stage;
-            opening.stage_since_ms = context.now.monotonic_ms;
+            opening.stage_started_at_ms = context.now.monotonic_ms;
             opening.requested_at_ms = context.now.monotonic_ms;
         }
     }
 
-    /// Rule *base*: chooses the log from which the epoch starts, and fetches it unless it is local.
-    fn choose_base(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &mut self.role else {
+    /// Chooses the log from which the new epoch starts, and fetches it unless it is local (rule
+    /// *base*).
+    fn choose_base_log(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        match base::choose(&opening.seal_reports, context) {
-            BaseChoice::Log(base, end) => {
-                opening.base_end = end;
-                if base == context.id {
-                    self.adopt_base(None, context);
+        match base::choose_base_log(&opening.log_reports_by_node, context) {
+            BaseLogChoice::LogOfNode(base, end) => {
+                opening.base_log_end_seq = end;
+                if base == context.node_id {
+                    self.start_epoch_on_base_log(None, context);
                 } else {
                     let fetch = LogFetch::start(self.slot, opening.epoch, base, &self.log, context);
-                    opening.fetch = Some(fetch);
-                    self.enter_stage(OpenStage::Fetching, context);
+                    opening.base_log_fetch = Some(fetch);
+                    self.enter_open_stage(EpochOpenStage::FetchingBaseLog, context);
                 }
             }
-            BaseChoice::Reset(end) => {
-                opening.base_end = end;
+            BaseLogChoice::ResetHistory(end) => {
+                opening.base_log_end_seq = end;
                 opening.resets_history = true;
-                self.adopt_base(None, context);
+                self.start_epoch_on_base_log(None, context);
             }
         }
     }
 
     /// Handles a chunk of the base log, or of the opener's log if this node is becoming the
     /// follower.
-    pub(super) fn on_fetched(
+    pub(super) fn on_fetched_log_chunk(
         &mut self,
         from: NodeId,
         epoch: EpochId,
         chunk: FetchedChunk,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         let opening = match &mut self.role {
-            Role::Opening(opening) if opening.epoch == epoch => opening,
+            ReplicaRole::OpeningEpoch(opening) if opening.epoch == epoch => opening,
             _ => return self.on_catch_up_chunk(from, epoch, chunk, context),
         };
-        let Some(fetch) = &mut opening.fetch else {
+        let Some(fetch) = &mut opening.base_log_fetch else {
             return;
         };
         match fetch.on_chunk(self.slot, from, chunk, &self.log, context) {
-            FetchProgress::Duplicate | FetchProgress::Partial => {}
-            FetchProgress::SourceChanged => self.abort_open(context),
+            FetchProgress::DuplicateChunk | FetchProgress::Partial => {}
+            FetchProgress::SourceLogChanged => self.abort_open_attempt(context),
             FetchProgress::Complete(snapshot) => {
-                (opening.fetch, opening.base_end) = (None, snapshot.end_seq);
-                self.adopt_base(Some(snapshot), context);
+                (opening.base_log_fetch, opening.base_log_end_seq) = (None, snapshot.end_seq);
+                self.start_epoch_on_base_log(Some(snapshot), context);
             }
         }
     }
 
     /// Returns whether this node's role allows it to serve a fetch, as the base or as the opener.
     /// Progress of the follower's fetch also extends the stage's timeout.
-    pub(super) fn may_serve_fetch(
+    pub(super) fn may_serve_log_fetch(
         &mut self,
         to: NodeId,
         epoch: EpochId,
         cursor: &Option<SnapshotCursor>,
-        context: &Context,
+        context: &NodeContext,
     ) -> bool {
         match &mut self.role {
-            Role::Owner(_) => !context.rules.is_enabled(Rule::FetchWhilePromised),
-            Role::Opening(opening) if opening.epoch == epoch => {
-                let may_serve =
-                    opening.stage == OpenStage::Replicating && opening.follower == Some(to);
-                if may_serve && opening.follower_cursor != *cursor {
-                    opening.follower_cursor.clone_from(cursor);
-                    opening.stage_since_ms = context.now.monotonic_ms;
+            ReplicaRole::Owner(_) => !context
+                .enabled_rules
+                .is_enabled(Rule::ServeLogOnlyToPromisedEpoch),
+            ReplicaRole::OpeningEpoch(opening) if opening.epoch == epoch => {
+                let may_serve = opening.stage == EpochOpenStage::ReplicatingBaseLog
+                    && opening.follower == Some(to);
+                if may_serve && opening.follower_fetch_cursor != *cursor {
+                    opening.follower_fetch_cursor.clone_from(cursor);
+                    opening.stage_started_at_ms = context.now.monotonic_ms;
                 }
                 may_serve
             }
@@ -343,81 +363,99 @@ impl SlotReplica {
         }
     }
 
-    /// Rule *follow*: starts the epoch on the base log and recruits a follower.
-    fn adopt_base(&mut self, snapshot: Option<LogSnapshot>, context: &mut Context) {
-        self.enter_stage(OpenStage::Replicating, context);
-        let Role::Opening(opening) = &mut self.role else {
+    /// Starts the new epoch on the chosen base log, and asks another node to become the follower
+    /// (rule *follow*).
+    fn start_epoch_on_base_log(
+        &mut self,
+        snapshot: Option<LogSnapshot>,
+        context: &mut NodeContext,
+    ) {
+        self.enter_open_stage(EpochOpenStage::ReplicatingBaseLog, context);
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
-        let (epoch, end) = (opening.epoch, opening.base_end);
+        let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
         let mut writes = Vec::new();
         if opening.resets_history {
             self.log.reset_history(end, &mut writes);
         } else if let Some(mut snapshot) = snapshot {
-            if !context.rules.is_enabled(Rule::TransferRecords) {
-                snapshot.records = self.log.records.clone().into_iter().collect();
+            if !context
+                .enabled_rules
+                .is_enabled(Rule::TransferRecoveryRecords)
+            {
+                snapshot.recovery_records = self.log.recovery_records.clone().into_iter().collect();
             }
-            let truncate = context.rules.is_enabled(Rule::TruncateDivergent);
-            self.log.adopt(snapshot, &mut writes, truncate);
+            let truncate = context
+                .enabled_rules
+                .is_enabled(Rule::TruncateDivergentEntries);
+            self.log
+                .replace_with_snapshot(snapshot, &mut writes, truncate);
         }
-        self.suspect = false;
-        self.log.chain.push_epoch(epoch, end + 1);
-        writes.push(super::LogWrite::Chain(self.log.chain.clone()));
-        writes.push(super::LogWrite::Suspect(false));
-        let candidates = super::rendezvous(self.slot, opening.seal_reports.keys().copied());
-        let eligible = context.eligible_nodes();
+        self.may_have_lost_entries = false;
+        self.log.epoch_chain.push_epoch(epoch, end + 1);
+        writes.push(super::LogWrite::SetEpochChain(self.log.epoch_chain.clone()));
+        writes.push(super::LogWrite::SetMayHaveLostEntries(false));
+        let candidates =
+            super::rank_nodes_for_slot(self.slot, opening.log_reports_by_node.keys().copied());
+        let eligible = context.eligible_slot_holders();
         let ready = |node: &NodeId| eligible.contains(node);
         opening.follower = candidates
             .into_iter()
-            .find(|node| *node != context.id && ready(node));
-        let sources = opening.seal_reports.keys().copied();
-        self.backfill = super::backfill::Backfill::new(sources.filter(|node| *node != context.id));
-        context.store(
+            .find(|node| *node != context.node_id && ready(node));
+        let sources = opening.log_reports_by_node.keys().copied();
+        self.backfill =
+            super::backfill::Backfill::new(sources.filter(|node| *node != context.node_id));
+        context.store_log_writes(
             self.slot,
             writes,
-            Some(AfterWrite::BaseAdopted(self.slot, epoch)),
+            Some(WriteContinuation::BaseLogStored(self.slot, epoch)),
         );
         self.send_follow_request(context);
     }
 
-    fn send_follow_request(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &mut self.role else {
+    fn send_follow_request(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
         let Some(follower) = opening.follower else {
             return;
         };
         opening.requested_at_ms = context.now.monotonic_ms;
-        let sources = opening.seal_reports.keys().copied();
-        let message = SlotMessage::Follow {
+        let sources = opening.log_reports_by_node.keys().copied();
+        let message = SlotMessage::FollowRequest {
             epoch: opening.epoch,
             backfill_sources: sources.filter(|node| *node != follower).collect(),
         };
-        context.send(follower, self.slot, message);
+        context.send_message(follower, self.slot, message);
     }
 
-    pub(super) fn on_base_stored(&mut self, epoch: EpochId, context: &mut Context) {
-        if let Some(opening) = self.opening(epoch) {
-            opening.is_base_stored = true;
-            self.advance_open(context);
+    pub(super) fn on_base_log_stored(&mut self, epoch: EpochId, context: &mut NodeContext) {
+        if let Some(opening) = self.open_attempt_mut(epoch) {
+            opening.is_base_log_stored = true;
+            self.advance_open_attempt(context);
         }
     }
 
-    pub(super) fn on_followed(&mut self, from: NodeId, epoch: EpochId, context: &mut Context) {
-        if let Some(opening) = self.opening(epoch)
-            && opening.stage == OpenStage::Replicating
+    pub(super) fn on_follow_ack(
+        &mut self,
+        from: NodeId,
+        epoch: EpochId,
+        context: &mut NodeContext,
+    ) {
+        if let Some(opening) = self.open_attempt_mut(epoch)
+            && opening.stage == EpochOpenStage::ReplicatingBaseLog
             && opening.follower == Some(from)
         {
             opening.is_follower_ready = true;
-            self.advance_open(context);
+            self.advance_open_attempt(context);
         }
     }
 }
 
-impl OpenAttempt {
+impl EpochOpenAttempt {
     /// Returns the time at which the current step's request is resent.
     fn retry_at_ms(&self) -> u64 {
-        self.requested_at_ms + self.step_timeout_ms / STEP_ROUND_TRIPS
+        self.requested_at_ms + self.step_timeout_ms / STEP_TIMEOUT_ROUND_TRIPS
     }
 
     fn replica_set(&self, own: NodeId) -> Vec<NodeId> {

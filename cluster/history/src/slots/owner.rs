@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::context::{AfterWrite, Context};
+use super::context::{NodeContext, WriteContinuation};
 use super::early_notify::SentNotifications;
-use super::entry::{MAX_EVENT_BYTES, MAX_NAME_BYTES};
-use super::feed::FeedSenders;
-use super::follow::push_record_write;
-use super::replica::{Role, SlotReplica};
+use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
+use super::feed::OutboundFeeds;
+use super::follow::push_recovery_record_write;
+use super::replica::{ReplicaRole, SlotReplica};
 use super::replication::ReplicationWindow;
-use super::rules::{Rule, Rules};
+use super::rules::{EnabledRules, Rule};
 use super::{
-    EntryBody, EpochId, LogWrite, NodeId, Pid, Position, RecordOwner, RecoveryRecord, Room,
-    SlotMessage, SlotNo, SlotRequest, SlotResponse,
+    EntryBody, EpochId, LogWrite, NodeId, Position, PrivateSessionId, RecoveryRecord,
+    RecoveryRecordOwner, Room, SlotMessage, SlotNo, SlotRequest, SlotResponse,
 };
 
 /// Time without an acknowledgement after which failover replaces the follower in a new epoch.
@@ -23,18 +23,21 @@ const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 
 /// Pid of the no-op entry that serves as a barrier. The entry deletes this record, which never
 /// exists because real pids are longer.
-const NOOP_PID: &[u8] = b"nobody";
+const BARRIER_ENTRY_SESSION_ID: &[u8] = b"nobody";
 
 /// The response to send once an entry is committed.
 #[derive(Clone, Debug)]
-pub(super) enum PendingOutcome {
+pub(super) enum ResponseAfterCommit {
     Committed,
     /// The record was taken over. Also names the previous owner to evict, if any.
-    RecordTaken(RecoveryRecord, Option<(Pid, RecordOwner)>),
+    RecoveryRecordTakenOver(
+        RecoveryRecord,
+        Option<(PrivateSessionId, RecoveryRecordOwner)>,
+    ),
     /// The record does not exist here.
-    RecordLost,
+    RecoveryRecordLost,
     /// The history after a position is unavailable here.
-    Invalid,
+    HistoryUnavailable,
 }
 
 /// The node and request to which a response is addressed.
@@ -49,12 +52,12 @@ pub(super) struct Requester {
 #[derive(Clone, Debug)]
 struct CommitWaiter {
     requester: Requester,
-    outcome: PendingOutcome,
+    response: ResponseAfterCommit,
 }
 
 impl CommitWaiter {
-    fn is_plain_commit_for(&self, node: NodeId) -> bool {
-        self.requester.node == node && matches!(self.outcome, PendingOutcome::Committed)
+    fn awaits_plain_commit_ack_to(&self, node: NodeId) -> bool {
+        self.requester.node == node && matches!(self.response, ResponseAfterCommit::Committed)
     }
 }
 
@@ -64,33 +67,33 @@ pub(super) struct OwnerState {
     pub(super) epoch: EpochId,
     pub(super) replica_set: Vec<NodeId>,
     pub(super) quorum_committed: bool,
-    /// Whether the epoch was quorum-committed when it opened. Its claim still says so after a
-    /// demotion.
-    pub(super) claims_quorum: bool,
+    /// Whether the epoch was quorum-committed when it opened. The gossiped ownership claim still
+    /// says so after the owner has lost its quorum.
+    pub(super) was_opened_with_quorum: bool,
     /// Cluster size at the time of opening.
     pub(super) cluster_size: u64,
     /// Sequence number up to which the log is committed and readable.
     pub(super) commit_seq: u64,
-    /// Sequence number up to which the owner has flushed the log. `acked_seq` is the follower's.
+    /// Sequence number up to which the owner has flushed the log.
     flushed_seq: u64,
-    pub(super) acked_seq: u64,
+    pub(super) follower_acked_seq: u64,
     /// Sequence number up to which entries were submitted to the disk.
-    submitted_seq: u64,
+    submitted_to_disk_seq: u64,
     /// Sequence number up to which entries may be sent to the follower.
-    pub(super) sendable_seq: u64,
+    pub(super) replication_limit_seq: u64,
     /// Time at which the follower last made progress or was up to date.
-    pub(super) last_ack_at_ms: u64,
-    pub(super) replication: ReplicationWindow,
-    pub(super) notifications: SentNotifications,
-    waiters: BTreeMap<u64, Vec<CommitWaiter>>,
-    /// Negative responses that wait for the next barrier entry. `barrier_seq` is the latest
-    /// barrier.
-    pending_denials: BTreeMap<Requester, PendingOutcome>,
-    barrier_seq: u64,
-    pub(super) feeds: FeedSenders,
+    pub(super) last_follower_ack_at_ms: u64,
+    pub(super) replication_window: ReplicationWindow,
+    pub(super) sent_early_notifications: SentNotifications,
+    commit_waiters: BTreeMap<u64, Vec<CommitWaiter>>,
+    /// Negative responses that are held until the next no-op (barrier) entry commits, which proves
+    /// that this node still owns the slot.
+    deferred_rejections: BTreeMap<Requester, ResponseAfterCommit>,
+    last_barrier_entry_seq: u64,
+    pub(super) subscriber_feeds: OutboundFeeds,
     /// Time since which each boot that owns records has been seen as dead.
-    pub(super) dead_boots_since_ms: BTreeMap<(NodeId, u64), u64>,
-    pub(super) swept_at_ms: u64,
+    pub(super) dead_since_ms_by_node_boot: BTreeMap<(NodeId, u64), u64>,
+    pub(super) last_record_sweep_at_ms: u64,
 }
 
 impl OwnerState {
@@ -100,22 +103,22 @@ impl OwnerState {
         quorum_committed: bool,
         cluster_size: u64,
         end: u64,
-        context: &Context,
+        context: &NodeContext,
     ) -> Self {
         Self {
             epoch,
             replica_set,
             quorum_committed,
-            claims_quorum: quorum_committed,
+            was_opened_with_quorum: quorum_committed,
             cluster_size,
             commit_seq: end,
             flushed_seq: end,
-            acked_seq: end,
-            submitted_seq: end,
-            sendable_seq: end,
-            last_ack_at_ms: context.now.monotonic_ms,
-            replication: ReplicationWindow::new(end),
-            swept_at_ms: context.now.monotonic_ms,
+            follower_acked_seq: end,
+            submitted_to_disk_seq: end,
+            replication_limit_seq: end,
+            last_follower_ack_at_ms: context.now.monotonic_ms,
+            replication_window: ReplicationWindow::new(end),
+            last_record_sweep_at_ms: context.now.monotonic_ms,
             ..Self::default()
         }
     }
@@ -127,31 +130,37 @@ impl OwnerState {
     /// Returns whether the follower has left entries unacknowledged for too long.
     pub(super) fn is_follower_late(&self, now_ms: u64) -> bool {
         self.replica_set.len() > 1
-            && self.acked_seq < self.sendable_seq
-            && now_ms >= self.last_ack_at_ms + FOLLOWER_TIMEOUT_MS
+            && self.follower_acked_seq < self.replication_limit_seq
+            && now_ms >= self.last_follower_ack_at_ms + FOLLOWER_TIMEOUT_MS
     }
 
     /// Allows entries up to `seq` to be sent to the follower.
-    fn allow_send_up_to(&mut self, seq: u64, now_ms: u64) {
-        if self.acked_seq == self.sendable_seq {
-            self.last_ack_at_ms = now_ms;
+    fn allow_replication_up_to(&mut self, seq: u64, now_ms: u64) {
+        if self.follower_acked_seq == self.replication_limit_seq {
+            self.last_follower_ack_at_ms = now_ms;
         }
-        self.sendable_seq = self.sendable_seq.max(seq);
+        self.replication_limit_seq = self.replication_limit_seq.max(seq);
     }
 
     /// Returns the sequence number up to which entries are both stored here and sent to the
     /// follower.
-    pub(super) fn sent_and_stored(&self, rules: Rules) -> u64 {
+    pub(super) fn sent_and_stored_seq(&self, rules: EnabledRules) -> u64 {
         match rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
-            true => self.flushed_seq.min(self.replication.sent_up_to()),
-            false => self.replication.sent_up_to(),
+            true => self
+                .flushed_seq
+                .min(self.replication_window.highest_sent_seq()),
+            false => self.replication_window.highest_sent_seq(),
         }
     }
 
-    /// Returns whether a node waits for the plain commit of an entry above `after`.
-    pub(super) fn has_waiter_after(&self, node: NodeId, after: u64) -> bool {
-        let mut waiting = self.waiters.range(after + 1..).flat_map(|(_, it)| it);
-        waiting.any(|it| it.is_plain_commit_for(node))
+    /// Returns whether `node` has a request that waits only for the commit of an entry above
+    /// `after`.
+    pub(super) fn has_commit_waiter_after(&self, node: NodeId, after: u64) -> bool {
+        let mut waiting = self
+            .commit_waiters
+            .range(after + 1..)
+            .flat_map(|(_, it)| it);
+        waiting.any(|it| it.awaits_plain_commit_ack_to(node))
     }
 
     /// Removes a node's requests that wait only for the commit of an entry in `(after, up_to]`.
@@ -163,20 +172,25 @@ impl OwnerState {
         up_to: u64,
     ) -> Vec<(u64, u64)> {
         let mut completed = Vec::new();
-        for (seq, waiting) in self.waiters.range_mut(after + 1..=up_to.max(after + 1)) {
-            let done = waiting.extract_if(.., |it| *seq <= up_to && it.is_plain_commit_for(node));
+        for (seq, waiting) in self
+            .commit_waiters
+            .range_mut(after + 1..=up_to.max(after + 1))
+        {
+            let done = waiting.extract_if(.., |it| {
+                *seq <= up_to && it.awaits_plain_commit_ack_to(node)
+            });
             completed.extend(done.map(|it| (it.requester.request_id, *seq)));
         }
         completed
     }
 
     /// Responds `NotOwner` to all waiting requests, whose outcome is unknown.
-    pub(super) fn reject_waiters(self, slot: SlotNo, context: &mut Context) {
-        let waiting = self.waiters.into_values().flatten();
+    pub(super) fn reject_waiters(self, slot: SlotNo, context: &mut NodeContext) {
+        let waiting = self.commit_waiters.into_values().flatten();
         let waiting = waiting.map(|it| it.requester);
-        for Requester { node, request_id } in waiting.chain(self.pending_denials.into_keys()) {
+        for Requester { node, request_id } in waiting.chain(self.deferred_rejections.into_keys()) {
             let response = SlotResponse::NotOwner;
-            context.send(
+            context.send_message(
                 node,
                 slot,
                 SlotMessage::Response {
@@ -194,11 +208,11 @@ impl SlotReplica {
         from: NodeId,
         request_id: u64,
         request: SlotRequest,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        let Role::Owner(owner_state) = &self.role else {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             let response = SlotResponse::NotOwner;
-            return context.send(
+            return context.send_message(
                 from,
                 self.slot,
                 SlotMessage::Response {
@@ -213,12 +227,16 @@ impl SlotReplica {
             request_id,
         };
         match request {
-            SlotRequest::Emit { room, id, payload }
-                if room.len() > MAX_NAME_BYTES || id.len() + payload.len() > MAX_EVENT_BYTES =>
+            SlotRequest::Emit {
+                room,
+                emit_id,
+                payload,
+            } if room.len() > MAX_ROOM_KEY_BYTES
+                || emit_id.len() + payload.len() > MAX_EVENT_BYTES =>
             {
                 // An entry that the store rejects would fail its whole batch.
-                let response = SlotResponse::Invalid;
-                context.send(
+                let response = SlotResponse::InvalidRequest;
+                context.send_message(
                     from,
                     self.slot,
                     SlotMessage::Response {
@@ -229,11 +247,12 @@ impl SlotReplica {
             }
             SlotRequest::Emit { room, .. }
                 if !has_quorum
-                    && (context.settings.requires_quorum || !self.unconfirmed.can_track(&room)) =>
+                    && (context.settings.requires_quorum
+                        || !self.unconfirmed_events.can_track_room(&room)) =>
             {
                 // The requester retries, in case a quorum-committed epoch follows soon.
                 let response = SlotResponse::NotOwner;
-                context.send(
+                context.send_message(
                     from,
                     self.slot,
                     SlotMessage::Response {
@@ -242,24 +261,37 @@ impl SlotReplica {
                     },
                 );
             }
-            SlotRequest::Emit { room, id, payload } => {
-                self.append_event(requester, room, id, payload, context)
-            }
-            SlotRequest::ReadMissed {
-                rooms,
+            SlotRequest::Emit {
+                room,
+                emit_id,
+                payload,
+            } => self.append_event(requester, room, emit_id, payload, context),
+            SlotRequest::ReadMissedEntries {
+                room_start_positions,
                 required_positions,
                 up_to,
             } => {
-                let response = self.read_missed(&rooms, &required_positions, up_to, context);
+                let response = self.read_missed_entries(
+                    &room_start_positions,
+                    &required_positions,
+                    up_to,
+                    context,
+                );
                 self.respond_to_read(requester, response, context);
             }
-            SlotRequest::ReadRoom { room, after, limit } => {
-                let response = self.read_room(&room, after, limit, context);
+            SlotRequest::ReadRoomHistory {
+                room,
+                after_position,
+                limit,
+            } => {
+                let response = self.read_room(&room, after_position, limit, context);
                 self.respond_to_read(requester, response, context);
             }
             other => {
-                if let Some(response) = self.change_record(requester, other, context) {
-                    context.send(
+                if let Some(response) =
+                    self.apply_recovery_record_request(requester, other, context)
+                {
+                    context.send_message(
                         from,
                         self.slot,
                         SlotMessage::Response {
@@ -276,13 +308,17 @@ impl SlotReplica {
         &mut self,
         requester: Requester,
         response: SlotResponse,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        if matches!(response, SlotResponse::Invalid) {
-            return self.deny_after_barrier(requester, PendingOutcome::Invalid, context);
+        if matches!(response, SlotResponse::InvalidRequest) {
+            return self.reject_after_barrier_commit(
+                requester,
+                ResponseAfterCommit::HistoryUnavailable,
+                context,
+            );
         }
         let Requester { node, request_id } = requester;
-        context.send(
+        context.send_message(
             node,
             self.slot,
             SlotMessage::Response {
@@ -296,42 +332,48 @@ impl SlotReplica {
     ///
     /// A node that was paused may not know yet that it was replaced, and what it lacks may exist at
     /// the new owner. The commit proves that it still owns the slot.
-    pub(super) fn deny_after_barrier(
+    pub(super) fn reject_after_barrier_commit(
         &mut self,
         requester: Requester,
-        outcome: PendingOutcome,
-        context: &mut Context,
+        outcome: ResponseAfterCommit,
+        context: &mut NodeContext,
     ) {
-        let Role::Owner(owner_state) = &mut self.role else {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
         let mut in_flight = owner_state
-            .waiters
-            .get(&owner_state.barrier_seq)
+            .commit_waiters
+            .get(&owner_state.last_barrier_entry_seq)
             .into_iter()
             .flatten();
         if !in_flight.any(|it| it.requester == requester) {
-            owner_state.pending_denials.insert(requester, outcome);
-            self.append_barrier(context);
+            owner_state.deferred_rejections.insert(requester, outcome);
+            self.append_barrier_entry(context);
         }
     }
 
     /// Appends one barrier entry for all pending denials, unless one is in flight. A barrier proves
     /// nothing for requests that arrive after it, so those wait for the next.
-    fn append_barrier(&mut self, context: &mut Context) {
-        let Role::Owner(owner_state) = &mut self.role else {
+    fn append_barrier_entry(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        if owner_state.barrier_seq > owner_state.commit_seq
-            || owner_state.pending_denials.is_empty()
+        if owner_state.last_barrier_entry_seq > owner_state.commit_seq
+            || owner_state.deferred_rejections.is_empty()
         {
             return;
         }
-        let pending_denials = std::mem::take(&mut owner_state.pending_denials);
-        let pid = Pid::from_static(NOOP_PID);
-        let seq = self.append(EntryBody::Record { pid, record: None }, context);
-        if let Role::Owner(owner_state) = &mut self.role {
-            owner_state.barrier_seq = seq;
+        let pending_denials = std::mem::take(&mut owner_state.deferred_rejections);
+        let private_session_id = PrivateSessionId::from_static(BARRIER_ENTRY_SESSION_ID);
+        let seq = self.append_entry(
+            EntryBody::RecoveryRecordChange {
+                private_session_id,
+                record: None,
+            },
+            context,
+        );
+        if let ReplicaRole::Owner(owner_state) = &mut self.role {
+            owner_state.last_barrier_entry_seq = seq;
         }
         for (requester, outcome) in pending_denials {
             self.respond_on_commit(seq, requester, outcome, context);
@@ -342,31 +384,44 @@ impl SlotReplica {
         &mut self,
         requester: Requester,
         room: Room,
-        id: Bytes,
+        emit_id: Bytes,
         payload: Bytes,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        let id_ttl_ms = context.settings.limits.id_ttl_ms;
+        let id_ttl_ms = context.settings.log_limits.emit_id_ttl_ms;
         let own = self.owned_epoch();
-        let known = self.log.find_by_id(&room, &id).filter(|entry| {
-            context.now.wall_ms.saturating_sub(entry.appended_at_ms) <= id_ttl_ms
-                && (context.rules.is_enabled(Rule::DedupAcrossEpochs)
+        let known = self.log.find_by_emit_id(&room, &emit_id).filter(|entry| {
+            context
+                .now
+                .wall_clock_ms
+                .saturating_sub(entry.appended_at_ms)
+                <= id_ttl_ms
+                && (context
+                    .enabled_rules
+                    .is_enabled(Rule::DedupEmitsAcrossEpochs)
                     || Some(entry.position.epoch) == own)
         });
         let known = known.map(|entry| entry.position.seq);
         let seq = known.unwrap_or_else(|| {
             let payload = Some(payload);
-            self.append(EntryBody::Event { room, id, payload }, context)
+            self.append_entry(
+                EntryBody::Event {
+                    room,
+                    emit_id,
+                    payload,
+                },
+                context,
+            )
         });
-        self.respond_on_commit(seq, requester, PendingOutcome::Committed, context);
+        self.respond_on_commit(seq, requester, ResponseAfterCommit::Committed, context);
     }
 
     /// Appends an entry and returns its sequence number. It is stored and replicated in one batch
     /// with the other entries of this turn.
-    pub(super) fn append(&mut self, body: EntryBody, context: &Context) -> u64 {
+    pub(super) fn append_entry(&mut self, body: EntryBody, context: &NodeContext) -> u64 {
         let epoch = self.owned_epoch().unwrap_or_default();
         self.log
-            .append(epoch, context.now.wall_ms, body)
+            .append(epoch, context.now.wall_clock_ms, body)
             .position
             .seq
     }
@@ -376,80 +431,101 @@ impl SlotReplica {
         &mut self,
         seq: u64,
         requester: Requester,
-        outcome: PendingOutcome,
-        context: &mut Context,
+        response: ResponseAfterCommit,
+        context: &mut NodeContext,
     ) {
-        let waiting = CommitWaiter { requester, outcome };
-        if let Role::Owner(owner_state) = &mut self.role {
-            owner_state.waiters.entry(seq).or_default().push(waiting);
+        let waiting = CommitWaiter {
+            requester,
+            response,
+        };
+        if let ReplicaRole::Owner(owner_state) = &mut self.role {
+            owner_state
+                .commit_waiters
+                .entry(seq)
+                .or_default()
+                .push(waiting);
         }
-        self.respond_to_committed(context);
+        self.respond_to_commit_waiters(context);
     }
 
     /// Submits new entries to the disk and replicates them to the follower.
-    pub(super) fn flush_appends(&mut self, context: &mut Context) {
-        let Role::Owner(owner_state) = &self.role else {
+    pub(super) fn flush_appends(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             return;
         };
         let (epoch, submitted_seq, end) = (
             owner_state.epoch,
-            owner_state.submitted_seq,
+            owner_state.submitted_to_disk_seq,
             self.log.end_seq,
         );
         if submitted_seq == end {
             return;
         }
         let mut writes = Vec::new();
-        for entry in self.log.range(submitted_seq, end) {
-            push_record_write(entry, &mut writes);
+        for entry in self.log.entries_in_range(submitted_seq, end) {
+            push_recovery_record_write(entry, &mut writes);
             writes.push(LogWrite::PutEntry(entry.clone()));
         }
         if !owner_state.quorum_committed {
-            self.mark_unconfirmed_after(submitted_seq, &mut writes, context);
+            self.mark_events_unconfirmed_after(submitted_seq, &mut writes, context);
         }
-        context.store(
+        context.store_log_writes(
             self.slot,
             writes,
-            Some(AfterWrite::OwnerFlushed(self.slot, epoch, end)),
+            Some(WriteContinuation::OwnerLogFlushed(self.slot, epoch, end)),
         );
         // Entries with an early notification must be stored here first, and are then sent together
         // with it.
         let needs_notify = self.needs_early_notify(submitted_seq, context);
-        if let Role::Owner(owner_state) = &mut self.role {
-            owner_state.submitted_seq = end;
-            if !needs_notify || !context.rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
-                owner_state.allow_send_up_to(end, context.now.monotonic_ms);
+        if let ReplicaRole::Owner(owner_state) = &mut self.role {
+            owner_state.submitted_to_disk_seq = end;
+            if !needs_notify
+                || !context
+                    .enabled_rules
+                    .is_enabled(Rule::StoreBeforeEarlyNotify)
+            {
+                owner_state.allow_replication_up_to(end, context.now.monotonic_ms);
             }
         }
-        self.replicate(context);
-        if !context.rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
+        self.replicate_to_follower(context);
+        if !context
+            .enabled_rules
+            .is_enabled(Rule::StoreBeforeEarlyNotify)
+        {
             self.send_early_notify(context);
         }
     }
 
-    pub(super) fn on_flushed(&mut self, epoch: EpochId, seq: u64, context: &mut Context) {
-        if let Role::Owner(owner_state) = &mut self.role
+    pub(super) fn on_owner_log_flushed(
+        &mut self,
+        epoch: EpochId,
+        seq: u64,
+        context: &mut NodeContext,
+    ) {
+        if let ReplicaRole::Owner(owner_state) = &mut self.role
             && owner_state.epoch == epoch
         {
             owner_state.flushed_seq = owner_state.flushed_seq.max(seq);
-            owner_state.allow_send_up_to(seq, context.now.monotonic_ms);
-            self.replicate(context);
+            owner_state.allow_replication_up_to(seq, context.now.monotonic_ms);
+            self.replicate_to_follower(context);
             self.send_early_notify(context);
             self.advance_commit(context);
         }
     }
 
-    pub(super) fn advance_commit(&mut self, context: &mut Context) {
-        let Role::Owner(owner_state) = &mut self.role else {
+    pub(super) fn advance_commit(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
         let mut up_to = owner_state.flushed_seq;
-        if owner_state.replica_set.len() > 1 && context.rules.is_enabled(Rule::AwaitFollower) {
-            up_to = up_to.min(owner_state.acked_seq);
+        if owner_state.replica_set.len() > 1
+            && context.enabled_rules.is_enabled(Rule::CommitAwaitsFollower)
+        {
+            up_to = up_to.min(owner_state.follower_acked_seq);
         }
         if up_to > owner_state.commit_seq {
             owner_state.commit_seq = up_to;
-            context.actions.push(super::Action::Committed {
+            context.queued_actions.push(super::Action::LogCommitted {
                 slot: self.slot,
                 position: Position {
                     epoch: owner_state.epoch,
@@ -459,28 +535,34 @@ impl SlotReplica {
             });
             // Feed before responding: a requester may rely on its own node's subscribers having the
             // event.
-            self.feed(context);
-            self.respond_to_committed(context);
-            self.append_barrier(context);
+            self.send_committed_to_feeds(context);
+            self.respond_to_commit_waiters(context);
+            self.append_barrier_entry(context);
         }
     }
 
-    fn respond_to_committed(&mut self, context: &mut Context) {
-        let Role::Owner(owner_state) = &mut self.role else {
+    fn respond_to_commit_waiters(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        let later = owner_state.waiters.split_off(&(owner_state.commit_seq + 1));
+        let later = owner_state
+            .commit_waiters
+            .split_off(&(owner_state.commit_seq + 1));
         let (replica_count, quorum_committed, own) = (
             owner_state.replica_set.len() as u8,
             owner_state.quorum_committed,
             owner_state.epoch,
         );
-        for (seq, waiting) in std::mem::replace(&mut owner_state.waiters, later) {
-            let epoch = self.log.chain.epoch_for_seq(seq).unwrap_or(own);
+        for (seq, waiting) in std::mem::replace(&mut owner_state.commit_waiters, later) {
+            let epoch = self.log.epoch_chain.epoch_for_seq(seq).unwrap_or(own);
             let position = Position { epoch, seq };
-            for CommitWaiter { requester, outcome } in waiting {
-                let (response, evict) = match outcome {
-                    PendingOutcome::Committed => {
+            for CommitWaiter {
+                requester,
+                response,
+            } in waiting
+            {
+                let (response, evict) = match response {
+                    ResponseAfterCommit::Committed => {
                         let done = SlotResponse::Committed {
                             position,
                             replica_count,
@@ -488,16 +570,18 @@ impl SlotReplica {
                         };
                         (done, None)
                     }
-                    PendingOutcome::RecordTaken(record, evict) => {
-                        let taken = SlotResponse::RecordTaken {
+                    ResponseAfterCommit::RecoveryRecordTakenOver(record, evict) => {
+                        let taken = SlotResponse::RecoveryRecordTakenOver {
                             record,
                             position,
                             quorum_committed,
                         };
                         (taken, evict)
                     }
-                    PendingOutcome::RecordLost => (SlotResponse::RecordLost, None),
-                    PendingOutcome::Invalid => (SlotResponse::Invalid, None),
+                    ResponseAfterCommit::RecoveryRecordLost => {
+                        (SlotResponse::RecoveryRecordLost, None)
+                    }
+                    ResponseAfterCommit::HistoryUnavailable => (SlotResponse::InvalidRequest, None),
                 };
                 let request_id = requester.request_id;
                 let message = SlotMessage::Response {
@@ -505,15 +589,18 @@ impl SlotReplica {
                     response,
                 };
                 if quorum_committed || epoch == own {
-                    context.send(requester.node, self.slot, message);
+                    context.send_message(requester.node, self.slot, message);
                 } else {
-                    self.respond_to_retry(seq, requester.node, message, context);
+                    self.respond_to_retried_emit(seq, requester.node, message, context);
                 }
-                if let Some((pid, record_owner)) = evict {
-                    context.send(
-                        record_owner.node,
+                if let Some((private_session_id, evicted_connection)) = evict {
+                    context.send_message(
+                        evicted_connection.node,
                         self.slot,
-                        SlotMessage::EvictRecordOwner { pid, record_owner },
+                        SlotMessage::EvictReplacedConnection {
+                            private_session_id,
+                            evicted_connection,
+                        },
                     );
                 }
             }

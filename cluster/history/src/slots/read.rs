@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use super::chunk::ChunkBudget;
-use super::context::Context;
+use super::context::NodeContext;
 use super::log::PositionError;
-use super::replica::{Role, SlotReplica};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 use super::{Entry, Position, Room, SlotResponse};
 
 impl SlotReplica {
     /// Reads the committed entries of several rooms, each after its own position and all up to
     /// `up_to`. Also returns stubs of earlier multi-room copies; see `log/multi_room.rs`.
-    pub(super) fn read_missed(
+    pub(super) fn read_missed_entries(
         &self,
         rooms: &[(Room, Position)],
         required: &[Position],
         up_to: Option<Position>,
-        context: &Context,
+        context: &NodeContext,
     ) -> SlotResponse {
-        let Role::Owner(owner_state) = &self.role else {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             return SlotResponse::NotOwner;
         };
         let epoch = owner_state.epoch;
@@ -28,49 +28,60 @@ impl SlotReplica {
             seq: owner_state.commit_seq,
         };
         let up_to = up_to
-            .filter(|_| context.rules.is_enabled(Rule::ReadUpToFeed))
+            .filter(|_| {
+                context
+                    .enabled_rules
+                    .is_enabled(Rule::ReadOnlyUpToFeedPosition)
+            })
             .unwrap_or(commit);
         if up_to.epoch > epoch {
             // The reader's feed comes from a later owner.
             return SlotResponse::NotOwner;
         }
         let mut all = rooms.iter().map(|(_, after)| after).chain(required);
-        if all.any(|position| self.is_awaiting_ack(*position)) || self.is_awaiting_ack(up_to) {
+        if all.any(|position| self.is_awaiting_follower_ack(*position))
+            || self.is_awaiting_follower_ack(up_to)
+        {
             return SlotResponse::NotOwner;
         }
         let is_on_branch = |position: &Position| {
             self.log
-                .chain
+                .epoch_chain
                 .contains_position(*position, owner_state.commit_seq)
         };
         if !(is_on_branch(&up_to) && required.iter().all(is_on_branch))
-            && context.rules.is_enabled(Rule::PositionOnBranch)
+            && context
+                .enabled_rules
+                .is_enabled(Rule::ReadPositionMustBeInOwnerLog)
         {
-            return SlotResponse::Invalid;
+            return SlotResponse::InvalidRequest;
         }
         for (room, after) in rooms {
-            match self.check_position(room, *after, owner_state.commit_seq, context) {
+            match self.check_readable_from(room, *after, owner_state.commit_seq, context) {
                 Ok(()) => {}
                 Err(PositionError::NotBackfilled) if self.backfill.is_some() => {
                     return SlotResponse::NotOwner;
                 }
-                Err(_) => return SlotResponse::Invalid,
+                Err(_) => return SlotResponse::InvalidRequest,
             }
         }
         let has_gap = |(room, after): &(Room, Position)| {
             let mut missed = self.log.read_room(room, after.seq, up_to.seq);
-            missed.any(|entry| entry.is_gap())
+            missed.any(|entry| entry.is_gap_marker())
         };
-        if rooms.iter().any(has_gap) && context.rules.is_enabled(Rule::GapFailsRecovery) {
-            return SlotResponse::Invalid;
+        if rooms.iter().any(has_gap) && context.enabled_rules.is_enabled(Rule::GapFailsRecovery) {
+            return SlotResponse::InvalidRequest;
         }
         let budget = ChunkBudget::new(&context.settings);
-        let mut entries = self.log.multi_room_copies_before(rooms, budget);
+        let mut entries = self.log.multi_room_events_up_to(rooms, budget);
         let rooms = rooms.iter().map(|(room, after)| (room, after.seq));
-        let (missed, up_to) = self.read_chunk(rooms, up_to, budget);
+        let (missed, read_up_to) = self.read_entries_within_budget(rooms, up_to, budget);
         entries.extend(missed);
         entries.sort_by_key(|entry| entry.position.seq);
-        SlotResponse::Entries { entries, up_to }
+        SlotResponse::Entries {
+            entries,
+            read_up_to,
+        }
     }
 
     /// Reads one page of a room's committed entries.
@@ -79,36 +90,41 @@ impl SlotReplica {
         room: &Room,
         after: Option<Position>,
         limit: u32,
-        context: &Context,
+        context: &NodeContext,
     ) -> SlotResponse {
-        let Role::Owner(owner_state) = &self.role else {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             return SlotResponse::NotOwner;
         };
         let commit = Position {
             epoch: owner_state.epoch,
             seq: owner_state.commit_seq,
         };
-        if after.is_some_and(|after| self.is_awaiting_ack(after)) {
+        if after.is_some_and(|after| self.is_awaiting_follower_ack(after)) {
             return SlotResponse::NotOwner;
         }
-        let after =
-            match after.map(|after| (after, self.log.check_position(room, after, commit.seq))) {
-                None => self.log.complete_above_for(room),
-                Some((after, Ok(()))) => after.seq,
-                Some((_, Err(PositionError::NotBackfilled))) if self.backfill.is_some() => {
-                    return SlotResponse::NotOwner;
-                }
-                Some(_) => return SlotResponse::Invalid,
-            };
+        let after = match after
+            .map(|after| (after, self.log.check_readable_from(room, after, commit.seq)))
+        {
+            None => self.log.room_complete_above_seq(room),
+            Some((after, Ok(()))) => after.seq,
+            Some((_, Err(PositionError::NotBackfilled))) if self.backfill.is_some() => {
+                return SlotResponse::NotOwner;
+            }
+            Some(_) => return SlotResponse::InvalidRequest,
+        };
         let budget = ChunkBudget::with_max_items(&context.settings, limit as usize);
-        let (entries, up_to) = self.read_chunk([(room, after)].into_iter(), commit, budget);
-        SlotResponse::Entries { entries, up_to }
+        let (entries, read_up_to) =
+            self.read_entries_within_budget([(room, after)].into_iter(), commit, budget);
+        SlotResponse::Entries {
+            entries,
+            read_up_to,
+        }
     }
 
     /// Returns whether a position is appended but not committed here. The follower may have issued
     /// it already, and its acknowledgement is about to arrive.
-    fn is_awaiting_ack(&self, position: Position) -> bool {
-        let Role::Owner(owner_state) = &self.role else {
+    fn is_awaiting_follower_ack(&self, position: Position) -> bool {
+        let ReplicaRole::Owner(owner_state) = &self.role else {
             return false;
         };
         position.epoch == owner_state.epoch
@@ -118,7 +134,7 @@ impl SlotReplica {
 
     /// Reads the first entries that fit in the budget, after each room's sequence number and up to
     /// `up_to`. Also returns the position up to which the result is complete.
-    pub(super) fn read_chunk<'a>(
+    pub(super) fn read_entries_within_budget<'a>(
         &self,
         rooms: impl Iterator<Item = (&'a Room, u64)>,
         up_to: Position,
@@ -129,9 +145,9 @@ impl SlotReplica {
             // Take what would fit from this room alone, plus one entry to detect truncation.
             let mut of_room = budget;
             let entries = self.log.read_room(room, after, up_to.seq);
-            for entry in entries.filter(|entry| !entry.is_gap()) {
+            for entry in entries.filter(|entry| !entry.is_gap_marker()) {
                 found.push(Arc::clone(entry));
-                if !of_room.try_add(entry.encoded_len()) {
+                if !of_room.try_add_item(entry.encoded_len()) {
                     break;
                 }
             }
@@ -139,7 +155,7 @@ impl SlotReplica {
         found.sort_by_key(|entry| entry.position.seq);
         let fit = found
             .iter()
-            .take_while(|entry| budget.try_add(entry.encoded_len()));
+            .take_while(|entry| budget.try_add_item(entry.encoded_len()));
         let fit = fit.count();
         let is_truncated = fit < found.len();
         found.truncate(fit);
@@ -148,21 +164,21 @@ impl SlotReplica {
         (found, up_to)
     }
 
-    pub(super) fn check_position(
+    pub(super) fn check_readable_from(
         &self,
         room: &Room,
         position: Position,
         commit: u64,
-        context: &Context,
+        context: &NodeContext,
     ) -> Result<(), PositionError> {
-        let rule = match self.log.check_position(room, position, commit) {
+        let rule = match self.log.check_readable_from(room, position, commit) {
             Ok(()) => return Ok(()),
-            Err(PositionError::OtherBranch) => Rule::PositionOnBranch,
-            Err(PositionError::Trimmed) => Rule::PositionNotTrimmed,
-            Err(PositionError::NotBackfilled) => Rule::PositionBackfilled,
+            Err(PositionError::OnDivergedBranch) => Rule::ReadPositionMustBeInOwnerLog,
+            Err(PositionError::Trimmed) => Rule::RejectTrimmedReadPosition,
+            Err(PositionError::NotBackfilled) => Rule::RejectReadBeforeCompleteLog,
         };
-        if context.rules.is_enabled(rule) {
-            self.log.check_position(room, position, commit)
+        if context.enabled_rules.is_enabled(rule) {
+            self.log.check_readable_from(room, position, commit)
         } else {
             Ok(())
         }

@@ -5,155 +5,226 @@
 
 use bytes::Bytes;
 
-use super::context::Context;
-use super::entry::{MAX_EVENT_BYTES, MAX_NAME_BYTES};
-use super::owner::{PendingOutcome, Requester};
-use super::replica::{Role, SlotReplica};
+use super::context::NodeContext;
+use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
+use super::owner::{Requester, ResponseAfterCommit};
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
-use super::{EntryBody, Pid, Position, RecordOwner, RecoveryRecord, SlotRequest, SlotResponse};
+use super::{
+    EntryBody, Position, PrivateSessionId, RecoveryRecord, RecoveryRecordOwner, SlotRequest,
+    SlotResponse,
+};
 
 /// Interval at which expired records are deleted.
-const SWEEP_INTERVAL_MS: u64 = 1000;
+const RECORD_SWEEP_INTERVAL_MS: u64 = 1000;
 
 /// Returns whether a change is within the store's size limits. An oversized row would fail its
 /// whole batch.
-fn is_storable(request: &SlotRequest) -> bool {
+fn is_within_size_limits(request: &SlotRequest) -> bool {
     match request {
-        SlotRequest::PutRecord { pid, record, .. } => {
-            let stale = record.stale_offset.as_ref().map_or(0, |stale| stale.len());
+        SlotRequest::PutRecoveryRecord {
+            private_session_id,
+            record,
+            ..
+        } => {
+            let stale = record
+                .previous_session_offset
+                .as_ref()
+                .map_or(0, |stale| stale.len());
             // Allow for each room's slot and position.
-            let rooms: usize = record.rooms.keys().map(|room| room.len() + 64).sum();
-            pid.len() <= MAX_NAME_BYTES && record.data.len() + stale + rooms <= MAX_EVENT_BYTES
+            let rooms: usize = record
+                .room_positions
+                .keys()
+                .map(|room| room.len() + 64)
+                .sum();
+            private_session_id.len() <= MAX_ROOM_KEY_BYTES
+                && record.opaque_session_data.len() + stale + rooms <= MAX_EVENT_BYTES
         }
-        SlotRequest::TakeOverRecord { pid, .. }
-        | SlotRequest::ReleaseRecord { pid, .. }
-        | SlotRequest::DeleteRecord { pid, .. } => pid.len() <= MAX_NAME_BYTES,
+        SlotRequest::TakeOverRecoveryRecord {
+            private_session_id, ..
+        }
+        | SlotRequest::MarkClientDisconnected {
+            private_session_id, ..
+        }
+        | SlotRequest::DeleteRecoveryRecord {
+            private_session_id, ..
+        } => private_session_id.len() <= MAX_ROOM_KEY_BYTES,
         SlotRequest::Emit { .. }
-        | SlotRequest::ReadMissed { .. }
-        | SlotRequest::ReadRoom { .. } => true,
+        | SlotRequest::ReadMissedEntries { .. }
+        | SlotRequest::ReadRoomHistory { .. } => true,
     }
 }
 
 impl SlotReplica {
     /// Applies a record request. Returns a response only if the request is rejected immediately.
-    pub(super) fn change_record(
+    pub(super) fn apply_recovery_record_request(
         &mut self,
         requester: Requester,
         request: SlotRequest,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> Option<SlotResponse> {
-        if !is_storable(&request) {
-            return Some(SlotResponse::Invalid);
+        if !is_within_size_limits(&request) {
+            return Some(SlotResponse::InvalidRequest);
         }
         match request {
-            SlotRequest::PutRecord {
-                pid,
+            SlotRequest::PutRecoveryRecord {
+                private_session_id,
                 record,
-                taken_at,
-                last_write,
-            } => self.put_record(requester, pid, record, taken_at, last_write, context),
-            SlotRequest::TakeOverRecord {
-                pid,
+                takeover_position,
+                last_write_position,
+            } => self.put_recovery_record(
+                requester,
+                private_session_id,
+                record,
+                takeover_position,
+                last_write_position,
+                context,
+            ),
+            SlotRequest::TakeOverRecoveryRecord {
+                private_session_id,
+                new_owner,
+                reconnect_offset,
+            } => self.take_over_recovery_record(
+                requester,
+                private_session_id,
+                new_owner,
+                reconnect_offset,
+                context,
+            ),
+            SlotRequest::MarkClientDisconnected {
+                private_session_id,
                 record_owner,
-                offset,
-            } => self.take_over_record(requester, pid, record_owner, offset, context),
-            SlotRequest::ReleaseRecord { pid, record_owner } => {
-                let (mut record, _) = match self.record_owned_by(&pid, record_owner) {
-                    Some(found) => found,
-                    None => return Some(SlotResponse::RecordLost),
-                };
-                record.released_at_ms = Some(context.now.wall_ms);
-                self.append_record(
+            } => {
+                let (mut record, _) =
+                    match self.recovery_record_if_owned_by(&private_session_id, record_owner) {
+                        Some(found) => found,
+                        None => return Some(SlotResponse::RecoveryRecordLost),
+                    };
+                record.disconnected_at_ms = Some(context.now.wall_clock_ms);
+                self.append_recovery_record_change(
                     requester,
-                    pid,
+                    private_session_id,
                     Some(record),
-                    PendingOutcome::Committed,
+                    ResponseAfterCommit::Committed,
                     context,
                 )
             }
-            SlotRequest::DeleteRecord { pid, record_owner } => {
-                if self.record_owned_by(&pid, record_owner).is_none() {
-                    return Some(SlotResponse::RecordLost);
+            SlotRequest::DeleteRecoveryRecord {
+                private_session_id,
+                record_owner,
+            } => {
+                if self
+                    .recovery_record_if_owned_by(&private_session_id, record_owner)
+                    .is_none()
+                {
+                    return Some(SlotResponse::RecoveryRecordLost);
                 }
-                self.append_record(requester, pid, None, PendingOutcome::Committed, context)
+                self.append_recovery_record_change(
+                    requester,
+                    private_session_id,
+                    None,
+                    ResponseAfterCommit::Committed,
+                    context,
+                )
             }
             SlotRequest::Emit { .. }
-            | SlotRequest::ReadMissed { .. }
-            | SlotRequest::ReadRoom { .. } => None,
+            | SlotRequest::ReadMissedEntries { .. }
+            | SlotRequest::ReadRoomHistory { .. } => None,
         }
     }
 
     /// Returns a record and the sequence number of its last write, if the given connection owns it.
-    fn record_owned_by(
+    fn recovery_record_if_owned_by(
         &self,
-        pid: &Pid,
-        record_owner: RecordOwner,
+        pid: &PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
     ) -> Option<(RecoveryRecord, u64)> {
-        let stored = self.log.records.get(pid)?;
-        (stored.record.record_owner == record_owner).then(|| (stored.record.clone(), stored.seq))
+        let stored = self.log.recovery_records.get(pid)?;
+        (stored.record.owning_connection == record_owner)
+            .then(|| (stored.record.clone(), stored.last_write_seq))
     }
 
-    fn append_record(
+    fn append_recovery_record_change(
         &mut self,
         requester: Requester,
-        pid: Pid,
+        private_session_id: PrivateSessionId,
         record: Option<RecoveryRecord>,
-        outcome: PendingOutcome,
-        context: &mut Context,
+        outcome: ResponseAfterCommit,
+        context: &mut NodeContext,
     ) -> Option<SlotResponse> {
-        let seq = self.append(EntryBody::Record { pid, record }, context);
+        let seq = self.append_entry(
+            EntryBody::RecoveryRecordChange {
+                private_session_id,
+                record,
+            },
+            context,
+        );
         self.respond_on_commit(seq, requester, outcome, context);
         None
     }
 
-    fn put_record(
+    fn put_recovery_record(
         &mut self,
         requester: Requester,
-        pid: Pid,
+        private_session_id: PrivateSessionId,
         record: RecoveryRecord,
         taken_at: Option<Position>,
         last_write: Option<Position>,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> Option<SlotResponse> {
-        let Some(stored) = self.log.records.get(&pid) else {
+        let Some(stored) = self.log.recovery_records.get(&private_session_id) else {
             // The record was deleted or lost with a branch. Only a first write may create it.
             if last_write.is_some() {
-                self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
+                self.reject_after_barrier_commit(
+                    requester,
+                    ResponseAfterCommit::RecoveryRecordLost,
+                    context,
+                );
                 return None;
             }
-            return self.append_record(
+            return self.append_recovery_record_change(
                 requester,
-                pid,
+                private_session_id,
                 Some(record),
-                PendingOutcome::Committed,
+                ResponseAfterCommit::Committed,
                 context,
             );
         };
-        let (old, seq) = (&stored.record, stored.seq);
-        let is_on_branch = |position| self.log.chain.contains_position(position, self.log.end_seq);
-        let detects_fork = context.rules.is_enabled(Rule::DetectRecordFork);
+        let (old, seq) = (&stored.record, stored.last_write_seq);
+        let is_on_branch = |position| {
+            self.log
+                .epoch_chain
+                .contains_position(position, self.log.end_seq)
+        };
+        let detects_fork = context
+            .enabled_rules
+            .is_enabled(Rule::DisconnectOnLostRecordWrite);
         // The connection may have taken the record over on a different branch. Its last write came
         // after the takeover, so if that write is on this branch, the takeover is too, even if its
         // epoch has dropped out of the chain.
         let is_taken_here = taken_at.is_none_or(is_on_branch)
             || last_write.is_some_and(is_on_branch)
             || !detects_fork;
-        let is_own = old.record_owner == record.record_owner && is_taken_here;
-        if is_own || !context.rules.is_enabled(Rule::RejectFormerRecordOwner) {
+        let is_own = old.owning_connection == record.owning_connection && is_taken_here;
+        if is_own
+            || !context
+                .enabled_rules
+                .is_enabled(Rule::RejectFormerRecordOwner)
+        {
             let renews = old.version == record.version && record.is_renewal_of(old);
             if old.version >= record.version && !renews {
                 // Delayed takeovers can raise the version without including this change.
-                if detects_fork && !old.rooms.keys().eq(record.rooms.keys()) {
-                    return Some(SlotResponse::RecordLost);
+                if detects_fork && !old.room_positions.keys().eq(record.room_positions.keys()) {
+                    return Some(SlotResponse::RecoveryRecordLost);
                 }
-                self.respond_on_commit(seq, requester, PendingOutcome::Committed, context);
+                self.respond_on_commit(seq, requester, ResponseAfterCommit::Committed, context);
                 return None;
             }
-            return self.append_record(
+            return self.append_recovery_record_change(
                 requester,
-                pid,
+                private_session_id,
                 Some(record),
-                PendingOutcome::Committed,
+                ResponseAfterCommit::Committed,
                 context,
             );
         }
@@ -163,96 +234,116 @@ impl SlotReplica {
         if !is_known && detects_fork {
             // This connection's writes were lost with a branch. The client may be at either
             // connection, so delete the record and close both.
-            let other = old.record_owner;
-            self.append(
-                EntryBody::Record {
-                    pid: pid.clone(),
+            let other = old.owning_connection;
+            self.append_entry(
+                EntryBody::RecoveryRecordChange {
+                    private_session_id: private_session_id.clone(),
                     record: None,
                 },
                 context,
             );
-            context.send(
+            context.send_message(
                 other.node,
                 self.slot,
-                super::SlotMessage::EvictRecordOwner {
-                    pid,
-                    record_owner: other,
+                super::SlotMessage::EvictReplacedConnection {
+                    private_session_id,
+                    evicted_connection: other,
                 },
             );
         }
-        Some(SlotResponse::RecordLost)
+        Some(SlotResponse::RecoveryRecordLost)
     }
 
-    fn take_over_record(
+    fn take_over_recovery_record(
         &mut self,
         requester: Requester,
-        pid: Pid,
-        record_owner: RecordOwner,
+        pid: PrivateSessionId,
+        record_owner: RecoveryRecordOwner,
         offset: Option<(Bytes, Position)>,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> Option<SlotResponse> {
-        let Some(stored) = self.log.records.get(&pid) else {
-            self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
+        let Some(stored) = self.log.recovery_records.get(&pid) else {
+            self.reject_after_barrier_commit(
+                requester,
+                ResponseAfterCommit::RecoveryRecordLost,
+                context,
+            );
             return None;
         };
-        let offset = offset.filter(|(text, _)| stored.record.stale_offset.as_ref() != Some(text));
+        let offset =
+            offset.filter(|(text, _)| stored.record.previous_session_offset.as_ref() != Some(text));
         if let Some((_, written)) = offset
-            && !self.log.chain.contains_position(written, self.log.end_seq)
-            && context.rules.is_enabled(Rule::RecordCoversOffset)
+            && !self
+                .log
+                .epoch_chain
+                .contains_position(written, self.log.end_seq)
+            && context
+                .enabled_rules
+                .is_enabled(Rule::TakeoverRejectsOutdatedRecord)
         {
             // The record lacks a write by the socket that issued the offset, so the offset does not
             // describe the rooms stored here.
-            self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
+            self.reject_after_barrier_commit(
+                requester,
+                ResponseAfterCommit::RecoveryRecordLost,
+                context,
+            );
             return None;
         }
-        let (mut record, seq) = (stored.record.clone(), stored.seq);
-        if record.record_owner == record_owner {
+        let (mut record, seq) = (stored.record.clone(), stored.last_write_seq);
+        if record.owning_connection == record_owner {
             self.respond_on_commit(
                 seq,
                 requester,
-                PendingOutcome::RecordTaken(record, None),
+                ResponseAfterCommit::RecoveryRecordTakenOver(record, None),
                 context,
             );
             return None;
         }
         if record
-            .released_at_ms
-            .is_some_and(|gone| self.is_expired(gone, context))
+            .disconnected_at_ms
+            .is_some_and(|gone| self.has_recovery_window_passed(gone, context))
         {
-            self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
+            self.reject_after_barrier_commit(
+                requester,
+                ResponseAfterCommit::RecoveryRecordLost,
+                context,
+            );
             return None;
         }
         let old = record.transfer_to(record_owner);
-        let taken = PendingOutcome::RecordTaken(record.clone(), Some((pid.clone(), old)));
-        self.append_record(requester, pid, Some(record), taken, context)
+        let taken =
+            ResponseAfterCommit::RecoveryRecordTakenOver(record.clone(), Some((pid.clone(), old)));
+        self.append_recovery_record_change(requester, pid, Some(record), taken, context)
     }
 
-    fn is_expired(&self, released_at_ms: u64, context: &Context) -> bool {
-        context.now.wall_ms.saturating_sub(released_at_ms) > context.settings.recovery_window_ms
+    fn has_recovery_window_passed(&self, released_at_ms: u64, context: &NodeContext) -> bool {
+        context.now.wall_clock_ms.saturating_sub(released_at_ms)
+            > context.settings.recovery_window_ms
     }
 
     /// Deletes records whose recovery window has passed, counted from their release or from when
     /// their node was first seen dead.
-    pub(super) fn sweep_expired_records(&mut self, context: &mut Context) {
+    pub(super) fn sweep_expired_records(&mut self, context: &mut NodeContext) {
         let now_ms = context.now.monotonic_ms;
-        let Role::Owner(owner_state) = &mut self.role else {
+        let ReplicaRole::Owner(owner_state) = &mut self.role else {
             return;
         };
-        if now_ms < owner_state.swept_at_ms + SWEEP_INTERVAL_MS {
+        if now_ms < owner_state.last_record_sweep_at_ms + RECORD_SWEEP_INTERVAL_MS {
             return;
         }
-        owner_state.swept_at_ms = now_ms;
-        let mut gone = std::mem::take(&mut owner_state.dead_boots_since_ms);
+        owner_state.last_record_sweep_at_ms = now_ms;
+        let mut gone = std::mem::take(&mut owner_state.dead_since_ms_by_node_boot);
         gone.retain(|(node, boot), _| !context.is_boot_alive(*node, *boot));
         let mut expired = Vec::new();
-        for (pid, stored) in &self.log.records {
-            let record_owner = stored.record.record_owner;
-            let is_expired = match stored.record.released_at_ms {
-                Some(released_at_ms) => self.is_expired(released_at_ms, context),
-                None if context.is_boot_alive(record_owner.node, record_owner.boot) => false,
+        for (pid, stored) in &self.log.recovery_records {
+            let record_owner = stored.record.owning_connection;
+            let is_expired = match stored.record.disconnected_at_ms {
+                Some(released_at_ms) => self.has_recovery_window_passed(released_at_ms, context),
+                None if context.is_boot_alive(record_owner.node, record_owner.boot_number) => false,
                 None => {
                     let since = *gone
-                        .entry((record_owner.node, record_owner.boot))
+                        .entry((record_owner.node, record_owner.boot_number))
                         .or_insert(now_ms);
                     now_ms - since > context.settings.recovery_window_ms
                 }
@@ -261,11 +352,17 @@ impl SlotReplica {
                 expired.push(pid.clone());
             }
         }
-        for pid in expired {
-            self.append(EntryBody::Record { pid, record: None }, context);
+        for private_session_id in expired {
+            self.append_entry(
+                EntryBody::RecoveryRecordChange {
+                    private_session_id,
+                    record: None,
+                },
+                context,
+            );
         }
-        if let Role::Owner(owner_state) = &mut self.role {
-            owner_state.dead_boots_since_ms = gone;
+        if let ReplicaRole::Owner(owner_state) = &mut self.role {
+            owner_state.dead_since_ms_by_node_boot = gone;
         }
     }
 }

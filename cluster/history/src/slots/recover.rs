@@ -20,78 +20,78 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::rules::{Rule, Rules};
+use super::rules::{EnabledRules, Rule};
 use super::{Entry, Position, RecoveryRecord, Room, SlotNo, SlotRequest, SlotResponse};
 
 /// For each slot, the position up to which all entries have been queued on a socket.
-pub type Cursor = BTreeMap<SlotNo, Position>;
+pub type DeliveryCursor = BTreeMap<SlotNo, Position>;
 
 /// The offset that a reconnecting client presented.
 #[derive(Clone, Copy, Debug)]
-pub enum PresentedOffset<'a> {
+pub enum ReconnectOffset<'a> {
     /// The client sent no offset.
     Absent,
     /// An offset and its decoded cursor.
-    Valid(&'a Bytes, &'a Cursor),
+    Valid(&'a Bytes, &'a DeliveryCursor),
     /// A string that is not a valid offset.
     Unreadable(&'a Bytes),
 }
 
 /// State machine for the recovery of one client.
 #[derive(Debug)]
-pub(crate) struct Recovery {
+pub(crate) struct ClientRecovery {
     /// For each slot and room, the position after which to read.
-    read_from: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
+    read_start_positions: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
     /// For each slot, all positions that the client was given. They must be on one branch, since
     /// positions on different branches cannot be compared.
-    required_positions: BTreeMap<SlotNo, BTreeSet<Position>>,
+    positions_to_verify: BTreeMap<SlotNo, BTreeSet<Position>>,
     /// Rooms whose feed has not started yet.
     pending_joins: BTreeSet<(SlotNo, Room)>,
     /// Slots that are not fully read, each with the requested end position.
     pending_reads: BTreeMap<SlotNo, Position>,
     /// Missed entries that have been read so far.
-    missed: Vec<Arc<Entry>>,
+    missed_entries: Vec<Arc<Entry>>,
     /// Position at which the client joined each room.
     join_positions: BTreeMap<Room, Position>,
     /// Copies of multi-room emits that the client has already received.
-    received_copies: Vec<Arc<Entry>>,
+    received_multi_room_events: Vec<Arc<Entry>>,
     /// For each room, the position up to which the client has everything after the replay.
     replayed_up_to: BTreeMap<Room, Position>,
     /// Position from which each room resumed.
     resume_positions: BTreeMap<Room, (SlotNo, Position)>,
     /// The cursor from the client's offset.
-    cursor_before: Cursor,
+    cursor_before_replay: DeliveryCursor,
     /// The cursor after the missed entries.
-    cursor_after: Cursor,
-    rules: Rules,
+    cursor_after_replay: DeliveryCursor,
+    enabled_rules: EnabledRules,
 }
 
-/// The next step of a `Recovery`.
+/// The next step of a `ClientRecovery`.
 #[derive(Debug)]
 pub(crate) enum RecoveryStep {
     /// Wait for more feeds or responses.
     Wait,
     /// Read this slot up to its feed's position.
-    Read(SlotNo),
+    ReadMissedEntries(SlotNo),
     /// Recovery succeeded. Send CONNECT with the same pid, then the missed entries, then the
     /// buffered live entries that are newer.
     Recovered {
         /// Missed entries, in log order within each slot.
-        missed: Vec<Arc<Entry>>,
+        missed_entries: Vec<Arc<Entry>>,
         /// Copies of multi-room emits that the client has after the replay. It must not be sent
         /// another copy of these emits.
-        received_copies: Vec<Arc<Entry>>,
+        received_multi_room_events: Vec<Arc<Entry>>,
         /// The socket's cursor before the first missed entry. The cursor must continue from here,
         /// as an offset that omitted a slot would repeat that slot's events.
-        cursor_before: Cursor,
+        cursor_before_replay: DeliveryCursor,
         /// The socket's cursor after the last missed entry.
-        cursor_after: Cursor,
+        cursor_after_replay: DeliveryCursor,
         /// For each room, the position up to which live entries are duplicates: they are replayed,
         /// or the client already had them.
         replayed_up_to: BTreeMap<Room, Position>,
         /// New room positions for the record, expressed in the current epoch so that they stay
         /// verifiable.
-        rooms: BTreeMap<Room, (SlotNo, Position)>,
+        room_positions: BTreeMap<Room, (SlotNo, Position)>,
     },
     /// The missed events cannot be determined. The client gets a new pid.
     Unrecoverable,
@@ -99,39 +99,41 @@ pub(crate) enum RecoveryStep {
     RetryLater,
 }
 
-impl Recovery {
+impl ClientRecovery {
     /// Starts recovery from a record that was taken over. Returns `None` if the offset is
     /// unreadable.
-    pub(crate) fn with_rules(
+    pub(crate) fn from_recovery_record(
         record: &RecoveryRecord,
-        presented: PresentedOffset<'_>,
-        rules: Rules,
+        presented: ReconnectOffset<'_>,
+        enabled_rules: EnabledRules,
     ) -> Option<Self> {
         let stale = record
-            .stale_offset
+            .previous_session_offset
             .as_ref()
-            .filter(|_| rules.is_enabled(Rule::IgnoreStaleOffset));
+            .filter(|_| enabled_rules.is_enabled(Rule::IgnoreStaleOffset));
         let cursor = match presented {
-            PresentedOffset::Valid(text, cursor) if stale != Some(text) => Some(cursor),
-            PresentedOffset::Unreadable(text) if stale != Some(text) => return None,
+            ReconnectOffset::Valid(text, cursor) if stale != Some(text) => Some(cursor),
+            ReconnectOffset::Unreadable(text) if stale != Some(text) => return None,
             _ => None,
         };
         let mut rooms = BTreeMap::<_, BTreeMap<_, _>>::new();
         // Keep slots without rooms too, as the other side of a partition may know of rooms in them.
         let mut before = cursor.cloned().unwrap_or_default();
-        if !rules.is_enabled(Rule::ContinueCursor) {
+        if !enabled_rules.is_enabled(Rule::ResumeFromClientOffset) {
             before.clear();
         }
-        let mut required_positions = BTreeMap::<_, BTreeSet<_>>::new();
-        for (room, (slot, start)) in &record.rooms {
+        let mut positions_to_verify = BTreeMap::<_, BTreeSet<_>>::new();
+        for (room, (slot, start)) in &record.room_positions {
             let sent = cursor.and_then(|cursor| cursor.get(slot));
-            let required_positions = required_positions.entry(*slot).or_default();
+            let required_positions = positions_to_verify.entry(*slot).or_default();
             required_positions.insert(*start);
             required_positions.extend(sent.copied());
             // Sequence numbers increase along a branch, so the later position can be chosen without
             // the log.
             let position = match sent {
-                Some(sent) if rules.is_enabled(Rule::ReadFromLaterPosition) => *sent.max(start),
+                Some(sent) if enabled_rules.is_enabled(Rule::ReadFromLaterOfJoinAndCursor) => {
+                    *sent.max(start)
+                }
                 Some(sent) => *sent,
                 None => *start,
             };
@@ -140,8 +142,8 @@ impl Recovery {
                 .or_default()
                 .insert(room.clone(), position);
         }
-        if !rules.is_enabled(Rule::BothPositionsOnBranch) {
-            required_positions.clear();
+        if !enabled_rules.is_enabled(Rule::JoinAndCursorMustBeInOwnerLog) {
+            positions_to_verify.clear();
         }
         let all = rooms.iter();
         let resume_positions = all.clone().flat_map(|(slot, of)| {
@@ -149,25 +151,25 @@ impl Recovery {
             positions.map(|(room, after)| (room.clone(), (*slot, *after)))
         });
         let resume_positions = resume_positions.collect();
-        let join_positions = record.rooms.iter();
+        let join_positions = record.room_positions.iter();
         let join_positions = join_positions.map(|(room, (_, start))| (room.clone(), *start));
         let pending_joins = all.flat_map(|(slot, of)| of.keys().map(|room| (*slot, room.clone())));
         Some(Self {
             pending_joins: pending_joins.collect(),
-            required_positions,
+            positions_to_verify,
             pending_reads: rooms
                 .keys()
                 .map(|slot| (*slot, Position::default()))
                 .collect(),
-            read_from: rooms,
-            missed: Vec::new(),
+            read_start_positions: rooms,
+            missed_entries: Vec::new(),
             join_positions: join_positions.collect(),
-            received_copies: Vec::new(),
+            received_multi_room_events: Vec::new(),
             replayed_up_to: BTreeMap::new(),
             resume_positions,
-            cursor_after: before.clone(),
-            cursor_before: before,
-            rules,
+            cursor_after_replay: before.clone(),
+            cursor_before_replay: before,
+            enabled_rules,
         })
     }
 
@@ -177,22 +179,22 @@ impl Recovery {
     }
 
     /// Records that a room's feed has started, and returns the next step.
-    pub(crate) fn on_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
+    pub(crate) fn on_room_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
         self.pending_joins.remove(&(slot, room.clone()));
         if self.pending_joins.iter().any(|(other, _)| *other == slot) {
             return RecoveryStep::Wait;
         }
-        RecoveryStep::Read(slot)
+        RecoveryStep::ReadMissedEntries(slot)
     }
 
     /// Builds the read request for a slot whose feeds are all running and have reached `up_to`.
-    pub(crate) fn read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
+    pub(crate) fn build_read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
         self.pending_reads.insert(slot, up_to);
-        let rooms = self.read_from.get(&slot).into_iter().flatten();
-        SlotRequest::ReadMissed {
-            rooms: rooms.map(|(room, after)| (room.clone(), *after)).collect(),
+        let rooms = self.read_start_positions.get(&slot).into_iter().flatten();
+        SlotRequest::ReadMissedEntries {
+            room_start_positions: rooms.map(|(room, after)| (room.clone(), *after)).collect(),
             required_positions: self
-                .required_positions
+                .positions_to_verify
                 .get(&slot)
                 .into_iter()
                 .flatten()
@@ -210,39 +212,46 @@ impl Recovery {
         response: SlotResponse,
     ) -> RecoveryStep {
         match response {
-            SlotResponse::Entries { entries, up_to } => {
-                let (received_copies, missed) =
-                    entries.into_iter().partition(|entry| entry.is_stub());
-                self.record_received_copies(received_copies);
-                self.missed.extend::<Vec<_>>(missed);
+            SlotResponse::Entries {
+                entries,
+                read_up_to,
+            } => {
+                let (received_copies, missed) = entries
+                    .into_iter()
+                    .partition(|entry| entry.is_payload_trimmed());
+                self.track_received_multi_room_events(received_copies);
+                self.missed_entries.extend::<Vec<_>>(missed);
                 if self
                     .pending_reads
                     .get(&slot)
-                    .is_some_and(|requested| up_to < *requested)
+                    .is_some_and(|requested| read_up_to < *requested)
                 {
-                    let rooms = self.read_from.get_mut(&slot);
+                    let rooms = self.read_start_positions.get_mut(&slot);
                     for after in rooms.into_iter().flat_map(BTreeMap::values_mut) {
-                        *after = up_to.max(*after);
+                        *after = read_up_to.max(*after);
                     }
-                    return RecoveryStep::Read(slot);
+                    return RecoveryStep::ReadMissedEntries(slot);
                 }
                 let required_positions =
-                    self.required_positions.get(&slot).and_then(BTreeSet::last);
+                    self.positions_to_verify.get(&slot).and_then(BTreeSet::last);
                 let is_ahead = required_positions
-                    .is_some_and(|required_positions| required_positions.seq > up_to.seq);
-                if is_ahead && self.rules.is_enabled(Rule::NotAheadOfFeed) {
+                    .is_some_and(|required_positions| required_positions.seq > read_up_to.seq);
+                if is_ahead && self.enabled_rules.is_enabled(Rule::RetryClientAheadOfFeed) {
                     return RecoveryStep::RetryLater;
                 }
                 for room in self
-                    .read_from
+                    .read_start_positions
                     .get(&slot)
                     .into_iter()
                     .flat_map(BTreeMap::keys)
                 {
-                    self.replayed_up_to.insert(room.clone(), up_to);
-                    let missed = self.missed.iter().any(|entry| entry.is_in_room(room));
+                    self.replayed_up_to.insert(room.clone(), read_up_to);
+                    let missed = self
+                        .missed_entries
+                        .iter()
+                        .any(|entry| entry.is_in_room(room));
                     let received_copies = self
-                        .received_copies
+                        .received_multi_room_events
                         .iter()
                         .any(|entry| entry.is_in_room(room));
                     if let Some((_, position)) = self.resume_positions.get_mut(room) {
@@ -252,45 +261,49 @@ impl Recovery {
                             // received copies.
                             Some(start) if received_copies => start.seq,
                             _ if missed => position.seq,
-                            _ => up_to.seq,
+                            _ => read_up_to.seq,
                         };
-                        *position = Position { seq, ..up_to };
+                        *position = Position { seq, ..read_up_to };
                     }
                 }
-                self.cursor_after.insert(slot, up_to);
+                self.cursor_after_replay.insert(slot, read_up_to);
                 self.pending_reads.remove(&slot);
                 self.try_finish()
             }
-            SlotResponse::Invalid => RecoveryStep::Unrecoverable,
+            SlotResponse::InvalidRequest => RecoveryStep::Unrecoverable,
             _ => RecoveryStep::RetryLater,
         }
     }
 
     /// Records the copies that the client has received: those between its join and its resume
     /// position. The others are being replayed or predate the join.
-    fn record_received_copies(&mut self, copies: Vec<Arc<Entry>>) {
+    fn track_received_multi_room_events(&mut self, copies: Vec<Arc<Entry>>) {
         let received_copies = copies.into_iter().filter(|entry| {
             let seq = entry.position.seq;
-            let room = entry.multi_room_copy().map(|(room, _)| room);
+            let room = entry.as_multi_room_event().map(|(room, _)| room);
             let start = room.and_then(|room| self.join_positions.get(room));
             let up_to = room.and_then(|room| self.resume_positions.get(room));
             start.is_some_and(|start| start.seq < seq)
                 && up_to.is_some_and(|(_, up_to)| seq <= up_to.seq)
         });
-        self.received_copies.extend(received_copies);
+        self.received_multi_room_events.extend(received_copies);
     }
 
     /// Removes missed copies of emits that the client gets through another room.
-    fn dedup_multi_room_copies(&mut self) {
-        let id = |entry: &Arc<Entry>| entry.multi_room_copy().map(|(_, id)| id.clone());
-        let mut ids: BTreeSet<Bytes> = self.received_copies.iter().filter_map(id).collect();
-        let is_first = |entry: &Arc<Entry>| id(entry).is_none_or(|id| ids.insert(id));
-        self.missed.retain(is_first);
-        let copies = self
-            .missed
+    fn dedup_multi_room_events(&mut self) {
+        let id = |entry: &Arc<Entry>| entry.as_multi_room_event().map(|(_, id)| id.clone());
+        let mut ids: BTreeSet<Bytes> = self
+            .received_multi_room_events
             .iter()
-            .filter(|entry| entry.multi_room_copy().is_some());
-        self.received_copies.extend(copies.cloned());
+            .filter_map(id)
+            .collect();
+        let is_first = |entry: &Arc<Entry>| id(entry).is_none_or(|id| ids.insert(id));
+        self.missed_entries.retain(is_first);
+        let copies = self
+            .missed_entries
+            .iter()
+            .filter(|entry| entry.as_multi_room_event().is_some());
+        self.received_multi_room_events.extend(copies.cloned());
     }
 
     /// Returns `Recovered` if all slots are read, and `Wait` otherwise.
@@ -298,14 +311,14 @@ impl Recovery {
         if !self.pending_reads.is_empty() {
             return RecoveryStep::Wait;
         }
-        self.dedup_multi_room_copies();
+        self.dedup_multi_room_events();
         RecoveryStep::Recovered {
-            missed: std::mem::take(&mut self.missed),
-            received_copies: std::mem::take(&mut self.received_copies),
-            cursor_before: std::mem::take(&mut self.cursor_before),
-            cursor_after: std::mem::take(&mut self.cursor_after),
+            missed_entries: std::mem::take(&mut self.missed_entries),
+            received_multi_room_events: std::mem::take(&mut self.received_multi_room_events),
+            cursor_before_replay: std::mem::take(&mut self.cursor_before_replay),
+            cursor_after_replay: std::mem::take(&mut self.cursor_after_replay),
             replayed_up_to: std::mem::take(&mut self.replayed_up_to),
-            rooms: std::mem::take(&mut self.resume_positions),
+            room_positions: std::mem::take(&mut self.resume_positions),
         }
     }
 }
@@ -315,43 +328,52 @@ mod tests {
     use super::*;
     use crate::slots::EpochId;
 
-    fn at(counter: u64, seq: u64) -> Position {
-        let epoch = EpochId { counter, random: 7 };
+    fn position_at(counter: u64, seq: u64) -> Position {
+        let epoch = EpochId {
+            counter,
+            random_tiebreaker: 7,
+        };
         Position { epoch, seq }
     }
 
     /// Recovers a client that joined a room at 80 and had reached 88, with the feed at the given
     /// position.
-    fn recover_with_feed_at(feed: Position, rules: Rules) -> RecoveryStep {
+    fn recover_at_feed_position(feed: Position, rules: EnabledRules) -> RecoveryStep {
         let room = Bytes::from_static(b"trades:u1");
         let record = RecoveryRecord {
-            rooms: BTreeMap::from([(room.clone(), (3, at(6, 80)))]),
+            room_positions: BTreeMap::from([(room.clone(), (3, position_at(6, 80)))]),
             ..RecoveryRecord::default()
         };
-        let cursor = Cursor::from([(3, at(7, 88))]);
+        let cursor = DeliveryCursor::from([(3, position_at(7, 88))]);
         let text = Bytes::from_static(b"offset");
-        let presented = PresentedOffset::Valid(&text, &cursor);
-        let mut recovery = Recovery::with_rules(&record, presented, rules).unwrap();
+        let presented = ReconnectOffset::Valid(&text, &cursor);
+        let mut recovery = ClientRecovery::from_recovery_record(&record, presented, rules).unwrap();
         assert!(matches!(
-            recovery.on_joined(3, &room),
-            RecoveryStep::Read(3)
+            recovery.on_room_joined(3, &room),
+            RecoveryStep::ReadMissedEntries(3)
         ));
-        recovery.read_request(3, feed);
-        let (entries, up_to) = (Vec::new(), feed);
-        recovery.on_read_response(3, SlotResponse::Entries { entries, up_to })
+        recovery.build_read_request(3, feed);
+        let (entries, read_up_to) = (Vec::new(), feed);
+        recovery.on_read_response(
+            3,
+            SlotResponse::Entries {
+                entries,
+                read_up_to,
+            },
+        )
     }
 
     #[test]
     fn client_ahead_of_feed_must_retry() {
-        let all = Rules::default();
+        let all = EnabledRules::default();
         assert!(matches!(
-            recover_with_feed_at(at(6, 86), all),
+            recover_at_feed_position(position_at(6, 86), all),
             RecoveryStep::RetryLater
         ));
-        for feed in [at(7, 88), at(8, 88), at(8, 95)] {
+        for feed in [position_at(7, 88), position_at(8, 88), position_at(8, 95)] {
             assert!(
                 matches!(
-                    recover_with_feed_at(feed, all),
+                    recover_at_feed_position(feed, all),
                     RecoveryStep::Recovered { .. }
                 ),
                 "{feed:?}"
@@ -359,9 +381,9 @@ mod tests {
         }
         // No simulation seed fails without this rule now that a join returns the owner's position,
         // so test it here.
-        let without = Rules::without(Rule::NotAheadOfFeed);
+        let without = EnabledRules::all_except(Rule::RetryClientAheadOfFeed);
         assert!(matches!(
-            recover_with_feed_at(at(6, 86), without),
+            recover_at_feed_position(position_at(6, 86), without),
             RecoveryStep::Recovered { .. }
         ));
     }

@@ -1,30 +1,30 @@
 //! The state of one slot on one node: its log, its promise and the node's role.
 
-use super::context::{AfterWrite, Context};
+use super::context::{NodeContext, WriteContinuation};
 use super::early_notify::PendingNotifications;
-use super::follow::CatchUp;
+use super::follow::FollowerCatchUp;
 use super::log::SlotLog;
-use super::open::OpenAttempt;
+use super::open::EpochOpenAttempt;
 use super::owner::OwnerState;
 use super::rules::Rule;
 use super::unconfirmed::UnconfirmedEvents;
 use super::{
-    Action, EpochAssignment, EpochId, NodeId, OwnershipClaim, RosterId, SlotNo, SlotSettings,
+    Action, EpochId, NodeId, OwnershipClaim, ReplicaAssignment, RosterId, SlotNo, SlotSettings,
     StoredLog, StoredSlot,
 };
 
 /// A node's role in a slot. Not persisted: a restart resets it to `None`.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Role {
+pub(super) enum ReplicaRole {
     /// No role. The node still responds when others open the slot.
     #[default]
     None,
     /// Fetching the opener's log in order to become the follower.
-    CatchingUp(Box<CatchUp>),
+    CatchingUp(Box<FollowerCatchUp>),
     /// Following this epoch.
     Following(EpochId),
     /// Opening a new epoch.
-    Opening(Box<OpenAttempt>),
+    OpeningEpoch(Box<EpochOpenAttempt>),
     /// Owning the slot.
     Owner(Box<OwnerState>),
 }
@@ -34,34 +34,34 @@ pub(super) enum Role {
 pub(super) struct SlotReplica {
     pub(super) slot: SlotNo,
     /// Highest epoch that this node has promised.
-    pub(super) promise: EpochId,
+    pub(super) promised_epoch: EpochId,
     /// Epoch that this node last promised during the current boot.
-    pub(super) sealed_epoch: Option<EpochId>,
-    /// This node's roster at the time of that promise.
-    pub(super) sealed_roster: RosterId,
+    pub(super) epoch_promised_this_boot: Option<EpochId>,
+    /// The roster that this node had when it last promised an epoch.
+    pub(super) roster_id_at_last_promise: RosterId,
     /// Latest epoch assignment that this node has stored.
-    pub(super) assignment: Option<EpochAssignment>,
+    pub(super) replica_assignment: Option<ReplicaAssignment>,
     pub(super) log: SlotLog,
     /// Whether the log's newest entries may be missing.
-    pub(super) suspect: bool,
-    pub(super) role: Role,
+    pub(super) may_have_lost_entries: bool,
+    pub(super) role: ReplicaRole,
     /// Highest epoch counter that this node has seen.
     pub(super) max_epoch_counter: u64,
     /// Each peer's current ownership claim.
-    pub(super) claims: std::collections::BTreeMap<NodeId, OwnershipClaim>,
-    /// Time since which this node should open the slot.
-    pub(super) due_since_ms: Option<u64>,
+    pub(super) peer_ownership_claims: std::collections::BTreeMap<NodeId, OwnershipClaim>,
+    /// Time since which this node has been due to open a new epoch of the slot.
+    pub(super) new_epoch_due_since_ms: Option<u64>,
     /// End of the backoff before the next attempt to open the slot.
-    pub(super) backoff_until_ms: u64,
+    pub(super) open_backoff_until_ms: u64,
     /// Consecutive attempts that did not yield a quorum-committed epoch.
-    pub(super) failed_attempts: u32,
+    pub(super) failed_open_attempts: u32,
     /// Backfill of older entries, if one is in progress.
     pub(super) backfill: Option<super::backfill::Backfill>,
     /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,
     pub(super) end_seq_at_last_tick: u64,
     /// Events that were accepted here without a quorum.
-    pub(super) unconfirmed: UnconfirmedEvents,
+    pub(super) unconfirmed_events: UnconfirmedEvents,
 }
 
 impl SlotReplica {
@@ -72,89 +72,106 @@ impl SlotReplica {
         unclean: bool,
         settings: &SlotSettings,
     ) -> Self {
-        let is_used = stored.promise != EpochId::default() || stored.log != StoredLog::default();
-        let suspect = stored.log.suspect || (unclean && is_used);
-        let (id_ttl_ms, room_limits) = (settings.limits.id_ttl_ms, settings.room_limits.clone());
-        let unconfirmed = UnconfirmedEvents::load(std::mem::take(&mut stored.log.unconfirmed));
+        let is_used =
+            stored.promised_epoch != EpochId::default() || stored.log != StoredLog::default();
+        let may_have_lost_entries = stored.log.may_have_lost_entries || (unclean && is_used);
+        let (id_ttl_ms, room_limits) = (
+            settings.log_limits.emit_id_ttl_ms,
+            settings.room_limits.clone(),
+        );
+        let unconfirmed_events =
+            UnconfirmedEvents::load(std::mem::take(&mut stored.log.unconfirmed_event_seqs));
         let log = SlotLog::load(stored.log, id_ttl_ms, room_limits);
-        let epochs = log.chain.0.iter().map(|(epoch, _)| epoch.counter);
+        let epochs = log.epoch_chain.0.iter().map(|(epoch, _)| epoch.counter);
         let epochs = epochs.chain(
             stored
-                .assignment
+                .replica_assignment
                 .as_ref()
                 .map(|assignment| assignment.epoch.counter),
         );
         Self {
             slot,
-            max_epoch_counter: epochs.max().unwrap_or(0).max(stored.promise.counter),
-            promise: stored.promise,
-            assignment: stored.assignment,
+            max_epoch_counter: epochs.max().unwrap_or(0).max(stored.promised_epoch.counter),
+            promised_epoch: stored.promised_epoch,
+            replica_assignment: stored.replica_assignment,
             log,
-            suspect,
-            unconfirmed,
+            may_have_lost_entries,
+            unconfirmed_events,
             ..Self::default()
         }
     }
 
-    pub(super) fn observe_epoch(&mut self, epoch: EpochId) {
+    pub(super) fn raise_max_epoch_counter(&mut self, epoch: EpochId) {
         self.max_epoch_counter = self.max_epoch_counter.max(epoch.counter);
     }
 
     /// Returns the epoch of the latest stored assignment.
     pub(super) fn assignment_epoch(&self) -> Option<EpochId> {
-        self.assignment.as_ref().map(|assignment| assignment.epoch)
+        self.replica_assignment
+            .as_ref()
+            .map(|assignment| assignment.epoch)
     }
 
     /// Stores an assignment from another node if it is later than this node's own.
-    pub(super) fn merge_assignment(&mut self, assignment: EpochAssignment, context: &mut Context) {
+    pub(super) fn store_assignment_if_newer(
+        &mut self,
+        assignment: ReplicaAssignment,
+        context: &mut NodeContext,
+    ) {
         if self.assignment_epoch() < Some(assignment.epoch) {
-            self.observe_epoch(assignment.epoch);
-            self.assignment = Some(assignment);
-            context.sync_slot(self, AfterWrite::Nothing);
+            self.raise_max_epoch_counter(assignment.epoch);
+            self.replica_assignment = Some(assignment);
+            context.fsync_slot_promise(self, WriteContinuation::Nothing);
         }
     }
 
     /// Returns the current epoch if this node owns the slot.
     pub(super) fn owned_epoch(&self) -> Option<EpochId> {
         match &self.role {
-            Role::Owner(owner_state) => Some(owner_state.epoch),
+            ReplicaRole::Owner(owner_state) => Some(owner_state.epoch),
             _ => None,
         }
     }
 
     /// Returns the epoch and id of the presumed owner: the live node with the greatest claim.
-    pub(super) fn owner(&self, context: &Context) -> Option<(EpochId, NodeId)> {
+    pub(super) fn presumed_owner(&self, context: &NodeContext) -> Option<(EpochId, NodeId)> {
         let own = match &self.role {
-            Role::Owner(owner_state) => {
-                let (quorum_committed, epoch) = (owner_state.claims_quorum, owner_state.epoch);
+            ReplicaRole::Owner(owner_state) => {
+                let (quorum_committed, epoch) =
+                    (owner_state.was_opened_with_quorum, owner_state.epoch);
                 Some((
                     OwnershipClaim {
                         quorum_committed,
                         epoch,
                     },
-                    context.id,
+                    context.node_id,
                 ))
             }
             _ => None,
         };
         let others = self
-            .claims
+            .peer_ownership_claims
             .iter()
-            .filter(|(node, _)| context.is_alive(**node));
+            .filter(|(node, _)| context.is_node_alive(**node));
         let claims = others.map(|(node, claim)| (*claim, *node)).chain(own);
         claims.max().map(|(claim, node)| (claim.epoch, node))
     }
 
     /// Gives up this node's role in the slot. An owner responds `NotOwner` to all waiting requests.
-    pub(super) fn close(&mut self, context: &mut Context) {
+    pub(super) fn give_up_role(&mut self, context: &mut NodeContext) {
         // Entries appended in this turn are part of the log from which the next epoch starts.
-        if context.rules.is_enabled(Rule::StoreAtClose) {
+        if context
+            .enabled_rules
+            .is_enabled(Rule::StoreAppendsBeforeClose)
+        {
             self.flush_appends(context);
         }
         // Requests that were waiting for an early notification are retried.
         self.pending_notifications = PendingNotifications::default();
-        if let Role::Owner(owner_state) = std::mem::take(&mut self.role) {
-            context.actions.push(Action::Closed { slot: self.slot });
+        if let ReplicaRole::Owner(owner_state) = std::mem::take(&mut self.role) {
+            context
+                .queued_actions
+                .push(Action::SlotClosed { slot: self.slot });
             owner_state.reject_waiters(self.slot, context);
         }
     }

@@ -16,11 +16,11 @@ mod reset;
 
 use std::collections::BTreeSet;
 
-use super::replica::Role;
-use super::{Action, EpochId, NodeId, Slots};
-pub(super) use agreement::Proposer;
-pub(super) use policy::Autopilot;
-pub(crate) use reset::ResetCause;
+use super::replica::ReplicaRole;
+use super::{Action, EpochId, NodeId, SlotProtocol};
+pub(super) use agreement::RosterProposer;
+pub(super) use policy::RosterChangePlanner;
+pub(crate) use reset::IdentityResetCause;
 
 /// Interval at which a peer with an outdated roster is sent the current one.
 const ANNOUNCE_INTERVAL_MS: u64 = 500;
@@ -29,28 +29,28 @@ const ANNOUNCE_INTERVAL_MS: u64 = 500;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RosterId {
     /// Random number that all versions of one cluster's roster share; below
-    /// [`RosterId::LINEAGE_LIMIT`].
-    pub lineage: u32,
+    /// [`RosterId::CLUSTER_ID_LIMIT`].
+    pub random_cluster_id: u32,
     /// Starts at 1 and increases with each change.
     pub version: u32,
 }
 
 impl RosterId {
     /// Number of possible lineages; limited by the encoding of [`QuorumBasis`](super::QuorumBasis).
-    pub(crate) const LINEAGE_LIMIT: u32 = 1 << 29;
+    pub(crate) const CLUSTER_ID_LIMIT: u32 = 1 << 29;
 
     pub(crate) fn is_agreed(self) -> bool {
         self.version > 0
     }
 
     /// Whether the two rosters belong to clusters that were founded independently.
-    pub(crate) fn is_foreign_to(self, other: Self) -> bool {
-        self.is_agreed() && other.is_agreed() && self.lineage != other.lineage
+    pub(crate) fn is_from_other_cluster_than(self, other: Self) -> bool {
+        self.is_agreed() && other.is_agreed() && self.random_cluster_id != other.random_cluster_id
     }
 
     /// Whether this roster replaces `other`.
     pub(crate) fn supersedes(self, other: Self) -> bool {
-        self.version > other.version && !self.is_foreign_to(other)
+        self.version > other.version && !self.is_from_other_cluster_than(other)
     }
 }
 
@@ -60,12 +60,12 @@ pub(crate) struct AgreedRoster {
     pub id: RosterId,
     /// Creation time of version 1, in Unix milliseconds. When two clusters meet, the older one
     /// prevails.
-    pub founded_at_ms: u64,
+    pub cluster_created_at_ms: u64,
     /// Nodes that count towards a quorum and hold slots.
     pub voters: BTreeSet<NodeId>,
     /// Epochs that are opened under this roster have a higher counter. A node that joined later
     /// thus honours the promises of nodes that have left.
-    pub epoch_floor: u64,
+    pub epoch_counter_floor: u64,
 }
 
 /// A node's durable knowledge of who belongs to the cluster.
@@ -74,83 +74,95 @@ pub struct Membership {
     /// Nodes that count towards a quorum, without the forgotten ones.
     pub(crate) voters: BTreeSet<NodeId>,
     /// Nodes that an operator has permanently removed. Their messages are ignored.
-    pub(crate) forgotten: BTreeSet<NodeId>,
+    pub(crate) forgotten_nodes: BTreeSet<NodeId>,
     /// The latest roster that is known to be agreed.
-    pub(crate) agreed: Option<AgreedRoster>,
+    pub(crate) agreed_roster: Option<AgreedRoster>,
     /// The highest ballot that this node has promised for the next roster.
-    pub(crate) promised: EpochId,
+    pub(crate) promised_ballot: EpochId,
     /// The proposal for the next roster that this node accepted last, with its ballot.
-    pub(crate) accepted: Option<(EpochId, AgreedRoster)>,
+    pub(crate) accepted_proposal: Option<(EpochId, AgreedRoster)>,
 }
 
 impl Membership {
     /// Whether this node has ever been in a cluster with another.
     pub fn has_had_peers(&self) -> bool {
-        self.voters.len() > 1 || self.agreed.is_some() || !self.forgotten.is_empty()
+        self.voters.len() > 1 || self.agreed_roster.is_some() || !self.forgotten_nodes.is_empty()
     }
 
     pub(crate) fn roster_id(&self) -> RosterId {
-        self.agreed.as_ref().map(|it| it.id).unwrap_or_default()
+        self.agreed_roster
+            .as_ref()
+            .map(|it| it.id)
+            .unwrap_or_default()
     }
 
     /// The voters of a roster that are not forgotten.
-    fn voters_of(&self, roster: &AgreedRoster) -> BTreeSet<NodeId> {
-        &roster.voters - &self.forgotten
+    fn voters_excluding_forgotten(&self, roster: &AgreedRoster) -> BTreeSet<NodeId> {
+        &roster.voters - &self.forgotten_nodes
     }
 
-    fn set_agreed(&mut self, roster: Option<AgreedRoster>) {
-        let voters = roster.as_ref().map(|roster| self.voters_of(roster));
+    fn set_agreed_roster(&mut self, roster: Option<AgreedRoster>) {
+        let voters = roster
+            .as_ref()
+            .map(|roster| self.voters_excluding_forgotten(roster));
         self.voters = voters.unwrap_or_default();
-        (self.agreed, self.promised, self.accepted) = (roster, EpochId::default(), None);
+        (
+            self.agreed_roster,
+            self.promised_ballot,
+            self.accepted_proposal,
+        ) = (roster, EpochId::default(), None);
     }
 }
 
-impl Slots {
+impl SlotProtocol {
     /// Restores the membership that was stored.
     pub(crate) fn load_membership(&mut self, membership: Membership) {
-        self.context.membership = membership;
-        self.context.recompute_placement();
+        self.node_context.membership = membership;
+        self.node_context.recompute_slot_placement();
     }
 
     #[cfg(test)]
     pub(crate) fn membership(&self) -> &Membership {
-        &self.context.membership
+        &self.node_context.membership
     }
 
     /// Whether this node is about to become a voter.
-    pub(crate) fn awaits_promotion(&self) -> bool {
-        let context = &self.context;
-        match &context.membership.agreed {
-            Some(_) => !context.is_in_roster(context.id) && context.has_live_majority(),
-            None => context.sees_agreed_roster(),
+    pub(crate) fn awaits_promotion_to_voter(&self) -> bool {
+        let context = &self.node_context;
+        match &context.membership.agreed_roster {
+            Some(_) => !context.is_in_roster(context.node_id) && context.has_live_majority(),
+            None => context.any_node_has_agreed_roster(),
         }
     }
 
     /// Permanently removes a node at once, without agreement, and ignores it from now on. The
     /// driver gossips this to all nodes.
-    pub(crate) fn forget(&mut self, node: NodeId) {
-        self.context.is_idle = false;
-        let membership = &mut self.context.membership;
-        if !membership.forgotten.insert(node) {
+    pub(crate) fn forget_node(&mut self, node: NodeId) {
+        self.node_context.is_idle = false;
+        let membership = &mut self.node_context.membership;
+        if !membership.forgotten_nodes.insert(node) {
             return;
         }
         membership.voters.remove(&node);
         if membership.voters.is_empty() {
             // No voter is left to agree on a successor, so the remaining nodes start over.
-            membership.set_agreed(None);
+            membership.set_agreed_roster(None);
         }
-        self.context.recompute_placement();
-        self.context.store_membership(None);
+        self.node_context.recompute_slot_placement();
+        self.node_context.store_membership(None);
     }
 
     /// Adds every ready node to a provisional roster.
     pub(super) fn add_ready_to_provisional_roster(&mut self) {
-        let context = &mut self.context;
-        if context.membership.agreed.is_some() {
+        let context = &mut self.node_context;
+        if context.membership.agreed_roster.is_some() {
             return;
         }
         let before = context.membership.voters.len();
-        let ready = context.view.ready.difference(&context.membership.forgotten);
+        let ready = context
+            .cluster_view
+            .ready_nodes
+            .difference(&context.membership.forgotten_nodes);
         context.membership.voters.extend(ready);
         if context.membership.voters.len() != before {
             context.store_membership(None);
@@ -159,16 +171,17 @@ impl Slots {
 
     /// Sends the agreed roster to the peers that gossip an older or a foreign one.
     pub(super) fn announce_roster(&mut self) {
-        let context = &mut self.context;
-        let Some(roster) = &context.membership.agreed else {
+        let context = &mut self.node_context;
+        let Some(roster) = &context.membership.agreed_roster else {
             return;
         };
         if context.now.monotonic_ms < self.roster_announced_at_ms + ANNOUNCE_INTERVAL_MS {
             return;
         }
-        let needs_it = |id: RosterId| roster.id.supersedes(id) || roster.id.is_foreign_to(id);
-        let peers = context.view.rosters.iter();
-        let peers = peers.filter(|(node, id)| **node != context.id && needs_it(**id));
+        let needs_it =
+            |id: RosterId| roster.id.supersedes(id) || roster.id.is_from_other_cluster_than(id);
+        let peers = context.cluster_view.roster_by_node.iter();
+        let peers = peers.filter(|(node, id)| **node != context.node_id && needs_it(**id));
         let peers: Vec<NodeId> = peers.map(|(node, _)| *node).collect();
         for peer in peers {
             self.roster_announced_at_ms = context.now.monotonic_ms;
@@ -177,87 +190,101 @@ impl Slots {
     }
 
     /// Handles the announcement of an agreed roster.
-    pub(super) fn on_roster(&mut self, roster: AgreedRoster) {
-        let context = &self.context;
+    pub(super) fn on_roster_announcement(&mut self, roster: AgreedRoster) {
+        let context = &self.node_context;
         let (own, voters) = (
             context.membership.roster_id(),
-            context.membership.voters_of(&roster),
+            context.membership.voters_excluding_forgotten(&roster),
         );
         if voters.is_empty() {
             return;
         }
-        if roster.id.is_foreign_to(own) {
-            if self.must_yield_to(&roster) {
-                self.request_reset(ResetCause::OtherCluster(roster));
+        if roster.id.is_from_other_cluster_than(own) {
+            if self.must_join_other_cluster(&roster) {
+                self.request_identity_reset(IdentityResetCause::JoinedOtherCluster(roster));
             }
         } else if roster.id.supersedes(own) {
-            let has_assignments = self.replicas.iter().any(|it| it.assignment.is_some());
-            if !own.is_agreed() && !voters.contains(&context.id) && has_assignments {
+            let has_assignments = self
+                .replicas
+                .iter()
+                .any(|it| it.replica_assignment.is_some());
+            if !own.is_agreed() && !voters.contains(&context.node_id) && has_assignments {
                 // This node's assignments were stored by another quorum, and must not compete with
                 // this cluster's.
-                return self.request_reset(ResetCause::OtherCluster(roster));
+                return self.request_identity_reset(IdentityResetCause::JoinedOtherCluster(roster));
             }
             self.adopt_roster(roster);
         }
     }
 
-    /// Rule *merge*: returns whether this node must leave its cluster for one that was founded
-    /// independently.
-    fn must_yield_to(&self, other: &AgreedRoster) -> bool {
-        let context = &self.context;
-        let Some(own) = &context.membership.agreed else {
+    /// Returns whether this node must leave its cluster for one that was founded independently
+    /// (rule *merge*).
+    fn must_join_other_cluster(&self, other: &AgreedRoster) -> bool {
+        let context = &self.node_context;
+        let Some(own) = &context.membership.agreed_roster else {
             return true;
         };
         let has_majority = |roster: &AgreedRoster| {
-            let voters = context.membership.voters_of(roster);
+            let voters = context.membership.voters_excluding_forgotten(roster);
             let is_member = |node: &&NodeId| {
-                let id = context.view.rosters.get(*node);
-                id.is_some_and(|id| id.is_agreed() && !id.is_foreign_to(roster.id))
+                let id = context.cluster_view.roster_by_node.get(*node);
+                id.is_some_and(|id| id.is_agreed() && !id.is_from_other_cluster_than(roster.id))
             };
             voters.iter().filter(is_member).count() > voters.len() / 2
         };
-        let age = |roster: &AgreedRoster| (roster.founded_at_ms, roster.id.lineage);
+        let age =
+            |roster: &AgreedRoster| (roster.cluster_created_at_ms, roster.id.random_cluster_id);
         has_majority(other) && (!has_majority(own) || age(other) < age(own))
     }
 
     fn adopt_roster(&mut self, roster: AgreedRoster) {
-        let context = &mut self.context;
-        context.membership.set_agreed(Some(roster));
-        context.recompute_placement();
+        let context = &mut self.node_context;
+        context.membership.set_agreed_roster(Some(roster));
+        context.recompute_slot_placement();
         context.store_membership(None);
-        self.proposer = Proposer::default();
+        self.roster_proposer = RosterProposer::default();
         for replica in &mut self.replicas {
-            replica.backoff_until_ms = 0;
+            replica.open_backoff_until_ms = 0;
             // Rule *fence*: the promises collected so far were given under another roster.
-            if matches!(replica.role, Role::Opening(_)) {
-                replica.start_open(context);
+            if matches!(replica.role, ReplicaRole::OpeningEpoch(_)) {
+                replica.start_opening_epoch(context);
             }
         }
     }
 
-    fn request_reset(&mut self, cause: ResetCause) {
-        self.context.actions.push(Action::ResetIdentity { cause });
+    fn request_identity_reset(&mut self, cause: IdentityResetCause) {
+        self.node_context
+            .queued_actions
+            .push(Action::ResetNodeIdentity { cause });
     }
 
     /// Advances the agreement on the next roster, or starts one if a change is due. Returns whether
     /// anything is pending.
-    pub(super) fn maintain_roster(&mut self) -> bool {
-        if !self.context.supports_rosters(self.context.id) {
+    pub(super) fn advance_roster_change(&mut self) -> bool {
+        if !self
+            .node_context
+            .supports_agreed_rosters(self.node_context.node_id)
+        {
             return false;
         }
-        self.autopilot.observe(&self.context);
+        self.roster_change_planner
+            .observe_cluster(&self.node_context);
         self.announce_roster();
-        if self.proposer.is_active() {
-            self.advance_proposal();
+        if self.roster_proposer.is_active() {
+            self.advance_roster_proposal();
             return true;
         }
-        if let Some(node) = self.autopilot.prunable_node(&self.context, &self.replicas) {
-            self.context.membership.voters.remove(&node);
-            self.context.store_membership(None);
+        if let Some(node) = self
+            .roster_change_planner
+            .prunable_provisional_voter(&self.node_context, &self.replicas)
+        {
+            self.node_context.membership.voters.remove(&node);
+            self.node_context.store_membership(None);
         }
-        if self.autopilot.is_change_due(&self.context) {
-            self.start_proposal();
+        if self.roster_change_planner.is_change_due(&self.node_context) {
+            self.start_roster_proposal();
         }
-        self.autopilot.is_change_imminent(&self.context)
+        self.roster_change_planner
+            .is_change_imminent(&self.node_context)
     }
 }

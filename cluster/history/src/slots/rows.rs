@@ -17,19 +17,21 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ids::MAX_SEQ;
 use super::wire::WireField;
-use super::{Entry, EpochAssignment, EpochId, LogWrite, Membership, Position, SlotNo, StoredSlot};
+use super::{
+    Entry, EpochId, LogWrite, Membership, Position, ReplicaAssignment, SlotNo, StoredSlot,
+};
 
 /// First byte of every value. Version 1 predates clustering.
 const FORMAT_VERSION: u8 = 2;
 
 /// First bytes of the state keys. The second byte of a key is the slot.
-const KEY_CHAIN: u8 = b'c';
-const KEY_END_SEQ: u8 = b'e';
-const KEY_COMPLETE_ABOVE: u8 = b'f';
-const KEY_WATERMARK: u8 = b'm';
-const KEY_RECORD: u8 = b'r';
-const KEY_SUSPECT: u8 = b's';
-const KEY_UNCONFIRMED: u8 = b'u';
+const EPOCH_CHAIN_KEY_PREFIX: u8 = b'c';
+const END_SEQ_KEY_PREFIX: u8 = b'e';
+const COMPLETE_ABOVE_SEQ_KEY_PREFIX: u8 = b'f';
+const TRIM_WATERMARK_KEY_PREFIX: u8 = b'm';
+const RECOVERY_RECORD_KEY_PREFIX: u8 = b'r';
+const SUSPECT_LOG_KEY_PREFIX: u8 = b's';
+const UNCONFIRMED_EVENT_KEY_PREFIX: u8 = b'u';
 
 /// Number of slots: one for each value of `SlotNo`.
 const SLOT_COUNT: usize = SlotNo::MAX as usize + 1;
@@ -38,15 +40,15 @@ const SLOT_COUNT: usize = SlotNo::MAX as usize + 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowChanges {
     /// Entry rows by slot and sequence number. `None` removes the row.
-    pub entries: BTreeMap<(SlotNo, u64), Option<Vec<u8>>>,
+    pub entry_rows: BTreeMap<(SlotNo, u64), Option<Vec<u8>>>,
     /// State rows by key. `None` removes the row.
-    pub state: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    pub state_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl RowChanges {
-    /// Adds the writes of an [`super::Action::StoreLog`], overriding earlier changes of the same
-    /// rows.
-    pub(crate) fn add(&mut self, slot: SlotNo, writes: &[LogWrite]) {
+    /// Adds the writes of an [`super::Action::StoreLogWrites`], overriding earlier changes of the
+    /// same rows.
+    pub(crate) fn add_log_writes(&mut self, slot: SlotNo, writes: &[LogWrite]) {
         for write in writes {
             match write {
                 LogWrite::PutEntry(entry) => {
@@ -55,91 +57,119 @@ impl RowChanges {
                         (entry.appended_at_ms, entry.body.clone()),
                     );
                     let key = (slot, entry.position.seq);
-                    self.entries.insert(key, Some(encode(&row)));
+                    self.entry_rows.insert(key, Some(encode_row_value(&row)));
                 }
-                LogWrite::RemoveEntry(seq) => drop(self.entries.insert((slot, *seq), None)),
-                LogWrite::Chain(chain) => self.set(KEY_CHAIN, slot, &[], Some(encode(chain))),
-                LogWrite::CompleteAbove(from) => {
-                    self.set(KEY_COMPLETE_ABOVE, slot, &[], Some(encode(from)))
+                LogWrite::RemoveEntry(seq) => drop(self.entry_rows.insert((slot, *seq), None)),
+                LogWrite::SetEpochChain(chain) => self.set_state_row(
+                    EPOCH_CHAIN_KEY_PREFIX,
+                    slot,
+                    &[],
+                    Some(encode_row_value(chain)),
+                ),
+                LogWrite::SetCompleteAboveSeq(from) => self.set_state_row(
+                    COMPLETE_ABOVE_SEQ_KEY_PREFIX,
+                    slot,
+                    &[],
+                    Some(encode_row_value(from)),
+                ),
+                LogWrite::SetEndSeq(end) => {
+                    self.set_state_row(END_SEQ_KEY_PREFIX, slot, &[], Some(encode_row_value(end)))
                 }
-                LogWrite::EndSeq(end) => self.set(KEY_END_SEQ, slot, &[], Some(encode(end))),
-                LogWrite::Watermark(room, watermark) => {
-                    self.set(
-                        KEY_WATERMARK,
+                LogWrite::SetTrimWatermark(room, watermark) => {
+                    self.set_state_row(
+                        TRIM_WATERMARK_KEY_PREFIX,
                         slot,
                         room,
-                        (*watermark > 0).then(|| encode(watermark)),
+                        (*watermark > 0).then(|| encode_row_value(watermark)),
                     );
                 }
-                LogWrite::Record(pid, stored) => {
-                    self.set(KEY_RECORD, slot, pid, stored.as_ref().map(encode));
+                LogWrite::SetRecoveryRecord(pid, stored) => {
+                    self.set_state_row(
+                        RECOVERY_RECORD_KEY_PREFIX,
+                        slot,
+                        pid,
+                        stored.as_ref().map(encode_row_value),
+                    );
                 }
-                LogWrite::Suspect(suspect) => {
-                    self.set(KEY_SUSPECT, slot, &[], suspect.then(|| encode(suspect)));
+                LogWrite::SetMayHaveLostEntries(suspect) => {
+                    self.set_state_row(
+                        SUSPECT_LOG_KEY_PREFIX,
+                        slot,
+                        &[],
+                        suspect.then(|| encode_row_value(suspect)),
+                    );
                 }
-                LogWrite::Unconfirmed(room, epoch, seq) => {
-                    let name = encode(&(room.clone(), *epoch));
-                    self.set(KEY_UNCONFIRMED, slot, &name, seq.as_ref().map(encode));
+                LogWrite::SetUnconfirmedEvent(room, epoch, seq) => {
+                    let name = encode_row_value(&(room.clone(), *epoch));
+                    self.set_state_row(
+                        UNCONFIRMED_EVENT_KEY_PREFIX,
+                        slot,
+                        &name,
+                        seq.as_ref().map(encode_row_value),
+                    );
                 }
             }
         }
     }
 
-    fn set(&mut self, kind: u8, slot: SlotNo, name: &[u8], value: Option<Vec<u8>>) {
+    fn set_state_row(&mut self, kind: u8, slot: SlotNo, name: &[u8], value: Option<Vec<u8>>) {
         let key = [&[kind, slot], name].concat();
-        self.state.insert(key, value);
+        self.state_rows.insert(key, value);
     }
 
     /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.state.is_empty()
+        self.entry_rows.is_empty() && self.state_rows.is_empty()
     }
 }
 
 /// The promise and the latest epoch assignment of every slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PromiseTable(Vec<(EpochId, Option<EpochAssignment>)>);
+pub struct EpochPromiseTable(Vec<(EpochId, Option<ReplicaAssignment>)>);
 
-impl Default for PromiseTable {
+impl Default for EpochPromiseTable {
     fn default() -> Self {
         Self(vec![(EpochId::default(), None); SLOT_COUNT])
     }
 }
 
-impl PromiseTable {
+impl EpochPromiseTable {
     /// Builds the table from loaded slots.
-    pub(crate) fn from_stored(stored: &[StoredSlot]) -> Self {
+    pub(crate) fn from_stored_slots(stored: &[StoredSlot]) -> Self {
         let mut table = Self::default();
         for (slot, slot_rows) in table.0.iter_mut().zip(stored) {
-            *slot = (slot_rows.promise, slot_rows.assignment.clone());
+            *slot = (
+                slot_rows.promised_epoch,
+                slot_rows.replica_assignment.clone(),
+            );
         }
         table
     }
 
-    /// Applies an [`super::Action::SyncPromise`].
-    pub(crate) fn set(
+    /// Applies an [`super::Action::FsyncEpochPromise`].
+    pub(crate) fn set_slot_promise(
         &mut self,
         slot: SlotNo,
         promise: EpochId,
-        assignment: Option<EpochAssignment>,
+        assignment: Option<ReplicaAssignment>,
     ) {
         self.0[usize::from(slot)] = (promise, assignment);
     }
 
     /// Encodes the table for storage.
     pub fn encode(&self) -> Vec<u8> {
-        encode(&self.0)
+        encode_row_value(&self.0)
     }
 
     /// Decodes a stored table.
     pub fn decode(bytes: &[u8]) -> Result<Self, CorruptRowError> {
-        let table = decode(bytes.to_vec())
+        let table = decode_row_value(bytes.to_vec())
             .map_err(|cause| CorruptRowError::new(RowId::PromiseTable, cause))?;
         match Self(table) {
             table if table.0.len() == SLOT_COUNT => Ok(table),
             _ => Err(CorruptRowError::new(
                 RowId::PromiseTable,
-                Corruption::Malformed,
+                CorruptionKind::Malformed,
             )),
         }
     }
@@ -148,27 +178,27 @@ impl PromiseTable {
 /// Encodes the membership: the voters and the forgotten ids, then the state of the agreement.
 pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let it = membership.clone();
-    encode(&(
+    encode_row_value(&(
         it.voters,
-        it.forgotten,
-        (it.agreed, it.promised, it.accepted),
+        it.forgotten_nodes,
+        (it.agreed_roster, it.promised_ballot, it.accepted_proposal),
     ))
 }
 
 /// Decodes the membership. Versions without agreed rosters wrote only the two sets of ids.
 pub fn decode_membership(bytes: &[u8]) -> Result<Membership, CorruptRowError> {
-    let decoded = decode(bytes.to_vec()).or_else(|_| {
-        let (counted, forgotten) = decode(bytes.to_vec())?;
+    let decoded = decode_row_value(bytes.to_vec()).or_else(|_| {
+        let (counted, forgotten) = decode_row_value(bytes.to_vec())?;
         Ok((counted, forgotten, Default::default()))
     });
-    let (voters, forgotten, (agreed, promised, accepted)) =
-        decoded.map_err(|cause| CorruptRowError::new(RowId::Roster, cause))?;
+    let (voters, forgotten_nodes, (agreed_roster, promised_ballot, accepted_proposal)) =
+        decoded.map_err(|cause| CorruptRowError::new(RowId::Membership, cause))?;
     Ok(Membership {
         voters,
-        forgotten,
-        agreed,
-        promised,
-        accepted,
+        forgotten_nodes,
+        agreed_roster,
+        promised_ballot,
+        accepted_proposal,
     })
 }
 
@@ -176,7 +206,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, CorruptRowError> {
 ///
 /// Any corrupt row fails the whole load. The node may then start only with a new id and an empty
 /// store, since it cannot honour promises that it cannot read.
-pub fn load(
+pub fn load_slots(
     entries: impl IntoIterator<Item = (SlotNo, u64, Vec<u8>)>,
     state: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
     table: Option<&[u8]>,
@@ -190,19 +220,19 @@ pub fn load(
     }
     for (key, value) in state {
         load_state_row(&mut slots, &key, value)
-            .map_err(|cause| CorruptRowError::new(RowId::State(key), cause))?;
+            .map_err(|cause| CorruptRowError::new(RowId::StateRow(key), cause))?;
     }
-    match table.map(PromiseTable::decode).transpose()? {
+    match table.map(EpochPromiseTable::decode).transpose()? {
         Some(table) => {
             for (slot, (promise, assignment)) in slots.iter_mut().zip(table.0) {
-                (slot.promise, slot.assignment) = (promise, assignment);
+                (slot.promised_epoch, slot.replica_assignment) = (promise, assignment);
             }
         }
         // A promise is always stored before any row.
         None if slots.iter().any(|slot| *slot != StoredSlot::default()) => {
             return Err(CorruptRowError::new(
                 RowId::PromiseTable,
-                Corruption::Missing,
+                CorruptionKind::Missing,
             ));
         }
         None => {}
@@ -210,10 +240,10 @@ pub fn load(
     Ok(slots)
 }
 
-fn decode_entry(seq: u64, row: Vec<u8>) -> Result<Entry, Corruption> {
-    let (epoch, (appended_at_ms, body)) = decode(row)?;
+fn decode_entry(seq: u64, row: Vec<u8>) -> Result<Entry, CorruptionKind> {
+    let (epoch, (appended_at_ms, body)) = decode_row_value(row)?;
     if seq > MAX_SEQ {
-        return Err(Corruption::Malformed);
+        return Err(CorruptionKind::Malformed);
     }
     let position = Position { epoch, seq };
     Ok(Entry {
@@ -223,52 +253,65 @@ fn decode_entry(seq: u64, row: Vec<u8>) -> Result<Entry, Corruption> {
     })
 }
 
-fn load_state_row(slots: &mut [StoredSlot], key: &[u8], value: Vec<u8>) -> Result<(), Corruption> {
+fn load_state_row(
+    slots: &mut [StoredSlot],
+    key: &[u8],
+    value: Vec<u8>,
+) -> Result<(), CorruptionKind> {
     let [kind, slot, name @ ..] = key else {
-        return Err(Corruption::Malformed);
+        return Err(CorruptionKind::Malformed);
     };
     let log = &mut slots[usize::from(*slot)].log;
     let name_bytes = Bytes::copy_from_slice(name);
     match (*kind, name) {
-        (KEY_CHAIN, []) => log.chain = decode(value)?,
-        (KEY_COMPLETE_ABOVE, []) => log.complete_above = sequence_number(value)?,
-        (KEY_END_SEQ, []) => log.end_seq = sequence_number(value)?,
-        (KEY_SUSPECT, []) => log.suspect = decode(value)?,
-        (KEY_WATERMARK, _) => drop(log.watermarks.insert(name_bytes, sequence_number(value)?)),
-        (KEY_RECORD, _) => drop(log.records.insert(name_bytes, decode(value)?)),
-        (KEY_UNCONFIRMED, _) => {
-            let name = decode(name.to_vec())?;
-            log.unconfirmed.insert(name, sequence_number(value)?);
+        (EPOCH_CHAIN_KEY_PREFIX, []) => log.epoch_chain = decode_row_value(value)?,
+        (COMPLETE_ABOVE_SEQ_KEY_PREFIX, []) => {
+            log.complete_above_seq = decode_sequence_number(value)?
         }
-        _ => return Err(Corruption::Malformed),
+        (END_SEQ_KEY_PREFIX, []) => log.end_seq = decode_sequence_number(value)?,
+        (SUSPECT_LOG_KEY_PREFIX, []) => log.may_have_lost_entries = decode_row_value(value)?,
+        (TRIM_WATERMARK_KEY_PREFIX, _) => drop(
+            log.trim_watermarks
+                .insert(name_bytes, decode_sequence_number(value)?),
+        ),
+        (RECOVERY_RECORD_KEY_PREFIX, _) => drop(
+            log.recovery_records
+                .insert(name_bytes, decode_row_value(value)?),
+        ),
+        (UNCONFIRMED_EVENT_KEY_PREFIX, _) => {
+            let name = decode_row_value(name.to_vec())?;
+            log.unconfirmed_event_seqs
+                .insert(name, decode_sequence_number(value)?);
+        }
+        _ => return Err(CorruptionKind::Malformed),
     }
     Ok(())
 }
 
-fn sequence_number(value: Vec<u8>) -> Result<u64, Corruption> {
-    decode(value).and_then(|sequence_number| {
+fn decode_sequence_number(value: Vec<u8>) -> Result<u64, CorruptionKind> {
+    decode_row_value(value).and_then(|sequence_number| {
         (sequence_number <= MAX_SEQ)
             .then_some(sequence_number)
-            .ok_or(Corruption::Malformed)
+            .ok_or(CorruptionKind::Malformed)
     })
 }
 
-fn encode<T: WireField>(value: &T) -> Vec<u8> {
+fn encode_row_value<T: WireField>(value: &T) -> Vec<u8> {
     let mut row = BytesMut::with_capacity(64);
     row.put_u8(FORMAT_VERSION);
     value.write_to(&mut row);
     row.into()
 }
 
-fn decode<T: WireField>(row: Vec<u8>) -> Result<T, Corruption> {
+fn decode_row_value<T: WireField>(row: Vec<u8>) -> Result<T, CorruptionKind> {
     let mut input = Bytes::from(row);
     match u8::read_from(&mut input) {
         Some(FORMAT_VERSION) => {}
-        Some(other) => return Err(Corruption::UnknownVersion(other)),
-        None => return Err(Corruption::Malformed),
+        Some(other) => return Err(CorruptionKind::UnknownVersion(other)),
+        None => return Err(CorruptionKind::Malformed),
     }
     let value = T::read_from(&mut input).filter(|_| input.is_empty());
-    value.ok_or(Corruption::Malformed)
+    value.ok_or(CorruptionKind::Malformed)
 }
 
 /// Error for stored data that cannot be decoded.
@@ -278,11 +321,11 @@ pub struct CorruptRowError {
     /// The affected row.
     pub row: RowId,
     /// The kind of corruption.
-    pub cause: Corruption,
+    pub cause: CorruptionKind,
 }
 
 impl CorruptRowError {
-    fn new(row: RowId, cause: Corruption) -> Self {
+    fn new(row: RowId, cause: CorruptionKind) -> Self {
         Self { row, cause }
     }
 }
@@ -298,11 +341,11 @@ pub enum RowId {
         seq: u64,
     },
     /// The state row with this key.
-    State(Vec<u8>),
+    StateRow(Vec<u8>),
     /// The promise table.
     PromiseTable,
     /// The membership.
-    Roster,
+    Membership,
 }
 
 impl fmt::Display for RowId {
@@ -310,19 +353,19 @@ impl fmt::Display for RowId {
         match self {
             Self::Entry { slot, seq } => write!(f, "entry {seq} of slot {slot}"),
             // Omit the rest of the key, which may be a secret pid.
-            Self::State(key) => match key[..] {
+            Self::StateRow(key) => match key[..] {
                 [kind, slot, ..] => write!(f, "state {:?} of slot {slot}", char::from(kind)),
                 _ => write!(f, "state with a key of {} bytes", key.len()),
             },
             Self::PromiseTable => write!(f, "the promise table"),
-            Self::Roster => write!(f, "the roster"),
+            Self::Membership => write!(f, "the roster"),
         }
     }
 }
 
 /// Reason why a stored row cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Corruption {
+pub enum CorruptionKind {
     /// The row has a format version that this build does not support.
     #[error("has format version {0}, but this build supports only {FORMAT_VERSION}")]
     UnknownVersion(u8),

@@ -1,18 +1,18 @@
 //! A slot's state for status and metrics.
 
-use super::replica::Role;
-use super::{EpochId, NodeId, Position, SlotNo, Slots};
+use super::replica::ReplicaRole;
+use super::{EpochId, NodeId, Position, SlotNo, SlotProtocol};
 
 /// This node's view of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotView {
     /// Epoch and id of the presumed owner.
-    pub owner: Option<(EpochId, NodeId)>,
+    pub owner_epoch_and_id: Option<(EpochId, NodeId)>,
     /// Details that are available only if this node is the owner.
-    pub owned: Option<OwnedSlotStatus>,
+    pub owner_status: Option<OwnedSlotStatus>,
     /// Memory used by the log. [`LogLimits::max_memory_bytes`](super::LogLimits::max_memory_bytes)
     /// bounds the sum over all slots.
-    pub memory_bytes: u64,
+    pub log_memory_bytes: u64,
 }
 
 /// Status of a slot that this node owns.
@@ -21,21 +21,24 @@ pub struct OwnedSlotStatus {
     /// This node, then the follower if there is one.
     pub replica_set: Vec<NodeId>,
     /// Whether a quorum has stored the epoch's assignment.
-    pub quorum_committed: bool,
+    pub is_epoch_quorum_committed: bool,
     /// Position up to which the log is committed.
-    pub commit: Position,
+    pub commit_position: Position,
     /// Number of readable entries.
-    pub entries: usize,
+    pub readable_entry_count: usize,
     /// Number of recovery records.
-    pub records: usize,
+    pub recovery_record_count: usize,
     /// Number of nodes that receive a feed.
-    pub subscriber_nodes: usize,
+    pub subscriber_node_count: usize,
 }
 
-impl Slots {
+impl SlotProtocol {
     /// The number of rooms with events that were accepted here without a quorum and not confirmed.
-    pub(crate) fn unconfirmed_rooms(&self) -> usize {
-        self.replicas.iter().map(|it| it.unconfirmed.len()).sum()
+    pub(crate) fn unconfirmed_room_count(&self) -> usize {
+        self.replicas
+            .iter()
+            .map(|it| it.unconfirmed_events.len())
+            .sum()
     }
 
     /// Returns this node's view of a slot.
@@ -43,24 +46,24 @@ impl Slots {
         let Some(replica) = self.replicas.get(usize::from(slot)) else {
             return SlotView::default();
         };
-        let owned = match &replica.role {
-            Role::Owner(owned) => Some(OwnedSlotStatus {
+        let owner_status = match &replica.role {
+            ReplicaRole::Owner(owned) => Some(OwnedSlotStatus {
                 replica_set: owned.replica_set.clone(),
-                quorum_committed: owned.quorum_committed,
-                commit: Position {
+                is_epoch_quorum_committed: owned.quorum_committed,
+                commit_position: Position {
                     epoch: owned.epoch,
                     seq: owned.commit_seq,
                 },
-                entries: replica.log.readable_totals().0,
-                records: replica.log.records.len(),
-                subscriber_nodes: owned.feeds.streams().count(),
+                readable_entry_count: replica.log.readable_count_and_bytes().0,
+                recovery_record_count: replica.log.recovery_records.len(),
+                subscriber_node_count: owned.subscriber_feeds.stream_progress().count(),
             }),
             _ => None,
         };
         SlotView {
-            owner: replica.owner(&self.context),
-            owned,
-            memory_bytes: replica.log.memory_bytes(),
+            owner_epoch_and_id: replica.presumed_owner(&self.node_context),
+            owner_status,
+            log_memory_bytes: replica.log.memory_bytes(),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::context::Context;
+use super::context::NodeContext;
 use super::replica::SlotReplica;
 use super::rules::Rule;
 use super::{
@@ -20,52 +20,54 @@ const RESPONSE_TIMEOUT_MS: u64 = 700;
 #[derive(Clone, Debug, Default)]
 struct JoinedRoom {
     /// Whether the stream delivers all of the room's entries after the current position.
-    is_ready: bool,
+    is_feed_running: bool,
     /// Whether the room was requested on the current stream.
-    is_requested: bool,
+    is_requested_from_owner: bool,
     /// Index of the room's latest request among the stream's room additions.
-    add_request_no: u64,
-    /// Index in `FeedSubscriber::epochs` of the epoch in which the room became ready.
-    first_epoch_index: usize,
+    latest_join_request_index: u64,
+    /// Index in `FeedSubscriber::seen_epochs` of the epoch in which the room became ready.
+    ready_since_epoch_index: usize,
     /// Sequence number after which the room has had no events.
     last_event_seq: u64,
     /// Ids of the joins that wait for their start position.
-    pending_joins: Vec<u64>,
+    pending_join_ids: Vec<u64>,
 }
 
 /// A node's subscription to the rooms of one slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FeedSubscriber {
-    owner: Option<(EpochId, NodeId)>,
-    stream: u64,
-    is_open: bool,
-    requested_at_ms: u64,
-    /// Index of the next expected message. `change_count` is that of the next `FeedChange`.
-    next_index: u64,
-    change_count: u64,
+    owner_epoch_and_id: Option<(EpochId, NodeId)>,
+    stream_id: u64,
+    is_stream_open: bool,
+    last_request_at_ms: u64,
+    /// Index of the next message that is expected on the stream.
+    next_message_index: u64,
+    sent_room_change_count: u64,
     /// Number of room additions requested on this stream. The owner confirms them in order.
-    adds_requested: u64,
-    adds_confirmed: u64,
+    requested_room_add_count: u64,
+    confirmed_room_add_count: u64,
     /// Number of messages sent according to the owner's last heartbeat.
-    reported_sent_count: u64,
-    /// Whether a `FeedMore` request is unanswered.
-    awaits_more: bool,
-    position: Option<Position>,
+    owner_sent_message_count: u64,
+    /// Whether a `FeedBacklogRequest` request is unanswered.
+    is_awaiting_backlog_chunk: bool,
+    delivered_position: Option<Position>,
     rooms: BTreeMap<Room, JoinedRoom>,
     /// Epochs seen on the feed, in order. Grows by 16 bytes with each change of owner for as long
     /// as the slot has subscribers here.
-    epochs: Vec<EpochId>,
+    seen_epochs: Vec<EpochId>,
 }
 
 impl FeedSubscriber {
     /// Returns the position up to which all entries of the joined rooms were delivered.
-    pub(super) fn position(&self) -> Option<Position> {
-        self.position
+    pub(super) fn delivered_position(&self) -> Option<Position> {
+        self.delivered_position
     }
 
     /// Returns whether a room's feed is running.
-    pub(super) fn is_ready(&self, room: &Room) -> bool {
-        self.rooms.get(room).is_some_and(|joined| joined.is_ready)
+    pub(super) fn is_room_feed_running(&self, room: &Room) -> bool {
+        self.rooms
+            .get(room)
+            .is_some_and(|joined| joined.is_feed_running)
     }
 
     pub(super) fn into_rooms(self) -> impl Iterator<Item = Room> {
@@ -82,10 +84,15 @@ impl FeedSubscriber {
     ///
     /// Returns `None` unless the room's feed has run without interruption since the position was
     /// issued, which proves that it is on this branch.
-    pub(super) fn renew_position(&self, room: &Room, position: Position) -> Option<Position> {
-        let (joined, current) = (self.rooms.get(room)?, self.position?);
-        let known = self.epochs.get(joined.first_epoch_index..)?;
-        if !joined.is_ready || !known.contains(&position.epoch) || position.seq > current.seq {
+    pub(super) fn position_in_current_epoch(
+        &self,
+        room: &Room,
+        position: Position,
+    ) -> Option<Position> {
+        let (joined, current) = (self.rooms.get(room)?, self.delivered_position?);
+        let known = self.seen_epochs.get(joined.ready_since_epoch_index..)?;
+        if !joined.is_feed_running || !known.contains(&position.epoch) || position.seq > current.seq
+        {
             return None;
         }
         let is_quiet = position.seq >= joined.last_event_seq;
@@ -97,69 +104,71 @@ impl FeedSubscriber {
 
     /// Adds a join for a room. Asks the owner for its position even if the feed is running: an idle
     /// feed may be far behind, and a client from another node may be ahead of it.
-    pub(super) fn join(
+    pub(super) fn join_room(
         &mut self,
         slot: SlotNo,
         room: &Room,
         request_id: u64,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         let joined = self.rooms.entry(room.clone()).or_default();
-        joined.is_requested &= !joined.pending_joins.is_empty();
-        joined.pending_joins.push(request_id);
-        self.request_rooms(slot, context);
+        joined.is_requested_from_owner &= !joined.pending_join_ids.is_empty();
+        joined.pending_join_ids.push(request_id);
+        self.request_new_rooms(slot, context);
     }
 
-    fn request_rooms(&mut self, slot: SlotNo, context: &mut Context) {
-        let Some((_, owner)) = self.owner.filter(|_| self.is_open) else {
+    fn request_new_rooms(&mut self, slot: SlotNo, context: &mut NodeContext) {
+        let Some((_, owner)) = self.owner_epoch_and_id.filter(|_| self.is_stream_open) else {
             return;
         };
         // New requests must not extend the timeout of earlier ones.
-        if !self.awaits_response() {
-            self.requested_at_ms = context.now.monotonic_ms;
+        if !self.is_awaiting_response() {
+            self.last_request_at_ms = context.now.monotonic_ms;
         }
         for (room, joined) in &mut self.rooms {
-            if !joined.is_requested {
-                joined.is_requested = true;
-                joined.add_request_no = self.adds_requested;
-                self.adds_requested += 1;
-                let message = SlotMessage::FeedChange {
-                    stream: self.stream,
-                    index: self.change_count,
+            if !joined.is_requested_from_owner {
+                joined.is_requested_from_owner = true;
+                joined.latest_join_request_index = self.requested_room_add_count;
+                self.requested_room_add_count += 1;
+                let message = SlotMessage::FeedRoomChange {
+                    stream_id: self.stream_id,
+                    change_index: self.sent_room_change_count,
                     room: room.clone(),
-                    subscribe: true,
+                    is_subscribe: true,
                 };
-                self.change_count += 1;
-                context.send(owner, slot, message);
+                self.sent_room_change_count += 1;
+                context.send_message(owner, slot, message);
             }
         }
     }
 
     /// Returns whether a request to the owner is unanswered.
-    pub(super) fn awaits_response(&self) -> bool {
-        let awaits = |joined: &JoinedRoom| joined.is_requested && !joined.pending_joins.is_empty();
-        !self.is_open || self.awaits_more || self.rooms.values().any(awaits)
+    pub(super) fn is_awaiting_response(&self) -> bool {
+        let awaits = |joined: &JoinedRoom| {
+            joined.is_requested_from_owner && !joined.pending_join_ids.is_empty()
+        };
+        !self.is_stream_open || self.is_awaiting_backlog_chunk || self.rooms.values().any(awaits)
     }
 
-    pub(super) fn leave(&mut self, slot: SlotNo, room: &Room, context: &mut Context) {
+    pub(super) fn leave_room(&mut self, slot: SlotNo, room: &Room, context: &mut NodeContext) {
         let Some(joined) = self.rooms.remove(room) else {
             return;
         };
-        let Some((_, owner)) = self.owner else {
+        let Some((_, owner)) = self.owner_epoch_and_id else {
             return;
         };
         if self.rooms.is_empty() {
-            let stream = self.stream;
-            context.send(owner, slot, SlotMessage::FeedClose { stream });
-        } else if self.is_open && joined.is_requested {
-            let message = SlotMessage::FeedChange {
-                stream: self.stream,
-                index: self.change_count,
+            let stream_id = self.stream_id;
+            context.send_message(owner, slot, SlotMessage::FeedClose { stream_id });
+        } else if self.is_stream_open && joined.is_requested_from_owner {
+            let message = SlotMessage::FeedRoomChange {
+                stream_id: self.stream_id,
+                change_index: self.sent_room_change_count,
                 room: room.clone(),
-                subscribe: false,
+                is_subscribe: false,
             };
-            self.change_count += 1;
-            context.send(owner, slot, message);
+            self.sent_room_change_count += 1;
+            context.send_message(owner, slot, message);
         }
     }
 
@@ -168,173 +177,224 @@ impl FeedSubscriber {
         &mut self,
         replica: &SlotReplica,
         ids: &mut IdGenerator,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        self.switch_owner(replica, ids, context);
-        if self.awaits_response()
-            && context.now.monotonic_ms >= self.requested_at_ms + RESPONSE_TIMEOUT_MS
+        self.reopen_if_owner_changed(replica, ids, context);
+        if self.is_awaiting_response()
+            && context.now.monotonic_ms >= self.last_request_at_ms + RESPONSE_TIMEOUT_MS
         {
-            self.reopen(replica.slot, ids, context);
+            self.reopen_stream(replica.slot, ids, context);
         }
     }
 
     /// Reopens the stream if the slot has a new owner or epoch.
-    pub(super) fn switch_owner(
+    pub(super) fn reopen_if_owner_changed(
         &mut self,
         replica: &SlotReplica,
         ids: &mut IdGenerator,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        let owner = replica.owner(context);
-        if owner.is_some() && owner != self.owner {
-            self.owner = owner;
-            self.reopen(replica.slot, ids, context);
+        let owner = replica.presumed_owner(context);
+        if owner.is_some() && owner != self.owner_epoch_and_id {
+            self.owner_epoch_and_id = owner;
+            self.reopen_stream(replica.slot, ids, context);
         }
     }
 
-    pub(super) fn reopen(&mut self, slot: SlotNo, ids: &mut IdGenerator, context: &mut Context) {
-        let Some((epoch, owner)) = self.owner else {
+    pub(super) fn reopen_stream(
+        &mut self,
+        slot: SlotNo,
+        ids: &mut IdGenerator,
+        context: &mut NodeContext,
+    ) {
+        let Some((epoch, owner)) = self.owner_epoch_and_id else {
             return;
         };
-        let stream = ids.next_id();
-        (self.stream, self.is_open, self.requested_at_ms) =
-            (stream, false, context.now.monotonic_ms);
-        (self.next_index, self.change_count, self.reported_sent_count) = (0, 0, 0);
-        (self.adds_requested, self.adds_confirmed) = (0, 0);
-        self.awaits_more = false;
+        let stream_id = ids.next_id();
+        (self.stream_id, self.is_stream_open, self.last_request_at_ms) =
+            (stream_id, false, context.now.monotonic_ms);
+        (
+            self.next_message_index,
+            self.sent_room_change_count,
+            self.owner_sent_message_count,
+        ) = (0, 0, 0);
+        (self.requested_room_add_count, self.confirmed_room_add_count) = (0, 0);
+        self.is_awaiting_backlog_chunk = false;
         let mut rooms = BTreeMap::new();
         for (room, joined) in &mut self.rooms {
-            joined.is_requested = true;
-            rooms.insert(room.clone(), !joined.is_ready);
+            joined.is_requested_from_owner = true;
+            rooms.insert(room.clone(), !joined.is_feed_running);
         }
         let message = SlotMessage::FeedOpen {
             epoch,
-            stream,
+            stream_id,
             rooms,
-            after: self.position,
+            resume_after: self.delivered_position,
         };
-        context.send(owner, slot, message);
+        context.send_message(owner, slot, message);
     }
 
     /// Handles the owner's count of sent messages. Returns whether the stream must be reopened, or
     /// `None` if it is not the current stream.
     pub(super) fn on_heartbeat(&mut self, from: NodeId, stream: u64, sent: u64) -> Option<bool> {
-        if self.stream != stream || self.owner.map(|it| it.1) != Some(from) {
+        if self.stream_id != stream || self.owner_epoch_and_id.map(|it| it.1) != Some(from) {
             return None;
         }
-        let is_behind = self.is_open && self.next_index < self.reported_sent_count;
-        self.reported_sent_count = sent;
+        let is_behind =
+            self.is_stream_open && self.next_message_index < self.owner_sent_message_count;
+        self.owner_sent_message_count = sent;
         Some(is_behind)
     }
 
     /// Handles the next message of the stream. Returns true if an earlier message is missing.
-    pub(super) fn on_data(
+    pub(super) fn on_feed_data(
         &mut self,
         slot: SlotNo,
         data: SlotMessage,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) -> bool {
         let SlotMessage::FeedData {
-            stream,
-            index: nth,
-            interrupted,
+            stream_id,
+            message_index: nth,
+            interrupted_rooms,
             entries,
-            added,
-            position,
+            added_room,
+            sent_up_to,
             has_more,
         } = data
         else {
             return false;
         };
-        if stream != self.stream || nth < self.next_index {
+        if stream_id != self.stream_id || nth < self.next_message_index {
             return false;
         }
-        if nth > self.next_index && (!self.is_open || context.rules.is_enabled(Rule::FeedInOrder)) {
-            return self.is_open;
+        if nth > self.next_message_index
+            && (!self.is_stream_open
+                || context
+                    .enabled_rules
+                    .is_enabled(Rule::DetectMissingFeedMessage))
+        {
+            return self.is_stream_open;
         }
-        self.next_index = nth + 1;
-        for room in interrupted {
+        self.next_message_index = nth + 1;
+        for room in interrupted_rooms {
             self.rooms.remove(&room);
-            context.actions.push(Action::InterruptFeed { slot, room });
+            context
+                .queued_actions
+                .push(Action::InterruptRoomFeed { slot, room });
         }
-        self.deliver(slot, entries, context);
-        self.position = Some(position);
-        if !self.epochs.contains(&position.epoch) {
-            self.epochs.push(position.epoch);
+        self.deliver_entries(slot, entries, context);
+        self.delivered_position = Some(sent_up_to);
+        if !self.seen_epochs.contains(&sent_up_to.epoch) {
+            self.seen_epochs.push(sent_up_to.epoch);
         }
         if nth == 0 {
-            self.is_open = true;
-            let requested = self.rooms.iter().filter(|(_, joined)| joined.is_requested);
+            self.is_stream_open = true;
+            let requested = self
+                .rooms
+                .iter()
+                .filter(|(_, joined)| joined.is_requested_from_owner);
             let requested: Vec<Room> = requested.map(|(room, _)| room.clone()).collect();
             requested
                 .iter()
-                .for_each(|room| self.mark_ready(slot, room, position, context));
-            self.request_rooms(slot, context);
+                .for_each(|room| self.complete_room_joins(slot, room, sent_up_to, context));
+            self.request_new_rooms(slot, context);
         }
-        if let Some(room) = added {
-            let add_request_no = self.rooms.get(&room).map(|joined| joined.add_request_no);
-            if add_request_no == Some(self.adds_confirmed)
-                || !context.rules.is_enabled(Rule::FeedAwaitsLatestJoin)
+        if let Some(room) = added_room {
+            let add_request_no = self
+                .rooms
+                .get(&room)
+                .map(|joined| joined.latest_join_request_index);
+            if add_request_no == Some(self.confirmed_room_add_count)
+                || !context
+                    .enabled_rules
+                    .is_enabled(Rule::RoomAwaitsLatestJoinAck)
             {
-                self.mark_ready(slot, &room, position, context);
+                self.complete_room_joins(slot, &room, sent_up_to, context);
             }
-            self.adds_confirmed += 1;
+            self.confirmed_room_add_count += 1;
         }
-        self.awaits_more = has_more;
-        if let Some((_, owner)) = self.owner.filter(|_| has_more && !self.is_empty()) {
-            self.requested_at_ms = context.now.monotonic_ms;
-            let (stream, nth) = (self.stream, self.next_index);
-            context.send(owner, slot, SlotMessage::FeedMore { stream, index: nth });
+        self.is_awaiting_backlog_chunk = has_more;
+        if let Some((_, owner)) = self
+            .owner_epoch_and_id
+            .filter(|_| has_more && !self.is_empty())
+        {
+            self.last_request_at_ms = context.now.monotonic_ms;
+            let (stream_id, nth) = (self.stream_id, self.next_message_index);
+            context.send_message(
+                owner,
+                slot,
+                SlotMessage::FeedBacklogRequest {
+                    stream_id,
+                    received_message_count: nth,
+                },
+            );
         }
         false
     }
 
     /// Delivers the entries of ready rooms, and interrupts a room when it reaches a gap.
-    fn deliver(&mut self, slot: SlotNo, mut entries: Vec<Arc<Entry>>, context: &mut Context) {
+    fn deliver_entries(
+        &mut self,
+        slot: SlotNo,
+        mut entries: Vec<Arc<Entry>>,
+        context: &mut NodeContext,
+    ) {
         while !entries.is_empty() {
-            let gap_at = entries.iter().position(|entry| entry.is_gap());
+            let gap_at = entries.iter().position(|entry| entry.is_gap_marker());
             let rest = entries.split_off(gap_at.map_or(entries.len(), |at| at + 1));
-            let gap = entries.pop_if(|entry| entry.is_gap());
+            let gap = entries.pop_if(|entry| entry.is_gap_marker());
             entries.retain(|entry| match &entry.body {
                 EntryBody::Event { room, .. } => match self.rooms.get_mut(room) {
-                    Some(joined) if joined.is_ready => {
+                    Some(joined) if joined.is_feed_running => {
                         joined.last_event_seq = entry.position.seq;
                         true
                     }
                     _ => false,
                 },
-                EntryBody::Record { .. } => false,
+                EntryBody::RecoveryRecordChange { .. } => false,
             });
             if !entries.is_empty() {
-                context.actions.push(Action::Deliver { slot, entries });
+                context
+                    .queued_actions
+                    .push(Action::DeliverEntries { slot, entries });
             }
             // Interrupt before any later entry, which would move the clients' cursors past the gap.
             if let Some(EntryBody::Event { room, .. }) = gap.as_ref().map(|gap| &gap.body)
-                && self.is_ready(room)
-                && context.rules.is_enabled(Rule::GapInterruptsFeed)
+                && self.is_room_feed_running(room)
+                && context.enabled_rules.is_enabled(Rule::GapInterruptsFeed)
             {
-                self.leave(slot, room, context);
+                self.leave_room(slot, room, context);
                 let room = room.clone();
-                context.actions.push(Action::InterruptFeed { slot, room });
+                context
+                    .queued_actions
+                    .push(Action::InterruptRoomFeed { slot, room });
             }
             entries = rest;
         }
     }
 
-    fn mark_ready(&mut self, slot: SlotNo, room: &Room, start: Position, context: &mut Context) {
+    fn complete_room_joins(
+        &mut self,
+        slot: SlotNo,
+        room: &Room,
+        start_position: Position,
+        context: &mut NodeContext,
+    ) {
         if let Some(joined) = self.rooms.get_mut(room) {
-            if !joined.is_ready {
-                let mut epochs = self.epochs.iter();
-                joined.first_epoch_index =
-                    epochs.rposition(|epoch| *epoch == start.epoch).unwrap_or(0);
-                joined.last_event_seq = start.seq;
+            if !joined.is_feed_running {
+                let mut epochs = self.seen_epochs.iter();
+                joined.ready_since_epoch_index = epochs
+                    .rposition(|epoch| *epoch == start_position.epoch)
+                    .unwrap_or(0);
+                joined.last_event_seq = start_position.seq;
             }
-            joined.is_ready = true;
-            for request_id in std::mem::take(&mut joined.pending_joins) {
-                context.actions.push(Action::Joined {
+            joined.is_feed_running = true;
+            for request_id in std::mem::take(&mut joined.pending_join_ids) {
+                context.queued_actions.push(Action::RoomJoined {
                     slot,
                     request_id,
-                    start,
+                    start_position,
                 });
             }
         }

@@ -15,30 +15,30 @@ use bytes::Bytes;
 use super::*;
 
 /// Returns settings with at most this many entries per message.
-pub(super) fn settings_with_chunk_entries(max_chunk_entries: usize) -> SlotSettings {
+pub(super) fn settings_with_max_chunk_entries(max_chunk_entries: usize) -> SlotSettings {
     SlotSettings {
         max_chunk_entries,
-        ..settings()
+        ..test_slot_settings()
     }
 }
 
-fn settings() -> SlotSettings {
+fn test_slot_settings() -> SlotSettings {
     SlotSettings {
         slot_count: 256,
-        ..cluster::settings()
+        ..cluster::test_slot_settings()
     }
 }
 
-fn now(monotonic_ms: u64) -> ClockReading {
+fn clock_at(monotonic_ms: u64) -> ClockReading {
     ClockReading {
         monotonic_ms,
-        wall_ms: monotonic_ms,
+        wall_clock_ms: monotonic_ms,
     }
 }
 
 /// Executes all disk actions instantly. Returns the other actions, the number of stores and the
 /// number of fsyncs.
-fn run_actions(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
+fn run_actions(slots: &mut SlotProtocol, ms: u64) -> (Vec<Action>, usize, usize) {
     let (mut other_actions, mut stores, mut syncs) = (Vec::new(), 0, 0);
     loop {
         let actions = slots.take_actions();
@@ -47,15 +47,15 @@ fn run_actions(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
         }
         for action in actions {
             match action {
-                Action::StoreLog { token, .. } => {
+                Action::StoreLogWrites { write_token, .. } => {
                     stores += 1;
-                    token
+                    write_token
                         .into_iter()
-                        .for_each(|token| slots.on_persisted(token, now(ms)));
+                        .for_each(|token| slots.on_write_persisted(token, clock_at(ms)));
                 }
-                Action::SyncPromise { token, .. } => {
+                Action::FsyncEpochPromise { write_token, .. } => {
                     syncs += 1;
-                    slots.on_persisted(token, now(ms));
+                    slots.on_write_persisted(write_token, clock_at(ms));
                 }
                 other => other_actions.push(other),
             }
@@ -63,24 +63,32 @@ fn run_actions(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
     }
 }
 
-fn single_node() -> Slots {
+fn start_single_node() -> SlotProtocol {
     let id = NodeId(7);
-    let mut slots = Slots::new(id, 1, settings(), Vec::new(), false, 42, Rules::default());
-    slots.update_view(ClusterView::all_ready([id]), now(0));
-    slots.tick(now(0));
+    let mut slots = SlotProtocol::new(
+        id,
+        1,
+        test_slot_settings(),
+        Vec::new(),
+        false,
+        42,
+        EnabledRules::default(),
+    );
+    slots.update_cluster_view(ClusterView::with_all_nodes_ready([id]), clock_at(0));
+    slots.tick(clock_at(0));
     slots
 }
 
 #[test]
 fn single_node_owns_all_slots_without_sending_messages() {
-    let mut slots = single_node();
+    let mut slots = start_single_node();
     let (actions, stores, syncs) = run_actions(&mut slots, 0);
     let has_quorum = |action: &&Action| {
         matches!(
             action,
-            Action::Opened {
+            Action::SlotOpened {
                 quorum_committed: true,
-                history_reset: false,
+                was_history_reset: false,
                 ..
             }
         )
@@ -89,32 +97,36 @@ fn single_node_owns_all_slots_without_sending_messages() {
     assert!(
         !actions
             .iter()
-            .any(|action| matches!(action, Action::Send { .. }))
+            .any(|action| matches!(action, Action::SendMessage { .. }))
     );
     // Per slot, the promise and the assignment are fsynced, and the chain is stored.
     assert_eq!((stores, syncs), (256, 512));
 }
 
 #[test]
-fn appends_share_one_store_and_are_delivered() {
-    let mut slots = single_node();
+fn appends_share_one_disk_write_and_are_delivered() {
+    let mut slots = start_single_node();
     run_actions(&mut slots, 0);
     let room = Bytes::from_static(b"trades:u1");
-    let slot = slot_of("trades:u1");
-    slots.tick(now(100));
+    let slot = slot_of_room("trades:u1");
+    slots.tick(clock_at(100));
     // The feed starts immediately.
-    slots.join(1, slot, &room, now(200));
+    slots.join_room(1, slot, &room, clock_at(200));
     let (actions, ..) = run_actions(&mut slots, 200);
-    let joined = |action: &Action| matches!(action, Action::Joined { request_id: 1, .. });
+    let joined = |action: &Action| matches!(action, Action::RoomJoined { request_id: 1, .. });
     assert!(actions.iter().any(joined), "{actions:?}");
     for (request_id, id) in [(2, "a"), (3, "b"), (4, "a")] {
-        let (id, payload) = (Bytes::from_static(id.as_bytes()), Bytes::from_static(b"!"));
+        let (emit_id, payload) = (Bytes::from_static(id.as_bytes()), Bytes::from_static(b"!"));
         let room = room.clone();
-        slots.request(
+        slots.submit_request(
             request_id,
             slot,
-            SlotRequest::Emit { room, id, payload },
-            now(200),
+            SlotRequest::Emit {
+                room,
+                emit_id,
+                payload,
+            },
+            clock_at(200),
         );
     }
     let (actions, stores, syncs) = run_actions(&mut slots, 200);
@@ -122,7 +134,7 @@ fn appends_share_one_store_and_are_delivered() {
     assert_eq!((stores, syncs), (1, 0));
     let at = |request_id| {
         let mut responses = actions.iter().filter_map(|action| match action {
-            Action::Respond {
+            Action::CompleteRequest {
                 request_id: of,
                 response,
             } if *of == request_id => Some(response.clone()),
@@ -139,7 +151,7 @@ fn appends_share_one_store_and_are_delivered() {
     };
     assert_eq!((at(2), at(3), at(4)), (1, 2, 1));
     let delivered = actions.iter().filter_map(|action| match action {
-        Action::Deliver { entries, .. } => Some(entries.len()),
+        Action::DeliverEntries { entries, .. } => Some(entries.len()),
         _ => None,
     });
     assert_eq!(delivered.sum::<usize>(), 2);
@@ -147,35 +159,41 @@ fn appends_share_one_store_and_are_delivered() {
 
 #[test]
 fn join_starts_at_owner_commit_position() {
-    let mut slots = single_node();
+    let mut slots = start_single_node();
     run_actions(&mut slots, 0);
-    let (room, slot) = (Bytes::from_static(b"trades:u1"), slot_of("trades:u1"));
-    slots.tick(now(100));
-    slots.join(1, slot, &room, now(200));
+    let (room, slot) = (Bytes::from_static(b"trades:u1"), slot_of_room("trades:u1"));
+    slots.tick(clock_at(100));
+    slots.join_room(1, slot, &room, clock_at(200));
     run_actions(&mut slots, 200);
     // The event is for another room, so the feed does not advance.
     let other = Bytes::from_static(b"portfolio:u1");
-    let (id, payload) = (Bytes::from_static(b"a"), Bytes::from_static(b"!"));
+    let (emit_id, payload) = (Bytes::from_static(b"a"), Bytes::from_static(b"!"));
     let emit = SlotRequest::Emit {
         room: other,
-        id,
+        emit_id,
         payload,
     };
-    slots.request(2, slot, emit, now(200));
+    slots.submit_request(2, slot, emit, clock_at(200));
     run_actions(&mut slots, 200);
-    assert_eq!(slots.feed_position(slot, &room).map(|at| at.seq), Some(0));
-    slots.join(3, slot, &room, now(300));
+    assert_eq!(
+        slots.room_feed_position(slot, &room).map(|at| at.seq),
+        Some(0)
+    );
+    slots.join_room(3, slot, &room, clock_at(300));
     let (actions, ..) = run_actions(&mut slots, 300);
     let joined = actions.iter().find_map(|action| match action {
-        Action::Joined {
+        Action::RoomJoined {
             request_id: 3,
-            start,
+            start_position,
             ..
-        } => Some(start.seq),
+        } => Some(start_position.seq),
         _ => None,
     });
     assert_eq!(
-        (joined, slots.feed_position(slot, &room).map(|at| at.seq)),
+        (
+            joined,
+            slots.room_feed_position(slot, &room).map(|at| at.seq)
+        ),
         (Some(1), Some(1))
     );
 }

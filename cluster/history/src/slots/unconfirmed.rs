@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::chunk::ChunkBudget;
-use super::context::Context;
-use super::entry::GAP_PREFIX;
-use super::replica::{Role, SlotReplica};
+use super::context::NodeContext;
+use super::entry::GAP_MARKER_ID_PREFIX;
+use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 use super::{
     Action, Entry, EntryBody, EpochChain, EpochId, LogWrite, NodeId, Position, Room, SlotMessage,
@@ -24,7 +24,7 @@ use super::{
 /// until the slot has a quorum again.
 const MAX_UNCONFIRMED_ROOMS: usize = 4096;
 /// Interval at which confirmation is requested.
-const CONFIRM_INTERVAL_MS: u64 = 250;
+const CONFIRM_REQUEST_INTERVAL_MS: u64 = 250;
 /// Bytes that a position and the length of a room's name take in a message.
 const EVENT_OVERHEAD_BYTES: usize = 28;
 
@@ -32,29 +32,32 @@ const EVENT_OVERHEAD_BYTES: usize = 28;
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnconfirmedEvents {
     /// Sequence numbers by room and epoch.
-    latest: BTreeMap<(Room, EpochId), u64>,
-    requested_at_ms: u64,
+    latest_event_seqs: BTreeMap<(Room, EpochId), u64>,
+    confirmation_requested_at_ms: u64,
 }
 
 impl UnconfirmedEvents {
-    pub(super) fn load(latest: BTreeMap<(Room, EpochId), u64>) -> Self {
+    pub(super) fn load(latest_event_seqs: BTreeMap<(Room, EpochId), u64>) -> Self {
         Self {
-            latest,
-            requested_at_ms: 0,
+            latest_event_seqs,
+            confirmation_requested_at_ms: 0,
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.latest.len()
+        self.latest_event_seqs.len()
     }
 
     /// Whether another event of this room can be tracked.
-    pub(super) fn can_track(&self, room: &Room) -> bool {
-        self.latest.len() < MAX_UNCONFIRMED_ROOMS || self.positions_of(room).next().is_some()
+    pub(super) fn can_track_room(&self, room: &Room) -> bool {
+        self.latest_event_seqs.len() < MAX_UNCONFIRMED_ROOMS
+            || self.positions_in_room(room).next().is_some()
     }
 
-    fn positions_of<'a>(&'a self, room: &'a Room) -> impl Iterator<Item = Position> + 'a {
-        let from = self.latest.range((room.clone(), EpochId::default())..);
+    fn positions_in_room<'a>(&'a self, room: &'a Room) -> impl Iterator<Item = Position> + 'a {
+        let from = self
+            .latest_event_seqs
+            .range((room.clone(), EpochId::default())..);
         let of_room = from.take_while(move |((room_key, _), _)| room_key == room);
         of_room.map(|((_, epoch), seq)| Position {
             epoch: *epoch,
@@ -63,7 +66,7 @@ impl UnconfirmedEvents {
     }
 
     /// Tracks an entry of a log with this chain, if it is an event.
-    fn track(&mut self, entry: &Entry, chain: &EpochChain, writes: &mut Vec<LogWrite>) {
+    fn track_event(&mut self, entry: &Entry, chain: &EpochChain, writes: &mut Vec<LogWrite>) {
         let EntryBody::Event { room, .. } = &entry.body else {
             return;
         };
@@ -72,114 +75,134 @@ impl UnconfirmedEvents {
         let is_implied =
             |it: &Position| it.epoch != epoch && it.seq < seq && chain.contains_position(*it, seq);
         for earlier in self
-            .positions_of(room)
+            .positions_in_room(room)
             .filter(is_implied)
             .collect::<Vec<_>>()
         {
             self.remove(room, earlier, writes);
         }
-        let latest = self.latest.entry((room.clone(), epoch)).or_default();
+        let latest = self
+            .latest_event_seqs
+            .entry((room.clone(), epoch))
+            .or_default();
         if *latest < seq {
             *latest = seq;
-            writes.push(LogWrite::Unconfirmed(room.clone(), epoch, Some(seq)));
+            writes.push(LogWrite::SetUnconfirmedEvent(
+                room.clone(),
+                epoch,
+                Some(seq),
+            ));
         }
     }
 
     fn remove(&mut self, room: &Room, position: Position, writes: &mut Vec<LogWrite>) {
         let key = (room.clone(), position.epoch);
-        if self.latest.get(&key) == Some(&position.seq) {
-            self.latest.remove(&key);
-            writes.push(LogWrite::Unconfirmed(key.0, key.1, None));
+        if self.latest_event_seqs.get(&key) == Some(&position.seq) {
+            self.latest_event_seqs.remove(&key);
+            writes.push(LogWrite::SetUnconfirmedEvent(key.0, key.1, None));
         }
     }
 }
 
 impl SlotReplica {
-    /// Rule *unconfirmed*: tracks the events of this node's log above `seq`.
-    pub(super) fn mark_unconfirmed_after(
+    /// Tracks the events of this node's log above `seq` as accepted without a quorum (rule
+    /// *unconfirmed*).
+    pub(super) fn mark_events_unconfirmed_after(
         &mut self,
         seq: u64,
         writes: &mut Vec<LogWrite>,
-        context: &Context,
+        context: &NodeContext,
     ) {
-        self.mark_unconfirmed(seq, self.log.end_seq, writes, context);
+        self.mark_events_unconfirmed(seq, self.log.end_seq, writes, context);
     }
 
-    /// Rule *unconfirmed*: responds, without a quorum, to a retried emit whose event an earlier
-    /// epoch appended. That epoch may have had a quorum and never have committed the event, so the
-    /// event is tracked first.
-    pub(super) fn respond_to_retry(
+    /// Responds, without a quorum, to a retried emit whose event an earlier epoch appended (rule
+    /// *unconfirmed*). That epoch may have had a quorum and never have committed the event, so the
+    /// event is tracked as unconfirmed first.
+    pub(super) fn respond_to_retried_emit(
         &mut self,
         seq: u64,
         to: NodeId,
         response: SlotMessage,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         let mut writes = Vec::new();
-        if context.rules.is_enabled(Rule::TrackRetried) {
-            self.mark_unconfirmed(seq.saturating_sub(1), seq, &mut writes, context);
+        if context.enabled_rules.is_enabled(Rule::TrackRetriedEvents) {
+            self.mark_events_unconfirmed(seq.saturating_sub(1), seq, &mut writes, context);
         }
         let after_write = context.send_after_write(to, self.slot, response);
-        context.store(self.slot, writes, Some(after_write));
+        context.store_log_writes(self.slot, writes, Some(after_write));
     }
 
     /// Tracks the events in `(after, up_to]`.
-    fn mark_unconfirmed(
+    fn mark_events_unconfirmed(
         &mut self,
         after: u64,
         up_to: u64,
         writes: &mut Vec<LogWrite>,
-        context: &Context,
+        context: &NodeContext,
     ) {
-        if !context.supports_rosters(context.id)
-            || !context.rules.is_enabled(Rule::TrackUnconfirmed)
+        if !context.supports_agreed_rosters(context.node_id)
+            || !context
+                .enabled_rules
+                .is_enabled(Rule::TrackUnconfirmedEvents)
         {
             return;
         }
-        for entry in self.log.range(after, up_to) {
-            self.unconfirmed.track(entry, &self.log.chain, writes);
+        for entry in self.log.entries_in_range(after, up_to) {
+            self.unconfirmed_events
+                .track_event(entry, &self.log.epoch_chain, writes);
         }
     }
 
     /// Asks the slot's owner to confirm events. Returns whether a response is expected.
-    pub(super) fn request_confirmation(&mut self, context: &mut Context) -> bool {
-        if self.unconfirmed.latest.is_empty() || !context.has_quorum() {
+    pub(super) fn request_event_confirmation(&mut self, context: &mut NodeContext) -> bool {
+        if self.unconfirmed_events.latest_event_seqs.is_empty() || !context.has_quorum() {
             return false;
         }
-        if context.now.monotonic_ms >= self.unconfirmed.requested_at_ms + CONFIRM_INTERVAL_MS {
-            self.send_confirm(context);
+        if context.now.monotonic_ms
+            >= self.unconfirmed_events.confirmation_requested_at_ms + CONFIRM_REQUEST_INTERVAL_MS
+        {
+            self.send_confirm_events_request(context);
         }
         true
     }
 
-    fn send_confirm(&mut self, context: &mut Context) {
-        let Some((_, owner)) = self.owner(context) else {
+    fn send_confirm_events_request(&mut self, context: &mut NodeContext) {
+        let Some((_, owner)) = self.presumed_owner(context) else {
             return;
         };
-        self.unconfirmed.requested_at_ms = context.now.monotonic_ms;
+        self.unconfirmed_events.confirmation_requested_at_ms = context.now.monotonic_ms;
         let mut budget = ChunkBudget::new(&context.settings);
-        let latest = self.unconfirmed.latest.iter();
-        let latest =
-            latest.take_while(|((room, _), _)| budget.try_add(room.len() + EVENT_OVERHEAD_BYTES));
+        let latest = self.unconfirmed_events.latest_event_seqs.iter();
+        let latest = latest
+            .take_while(|((room, _), _)| budget.try_add_item(room.len() + EVENT_OVERHEAD_BYTES));
         let events = latest.map(|((room, epoch), seq)| {
             let (epoch, seq) = (*epoch, *seq);
             (room.clone(), Position { epoch, seq })
         });
         let events = events.collect();
-        context.send(owner, self.slot, SlotMessage::Confirm { events });
+        context.send_message(owner, self.slot, SlotMessage::ConfirmEvents { events });
     }
 
-    /// Rule *gap*: confirms each event that is committed here or whose gap is committed, and
-    /// appends a gap for each lost one. The requester retries until all are confirmed.
-    pub(super) fn on_confirm(
+    /// Confirms each of `events` that is committed here or whose gap marker is committed, and
+    /// appends a gap marker for each lost one (rule *gap*). The requester retries until all are
+    /// confirmed.
+    pub(super) fn on_confirm_events_request(
         &mut self,
         from: NodeId,
         mut events: Vec<(Room, Position)>,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
         let commit = match &self.role {
-            Role::Owner(owner_state) if owner_state.quorum_committed => owner_state.commit_seq,
-            Role::Owner(owner_state) if !context.rules.is_enabled(Rule::ConfirmOnlyWithQuorum) => {
+            ReplicaRole::Owner(owner_state) if owner_state.quorum_committed => {
+                owner_state.commit_seq
+            }
+            ReplicaRole::Owner(owner_state)
+                if !context
+                    .enabled_rules
+                    .is_enabled(Rule::ConfirmEventsOnlyWithQuorum) =>
+            {
                 owner_state.commit_seq
             }
             _ => return,
@@ -187,45 +210,56 @@ impl SlotReplica {
         events.retain(|(room, position)| {
             if self
                 .log
-                .chain
+                .epoch_chain
                 .contains_position(*position, self.log.end_seq)
             {
                 return position.seq <= commit;
             }
-            let id = gap_id(*position);
-            if let Some(gap) = self.log.find_by_id(room, &id) {
+            let emit_id = gap_marker_id(*position);
+            if let Some(gap) = self.log.find_by_emit_id(room, &emit_id) {
                 return gap.position.seq <= commit;
             }
             let (room, payload) = (room.clone(), Some(Bytes::new()));
-            self.append(EntryBody::Event { room, id, payload }, context);
+            self.append_entry(
+                EntryBody::Event {
+                    room,
+                    emit_id,
+                    payload,
+                },
+                context,
+            );
             context
-                .actions
-                .push(Action::GapAppended { slot: self.slot });
+                .queued_actions
+                .push(Action::GapMarkerAppended { slot: self.slot });
             false
         });
         if !events.is_empty() {
-            context.send(from, self.slot, SlotMessage::Confirmed { events });
+            context.send_message(from, self.slot, SlotMessage::ConfirmEventsAck { events });
         }
     }
 
-    pub(super) fn on_confirmed(&mut self, events: Vec<(Room, Position)>, context: &mut Context) {
+    pub(super) fn on_confirm_events_ack(
+        &mut self,
+        events: Vec<(Room, Position)>,
+        context: &mut NodeContext,
+    ) {
         let mut writes = Vec::new();
         for (room, position) in events {
-            self.unconfirmed.remove(&room, position, &mut writes);
+            self.unconfirmed_events.remove(&room, position, &mut writes);
         }
-        context.store(self.slot, writes, None);
+        context.store_log_writes(self.slot, writes, None);
     }
 }
 
 /// Returns the id of the gap for a lost event. It is deterministic, so that a retry appends no
 /// second gap.
-fn gap_id(lost: Position) -> Bytes {
+fn gap_marker_id(lost: Position) -> Bytes {
     let mut id = BytesMut::new();
-    id.put_u8(GAP_PREFIX);
+    id.put_u8(GAP_MARKER_ID_PREFIX);
     id.put_u64(lost.epoch.counter);
-    id.put_u64(lost.epoch.random);
+    id.put_u64(lost.epoch.random_tiebreaker);
     id.put_u64(lost.seq);
-    // Ensures that the id does not end with `MULTI_ROOM_SUFFIX`.
+    // Ensures that the id does not end with `MULTI_ROOM_ID_SUFFIX`.
     id.put_u8(0);
     id.freeze()
 }

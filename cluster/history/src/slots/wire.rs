@@ -14,65 +14,65 @@ use fields::kinds;
 
 /// Error for bytes that are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed slot message of kind {kind}")]
+#[error("malformed slot message of kind {message_kind}")]
 pub(crate) struct DecodeError {
     /// The message's kind byte, or 0 if it has none.
-    pub kind: u8,
+    pub message_kind: u8,
 }
 
 kinds! {
     SlotMessage {
-        1 => Seal { epoch },
-        2 => Sealed { epoch, report },
-        3 => EpochRejected { epoch, promise },
-        4 => Fetch { epoch, chain, end_seq, cursor },
-        5 => Fetched { epoch, requested, snapshot, next },
-        6 => Follow { epoch, backfill_sources },
-        7 => Followed { epoch },
-        8 => Install { assignment },
-        9 => Installed { epoch },
-        10 => Replicate { epoch, prev_seq, entries },
+        1 => SealLogRequest { epoch },
+        2 => SealLogAck { epoch, log_report },
+        3 => EpochRejected { epoch, promised_epoch },
+        4 => FetchLogRequest { epoch, epoch_chain, end_seq, cursor },
+        5 => FetchLogResponse { epoch, requested_cursor, snapshot, next_cursor },
+        6 => FollowRequest { epoch, backfill_sources },
+        7 => FollowAck { epoch },
+        8 => StoreAssignment { assignment },
+        9 => StoreAssignmentAck { epoch },
+        10 => ReplicateEntries { epoch, prev_seq, entries },
         11 => ReplicateAck { epoch, seq },
-        12 => ReplicateRejected { epoch, promise },
-        13 => OwnerHeartbeat { slots },
-        14 => BackfillRequest { chain, end_seq, below },
-        15 => BackfillResponse { epoch, low, below, entries, watermarks },
+        12 => ReplicateRejected { epoch, promised_epoch },
+        13 => OwnerHeartbeat { slot_epochs },
+        14 => BackfillRequest { epoch_chain, end_seq, up_to_seq },
+        15 => BackfillResponse { epoch, after_seq, up_to_seq, entries, trim_watermarks },
         16 => Request { request_id, request },
         17 => Response { request_id, response },
-        18 => FeedOpen { epoch, stream, rooms, after },
-        19 => FeedChange { stream, index, room, subscribe },
-        20 => FeedClose { stream },
-        21 => FeedData { stream, index, interrupted, entries, added, position, has_more },
-        22 => FeedHeartbeat { streams },
-        23 => EvictRecordOwner { pid, record_owner },
-        24 => FeedMore { stream, index },
-        25 => EarlyNotify { epoch, up_to, quorum_committed, feed_data, completed },
-        26 => Confirm { events },
-        27 => Confirmed { events },
-        28 => Roster { roster },
-        29 => Prepare { current, ballot },
-        30 => Promised { ballot, promise },
-        31 => Accept { ballot, proposal, assignments },
-        32 => Accepted { ballot },
-        33 => BallotRejected { ballot, promised },
-        34 => HoldingsQuery { is_leaving },
-        35 => Holdings { report },
+        18 => FeedOpen { epoch, stream_id, rooms, resume_after },
+        19 => FeedRoomChange { stream_id, change_index, room, is_subscribe },
+        20 => FeedClose { stream_id },
+        21 => FeedData { stream_id, message_index, interrupted_rooms, entries, added_room, sent_up_to, has_more },
+        22 => FeedHeartbeat { stream_progress },
+        23 => EvictReplacedConnection { private_session_id, evicted_connection },
+        24 => FeedBacklogRequest { stream_id, received_message_count },
+        25 => EarlyNotify { epoch, up_to_seq, quorum_committed, feed_data, completed_requests },
+        26 => ConfirmEvents { events },
+        27 => ConfirmEventsAck { events },
+        28 => RosterAnnouncement { roster },
+        29 => PaxosPrepare { current_roster, ballot },
+        30 => PaxosPromise { ballot, promise },
+        31 => PaxosAccept { ballot, proposal, replica_assignments },
+        32 => PaxosAccepted { ballot },
+        33 => BallotRejected { ballot, promised_ballot },
+        34 => HeldSlotsQuery { requests_roster_removal },
+        35 => HeldSlotsResponse { report },
     }
     SlotRequest {
-        1 => Emit { room, id, payload },
-        2 => PutRecord { pid, record, taken_at, last_write },
-        3 => TakeOverRecord { pid, record_owner, offset },
-        4 => ReleaseRecord { pid, record_owner },
-        5 => DeleteRecord { pid, record_owner },
-        6 => ReadMissed { rooms, required_positions, up_to },
-        7 => ReadRoom { room, after, limit },
+        1 => Emit { room, emit_id, payload },
+        2 => PutRecoveryRecord { private_session_id, record, takeover_position, last_write_position },
+        3 => TakeOverRecoveryRecord { private_session_id, new_owner, reconnect_offset },
+        4 => MarkClientDisconnected { private_session_id, record_owner },
+        5 => DeleteRecoveryRecord { private_session_id, record_owner },
+        6 => ReadMissedEntries { room_start_positions, required_positions, up_to },
+        7 => ReadRoomHistory { room, after_position, limit },
     }
     SlotResponse {
         1 => Committed { position, replica_count, quorum_committed },
-        2 => RecordTaken { record, position, quorum_committed },
-        3 => RecordLost {},
-        4 => Entries { entries, up_to },
-        5 => Invalid {},
+        2 => RecoveryRecordTakenOver { record, position, quorum_committed },
+        3 => RecoveryRecordLost {},
+        4 => Entries { entries, read_up_to },
+        5 => InvalidRequest {},
         6 => NotOwner {},
         7 => Unavailable {},
     }
@@ -91,11 +91,11 @@ impl SlotMessage {
     /// in the result share the input's buffer.
     pub(crate) fn decode(mut input: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
         let head = u8::read_from(&mut input).zip(u8::read_from(&mut input));
-        let (slot, kind) = head.ok_or(DecodeError { kind: 0 })?;
-        match Self::take_kind(kind, &mut input) {
+        let (slot, message_kind) = head.ok_or(DecodeError { message_kind: 0 })?;
+        match Self::take_kind(message_kind, &mut input) {
             None => Ok(None),
             Some(Some(message)) if input.is_empty() => Ok(Some((slot, message))),
-            Some(_) => Err(DecodeError { kind }),
+            Some(_) => Err(DecodeError { message_kind }),
         }
     }
 }

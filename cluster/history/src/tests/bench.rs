@@ -6,25 +6,25 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::harness::{Host, Node, ThreeNodeCluster, bytes};
+use super::harness::{Host, Node, ThreeNodeCluster, bytes_from_str};
 
 /// Measures the latency of sequential appends, then the throughput of pipelined ones.
-async fn measure(label: &str, node: &Node) {
+async fn measure_appends(label: &str, node: &Node) {
     let payload = Bytes::from(vec![7; 200]);
     let mut took: Vec<Duration> = Vec::new();
     for at in 0..500 {
-        let room = bytes(&format!("trades:u{}", at % 50));
-        let (id, started_at) = (bytes(&format!("{label}{at}")), Instant::now());
-        let done = node.history.submit(room, id, payload.clone()).await;
+        let room = bytes_from_str(&format!("trades:u{}", at % 50));
+        let (id, started_at) = (bytes_from_str(&format!("{label}{at}")), Instant::now());
+        let done = node.history.submit_append(room, id, payload.clone()).await;
         done.await.unwrap().unwrap();
         took.push(started_at.elapsed());
     }
     took.sort();
     let (started_at, mut waiting) = (Instant::now(), Vec::new());
     for at in 0..20_000 {
-        let room = bytes(&format!("trades:u{}", at % 500));
-        let id = bytes(&format!("{label}-{at}"));
-        waiting.push(node.history.submit(room, id, payload.clone()).await);
+        let room = bytes_from_str(&format!("trades:u{}", at % 500));
+        let id = bytes_from_str(&format!("{label}-{at}"));
+        waiting.push(node.history.submit_append(room, id, payload.clone()).await);
     }
     for done in waiting {
         done.await.unwrap().unwrap();
@@ -41,16 +41,16 @@ async fn measure(label: &str, node: &Node) {
 async fn bench_appends() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
-    measure("one node, no flush", &node).await;
-    host.disk.delay_us.store(1, Relaxed);
-    measure("one node, flush of 1 to 2 ms", &node).await;
+    measure_appends("one node, no flush", &node).await;
+    host.disk.write_delay_us.store(1, Relaxed);
+    measure_appends("one node, flush of 1 to 2 ms", &node).await;
     drop(node);
     let cluster = ThreeNodeCluster::start(3).await;
-    measure("three nodes, no flush", &cluster.nodes[0]).await;
+    measure_appends("three nodes, no flush", &cluster.nodes[0]).await;
     for host in &cluster.hosts {
-        host.disk.delay_us.store(1, Relaxed);
+        host.disk.write_delay_us.store(1, Relaxed);
     }
-    measure("three nodes, flush of 1 to 2 ms", &cluster.nodes[0]).await;
+    measure_appends("three nodes, flush of 1 to 2 ms", &cluster.nodes[0]).await;
 }
 
 /// Returns the process's CPU time, with the kernel's resolution of 10 ms.

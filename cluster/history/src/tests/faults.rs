@@ -3,22 +3,22 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::harness::{Node, ThreeNodeCluster, bytes, payload_text};
-use crate::slots::slot_of;
+use super::harness::{Node, ThreeNodeCluster, bytes_from_str, payload_text};
+use crate::slots::slot_of_room;
 use crate::{AppendReceipt, HistoryEvent};
 
 /// Returns the payloads in a room's history.
-async fn room_log(node: &Node, room: &str) -> Vec<String> {
+async fn read_room_payloads(node: &Node, room: &str) -> Vec<String> {
     let read = node
         .history
-        .read_room(bytes(room), None, 100)
+        .read_room_page(bytes_from_str(room), None, 100)
         .await
         .unwrap();
     read.entries.iter().map(|it| payload_text(it)).collect()
 }
 
 /// Receives up to `count` payloads, stopping at an interruption. Also returns whether one occurred.
-async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bool) {
+async fn recv_payloads_until_interrupted(node: &mut Node, count: usize) -> (Vec<String>, bool) {
     let mut received = Vec::new();
     while received.len() < count {
         let event = tokio::time::timeout(Duration::from_secs(10), node.events.recv()).await;
@@ -26,10 +26,10 @@ async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bo
             .expect("an event arrives in time")
             .expect("the driver runs")
         {
-            HistoryEvent::Deliver { entries, .. } => {
+            HistoryEvent::DeliverEntries { entries, .. } => {
                 received.extend(entries.iter().map(|it| payload_text(it)))
             }
-            HistoryEvent::FeedInterrupted { .. } => return (received, true),
+            HistoryEvent::RoomFeedInterrupted { .. } => return (received, true),
             _ => {}
         }
     }
@@ -37,7 +37,7 @@ async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bo
 }
 
 /// Emits repeatedly until a receipt satisfies the predicate.
-async fn emit_until(
+async fn emit_until_receipt_matches(
     node: &Node,
     id: &str,
     predicate: impl Fn(&AppendReceipt) -> bool,
@@ -58,13 +58,13 @@ async fn emit_until(
 }
 
 #[tokio::test]
-async fn one_branch_survives_partition_and_other_side_is_interrupted() {
+async fn partition_keeps_one_history_and_interrupts_feeds_on_losing_side() {
     let mut cluster = ThreeNodeCluster::start_behind_relays(3).await;
-    let at = cluster.owner(slot_of("trades:u1")).await;
+    let at = cluster.slot_owner_index(slot_of_room("trades:u1")).await;
     let (isolated, other) = (at, (at + 1) % 3);
     let mut subscriptions = Vec::new();
     for node in &cluster.nodes {
-        subscriptions.push(node.join("trades:u1").await);
+        subscriptions.push(node.join_room("trades:u1").await);
     }
     assert!(
         cluster.nodes[isolated]
@@ -72,28 +72,28 @@ async fn one_branch_survives_partition_and_other_side_is_interrupted() {
             .await
             .quorum_committed
     );
-    cluster.isolate(isolated);
+    cluster.isolate_node(isolated);
     // Both sides keep accepting emits, and report whether they have a quorum.
-    let alone = emit_until(&cluster.nodes[isolated], "alone", |receipt| {
+    let alone = emit_until_receipt_matches(&cluster.nodes[isolated], "alone", |receipt| {
         !receipt.quorum_committed
     })
     .await;
     assert_eq!(alone.replica_count, 1);
-    let majority = emit_until(&cluster.nodes[other], "both", |receipt| {
+    let majority = emit_until_receipt_matches(&cluster.nodes[other], "both", |receipt| {
         receipt.quorum_committed
     })
     .await;
     assert_eq!(majority.replica_count, 2);
-    cluster.heal();
-    cluster.wait_until_balanced(3).await;
+    cluster.heal_partitions();
+    cluster.wait_until_slots_balanced(3).await;
     let (ours, theirs) = (
-        room_log(&cluster.nodes[isolated], "trades:u1").await,
-        room_log(&cluster.nodes[other], "trades:u1").await,
+        read_room_payloads(&cluster.nodes[isolated], "trades:u1").await,
+        read_room_payloads(&cluster.nodes[other], "trades:u1").await,
     );
     assert_eq!(ours, theirs);
     assert!(ours.contains(&"a".into()) && ours.iter().all(|id| !id.starts_with("alone")));
     let (received, is_interrupted) =
-        recv_until_interrupt(&mut cluster.nodes[isolated], usize::MAX).await;
+        recv_payloads_until_interrupted(&mut cluster.nodes[isolated], usize::MAX).await;
     assert!(is_interrupted && subscriptions[isolated].is_interrupted());
     assert!(
         received.iter().any(|id| id.starts_with("alone")),
@@ -106,9 +106,9 @@ async fn one_branch_survives_partition_and_other_side_is_interrupted() {
     );
     // The majority's branch survives. Its subscribers may be interrupted too, if they contact the
     // isolated node first, but until then they receive only that branch.
-    let full_log = room_log(&cluster.nodes[isolated], "trades:u1").await;
+    let full_log = read_room_payloads(&cluster.nodes[isolated], "trades:u1").await;
     let (received, is_interrupted) =
-        recv_until_interrupt(&mut cluster.nodes[other], full_log.len()).await;
+        recv_payloads_until_interrupted(&mut cluster.nodes[other], full_log.len()).await;
     assert!(
         full_log.starts_with(&received) && (is_interrupted || received == full_log),
         "{received:?}"
@@ -127,10 +127,10 @@ async fn committed_events_survive_killing_all_nodes() {
         assert!(receipt.quorum_committed);
         positions.push(receipt.position);
     }
-    let before = room_log(&cluster.nodes[0], "trades:u1").await;
+    let before = read_room_payloads(&cluster.nodes[0], "trades:u1").await;
     cluster.restart_all().await;
     for node in &cluster.nodes {
-        assert_eq!(room_log(node, "trades:u1").await, before);
+        assert_eq!(read_room_payloads(node, "trades:u1").await, before);
         assert_eq!(node.emit("trades:u1", "e7").await.position, positions[7]);
     }
 }
@@ -138,27 +138,33 @@ async fn committed_events_survive_killing_all_nodes() {
 #[tokio::test]
 async fn slots_fail_over_while_disk_fails() {
     let cluster = ThreeNodeCluster::start(3).await;
-    let at = cluster.owner(slot_of("trades:u1")).await;
+    let at = cluster.slot_owner_index(slot_of_room("trades:u1")).await;
     assert!(
         cluster.nodes[at]
             .emit("trades:u1", "a")
             .await
             .quorum_committed
     );
-    cluster.hosts[at].disk.is_failing.store(true, Relaxed);
+    cluster.hosts[at]
+        .disk
+        .should_fail_writes
+        .store(true, Relaxed);
     let started_at = Instant::now();
-    let receipt = emit_until(&cluster.nodes[(at + 1) % 3], "b", |receipt| {
+    let receipt = emit_until_receipt_matches(&cluster.nodes[(at + 1) % 3], "b", |receipt| {
         receipt.quorum_committed
     })
     .await;
     println!("failover completed after {:?}", started_at.elapsed());
     assert_eq!(receipt.replica_count, 2);
     assert!(cluster.nodes[at].try_emit("trades:u1", "c").await.is_err());
-    cluster.hosts[at].disk.is_failing.store(false, Relaxed);
+    cluster.hosts[at]
+        .disk
+        .should_fail_writes
+        .store(false, Relaxed);
     while cluster.nodes[at].history.storage_failure().is_some() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    cluster.wait_until_balanced(3).await;
+    cluster.wait_until_slots_balanced(3).await;
     let receipt = cluster.nodes[at].emit("trades:u1", "d").await;
     assert!(
         receipt.quorum_committed && receipt.replica_count == 2,

@@ -11,45 +11,45 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use super::relay::UdpRelay;
-use crate::slots::rows::{RowChanges, decode_membership, memory::MemoryRows};
+use crate::slots::rows::{RowChanges, decode_membership, memory::InMemoryRowStore};
 use crate::slots::{Entry, EntryBody, LogLimits, NodeId, RoomLimitsFn, SlotNo};
 use crate::{
     AppendReceipt, History, HistoryConfig, HistoryError, HistoryEvent, HistoryStats, HistoryStore,
-    HistoryStoreError, RoomSubscription, slot_by_name,
+    HistoryStoreError, RoomSubscription, default_room_to_slot_fn,
 };
 use tidings_cluster::{
-    Application, BoxFuture, ClientTunnel, Cluster, ClusterEvent, ClusterKey, Config, Peer,
+    ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, ClusterKey, Config, Peer,
     StartError,
 };
 
 /// The contents of a `MemoryStore`.
 #[derive(Debug, Default)]
-struct StoredRows {
-    rows: MemoryRows,
-    table: Option<Arc<[u8]>>,
-    roster: Option<Arc<[u8]>>,
+struct StoreContents {
+    rows: InMemoryRowStore,
+    promise_table: Option<Arc<[u8]>>,
+    encoded_membership: Option<Arc<[u8]>>,
     node_id: Option<NodeId>,
 }
 
 /// An in-memory `HistoryStore` that can be made slow or failing.
 #[derive(Debug, Default)]
 pub(super) struct MemoryStore {
-    contents: Mutex<StoredRows>,
-    pub(super) is_failing: AtomicBool,
-    pub(super) delay_us: AtomicU64,
-    pub(super) store_count: AtomicU64,
+    contents: Mutex<StoreContents>,
+    pub(super) should_fail_writes: AtomicBool,
+    pub(super) write_delay_us: AtomicU64,
+    pub(super) row_write_count: AtomicU64,
 }
 
 impl MemoryStore {
     async fn write(
         &self,
-        write: impl FnOnce(&mut StoredRows) + Send,
+        write: impl FnOnce(&mut StoreContents) + Send,
     ) -> Result<(), HistoryStoreError> {
-        let delay = self.delay_us.load(Relaxed);
+        let delay = self.write_delay_us.load(Relaxed);
         if delay > 0 {
             tokio::time::sleep(Duration::from_micros(delay)).await;
         }
-        if self.is_failing.load(Relaxed) {
+        if self.should_fail_writes.load(Relaxed) {
             return Err(HistoryStoreError("the disk is full".into()));
         }
         write(&mut self.contents.lock().unwrap());
@@ -58,17 +58,23 @@ impl MemoryStore {
 }
 
 impl HistoryStore for MemoryStore {
-    fn store(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        self.store_count.fetch_add(1, Relaxed);
-        Box::pin(self.write(move |contents| contents.rows.store(&changes)))
+    fn store_rows(&self, changes: Arc<RowChanges>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        self.row_write_count.fetch_add(1, Relaxed);
+        Box::pin(self.write(move |contents| contents.rows.store_changes(&changes)))
     }
 
-    fn sync_promises(&self, table: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(self.write(move |contents| contents.table = Some(table)))
+    fn persist_epoch_promises(
+        &self,
+        table: Arc<[u8]>,
+    ) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |contents| contents.promise_table = Some(table)))
     }
 
-    fn sync_membership(&self, roster: Arc<[u8]>) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
-        Box::pin(self.write(move |contents| contents.roster = Some(roster)))
+    fn persist_membership(
+        &self,
+        roster: Arc<[u8]>,
+    ) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
+        Box::pin(self.write(move |contents| contents.encoded_membership = Some(roster)))
     }
 
     fn store_node_id(&self, id: NodeId) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
@@ -79,8 +85,8 @@ impl HistoryStore for MemoryStore {
 /// A cluster application that ignores everything.
 struct NoopApplication;
 
-impl Application for NoopApplication {
-    fn deliver<'a>(&'a self, _from: &'a Peer, _frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
+impl ApplicationCallbacks for NoopApplication {
+    fn deliver_frames<'a>(&'a self, _from: &'a Peer, _frames: Vec<Bytes>) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 
@@ -88,7 +94,12 @@ impl Application for NoopApplication {
         Box::pin(async { Bytes::new() })
     }
 
-    fn handle_tunnel<'a>(&'a self, _: &'a Peer, _: Bytes, _: ClientTunnel) -> BoxFuture<'a, ()> {
+    fn serve_tunneled_client<'a>(
+        &'a self,
+        _: &'a Peer,
+        _: Bytes,
+        _: ClientTunnel,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }
 
@@ -97,7 +108,7 @@ impl Application for NoopApplication {
 
 /// Three nodes that share all slots, with two replicas of each.
 pub(super) struct ThreeNodeCluster {
-    pub(super) key: String,
+    pub(super) cluster_key_pem: String,
     pub(super) hosts: Vec<Host>,
     pub(super) nodes: Vec<Node>,
 }
@@ -105,28 +116,34 @@ pub(super) struct ThreeNodeCluster {
 impl ThreeNodeCluster {
     pub(super) async fn start(size: u64) -> Self {
         let hosts = (1..=3).map(|id| Host::new(id, size));
-        Self::start_on(hosts.collect()).await
+        Self::start_on_hosts(hosts.collect()).await
     }
 
     /// Like [`ThreeNodeCluster::start`], but behind relays that can partition the network.
     pub(super) async fn start_behind_relays(size: u64) -> Self {
         let mut hosts = Vec::new();
         for id in 1..=3 {
-            hosts.push(Host::new(id, size).behind_relay().await);
+            hosts.push(Host::new(id, size).with_udp_relay().await);
         }
-        Self::start_on(hosts).await
+        Self::start_on_hosts(hosts).await
     }
 
-    async fn start_on(hosts: Vec<Host>) -> Self {
-        let key = ClusterKey::generate().unwrap();
+    async fn start_on_hosts(hosts: Vec<Host>) -> Self {
+        let cluster_key_pem = ClusterKey::generate().unwrap();
         let nodes = Vec::new();
-        let mut trio = Self { key, hosts, nodes };
+        let mut trio = Self {
+            cluster_key_pem,
+            hosts,
+            nodes,
+        };
         for at in 0..3 {
             let seeds: Vec<SocketAddr> = trio.hosts[..at].iter().map(Host::address).collect();
-            let node = trio.hosts[at].join(&trio.key, &seeds).await;
+            let node = trio.hosts[at]
+                .start_in_cluster(&trio.cluster_key_pem, &seeds)
+                .await;
             trio.nodes.push(node);
         }
-        trio.wait_until_balanced(3).await;
+        trio.wait_until_slots_balanced(3).await;
         trio
     }
 
@@ -140,15 +157,15 @@ impl ThreeNodeCluster {
                 .copied()
                 .filter(|it| *it != host.address())
                 .collect();
-            let node = host.join(&self.key, &others).await;
+            let node = host.start_in_cluster(&self.cluster_key_pem, &others).await;
             self.nodes.push(node);
         }
-        self.wait_until_balanced(3).await;
+        self.wait_until_slots_balanced(3).await;
     }
 
     /// Waits until every slot has a quorum-committed owner and a follower, and at least `share`
     /// nodes own a fair share.
-    pub(super) async fn wait_until_balanced(&self, share: usize) {
+    pub(super) async fn wait_until_slots_balanced(&self, share: usize) {
         let started_at = Instant::now();
         loop {
             let stats: Vec<HistoryStats> = self.nodes.iter().map(|it| it.history.stats()).collect();
@@ -167,8 +184,8 @@ impl ThreeNodeCluster {
     }
 
     /// Returns the index of a slot's owner, according to the first node.
-    pub(super) async fn owner(&self, slot: SlotNo) -> usize {
-        let status = self.nodes[0].history.status().await;
+    pub(super) async fn slot_owner_index(&self, slot: SlotNo) -> usize {
+        let status = self.nodes[0].history.slot_statuses().await;
         let owner = status[usize::from(slot)]
             .owner
             .clone()
@@ -180,22 +197,22 @@ impl ThreeNodeCluster {
     }
 
     /// Partitions a node from the others.
-    pub(super) fn isolate(&self, at: usize) {
-        let relay = |host: &Host| host.relay.clone().expect("the host is behind a relay");
+    pub(super) fn isolate_node(&self, at: usize) {
+        let relay = |host: &Host| host.udp_relay.clone().expect("the host is behind a relay");
         for other in self.hosts.iter().filter(|it| it.id != self.hosts[at].id) {
-            relay(other).block(self.hosts[at].listen_addr);
-            relay(&self.hosts[at]).block(other.listen_addr);
+            relay(other).block_peer(self.hosts[at].listen_addr);
+            relay(&self.hosts[at]).block_peer(other.listen_addr);
         }
     }
 
     /// Removes all partitions.
-    pub(super) fn heal(&self) {
-        let relays = self.hosts.iter().filter_map(|host| host.relay.as_ref());
-        relays.for_each(|relay| relay.heal());
+    pub(super) fn heal_partitions(&self) {
+        let relays = self.hosts.iter().filter_map(|host| host.udp_relay.as_ref());
+        relays.for_each(|relay| relay.unblock_all_peers());
     }
 
     /// Kills a node and removes it from the cluster's lists.
-    pub(super) fn kill(&mut self, at: usize) {
+    pub(super) fn kill_node(&mut self, at: usize) {
         drop(self.nodes.remove(at));
         self.hosts.remove(at);
     }
@@ -204,47 +221,47 @@ impl ThreeNodeCluster {
 /// The state of a node that survives restarts.
 pub(super) struct Host {
     pub(super) id: NodeId,
-    boot: u64,
-    pub(super) size: u64,
+    boot_number: u64,
+    pub(super) cluster_size: u64,
     /// Whether the machine has lost power since the last start.
-    pub(super) is_unclean: bool,
+    pub(super) had_unclean_shutdown: bool,
     pub(super) disk: Arc<MemoryStore>,
     /// The listening address. The port is assigned at the first start.
     listen_addr: SocketAddr,
     /// The relay in front of the node, if the test needs partitions.
-    relay: Option<Arc<UdpRelay>>,
+    udp_relay: Option<Arc<UdpRelay>>,
 }
 
 impl Host {
-    pub(super) fn new(id: u64, size: u64) -> Self {
+    pub(super) fn new(id: u64, cluster_size: u64) -> Self {
         Self {
             id: NodeId(id),
-            boot: 1_800_000_000_000,
-            size,
-            is_unclean: false,
+            boot_number: 1_800_000_000_000,
+            cluster_size,
+            had_unclean_shutdown: false,
             disk: Arc::default(),
             listen_addr: ([127, 0, 0, 1], 0).into(),
-            relay: None,
+            udp_relay: None,
         }
     }
 
     /// Starts the node as a cluster member on its own runtime, and waits until it is ready.
-    pub(super) async fn join(&mut self, key: &str, seeds: &[SocketAddr]) -> Node {
+    pub(super) async fn start_in_cluster(&mut self, key: &str, seeds: &[SocketAddr]) -> Node {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
         let config = Config {
-            cluster: "test".into(),
-            node: format!("node{}", self.id.0).into(),
-            generation: self.boot + 1,
-            version: String::new(),
-            listen: self.listen_addr,
-            advertise: self.address(),
-            key: ClusterKey::from_pem(key).unwrap(),
+            cluster_name: "test".into(),
+            node_name: format!("node{}", self.id.0).into(),
+            node_generation: self.boot_number + 1,
+            program_version: String::new(),
+            listen_address: self.listen_addr,
+            advertised_address: self.address(),
+            cluster_key: ClusterKey::from_pem(key).unwrap(),
             seeds: seeds.iter().map(SocketAddr::to_string).collect(),
-            size: 1,
-            has_had_peers: true,
-            room_linger: Duration::from_secs(1),
-            queue_bytes: 1 << 20,
+            expected_node_count: 1,
+            was_cluster_member: true,
+            empty_room_retention: Duration::from_secs(1),
+            max_peer_queue_bytes: 1 << 20,
         };
         let cluster = loop {
             let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(NoopApplication)));
@@ -256,73 +273,77 @@ impl Host {
                 started => break started.unwrap(),
             }
         };
-        if self.relay.is_none() {
+        if self.udp_relay.is_none() {
             self.listen_addr = cluster.address();
         }
         let entered = runtime.enter();
         let mut node = self.start(Some(cluster.clone()));
         drop(entered);
         node.runtime = Some(runtime);
-        cluster.ready().await;
+        cluster.wait_until_ready().await;
         node.cluster = Some(cluster);
         node
     }
 
     /// Returns the address at which peers reach the node.
     pub(super) fn address(&self) -> SocketAddr {
-        let relay = self.relay.as_ref();
+        let relay = self.udp_relay.as_ref();
         relay.map_or(self.listen_addr, |relay| relay.address())
     }
 
     /// Puts a `UdpRelay` in front of the node.
-    async fn behind_relay(mut self) -> Self {
+    async fn with_udp_relay(mut self) -> Self {
         let free = std::net::UdpSocket::bind(self.listen_addr).unwrap();
         self.listen_addr = free.local_addr().unwrap();
-        self.relay = Some(UdpRelay::start(self.listen_addr).await);
+        self.udp_relay = Some(UdpRelay::start(self.listen_addr).await);
         self
     }
 
     /// Returns the stored voters and forgotten ids.
-    pub(super) fn stored_roster(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+    pub(super) fn stored_voters_and_forgotten_ids(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let contents = self.disk.contents.lock().unwrap();
-        let stored = decode_membership(contents.roster.as_deref().unwrap_or_default()).unwrap();
-        (stored.voters, stored.forgotten)
+        let stored =
+            decode_membership(contents.encoded_membership.as_deref().unwrap_or_default()).unwrap();
+        (stored.voters, stored.forgotten_nodes)
     }
 
     /// Starts the node from its stored state.
     pub(super) fn start(&mut self, cluster: Option<Cluster>) -> Node {
-        self.boot += 1;
+        self.boot_number += 1;
         let contents = self.disk.contents.lock().unwrap();
-        let stored_slots = contents.rows.load(contents.table.as_deref()).unwrap();
-        let roster = contents.roster.as_deref();
+        let stored_slots = contents
+            .rows
+            .load_slots(contents.promise_table.as_deref())
+            .unwrap();
+        let roster = contents.encoded_membership.as_deref();
         let membership = roster.map_or_else(Default::default, |it| decode_membership(it).unwrap());
         self.id = contents.node_id.unwrap_or(self.id);
         drop(contents);
         let config = HistoryConfig {
-            node: self.id,
-            boot: self.boot,
-            previous_boot: Some(self.boot - 1),
-            cluster_size: self.size,
-            remove_after: Duration::from_secs(300),
+            node_id: self.id,
+            boot_number: self.boot_number,
+            previous_boot_number: Some(self.boot_number - 1),
+            cluster_size: self.cluster_size,
+            remove_dead_node_after: Duration::from_secs(300),
             requires_quorum: false,
             recovery_window: Duration::from_secs(60),
-            limits: LogLimits {
-                id_ttl_ms: 60_000,
-                max_watermarks: 1000,
+            log_limits: LogLimits {
+                emit_id_ttl_ms: 60_000,
+                max_trim_watermarks: 1000,
                 max_memory_bytes: u64::MAX,
             },
             room_limits: RoomLimitsFn::default(),
             stored_slots,
             membership,
-            unclean_shutdown: std::mem::take(&mut self.is_unclean),
-            seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot),
-            slot_of: slot_by_name(),
+            had_unclean_shutdown: std::mem::take(&mut self.had_unclean_shutdown),
+            rng_seed: self.id.0.wrapping_mul(1000).wrapping_add(self.boot_number),
+            room_to_slot: default_room_to_slot_fn(),
         };
         let (history, events) = History::start(config, self.disk.clone(), cluster);
         Node {
             history,
             events,
-            boot: self.boot,
+            boot_number: self.boot_number,
             cluster: None,
             runtime: None,
         }
@@ -333,7 +354,7 @@ impl Host {
 pub(super) struct Node {
     pub(super) history: History,
     pub(super) events: mpsc::Receiver<HistoryEvent>,
-    pub(super) boot: u64,
+    pub(super) boot_number: u64,
     pub(super) cluster: Option<Cluster>,
     runtime: Option<Runtime>,
 }
@@ -349,7 +370,11 @@ impl Drop for Node {
 
 impl Node {
     /// Waits until the node's statistics satisfy the predicate.
-    pub(super) async fn wait_until(&self, what: &str, predicate: impl Fn(&HistoryStats) -> bool) {
+    pub(super) async fn wait_for_stats(
+        &self,
+        what: &str,
+        predicate: impl Fn(&HistoryStats) -> bool,
+    ) {
         let started_at = Instant::now();
         while !predicate(&self.history.stats()) {
             assert!(
@@ -361,8 +386,8 @@ impl Node {
         }
     }
 
-    pub(super) async fn join(&self, room: &str) -> RoomSubscription {
-        let joining = self.history.subscribe(bytes(room));
+    pub(super) async fn join_room(&self, room: &str) -> RoomSubscription {
+        let joining = self.history.subscribe(bytes_from_str(room));
         joining.wait().await.unwrap()
     }
 
@@ -371,7 +396,7 @@ impl Node {
         for _ in 0..5 {
             match self.try_emit(room, id).await {
                 Ok(receipt) => return receipt,
-                Err(HistoryError::Unavailable) => {}
+                Err(HistoryError::SlotUnavailable) => {}
                 Err(other) => panic!("{other}"),
             }
         }
@@ -384,13 +409,13 @@ impl Node {
         room: &str,
         id: &str,
     ) -> Result<AppendReceipt, HistoryError> {
-        let (room, id) = (bytes(room), bytes(id));
-        let submitted = self.history.submit(room, id.clone(), id).await;
-        submitted.await.map_err(|_| HistoryError::Closed)?
+        let (room, id) = (bytes_from_str(room), bytes_from_str(id));
+        let submitted = self.history.submit_append(room, id.clone(), id).await;
+        submitted.await.map_err(|_| HistoryError::ShuttingDown)?
     }
 
     /// Receives the payloads of the next `count` entries.
-    pub(super) async fn next_payloads(&mut self, count: usize) -> Vec<String> {
+    pub(super) async fn recv_payloads(&mut self, count: usize) -> Vec<String> {
         let mut next_payloads = Vec::new();
         while next_payloads.len() < count {
             let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv());
@@ -399,10 +424,10 @@ impl Node {
                 .expect("an event arrives in time")
                 .expect("the driver runs")
             {
-                HistoryEvent::Deliver { entries, .. } => {
+                HistoryEvent::DeliverEntries { entries, .. } => {
                     next_payloads.extend(entries.iter().map(|it| payload_text(it)))
                 }
-                HistoryEvent::FeedInterrupted { room, .. } => {
+                HistoryEvent::RoomFeedInterrupted { room, .. } => {
                     panic!("the feed of {room:?} was interrupted")
                 }
                 _ => {}
@@ -412,7 +437,7 @@ impl Node {
     }
 }
 
-pub(super) fn bytes(text: &str) -> Bytes {
+pub(super) fn bytes_from_str(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
@@ -422,6 +447,6 @@ pub(super) fn payload_text(entry: &Entry) -> String {
         EntryBody::Event { payload, .. } => {
             String::from_utf8_lossy(payload.as_ref().map_or(b"", |it| &it[..])).into_owned()
         }
-        EntryBody::Record { .. } => String::new(),
+        EntryBody::RecoveryRecordChange { .. } => String::new(),
     }
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::harness::{Host, ThreeNodeCluster, bytes, payload_text};
-use crate::slots::{Cursor, PresentedOffset, RecordOwner, RecoveryRecord, slot_of};
+use super::harness::{Host, ThreeNodeCluster, bytes_from_str, payload_text};
+use crate::slots::{
+    DeliveryCursor, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner, slot_of_room,
+};
 use crate::{HistoryError, RecoveryOutcome};
 use tidings_cluster::ClusterKey;
 
@@ -13,7 +15,7 @@ async fn appends_reach_all_nodes_in_same_order() {
     let mut cluster = ThreeNodeCluster::start(3).await;
     let mut subscriptions = Vec::new();
     for node in &cluster.nodes {
-        subscriptions.push(node.join("trades:u1").await);
+        subscriptions.push(node.join_room("trades:u1").await);
     }
     for at in 0..30 {
         let receipt = cluster.nodes[at % 3]
@@ -26,9 +28,9 @@ async fn appends_reach_all_nodes_in_same_order() {
     }
     let expected: Vec<String> = (0..30).map(|at| format!("e{at}")).collect();
     for node in &mut cluster.nodes {
-        assert_eq!(node.next_payloads(30).await, expected);
+        assert_eq!(node.recv_payloads(30).await, expected);
     }
-    let status = cluster.nodes[0].history.status().await;
+    let status = cluster.nodes[0].history.slot_statuses().await;
     assert!(
         status
             .iter()
@@ -44,27 +46,27 @@ async fn appends_reach_all_nodes_in_same_order() {
 }
 
 #[tokio::test]
-async fn owner_failover_loses_nothing() {
+async fn owner_failover_loses_no_events() {
     let mut cluster = ThreeNodeCluster::start(3).await;
-    let (room, slot) = (bytes("trades:u1"), slot_of("trades:u1"));
-    let at = cluster.owner(slot).await;
+    let (room, slot) = (bytes_from_str("trades:u1"), slot_of_room("trades:u1"));
+    let at = cluster.slot_owner_index(slot).await;
     // The client is connected to the slot's owner.
     let owner = &cluster.nodes[at];
-    let subscription = owner.join("trades:u1").await;
-    let record_owner = RecordOwner {
+    let subscription = owner.join_room("trades:u1").await;
+    let owning_connection = RecoveryRecordOwner {
         node: cluster.hosts[at].id,
-        boot: owner.boot,
-        connection: 1,
+        boot_number: owner.boot_number,
+        connection_id: 1,
     };
     let record = RecoveryRecord {
-        record_owner,
-        rooms: BTreeMap::from([(room.clone(), (slot, subscription.start()))]),
+        owning_connection,
+        room_positions: BTreeMap::from([(room.clone(), (slot, subscription.start_position()))]),
         ..RecoveryRecord::default()
     };
-    let pid = bytes("pid");
+    let pid = bytes_from_str("pid");
     let put = owner
         .history
-        .put_record(slot, pid.clone(), record, None, None);
+        .write_recovery_record(slot, pid.clone(), record, None, None);
     let written = put.await.unwrap();
     assert!(written.quorum_committed);
     let seen = owner.emit("trades:u1", "a").await;
@@ -72,53 +74,66 @@ async fn owner_failover_loses_nothing() {
     assert!(missed.quorum_committed);
 
     drop(subscription);
-    cluster.kill(at);
+    cluster.kill_node(at);
     let killed = Instant::now();
     let again = cluster.nodes[0].emit("trades:u1", "b").await;
     println!("failover completed after {:?}", killed.elapsed());
     assert_eq!(again.position, missed.position);
-    let roster = cluster.nodes[0].history.roster().await;
-    assert_eq!((roster.cluster_size, roster.quorum), (3, 2));
-    let dead = roster.nodes.iter().filter(|it| !it.alive && !it.ready);
+    let roster = cluster.nodes[0].history.roster_status().await;
+    assert_eq!((roster.cluster_size, roster.quorum_size), (3, 2));
+    let dead = roster
+        .voters
+        .iter()
+        .filter(|it| !it.is_alive && !it.is_ready);
     let dead: Vec<_> = dead.map(|it| (it.id, it.name.clone())).collect();
-    let name = format!("node{}", record_owner.node.0);
-    assert_eq!(dead, [(record_owner.node, Some(name.into()))]);
+    let name = format!("node{}", owning_connection.node.0);
+    assert_eq!(dead, [(owning_connection.node, Some(name.into()))]);
     let later = cluster.nodes[1].emit("trades:u1", "c").await;
     assert!(later.position > missed.position);
 
     let node = &cluster.nodes[0];
-    let new = RecordOwner {
+    let new = RecoveryRecordOwner {
         node: cluster.hosts[0].id,
-        boot: node.boot,
-        connection: 5,
+        boot_number: node.boot_number,
+        connection_id: 5,
     };
-    let offset = bytes("offset");
-    let presented = Some((offset.clone(), written.position));
+    let offset = bytes_from_str("offset");
+    let presented = Some((offset.clone(), written.log_position));
     let taken = node
         .history
-        .take_over_record(slot, pid, new, presented)
+        .take_over_recovery_record(slot, pid, new, presented)
         .await
         .unwrap();
-    assert_eq!(taken.record.record_owner, new);
-    let cursor = Cursor::from([(slot, seen.position)]);
-    let presented = PresentedOffset::Valid(&offset, &cursor);
-    let RecoveryOutcome::Recovered(recovered) =
-        node.history.recover(&taken.record, presented).await
+    assert_eq!(taken.recovery_record.owning_connection, new);
+    let cursor = DeliveryCursor::from([(slot, seen.position)]);
+    let presented = ReconnectOffset::Valid(&offset, &cursor);
+    let RecoveryOutcome::Recovered(recovered) = node
+        .history
+        .recover_client(&taken.recovery_record, presented)
+        .await
     else {
         panic!("not recovered")
     };
-    let missed: Vec<String> = recovered.missed.iter().map(|it| payload_text(it)).collect();
+    let missed: Vec<String> = recovered
+        .missed_entries
+        .iter()
+        .map(|it| payload_text(it))
+        .collect();
     assert_eq!(missed, ["b", "c"]);
-    let read = node.history.read_room(room.clone(), None, 2).await.unwrap();
+    let read = node
+        .history
+        .read_room_page(room.clone(), None, 2)
+        .await
+        .unwrap();
     let first: Vec<String> = read.entries.iter().map(|it| payload_text(it)).collect();
     assert_eq!(first, ["a", "b"]);
     let read = node
         .history
-        .read_room(room, Some(read.up_to), 9)
+        .read_room_page(room, Some(read.read_up_to), 9)
         .await
         .unwrap();
     assert_eq!(payload_text(&read.entries[0]), "c");
-    cluster.wait_until_balanced(2).await;
+    cluster.wait_until_slots_balanced(2).await;
     let receipt = cluster.nodes[1].emit("trades:u1", "d").await;
     assert!(
         receipt.quorum_committed && receipt.replica_count == 2,
@@ -132,9 +147,9 @@ async fn drained_node_hands_over_slots() {
     let node = &cluster.nodes[2];
     assert!(node.history.stats().owned_slots > 40);
     let started_at = Instant::now();
-    let progress = node.history.hand_over(Duration::from_secs(10)).await;
+    let progress = node.history.hand_over_slots(Duration::from_secs(10)).await;
     assert!(
-        progress.is_finished && progress.slots.is_empty(),
+        progress.is_finished && progress.pending_slots.is_empty(),
         "{progress:?}"
     );
     println!("handed over in {:?}", started_at.elapsed());
@@ -144,12 +159,12 @@ async fn drained_node_hands_over_slots() {
         "{receipt:?}"
     );
     node.history.close().await;
-    cluster.wait_until_balanced(2).await;
+    cluster.wait_until_slots_balanced(2).await;
     // The last node has no quorum, but still opens each slot only once.
     let last = &cluster.nodes[1].history;
     let opens_before = last.stats().slots_opened;
     let second = &cluster.nodes[0].history;
-    let progress = second.hand_over(Duration::from_secs(10)).await;
+    let progress = second.hand_over_slots(Duration::from_secs(10)).await;
     assert!(progress.is_finished, "{progress:?}");
     assert!(
         last.stats().slots_opened - opens_before <= 256,
@@ -160,7 +175,7 @@ async fn drained_node_hands_over_slots() {
     let started_at = Instant::now();
     let left = cluster.nodes[1]
         .history
-        .hand_over(Duration::from_secs(10))
+        .hand_over_slots(Duration::from_secs(10))
         .await;
     assert!(
         left.is_finished && started_at.elapsed() < Duration::from_secs(5),
@@ -174,18 +189,28 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     // With two of three nodes left, no further node may fail.
     let mut gone = cluster.hosts.remove(2);
     drop(cluster.nodes.remove(2));
-    cluster.wait_until_balanced(2).await;
-    let own = cluster.nodes[0].history.forget_node(cluster.hosts[0].id);
-    assert_eq!(own.await, Err(HistoryError::Invalid));
-    cluster.nodes[0].history.forget_node(gone.id).await.unwrap();
+    cluster.wait_until_slots_balanced(2).await;
+    let own = cluster.nodes[0]
+        .history
+        .remove_node_permanently(cluster.hosts[0].id);
+    assert_eq!(own.await, Err(HistoryError::InvalidRequest));
+    cluster.nodes[0]
+        .history
+        .remove_node_permanently(gone.id)
+        .await
+        .unwrap();
     let seeds = [cluster.hosts[0].address()];
     let mut late = Host::new(4, 1);
-    let late_node = late.join(&cluster.key, &seeds).await;
+    let late_node = late
+        .start_in_cluster(&cluster.cluster_key_pem, &seeds)
+        .await;
     cluster.hosts.push(late);
     cluster.nodes.push(late_node);
-    cluster.wait_until_balanced(3).await;
-    let back = gone.join(&cluster.key, &seeds).await;
-    back.wait_until("slots", |it| {
+    cluster.wait_until_slots_balanced(3).await;
+    let back = gone
+        .start_in_cluster(&cluster.cluster_key_pem, &seeds)
+        .await;
+    back.wait_for_stats("slots", |it| {
         it.owned_slots > 0 && it.under_replicated_slots == 0
     })
     .await;
@@ -197,8 +222,10 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
         )
     };
     for (host, node) in cluster.hosts.iter().zip(&cluster.nodes) {
-        node.wait_until("the roster", |_| host.stored_roster() == expected())
-            .await;
+        node.wait_for_stats("the roster", |_| {
+            host.stored_voters_and_forgotten_ids() == expected()
+        })
+        .await;
     }
     let new_id = back.history.node_id();
     assert_ne!(new_id, gone.id);
@@ -211,7 +238,9 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
 async fn single_node_cluster_commits_and_grows() {
     let key = ClusterKey::generate().unwrap();
     let mut lone = Host::new(1, 1);
-    let node = lone.join(&key, &[([127, 0, 0, 1], 9).into()]).await;
+    let node = lone
+        .start_in_cluster(&key, &[([127, 0, 0, 1], 9).into()])
+        .await;
     let receipt = node.emit("trades:u1", "a").await;
     assert!(
         receipt.quorum_committed && receipt.replica_count == 1,
@@ -219,9 +248,9 @@ async fn single_node_cluster_commits_and_grows() {
     );
     // Once the node has met another, both count towards the quorum.
     let mut other = Host::new(2, 1);
-    let other = other.join(&key, &[lone.address()]).await;
+    let other = other.start_in_cluster(&key, &[lone.address()]).await;
     for node in [&other, &node] {
-        node.wait_until("two copies", |it| {
+        node.wait_for_stats("two copies", |it| {
             it.owned_slots > 0 && it.under_replicated_slots == 0
         })
         .await;

@@ -12,18 +12,18 @@ const LOOPBACK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
 /// Forwards packets to and from a node, except those of blocked peers.
 pub(super) struct UdpRelay {
     socket: UdpSocket,
-    target: SocketAddr,
-    blocked: Mutex<HashSet<SocketAddr>>,
+    node_address: SocketAddr,
+    blocked_peers: Mutex<HashSet<SocketAddr>>,
 }
 
 impl UdpRelay {
-    pub(super) async fn start(target: SocketAddr) -> Arc<Self> {
+    pub(super) async fn start(node_address: SocketAddr) -> Arc<Self> {
         let socket = UdpSocket::bind(LOOPBACK).await.unwrap();
-        let blocked = Mutex::default();
+        let blocked_peers = Mutex::default();
         let relay = Arc::new(Self {
             socket,
-            target,
-            blocked,
+            node_address,
+            blocked_peers,
         });
         tokio::spawn(relay.clone().run());
         relay
@@ -35,17 +35,17 @@ impl UdpRelay {
     }
 
     /// Drops all packets between the node and the peer that listens at `other`.
-    pub(super) fn block(&self, other: SocketAddr) {
-        self.blocked.lock().unwrap().insert(other);
+    pub(super) fn block_peer(&self, other: SocketAddr) {
+        self.blocked_peers.lock().unwrap().insert(other);
     }
 
     /// Unblocks all peers.
-    pub(super) fn heal(&self) {
-        self.blocked.lock().unwrap().clear();
+    pub(super) fn unblock_all_peers(&self) {
+        self.blocked_peers.lock().unwrap().clear();
     }
 
-    fn is_allowed(&self, other: SocketAddr) -> bool {
-        !self.blocked.lock().unwrap().contains(&other)
+    fn is_peer_allowed(&self, other: SocketAddr) -> bool {
+        !self.blocked_peers.lock().unwrap().contains(&other)
     }
 
     async fn run(self: Arc<Self>) {
@@ -56,14 +56,14 @@ impl UdpRelay {
                 Some(upstream) => upstream.clone(),
                 None => {
                     let upstream = UdpSocket::bind(LOOPBACK).await.unwrap();
-                    upstream.connect(self.target).await.unwrap();
+                    upstream.connect(self.node_address).await.unwrap();
                     let upstream = Arc::new(upstream);
                     tokio::spawn(self.clone().forward_replies(upstream.clone(), from));
                     upstreams.insert(from, upstream.clone());
                     upstream
                 }
             };
-            if self.is_allowed(from) {
+            if self.is_peer_allowed(from) {
                 let _ = upstream.send(&packet[..len]).await;
             }
         }
@@ -76,7 +76,7 @@ impl UdpRelay {
             let Ok(len) = upstream.recv(&mut packet).await else {
                 continue;
             };
-            if self.is_allowed(to) {
+            if self.is_peer_allowed(to) {
                 let _ = self.socket.send_to(&packet[..len], to).await;
             }
         }

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::harness::{Host, Node, bytes, payload_text};
-use crate::slots::{Cursor, PresentedOffset, RecordOwner, RecoveryRecord};
+use super::harness::{Host, Node, bytes_from_str, payload_text};
+use crate::slots::{DeliveryCursor, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner};
 use crate::{HistoryError, HistoryEvent, RecoveryOutcome};
 
 #[tokio::test]
 async fn append_is_stored_acknowledged_and_delivered() {
     let mut host = Host::new(1, 1);
     let mut node = host.start(None);
-    let subscription = node.join("trades:u1").await;
+    let subscription = node.join_room("trades:u1").await;
     let first = node.emit("trades:u1", "a").await;
     assert!(first.quorum_committed && first.replica_count == 1);
     assert_eq!(first.slot, subscription.slot());
-    assert!(first.position > subscription.start());
+    assert!(first.position > subscription.start_position());
     node.emit("other:u1", "b").await;
     node.emit("trades:u1", "c").await;
-    assert_eq!(node.next_payloads(2).await, ["a", "c"]);
+    assert_eq!(node.recv_payloads(2).await, ["a", "c"]);
     // A retry with the same id returns the original position.
     assert_eq!(node.emit("trades:u1", "a").await, first);
     let stats = node.history.stats();
@@ -37,23 +37,23 @@ async fn append_is_stored_acknowledged_and_delivered() {
 async fn client_recovers_missed_events_after_restart() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
-    let room = bytes("trades:u1");
-    let subscription = node.join("trades:u1").await;
-    let (slot, start) = (subscription.slot(), subscription.start());
-    let record_owner = |node: &Node, connection| RecordOwner {
-        node: host_id(),
-        boot: node.boot,
-        connection,
+    let room = bytes_from_str("trades:u1");
+    let subscription = node.join_room("trades:u1").await;
+    let (slot, start) = (subscription.slot(), subscription.start_position());
+    let record_owner = |node: &Node, connection_id| RecoveryRecordOwner {
+        node: single_node_id(),
+        boot_number: node.boot_number,
+        connection_id,
     };
     let record = RecoveryRecord {
-        record_owner: record_owner(&node, 1),
-        rooms: BTreeMap::from([(room.clone(), (slot, start))]),
+        owning_connection: record_owner(&node, 1),
+        room_positions: BTreeMap::from([(room.clone(), (slot, start))]),
         ..RecoveryRecord::default()
     };
-    let pid = bytes("pid");
+    let pid = bytes_from_str("pid");
     let put = node
         .history
-        .put_record(slot, pid.clone(), record, None, None);
+        .write_recovery_record(slot, pid.clone(), record, None, None);
     let written = put.await.unwrap();
     let seen = node.emit("trades:u1", "a").await;
     node.emit("trades:u1", "b").await;
@@ -62,31 +62,43 @@ async fn client_recovers_missed_events_after_restart() {
 
     let node = host.start(None);
     node.emit("trades:u1", "c").await;
-    let offset = bytes("offset");
-    let take = node.history.take_over_record(
+    let offset = bytes_from_str("offset");
+    let take = node.history.take_over_recovery_record(
         slot,
         pid.clone(),
         record_owner(&node, 1),
-        Some((offset.clone(), written.position)),
+        Some((offset.clone(), written.log_position)),
     );
     let taken = take.await.unwrap();
-    let cursor = Cursor::from([(slot, seen.position)]);
-    let presented = PresentedOffset::Valid(&offset, &cursor);
-    let RecoveryOutcome::Recovered(recovered) =
-        node.history.recover(&taken.record, presented).await
+    let cursor = DeliveryCursor::from([(slot, seen.position)]);
+    let presented = ReconnectOffset::Valid(&offset, &cursor);
+    let RecoveryOutcome::Recovered(recovered) = node
+        .history
+        .recover_client(&taken.recovery_record, presented)
+        .await
     else {
         panic!("not recovered")
     };
-    let missed: Vec<String> = recovered.missed.iter().map(|it| payload_text(it)).collect();
+    let missed: Vec<String> = recovered
+        .missed_entries
+        .iter()
+        .map(|it| payload_text(it))
+        .collect();
     assert_eq!(missed, ["b", "c"]);
     assert_eq!(
-        (recovered.cursor_before, recovered.subscriptions.len()),
+        (
+            recovered.cursor_before_replay,
+            recovered.subscriptions.len()
+        ),
         (cursor, 1)
     );
-    let other = node
-        .history
-        .take_over_record(slot, bytes("unknown"), record_owner(&node, 2), None);
-    assert_eq!(other.await, Err(HistoryError::RecordLost));
+    let other = node.history.take_over_recovery_record(
+        slot,
+        bytes_from_str("unknown"),
+        record_owner(&node, 2),
+        None,
+    );
+    assert_eq!(other.await, Err(HistoryError::RecoveryRecordLost));
 }
 
 #[tokio::test]
@@ -94,27 +106,33 @@ async fn recovery_is_rejected_after_unclean_shutdown() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
     let receipt = node.emit("trades:u1", "a").await;
-    let listening = node.join("trades:u1").await;
+    let listening = node.join_room("trades:u1").await;
     let record = RecoveryRecord {
-        rooms: BTreeMap::from([(bytes("trades:u1"), (receipt.slot, listening.start()))]),
+        room_positions: BTreeMap::from([(
+            bytes_from_str("trades:u1"),
+            (receipt.slot, listening.start_position()),
+        )]),
         ..RecoveryRecord::default()
     };
     node.history.close().await;
     drop((node, listening));
-    host.is_unclean = true;
+    host.had_unclean_shutdown = true;
     let node = host.start(None);
-    node.history.startup_flushed().await;
+    node.history.wait_for_startup_flush().await;
     let again = node.emit("trades:u1", "a").await;
     assert!(again.position.seq > receipt.position.seq);
     assert!(node.history.stats().history_resets > 0);
-    let recovered = node.history.recover(&record, PresentedOffset::Absent).await;
+    let recovered = node
+        .history
+        .recover_client(&record, ReconnectOffset::Absent)
+        .await;
     assert!(
         matches!(recovered, RecoveryOutcome::Unrecoverable),
         "{recovered:?}"
     );
 }
 
-fn host_id() -> crate::slots::NodeId {
+fn single_node_id() -> crate::slots::NodeId {
     crate::slots::NodeId(1)
 }
 
@@ -122,10 +140,14 @@ fn host_id() -> crate::slots::NodeId {
 async fn failing_disk_is_retried_while_emits_fail_fast() {
     let mut host = Host::new(1, 1);
     let mut node = host.start(None);
-    let _guard = node.join("a:u1").await;
+    let _guard = node.join_room("a:u1").await;
     node.emit("a:u1", "1").await;
-    host.disk.is_failing.store(true, Relaxed);
-    let late = node.history.submit(bytes("a:u1"), bytes("2"), bytes("2"));
+    host.disk.should_fail_writes.store(true, Relaxed);
+    let late = node.history.submit_append(
+        bytes_from_str("a:u1"),
+        bytes_from_str("2"),
+        bytes_from_str("2"),
+    );
     let late = late.await;
     while node.history.storage_failure().is_none() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -133,31 +155,35 @@ async fn failing_disk_is_retried_while_emits_fail_fast() {
     let started_at = Instant::now();
     assert_eq!(
         node.try_emit("a:u1", "3").await,
-        Err(HistoryError::Unavailable)
+        Err(HistoryError::SlotUnavailable)
     );
     assert!(started_at.elapsed() < Duration::from_millis(100));
     assert_eq!(
         node.history.storage_failure().unwrap().error,
         "the disk is full"
     );
-    host.disk.is_failing.store(false, Relaxed);
+    host.disk.should_fail_writes.store(false, Relaxed);
     assert!(late.await.unwrap().unwrap().quorum_committed);
     assert_eq!(node.history.storage_failure(), None);
     node.emit("a:u1", "4").await;
-    assert_eq!(node.next_payloads(3).await, ["1", "2", "4"]);
+    assert_eq!(node.recv_payloads(3).await, ["1", "2", "4"]);
 }
 
 #[tokio::test]
 async fn writes_are_batched_while_disk_is_busy() {
     let mut host = Host::new(1, 1);
-    host.disk.delay_us.store(20_000, Relaxed);
+    host.disk.write_delay_us.store(20_000, Relaxed);
     let node = host.start(None);
     node.emit("a:u1", "0").await;
-    let before = host.disk.store_count.load(Relaxed);
+    let before = host.disk.row_write_count.load(Relaxed);
     let mut submitted = Vec::new();
     for id in 0..500 {
-        let id = bytes(&format!("id{id}"));
-        submitted.push(node.history.submit(bytes("a:u1"), id.clone(), id).await);
+        let id = bytes_from_str(&format!("id{id}"));
+        submitted.push(
+            node.history
+                .submit_append(bytes_from_str("a:u1"), id.clone(), id)
+                .await,
+        );
     }
     let mut last = None;
     for response in submitted {
@@ -165,56 +191,60 @@ async fn writes_are_batched_while_disk_is_busy() {
         assert!(last < Some(receipt.position), "in the order of submission");
         last = Some(receipt.position);
     }
-    let stores = host.disk.store_count.load(Relaxed) - before;
+    let stores = host.disk.row_write_count.load(Relaxed) - before;
     assert!(stores <= 3, "{stores} stores");
 }
 
 #[tokio::test]
-async fn feed_ends_after_linger_and_dropped_call_leaks_nothing() {
+async fn feed_ends_after_last_unsubscribe_despite_canceled_subscribe() {
     let mut host = Host::new(1, 1);
     let mut node = host.start(None);
-    let subscription = node.join("a:u1").await;
-    drop(node.history.subscribe(bytes("a:u1")));
-    let second = node.join("a:u1").await;
+    let subscription = node.join_room("a:u1").await;
+    drop(node.history.subscribe(bytes_from_str("a:u1")));
+    let second = node.join_room("a:u1").await;
     drop(subscription);
     node.emit("a:u1", "1").await;
-    assert_eq!(node.next_payloads(1).await, ["1"]);
+    assert_eq!(node.recv_payloads(1).await, ["1"]);
     drop(second);
     tokio::time::sleep(Duration::from_millis(2400)).await;
     node.emit("a:u1", "2").await;
-    let _third = node.join("a:u1").await;
+    let _third = node.join_room("a:u1").await;
     node.emit("a:u1", "3").await;
-    assert_eq!(node.next_payloads(1).await, ["3"]);
+    assert_eq!(node.recv_payloads(1).await, ["3"]);
 }
 
 #[tokio::test]
 async fn slow_consumer_causes_backpressure_and_interrupts_feed() {
     let mut host = Host::new(1, 1);
     let mut node = host.start(None);
-    let subscription = node.join("a:u1").await;
+    let subscription = node.join_room("a:u1").await;
     let large = vec![7; 4 << 20];
     let mut submitted = Vec::new();
     // Eight events exceed the backpressure threshold, so the ninth waits.
     for id in 0..8 {
-        let id = bytes(&format!("id{id}"));
-        let receipt = node.history.submit(bytes("a:u1"), id, large.clone().into());
+        let id = bytes_from_str(&format!("id{id}"));
+        let receipt = node
+            .history
+            .submit_append(bytes_from_str("a:u1"), id, large.clone().into());
         submitted.push(receipt.await.await.unwrap().unwrap());
     }
-    let more = node
-        .history
-        .submit(bytes("a:u1"), bytes("more"), bytes("more"));
+    let more = node.history.submit_append(
+        bytes_from_str("a:u1"),
+        bytes_from_str("more"),
+        bytes_from_str("more"),
+    );
     let waits = tokio::time::timeout(Duration::from_millis(200), more);
     assert!(waits.await.is_err());
     // Bypass the backpressure, as an emitter on another node would.
     for id in 0..9 {
-        let id = bytes(&format!("other{id}"));
+        let emit_id = bytes_from_str(&format!("other{id}"));
         let request = crate::slots::SlotRequest::Emit {
-            room: bytes("a:u1"),
-            id,
+            room: bytes_from_str("a:u1"),
+            emit_id,
             payload: large.clone().into(),
         };
         node.history
-            .request(subscription.slot(), request)
+            .request_from_slot_owner(subscription.slot(), request)
             .await
             .unwrap();
     }
@@ -222,15 +252,15 @@ async fn slow_consumer_causes_backpressure_and_interrupts_feed() {
     let (mut delivered, mut cut) = (0, false);
     while let Ok(event) = node.events.try_recv() {
         match event {
-            HistoryEvent::Deliver { entries, .. } if !cut => delivered += entries.len(),
-            HistoryEvent::FeedInterrupted { .. } => cut = true,
+            HistoryEvent::DeliverEntries { entries, .. } if !cut => delivered += entries.len(),
+            HistoryEvent::RoomFeedInterrupted { .. } => cut = true,
             HistoryEvent::EpochChanged { .. } => {}
             other => panic!("{other:?}"),
         }
     }
     assert!(cut && delivered >= 8, "{delivered}");
-    assert_eq!(node.history.stats().rooms_interrupted, 1);
-    let _guard = node.join("a:u1").await;
+    assert_eq!(node.history.stats().room_feeds_interrupted, 1);
+    let _guard = node.join_room("a:u1").await;
     node.emit("a:u1", "more").await;
-    assert_eq!(node.next_payloads(1).await, ["more"]);
+    assert_eq!(node.recv_payloads(1).await, ["more"]);
 }

@@ -1,7 +1,12 @@
 use super::*;
 use crate::proto::fixtures::test_address;
 
-fn due(dialer: &mut Dialer, now_ms: u64, linked: &[&str], peers: &[u16]) -> Vec<u16> {
+fn start_dials_and_list_ports(
+    dialer: &mut Dialer,
+    now_ms: u64,
+    linked: &[&str],
+    peers: &[u16],
+) -> Vec<u16> {
     let is_linked = |name: &str| linked.contains(&name);
     let is_peer = |address: SocketAddr| peers.contains(&address.port());
     let due = dialer.start_due_dials(now_ms, is_linked, is_peer);
@@ -15,14 +20,17 @@ fn backoff_doubles_up_to_two_seconds() {
     let mut now_ms = 0;
     let mut delays = Vec::new();
     for _ in 0..7 {
-        assert_eq!(due(&mut dialer, now_ms, &[], &[]), [1]);
+        assert_eq!(
+            start_dials_and_list_ports(&mut dialer, now_ms, &[], &[]),
+            [1]
+        );
         assert!(
-            due(&mut dialer, now_ms, &[], &[]).is_empty(),
+            start_dials_and_list_ports(&mut dialer, now_ms, &[], &[]).is_empty(),
             "a dial is in flight"
         );
         dialer.on_dial_failed(test_address(1), now_ms, 0);
-        let next_ms = dialer.next_due_ms().unwrap();
-        assert!(due(&mut dialer, next_ms - 1, &[], &[]).is_empty());
+        let next_ms = dialer.next_retry_at_ms().unwrap();
+        assert!(start_dials_and_list_ports(&mut dialer, next_ms - 1, &[], &[]).is_empty());
         delays.push(next_ms - now_ms);
         now_ms = next_ms;
     }
@@ -55,25 +63,25 @@ fn stable_link_resets_backoff() {
     dialer.on_link_up(test_address(1), &name, 0);
     dialer.on_link_down(test_address(1), 10, 0);
     assert_eq!(
-        dialer.next_due_ms(),
+        dialer.next_retry_at_ms(),
         Some(1010),
         "a short-lived link keeps the backoff"
     );
     dialer.on_link_up(test_address(1), &name, 10);
     dialer.on_link_down(test_address(1), 2010, 0);
-    assert_eq!(dialer.next_due_ms(), Some(2060));
+    assert_eq!(dialer.next_retry_at_ms(), Some(2060));
 }
 
 #[test]
 fn linked_peer_is_not_dialed() {
     let mut dialer = Dialer::default();
     dialer.set_peer_address(test_address(1), &"a".into());
-    assert!(due(&mut dialer, 0, &["a"], &[1]).is_empty());
+    assert!(start_dials_and_list_ports(&mut dialer, 0, &["a"], &[1]).is_empty());
     assert!(
-        due(&mut dialer, 0, &[], &[]).is_empty(),
+        start_dials_and_list_ports(&mut dialer, 0, &[], &[]).is_empty(),
         "the address belongs to no peer"
     );
-    assert_eq!(due(&mut dialer, 0, &[], &[1]), [1]);
+    assert_eq!(start_dials_and_list_ports(&mut dialer, 0, &[], &[1]), [1]);
 }
 
 #[test]
@@ -81,35 +89,44 @@ fn unused_targets_are_pruned() {
     let mut dialer = Dialer::default();
     dialer.request_dial(test_address(1), 0);
     dialer.set_peer_address(test_address(2), &"b".into());
-    dialer.prune(59_999, |address| address == test_address(2));
+    dialer.prune_targets(59_999, |address| address == test_address(2));
     assert_eq!(dialer.targets.len(), 2);
-    dialer.prune(60_000, |address| address == test_address(2));
+    dialer.prune_targets(60_000, |address| address == test_address(2));
     assert_eq!(
         dialer.targets.keys().copied().collect::<Vec<_>>(),
         [test_address(2)]
     );
-    dialer.prune(60_000, |_| false);
+    dialer.prune_targets(60_000, |_| false);
     assert!(dialer.targets.is_empty());
 }
 
 #[test]
 fn detects_that_all_seeds_keep_failing() {
     let mut dialer = Dialer::default();
-    assert!(dialer.all_failing_for(0, 100), "no address is requested");
+    assert!(
+        dialer.are_all_targets_failing(0, 100),
+        "no address is requested"
+    );
     dialer.request_dial(test_address(1), 0);
     dialer.request_dial(test_address(2), 0);
-    due(&mut dialer, 0, &[], &[]);
+    start_dials_and_list_ports(&mut dialer, 0, &[], &[]);
     dialer.mark_own_address(test_address(2));
-    assert!(!dialer.all_failing_for(500, 100), "no dial has failed yet");
+    assert!(
+        !dialer.are_all_targets_failing(500, 100),
+        "no dial has failed yet"
+    );
     dialer.on_dial_failed(test_address(1), 50, 0);
-    assert!(!dialer.all_failing_for(99, 100) && dialer.all_failing_for(100, 100));
+    assert!(!dialer.are_all_targets_failing(99, 100) && dialer.are_all_targets_failing(100, 100));
 }
 
 #[test]
 fn dial_without_result_is_retried() {
     let mut dialer = Dialer::default();
     dialer.request_dial(test_address(1), 0);
-    assert_eq!(due(&mut dialer, 0, &[], &[]), [1]);
-    assert!(due(&mut dialer, 9999, &[], &[]).is_empty());
-    assert_eq!(due(&mut dialer, 10_000, &[], &[]), [1]);
+    assert_eq!(start_dials_and_list_ports(&mut dialer, 0, &[], &[]), [1]);
+    assert!(start_dials_and_list_ports(&mut dialer, 9999, &[], &[]).is_empty());
+    assert_eq!(
+        start_dials_and_list_ports(&mut dialer, 10_000, &[], &[]),
+        [1]
+    );
 }

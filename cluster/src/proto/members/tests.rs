@@ -3,24 +3,24 @@ use crate::proto::fixtures;
 
 const OWN_NAME: &str = "me";
 
-fn member(name: &str, generation: u64, port: u16, alive: bool) -> GossipMember {
+fn gossip_member(name: &str, generation: u64, port: u16, is_alive: bool) -> GossipMember {
     GossipMember {
-        alive,
-        ..fixtures::live_member(name, generation, port, Lifecycle::Ready)
+        is_alive,
+        ..fixtures::live_member(name, generation, port, NodeLifecycle::Ready)
     }
 }
 
 /// Applies a gossip view and returns the resulting events in short form.
 fn apply_gossip(members: &mut Members, known: Vec<GossipMember>) -> Vec<String> {
     members.set_gossip_view(known);
-    reconcile_events(members)
+    reconcile_and_describe_events(members)
 }
 
-fn reconcile_events(members: &mut Members) -> Vec<String> {
-    let events = members.reconcile(OWN_NAME, 0);
+fn reconcile_and_describe_events(members: &mut Members) -> Vec<String> {
+    let events = members.reconcile_peers_with_gossip(OWN_NAME, 0);
     let events = events.into_iter().map(|event| match event {
-        MemberEvent::Down(slot, peer) => format!("-{slot} {} {}", peer.name, peer.generation),
-        MemberEvent::Up(slot) => {
+        MemberEvent::PeerDown(slot, peer) => format!("-{slot} {} {}", peer.name, peer.generation),
+        MemberEvent::PeerUp(slot) => {
             let peer = members.peer(slot).unwrap();
             format!("+{slot} {} {}", peer.name, peer.generation)
         }
@@ -33,53 +33,62 @@ fn reconcile_events(members: &mut Members) -> Vec<String> {
 fn latest_live_generation_wins() {
     let mut members = Members::default();
     let all = vec![
-        member("a", 1, 1, true),
-        member("a", 3, 1, false),
-        member("a", 2, 1, true),
+        gossip_member("a", 1, 1, true),
+        gossip_member("a", 3, 1, false),
+        gossip_member("a", 2, 1, true),
     ];
     assert_eq!(apply_gossip(&mut members, all), ["+0 a 2"]);
     let all = vec![
-        member("a", 2, 1, true),
-        member("a", 3, 1, true),
-        member("me", 9, 1, true),
+        gossip_member("a", 2, 1, true),
+        gossip_member("a", 3, 1, true),
+        gossip_member("me", 9, 1, true),
     ];
     assert_eq!(apply_gossip(&mut members, all), ["-0 a 2", "+0 a 3"]);
     assert_eq!(
-        apply_gossip(&mut members, vec![member("a", 3, 1, false)]),
+        apply_gossip(&mut members, vec![gossip_member("a", 3, 1, false)]),
         ["-0 a 3"]
     );
     assert_eq!(
-        apply_gossip(&mut members, vec![member("a", 3, 1, true)]),
+        apply_gossip(&mut members, vec![gossip_member("a", 3, 1, true)]),
         ["+0 a 3"]
     );
 }
 
 #[test]
-fn other_address_cannot_take_live_name() {
+fn node_at_other_address_cannot_take_name_of_live_peer() {
     let mut members = Members::default();
     assert_eq!(
-        apply_gossip(&mut members, vec![member("a", 1, 1, true)]),
+        apply_gossip(&mut members, vec![gossip_member("a", 1, 1, true)]),
         ["+0 a 1"]
     );
-    let both = vec![member("a", 1, 1, true), member("a", 2, 2, true)];
+    let both = vec![
+        gossip_member("a", 1, 1, true),
+        gossip_member("a", 2, 2, true),
+    ];
     assert!(apply_gossip(&mut members, both).is_empty());
-    let moved = vec![member("a", 1, 1, false), member("a", 2, 2, true)];
+    let moved = vec![
+        gossip_member("a", 1, 1, false),
+        gossip_member("a", 2, 2, true),
+    ];
     assert_eq!(apply_gossip(&mut members, moved), ["-0 a 1", "+0 a 2"]);
 }
 
 #[test]
 fn hello_reveals_restart_before_gossip() {
     let mut members = Members::default();
-    let old = vec![member("a", 1, 1, true)];
+    let old = vec![gossip_member("a", 1, 1, true)];
     apply_gossip(&mut members, old.clone());
-    members.on_restart(&"a".into(), 2);
-    assert_eq!(reconcile_events(&mut members), ["-0 a 1"]);
+    members.on_node_restart(&"a".into(), 2);
+    assert_eq!(reconcile_and_describe_events(&mut members), ["-0 a 1"]);
     assert!(apply_gossip(&mut members, old).is_empty(), "gossip is late");
-    let both = vec![member("a", 1, 1, true), member("a", 2, 1, true)];
+    let both = vec![
+        gossip_member("a", 1, 1, true),
+        gossip_member("a", 2, 1, true),
+    ];
     assert_eq!(apply_gossip(&mut members, both), ["+0 a 2"]);
-    apply_gossip(&mut members, vec![member("a", 2, 1, true)]);
+    apply_gossip(&mut members, vec![gossip_member("a", 2, 1, true)]);
     assert!(
-        members.min_generation.is_empty(),
+        members.min_generation_by_node.is_empty(),
         "the restart is forgotten once gossip knows it"
     );
 }
@@ -87,23 +96,32 @@ fn hello_reveals_restart_before_gossip() {
 #[test]
 fn returning_node_reuses_its_slot() {
     let mut members = Members::default();
-    let both = vec![member("a", 1, 1, true), member("b", 1, 2, true)];
+    let both = vec![
+        gossip_member("a", 1, 1, true),
+        gossip_member("b", 1, 2, true),
+    ];
     assert_eq!(apply_gossip(&mut members, both), ["+0 a 1", "+1 b 1"]);
-    apply_gossip(&mut members, vec![member("b", 1, 2, true)]);
-    let other = vec![member("b", 1, 2, true), member("c", 1, 3, true)];
+    apply_gossip(&mut members, vec![gossip_member("b", 1, 2, true)]);
+    let other = vec![
+        gossip_member("b", 1, 2, true),
+        gossip_member("c", 1, 3, true),
+    ];
     assert_eq!(
         apply_gossip(&mut members, other),
         ["+2 c 1"],
         "the slot of a is reserved for its return"
     );
-    let back = vec![member("a", 2, 1, true), member("b", 1, 2, true)];
+    let back = vec![
+        gossip_member("a", 2, 1, true),
+        gossip_member("b", 1, 2, true),
+    ];
     assert_eq!(apply_gossip(&mut members, back), ["-2 c 1", "+0 a 2"]);
 }
 
 #[test]
 fn peer_count_is_limited_by_slots() {
     let mut members = Members::default();
-    let named = |number: u16| member(&format!("n{number}"), 1, number, true);
+    let named = |number: u16| gossip_member(&format!("n{number}"), 1, number, true);
     let all: Vec<GossipMember> = (0..70).map(named).collect();
     assert_eq!(apply_gossip(&mut members, all.clone()).len(), MAX_PEERS);
     assert!(apply_gossip(&mut members, all.clone()).is_empty());
@@ -114,13 +132,17 @@ fn peer_count_is_limited_by_slots() {
 
 #[test]
 fn lifecycle_names_round_trip() {
-    for lifecycle in [Lifecycle::Joining, Lifecycle::Ready, Lifecycle::Draining] {
-        assert_eq!(Lifecycle::from_name(lifecycle.name()), Some(lifecycle));
+    for lifecycle in [
+        NodeLifecycle::Joining,
+        NodeLifecycle::Ready,
+        NodeLifecycle::Draining,
+    ] {
+        assert_eq!(NodeLifecycle::from_name(lifecycle.name()), Some(lifecycle));
     }
-    assert_eq!(Lifecycle::from_name("resting"), None);
+    assert_eq!(NodeLifecycle::from_name("resting"), None);
     let mut members = Members::default();
-    apply_gossip(&mut members, vec![member("a", 1, 1, true)]);
-    let mut draining = member("a", 1, 1, true);
-    draining.lifecycle = Lifecycle::Draining;
+    apply_gossip(&mut members, vec![gossip_member("a", 1, 1, true)]);
+    let mut draining = gossip_member("a", 1, 1, true);
+    draining.lifecycle = NodeLifecycle::Draining;
     assert_eq!(apply_gossip(&mut members, vec![draining]), ["=0"]);
 }

@@ -1,133 +1,192 @@
 //! Receiving and sending control frames.
 
-use super::links::{InboundState, OutboundState};
+use super::links::{InboundLinkState, OutboundLinkState};
 use super::{Node, ProtocolError};
 use crate::proto::{Action, ControlFrame, LinkId};
 
 impl Node {
     /// Handles a control frame from an accepted inbound link.
-    pub(crate) fn on_frame(
+    pub(crate) fn on_control_frame(
         &mut self,
         link: LinkId,
         recv_frame: ControlFrame,
         now_ms: u64,
     ) -> Result<(), ProtocolError> {
-        let known = self.inbound.iter_mut().find(|it| it.link == link);
-        let InboundState { hello, view, .. } = known.ok_or(ProtocolError::UnknownLink)?;
+        let known = self.inbound_links.iter_mut().find(|it| it.link_id == link);
+        let InboundLinkState {
+            peer_hello,
+            peer_rooms,
+            ..
+        } = known.ok_or(ProtocolError::UnknownLink)?;
         match recv_frame {
-            ControlFrame::Snapshot {
-                seq,
-                total,
-                first,
-                last,
+            ControlFrame::RoomSnapshot {
+                last_change_seq,
+                total_room_count,
+                is_first_part,
+                is_last_part,
                 rooms,
-            } => view.on_snapshot(seq, total, first, last, &rooms, now_ms),
-            ControlFrame::Delta { from, changes } => view.on_delta(from, &changes, now_ms),
-            ControlFrame::Ack { generation, seq } => {
-                let last = self.interest.summary().seq;
+            } => peer_rooms.on_snapshot_part(
+                last_change_seq,
+                total_room_count,
+                is_first_part,
+                is_last_part,
+                &rooms,
+                now_ms,
+            ),
+            ControlFrame::RoomDelta { base_seq, changes } => {
+                peer_rooms.on_delta(base_seq, &changes, now_ms)
+            }
+            ControlFrame::RoomChangeAck {
+                receiver_generation,
+                seq: acked_seq,
+            } => {
+                let last_local_seq = self.room_interest.summary().last_change_seq;
                 // Ignore acknowledgements meant for an earlier generation of this node.
-                if generation == self.settings.generation {
-                    if seq > last {
-                        return Err(ProtocolError::InvalidAck { seq, last });
+                if receiver_generation == self.settings.generation {
+                    if acked_seq > last_local_seq {
+                        return Err(ProtocolError::InvalidAck {
+                            acked_seq,
+                            last_local_seq,
+                        });
                     }
-                    if let Some(outbound) = find_outbound(&mut self.outbound, hello) {
-                        outbound.acked = outbound.acked.max(Some(seq));
+                    if let Some(outbound) = find_outbound_link(&mut self.outbound_links, peer_hello)
+                    {
+                        outbound.acked_room_change_seq =
+                            outbound.acked_room_change_seq.max(Some(acked_seq));
                     }
                 }
             }
-            ControlFrame::Resync => {
-                if let Some(outbound) = find_outbound(&mut self.outbound, hello) {
-                    outbound.feed.restart();
+            ControlFrame::ResyncRequest => {
+                if let Some(outbound) = find_outbound_link(&mut self.outbound_links, peer_hello) {
+                    outbound.room_interest_feed.restart();
                 }
             }
             ControlFrame::CounterReport { entries } => {
-                let name = hello.name.clone();
-                self.counters.on_report(&name, entries, now_ms);
+                let name = peer_hello.node_name.clone();
+                self.counters.on_count_report(&name, entries, now_ms);
             }
-            ControlFrame::CounterAnswer { entries } => {
-                for (key, parts) in entries {
-                    if self.counters.accepts_answer_from(&hello.name, &key) {
-                        self.actions.push(Action::RemoteCounts { key, parts });
+            ControlFrame::RemoteCounts { entries } => {
+                for (counter_key, amounts_with_ttl) in entries {
+                    if self
+                        .counters
+                        .accepts_remote_counts_from(&peer_hello.node_name, &counter_key)
+                    {
+                        self.actions.push(Action::RemoteCountsChanged {
+                            counter_key,
+                            amounts_with_ttl,
+                        });
                     }
                 }
             }
         }
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
         Ok(())
     }
 
-    /// Returns the next frame for an outbound link; to be called when the link is writable. After
-    /// `None`, `Action::WakeWriter` signals the next frame.
-    pub(crate) fn next_frame(&mut self, link: LinkId, now_ms: u64) -> Option<ControlFrame> {
-        let at = self.outbound.iter().position(|it| it.link == link)?;
-        let outbound = &mut self.outbound[at];
-        if let Some(inbound) = find_inbound(&mut self.inbound, outbound) {
-            if inbound.view.is_resync_due(now_ms) {
-                inbound.view.on_resync_sent(now_ms);
-                return Some(ControlFrame::Resync);
+    /// Returns the next control frame for an outbound link; to be called when the link is writable.
+    /// After `None`, `Action::WakeLinkWriter` signals the next frame.
+    pub(crate) fn next_control_frame(&mut self, link: LinkId, now_ms: u64) -> Option<ControlFrame> {
+        let at = self
+            .outbound_links
+            .iter()
+            .position(|it| it.link_id == link)?;
+        let outbound = &mut self.outbound_links[at];
+        if let Some(inbound) = find_inbound_link(&mut self.inbound_links, outbound) {
+            if inbound.peer_rooms.is_resync_due(now_ms) {
+                inbound.peer_rooms.on_resync_requested(now_ms);
+                return Some(ControlFrame::ResyncRequest);
             }
-            let ack = inbound.ack().filter(|ack| outbound.ack_sent != Some(*ack));
+            let ack = inbound
+                .ack_to_send()
+                .filter(|ack| outbound.last_sent_ack != Some(*ack));
             if let Some((_, seq)) = ack {
-                outbound.ack_sent = ack;
-                let generation = inbound.hello.generation;
-                return Some(ControlFrame::Ack { generation, seq });
+                outbound.last_sent_ack = ack;
+                let receiver_generation = inbound.peer_hello.generation;
+                return Some(ControlFrame::RoomChangeAck {
+                    receiver_generation,
+                    seq,
+                });
             }
         }
-        outbound.counts_next = !outbound.counts_next;
-        let name = outbound.hello.name.clone();
-        let frame = if outbound.counts_next {
+        outbound.is_counter_frame_next = !outbound.is_counter_frame_next;
+        let name = outbound.peer_hello.node_name.clone();
+        let frame = if outbound.is_counter_frame_next {
             let counts = self.counters.next_frame(&name, now_ms);
-            counts.or_else(|| outbound.feed.next_frame(&mut self.interest))
+            counts.or_else(|| {
+                outbound
+                    .room_interest_feed
+                    .next_frame(&mut self.room_interest)
+            })
         } else {
-            let rooms = outbound.feed.next_frame(&mut self.interest);
+            let rooms = outbound
+                .room_interest_feed
+                .next_frame(&mut self.room_interest);
             rooms.or_else(|| self.counters.next_frame(&name, now_ms))
         };
-        outbound.is_awake = frame.is_some();
+        outbound.is_writer_awake = frame.is_some();
         frame
     }
 
     /// Wakes all writers after a change to this node's rooms. This runs on every join, so it skips
     /// `reconcile`.
-    pub(super) fn wake_for_interest(&mut self) {
-        for outbound in self.outbound.iter_mut().filter(|it| !it.is_awake) {
-            outbound.is_awake = true;
-            self.actions.push(Action::WakeWriter(outbound.link));
+    pub(super) fn wake_writers_after_room_change(&mut self) {
+        for outbound in self
+            .outbound_links
+            .iter_mut()
+            .filter(|it| !it.is_writer_awake)
+        {
+            outbound.is_writer_awake = true;
+            self.actions.push(Action::WakeLinkWriter(outbound.link_id));
         }
     }
 
     /// Wakes the writers that have frames pending.
-    pub(super) fn wake_writers(&mut self, now_ms: u64) {
-        for outbound in self.outbound.iter_mut().filter(|it| !it.is_awake) {
-            let reply = find_inbound(&mut self.inbound, outbound).is_some_and(|inbound| {
-                let ack = inbound.ack();
-                inbound.view.is_resync_due(now_ms) || (ack.is_some() && ack != outbound.ack_sent)
-            });
+    pub(super) fn wake_link_writers(&mut self, now_ms: u64) {
+        for outbound in self
+            .outbound_links
+            .iter_mut()
+            .filter(|it| !it.is_writer_awake)
+        {
+            let reply =
+                find_inbound_link(&mut self.inbound_links, outbound).is_some_and(|inbound| {
+                    let ack = inbound.ack_to_send();
+                    inbound.peer_rooms.is_resync_due(now_ms)
+                        || (ack.is_some() && ack != outbound.last_sent_ack)
+                });
             let is_pending = reply
-                || outbound.feed.has_pending(&self.interest)
-                || self.counters.has_pending(&outbound.hello.name);
+                || outbound
+                    .room_interest_feed
+                    .has_pending_frame(&self.room_interest)
+                || self
+                    .counters
+                    .has_pending_frame(&outbound.peer_hello.node_name);
             if is_pending {
-                outbound.is_awake = true;
-                self.actions.push(Action::WakeWriter(outbound.link));
+                outbound.is_writer_awake = true;
+                self.actions.push(Action::WakeLinkWriter(outbound.link_id));
             }
         }
     }
 }
 
 /// Finds the outbound link to the node that sent `hello`.
-fn find_outbound<'a>(
-    outbound: &'a mut [OutboundState],
+fn find_outbound_link<'a>(
+    outbound: &'a mut [OutboundLinkState],
     hello: &crate::proto::Hello,
-) -> Option<&'a mut OutboundState> {
+) -> Option<&'a mut OutboundLinkState> {
     let mut links = outbound.iter_mut();
-    links.find(|it| it.hello.name == hello.name && it.hello.generation == hello.generation)
+    links.find(|it| {
+        it.peer_hello.node_name == hello.node_name && it.peer_hello.generation == hello.generation
+    })
 }
 
 /// Finds the inbound link from the node that `outbound` leads to.
-fn find_inbound<'a>(
-    inbound: &'a mut [InboundState],
-    outbound: &OutboundState,
-) -> Option<&'a mut InboundState> {
-    let hello = &outbound.hello;
+fn find_inbound_link<'a>(
+    inbound: &'a mut [InboundLinkState],
+    outbound: &OutboundLinkState,
+) -> Option<&'a mut InboundLinkState> {
+    let hello = &outbound.peer_hello;
     let mut links = inbound.iter_mut().filter(|it| !it.is_lost);
-    links.find(|it| it.hello.name == hello.name && it.hello.generation == hello.generation)
+    links.find(|it| {
+        it.peer_hello.node_name == hello.node_name && it.peer_hello.generation == hello.generation
+    })
 }

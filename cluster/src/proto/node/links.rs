@@ -3,82 +3,83 @@
 use std::net::SocketAddr;
 
 use super::Node;
-use crate::proto::interest::feed::InterestFeed;
-use crate::proto::interest::view::PeerInterest;
+use crate::proto::interest::feed::RoomInterestFeed;
+use crate::proto::interest::view::PeerRoomInterest;
 use crate::proto::rules::Rule;
-use crate::proto::{Action, Hello, LinkId, PROTOCOL_VERSION, Rejection};
+use crate::proto::{Action, Hello, LinkId, LinkRejection, PROTOCOL_VERSION};
 
-/// Time for which a rejection is remembered. The rejecting node is dialed again sooner than this.
-const CONFLICT_TTL_MS: u64 = 10_000;
+/// Time for which a rejection due to conflicting configuration is remembered. The rejecting node is
+/// dialed again sooner than this.
+const CONFIG_CONFLICT_TTL_MS: u64 = 10_000;
 
 /// State of a link that this node sends on.
 #[derive(Debug)]
-pub(super) struct OutboundState {
-    pub(super) link: LinkId,
+pub(super) struct OutboundLinkState {
+    pub(super) link_id: LinkId,
     /// The dialed address, which may differ from the peer's advertised one.
     pub(super) dialed_address: SocketAddr,
-    pub(super) hello: Hello,
+    pub(super) peer_hello: Hello,
     /// Progress of sending this node's rooms.
-    pub(super) feed: InterestFeed,
+    pub(super) room_interest_feed: RoomInterestFeed,
     /// Sequence number up to which the peer has acknowledged this node's rooms.
-    pub(super) acked: Option<u64>,
+    pub(super) acked_room_change_seq: Option<u64>,
     /// The last acknowledgement sent: the inbound link that it refers to, and the sequence number.
     /// The peer tracks acknowledgements per link.
-    pub(super) ack_sent: Option<(LinkId, u64)>,
+    pub(super) last_sent_ack: Option<(LinkId, u64)>,
     /// Whether the writer is polling for frames and needs no wakeup.
-    pub(super) is_awake: bool,
-    /// Whether counter frames go first next time. Interest and counter frames alternate.
-    pub(super) counts_next: bool,
-    /// The peer's slot, once it has one.
-    pub(super) slot: Option<u8>,
+    pub(super) is_writer_awake: bool,
+    /// Whether a counter frame goes before a room frame next time. The two kinds alternate.
+    pub(super) is_counter_frame_next: bool,
+    /// The peer's bit position in peer masks, once it has one.
+    pub(super) peer_slot: Option<u8>,
 }
 
 /// State of a link that a peer sends on.
 #[derive(Debug)]
-pub(super) struct InboundState {
-    pub(super) link: LinkId,
-    pub(super) hello: Hello,
+pub(super) struct InboundLinkState {
+    pub(super) link_id: LinkId,
+    pub(super) peer_hello: Hello,
     /// The peer's rooms, as received on this link.
-    pub(super) view: PeerInterest,
-    /// The peer's slot, once it has one.
-    pub(super) slot: Option<u8>,
-    /// Whether the peer has lost a slot while this link was up.
-    pub(super) was_peer: bool,
-    /// The slot's bit if the view is synced, otherwise 0.
-    pub(super) route_bit: u64,
+    pub(super) peer_rooms: PeerRoomInterest,
+    /// The peer's bit position in peer masks, once it has one.
+    pub(super) peer_slot: Option<u8>,
+    /// Whether the sender stopped being a live peer at some time while this link was up.
+    pub(super) has_lost_peer_slot: bool,
+    /// The peer's bit in peer masks if its rooms are known exactly, otherwise 0.
+    pub(super) synced_peer_bit: u64,
     /// Whether the link is lost but retained, which happens only when a simulation disables a rule.
     pub(super) is_lost: bool,
 }
 
-impl InboundState {
+impl InboundLinkState {
     /// Returns the acknowledgement to send for this link, if any.
-    pub(super) fn ack(&self) -> Option<(LinkId, u64)> {
-        Some((self.link, self.view.ackable_seq()?))
+    pub(super) fn ack_to_send(&self) -> Option<(LinkId, u64)> {
+        Some((self.link_id, self.peer_rooms.seq_to_acknowledge()?))
     }
 }
 
 /// A rejection of this node that requires a configuration change.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Conflict {
+pub(super) struct ConfigConflict {
     pub(super) address: SocketAddr,
-    pub(super) refused: Rejection,
+    pub(super) rejection: LinkRejection,
     /// Expiry time, unless the rejection is repeated.
-    pub(super) until_ms: u64,
+    pub(super) expires_at_ms: u64,
 }
 
 impl Node {
     /// Requests a link to an address that gossip wants to reach.
     pub(crate) fn request_dial(&mut self, address: SocketAddr, now_ms: u64) {
         self.dialer.request_dial(address, now_ms);
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
     }
 
     /// Handles a dial that got no response. Returns `true` for the first of consecutive failures,
     /// which is worth logging.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {
-        self.random = random;
+        self.rng_state = random;
         let is_first = self.record_dial_failure(address, now_ms);
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
         is_first
     }
 
@@ -87,141 +88,153 @@ impl Node {
     pub(crate) fn on_dial_rejected(
         &mut self,
         address: SocketAddr,
-        refused: Rejection,
+        refused: LinkRejection,
         now_ms: u64,
         random: u64,
     ) -> bool {
-        self.random = random;
-        let is_first = self.refused(address, refused, now_ms);
-        self.reconcile(now_ms);
+        self.rng_state = random;
+        let is_first = self.record_dial_rejection(address, refused, now_ms);
+        self.recompute_derived_state(now_ms);
         is_first
     }
 
-    /// Handles a successful dial: the other node accepted the link and sent `hello`.
-    pub(crate) fn on_outbound_up(
+    /// Handles a successful dial: the other node accepted the link and sent `peer_hello`.
+    pub(crate) fn on_outbound_link_up(
         &mut self,
-        link: LinkId,
+        link_id: LinkId,
         address: SocketAddr,
-        hello: Hello,
+        peer_hello: Hello,
         now_ms: u64,
     ) {
-        if let Err(refused) = self.validate_hello(&hello) {
-            self.actions.push(Action::CloseLink(link));
+        if let Err(refused) = self.validate_hello(&peer_hello) {
+            self.actions.push(Action::CloseLink(link_id));
             match refused {
-                Rejection::SelfDial => self.dialer.mark_own_address(address),
+                LinkRejection::SelfDial => self.dialer.mark_own_address(address),
                 _ => _ = self.record_dial_failure(address, now_ms),
             }
         } else {
-            self.detect_restart(&hello, now_ms);
-            self.dialer.on_link_up(address, &hello.name, now_ms);
+            self.detect_peer_restart(&peer_hello, now_ms);
+            self.dialer
+                .on_link_up(address, &peer_hello.node_name, now_ms);
             // Any earlier conflict with that node is resolved.
-            self.conflicts.retain(|it| it.address != address);
-            if self.is_linked(&hello.name) {
+            self.config_conflicts.retain(|it| it.address != address);
+            if self.has_outbound_link_to(&peer_hello.node_name) {
                 // Already linked through another address.
-                self.actions.push(Action::CloseLink(link));
+                self.actions.push(Action::CloseLink(link_id));
                 self.record_link_loss(address, now_ms);
             } else {
-                self.peer_appeared_at_ms = now_ms;
-                self.counters.link_up(&hello.name);
-                self.outbound.push(OutboundState {
-                    link,
+                self.last_peer_appeared_at_ms = now_ms;
+                self.counters.on_link_up(&peer_hello.node_name);
+                self.outbound_links.push(OutboundLinkState {
+                    link_id,
                     dialed_address: address,
-                    hello,
-                    feed: InterestFeed::new(),
-                    acked: None,
-                    ack_sent: None,
-                    is_awake: false,
-                    counts_next: false,
-                    slot: None,
+                    peer_hello,
+                    room_interest_feed: RoomInterestFeed::new(),
+                    acked_room_change_seq: None,
+                    last_sent_ack: None,
+                    is_writer_awake: false,
+                    is_counter_frame_next: false,
+                    peer_slot: None,
                 });
             }
         }
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
     }
 
     /// Handles the loss of an outbound link.
-    pub(crate) fn on_outbound_down(&mut self, link: LinkId, now_ms: u64, random: u64) {
-        self.random = random;
-        self.drop_outbound(now_ms, |outbound| outbound.link == link);
-        self.reconcile(now_ms);
+    pub(crate) fn on_outbound_link_down(&mut self, link: LinkId, now_ms: u64, random: u64) {
+        self.rng_state = random;
+        self.remove_outbound_link(now_ms, |outbound| outbound.link_id == link);
+        self.recompute_derived_state(now_ms);
     }
 
     /// Validates the hello of a node that dialed this one. If it is accepted, frames may follow on
-    /// `link`.
+    /// `link_id`.
     pub(crate) fn on_inbound_hello(
         &mut self,
-        link: LinkId,
-        hello: Hello,
+        link_id: LinkId,
+        peer_hello: Hello,
         now_ms: u64,
-    ) -> Result<(), Rejection> {
-        self.validate_hello(&hello)?;
-        self.detect_restart(&hello, now_ms);
+    ) -> Result<(), LinkRejection> {
+        self.validate_hello(&peer_hello)?;
+        self.detect_peer_restart(&peer_hello, now_ms);
         let actions = &mut self.actions;
-        self.inbound.retain(|inbound| {
-            let is_replaced = inbound.hello.name == hello.name;
+        self.inbound_links.retain(|inbound| {
+            let is_replaced = inbound.peer_hello.node_name == peer_hello.node_name;
             if is_replaced {
-                actions.push(Action::CloseLink(inbound.link));
+                actions.push(Action::CloseLink(inbound.link_id));
             }
             !is_replaced
         });
-        self.inbound.push(InboundState {
-            link,
-            hello,
-            view: PeerInterest::new(now_ms, self.rules),
-            slot: None,
-            was_peer: false,
-            route_bit: 0,
+        self.inbound_links.push(InboundLinkState {
+            link_id,
+            peer_hello,
+            peer_rooms: PeerRoomInterest::new(now_ms, self.enabled_rules),
+            peer_slot: None,
+            has_lost_peer_slot: false,
+            synced_peer_bit: 0,
             is_lost: false,
         });
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
         Ok(())
     }
 
     /// Handles the loss of an inbound link.
-    pub(crate) fn on_inbound_down(&mut self, link: LinkId, now_ms: u64) {
-        if self.rules.is_enabled(Rule::InvalidateOnLinkLoss) {
-            self.inbound.retain(|inbound| inbound.link != link);
-        } else if let Some(lost) = self.inbound.iter_mut().find(|it| it.link == link) {
+    pub(crate) fn on_inbound_link_down(&mut self, link: LinkId, now_ms: u64) {
+        if self
+            .enabled_rules
+            .is_enabled(Rule::UnsyncPeerRoomsOnLinkLoss)
+        {
+            self.inbound_links.retain(|inbound| inbound.link_id != link);
+        } else if let Some(lost) = self.inbound_links.iter_mut().find(|it| it.link_id == link) {
             lost.is_lost = true;
         }
-        self.reconcile(now_ms);
+        self.recompute_derived_state(now_ms);
     }
 
-    /// Checks whether a link with this node is allowed, in either direction.
-    fn validate_hello(&self, hello: &Hello) -> Result<(), Rejection> {
+    /// Checks whether a link with the node that sent `hello` is allowed, in either direction.
+    fn validate_hello(&self, hello: &Hello) -> Result<(), LinkRejection> {
         let own = &self.settings;
-        if hello.cluster != own.cluster {
-            return Err(Rejection::WrongCluster);
+        if hello.cluster_name != own.cluster_name {
+            return Err(LinkRejection::WrongCluster);
         }
-        if hello.protocol != PROTOCOL_VERSION {
-            let (ours, theirs) = (PROTOCOL_VERSION, hello.protocol);
-            return Err(Rejection::VersionMismatch { ours, theirs });
+        if hello.protocol_version != PROTOCOL_VERSION {
+            let (rejecting_node_version, rejected_node_version) =
+                (PROTOCOL_VERSION, hello.protocol_version);
+            return Err(LinkRejection::VersionMismatch {
+                rejecting_node_version,
+                rejected_node_version,
+            });
         }
-        if hello.name == own.name {
-            let address = own.address;
-            let is_own = hello.generation == own.generation && hello.address == address;
+        if hello.node_name == own.name {
+            let holder_address = own.address;
+            let is_own = hello.generation == own.generation && hello.address == holder_address;
             return Err(if is_own {
-                Rejection::SelfDial
+                LinkRejection::SelfDial
             } else {
-                Rejection::NameTaken { address }
+                LinkRejection::NameTaken { holder_address }
             });
         }
         let peers = self.members.peers().map(|(_, it)| it);
         let peers = peers.map(|it| (&it.name, it.generation, it.address));
         let inbound = self
-            .inbound
+            .inbound_links
             .iter()
             .filter(|it| !it.is_lost)
             // The link of a dead peer lingers until it times out, and must not hold the name.
-            .filter(|it| !it.was_peer || it.hello.generation >= hello.generation)
-            .map(|it| &it.hello);
-        let inbound = inbound.map(|it| (&it.name, it.generation, it.address));
-        for (_, generation, address) in peers.chain(inbound).filter(|it| *it.0 == hello.name) {
-            if address != hello.address {
-                return Err(Rejection::NameTaken { address });
+            .filter(|it| !it.has_lost_peer_slot || it.peer_hello.generation >= hello.generation)
+            .map(|it| &it.peer_hello);
+        let inbound = inbound.map(|it| (&it.node_name, it.generation, it.address));
+        for (_, generation, holder_address) in
+            peers.chain(inbound).filter(|it| *it.0 == hello.node_name)
+        {
+            if holder_address != hello.address {
+                return Err(LinkRejection::NameTaken { holder_address });
             }
             if generation > hello.generation {
-                return Err(Rejection::StaleGeneration { known: generation });
+                return Err(LinkRejection::StaleGeneration {
+                    latest_known_generation: generation,
+                });
             }
         }
         Ok(())
@@ -229,86 +242,102 @@ impl Node {
 
     /// Drops the earlier generations of a node whose hello shows that it restarted, without waiting
     /// for gossip.
-    fn detect_restart(&mut self, hello: &Hello, now_ms: u64) {
+    fn detect_peer_restart(&mut self, hello: &Hello, now_ms: u64) {
         let is_older = |generation| generation < hello.generation;
         if self
             .members
-            .alive(&hello.name)
+            .live_generations_of(&hello.node_name)
             .any(|it| is_older(it.generation))
         {
-            self.members.on_restart(&hello.name, hello.generation);
+            self.members
+                .on_node_restart(&hello.node_name, hello.generation);
             self.reconcile_members(now_ms);
         }
         let earlier: Vec<LinkId> = self
-            .outbound
+            .outbound_links
             .iter()
-            .filter(|it| it.hello.name == hello.name && is_older(it.hello.generation))
-            .map(|it| it.link)
+            .filter(|it| {
+                it.peer_hello.node_name == hello.node_name && is_older(it.peer_hello.generation)
+            })
+            .map(|it| it.link_id)
             .collect();
-        self.close_outbound(&earlier, now_ms);
+        self.close_outbound_links(&earlier, now_ms);
     }
 
     /// Closes outbound links.
-    pub(super) fn close_outbound(&mut self, links: &[LinkId], now_ms: u64) {
+    pub(super) fn close_outbound_links(&mut self, links: &[LinkId], now_ms: u64) {
         for link in links {
-            self.drop_outbound(now_ms, |outbound| outbound.link == *link);
+            self.remove_outbound_link(now_ms, |outbound| outbound.link_id == *link);
             self.actions.push(Action::CloseLink(*link));
         }
     }
 
     /// Removes the first matching outbound link, whichever side closed it.
-    fn drop_outbound(&mut self, now_ms: u64, is_match: impl Fn(&OutboundState) -> bool) {
-        let Some(at) = self.outbound.iter().position(is_match) else {
+    fn remove_outbound_link(&mut self, now_ms: u64, is_match: impl Fn(&OutboundLinkState) -> bool) {
+        let Some(at) = self.outbound_links.iter().position(is_match) else {
             return;
         };
-        let lost = self.outbound.swap_remove(at);
-        if let Some(slot) = lost.slot {
-            self.actions.push(Action::Unlinked { slot });
+        let lost = self.outbound_links.swap_remove(at);
+        if let Some(peer_slot) = lost.peer_slot {
+            self.actions.push(Action::PeerUnlinked { peer_slot });
         }
-        self.counters.link_down(&lost.hello.name);
+        self.counters.on_link_down(&lost.peer_hello.node_name);
         self.record_link_loss(lost.dialed_address, now_ms);
     }
 
-    fn refused(&mut self, address: SocketAddr, refused: Rejection, now_ms: u64) -> bool {
+    fn record_dial_rejection(
+        &mut self,
+        address: SocketAddr,
+        refused: LinkRejection,
+        now_ms: u64,
+    ) -> bool {
         let is_first = match refused {
-            Rejection::SelfDial => {
+            LinkRejection::SelfDial => {
                 self.dialer.mark_own_address(address);
                 false
             }
             _ => self.record_dial_failure(address, now_ms),
         };
-        if refused.is_conflict() {
-            self.record_conflict(address, refused, now_ms);
+        if refused.is_config_conflict() {
+            self.record_config_conflict(address, refused, now_ms);
         }
         is_first
     }
 
     /// Records that another node rejected this one, and reports the conflict if it is new.
-    pub(super) fn record_conflict(&mut self, address: SocketAddr, refused: Rejection, now_ms: u64) {
-        let is_match = |it: &Conflict| it.address == address && it.refused == refused;
-        let is_reported = self.conflicts.iter().any(is_match);
-        self.conflicts.retain(|it| it.address != address);
-        self.conflicts.push(Conflict {
+    pub(super) fn record_config_conflict(
+        &mut self,
+        address: SocketAddr,
+        rejection: LinkRejection,
+        now_ms: u64,
+    ) {
+        let is_match = |it: &ConfigConflict| it.address == address && it.rejection == rejection;
+        let is_reported = self.config_conflicts.iter().any(is_match);
+        self.config_conflicts.retain(|it| it.address != address);
+        self.config_conflicts.push(ConfigConflict {
             address,
-            refused,
-            until_ms: now_ms + CONFLICT_TTL_MS,
+            rejection,
+            expires_at_ms: now_ms + CONFIG_CONFLICT_TTL_MS,
         });
         if !is_reported {
-            self.actions.push(Action::Conflict { address, refused });
+            self.actions
+                .push(Action::ReportConfigConflict { address, rejection });
         }
     }
 
     fn record_dial_failure(&mut self, address: SocketAddr, now_ms: u64) -> bool {
-        let random = self.jitter();
+        let random = self.next_jitter();
         self.dialer.on_dial_failed(address, now_ms, random)
     }
 
     fn record_link_loss(&mut self, address: SocketAddr, now_ms: u64) {
-        let random = self.jitter();
+        let random = self.next_jitter();
         self.dialer.on_link_down(address, now_ms, random);
     }
 
-    pub(super) fn is_linked(&self, name: &str) -> bool {
-        self.outbound.iter().any(|it| *it.hello.name == *name)
+    pub(super) fn has_outbound_link_to(&self, name: &str) -> bool {
+        self.outbound_links
+            .iter()
+            .any(|it| *it.peer_hello.node_name == *name)
     }
 }

@@ -2,180 +2,204 @@
 
 use std::collections::BTreeSet;
 
-use super::{JOIN_QUIET_PERIOD_MS, JOINING_PEER_TIMEOUT_MS, Node, SEED_TIMEOUT_MS};
-use crate::hash::mix64;
+use super::{CLUSTER_JOIN_SETTLE_TIME_MS, JOINING_PEER_TIMEOUT_MS, Node, SEED_TIMEOUT_MS};
+use crate::hash::splitmix64_finalize;
 use crate::proto::members::{MemberEvent, Peer};
 use crate::proto::rules::Rule;
-use crate::proto::{Action, Lifecycle, LinkId, Rejection};
+use crate::proto::{Action, LinkId, LinkRejection, NodeLifecycle};
 
 /// Time for which new nodes that have met only each other wait for the remaining seeds.
-const COLD_START_TIMEOUT_MS: u64 = 8000;
+const NEW_CLUSTER_SEED_WAIT_MS: u64 = 8000;
 
 impl Node {
     /// Recomputes routing, the ack watermark, readiness, counter owners, dials and wakeups.
-    pub(super) fn reconcile(&mut self, now_ms: u64) {
-        self.bind_links_to_slots(now_ms);
-        self.update_route_masks();
-        self.update_ack_watermark();
+    pub(super) fn recompute_derived_state(&mut self, now_ms: u64) {
+        self.assign_peer_slots_to_links(now_ms);
+        self.update_peer_masks();
+        self.update_acked_join_seq();
         self.update_readiness(now_ms);
         self.update_counter_owners(now_ms);
         self.dial_missing_peers(now_ms);
-        self.wake_writers(now_ms);
+        self.wake_link_writers(now_ms);
     }
 
     /// Updates the peers after gossip or a hello changed the membership.
     pub(super) fn reconcile_members(&mut self, now_ms: u64) {
-        for event in self.members.reconcile(&self.settings.name, now_ms) {
+        for event in self
+            .members
+            .reconcile_peers_with_gossip(&self.settings.name, now_ms)
+        {
             match event {
-                MemberEvent::Down(slot, peer) => self.on_peer_down(slot, peer, now_ms),
-                MemberEvent::Up(slot) => self.on_peer_up(slot, now_ms),
+                MemberEvent::PeerDown(slot, peer) => self.on_peer_down(slot, peer, now_ms),
+                MemberEvent::PeerUp(slot) => self.on_peer_up(slot, now_ms),
                 MemberEvent::LifecycleChanged(slot) => self.report_peer_state(slot),
             }
         }
     }
 
-    fn on_peer_down(&mut self, slot: u8, peer: Peer, now_ms: u64) {
-        let links = self.outbound.iter().filter(|it| it.slot == Some(slot));
-        let links: Vec<LinkId> = links.map(|it| it.link).collect();
-        self.close_outbound(&links, now_ms);
+    fn on_peer_down(&mut self, peer_slot: u8, peer: Peer, now_ms: u64) {
+        let links = self
+            .outbound_links
+            .iter()
+            .filter(|it| it.peer_slot == Some(peer_slot));
+        let links: Vec<LinkId> = links.map(|it| it.link_id).collect();
+        self.close_outbound_links(&links, now_ms);
         let name = peer.name;
-        self.actions.push(Action::PeerDown { slot, name });
+        self.actions.push(Action::PeerDown { peer_slot, name });
     }
 
-    fn on_peer_up(&mut self, slot: u8, now_ms: u64) {
-        self.peer_appeared_at_ms = now_ms;
-        if let Some(peer) = self.members.peer(slot) {
+    fn on_peer_up(&mut self, peer_slot: u8, now_ms: u64) {
+        self.last_peer_appeared_at_ms = now_ms;
+        if let Some(peer) = self.members.peer(peer_slot) {
             self.actions.push(Action::PeerUp {
-                slot,
+                peer_slot,
                 name: peer.name.clone(),
                 generation: peer.generation,
                 address: peer.address,
             });
         }
-        self.report_peer_state(slot);
+        self.report_peer_state(peer_slot);
     }
 
-    fn report_peer_state(&mut self, slot: u8) {
-        if let Some(peer) = self.members.peer(slot) {
-            self.actions.push(Action::PeerState {
-                slot,
+    fn report_peer_state(&mut self, peer_slot: u8) {
+        if let Some(peer) = self.members.peer(peer_slot) {
+            self.actions.push(Action::PeerLifecycleChanged {
+                peer_slot,
                 lifecycle: peer.lifecycle,
             });
         }
     }
 
     /// Associates each link with the slot of its peer.
-    fn bind_links_to_slots(&mut self, now_ms: u64) {
-        for outbound in &mut self.outbound {
-            let hello = &outbound.hello;
-            let slot = self.members.slot(&hello.name, hello.generation);
-            if slot == outbound.slot {
+    fn assign_peer_slots_to_links(&mut self, now_ms: u64) {
+        for outbound in &mut self.outbound_links {
+            let hello = &outbound.peer_hello;
+            let slot = self
+                .members
+                .slot_of_peer(&hello.node_name, hello.generation);
+            if slot == outbound.peer_slot {
                 continue;
             }
-            if let Some(slot) = outbound.slot {
-                self.actions.push(Action::Unlinked { slot });
+            if let Some(peer_slot) = outbound.peer_slot {
+                self.actions.push(Action::PeerUnlinked { peer_slot });
             }
-            outbound.slot = slot;
-            if let Some(slot) = slot {
-                let link = outbound.link;
-                self.actions.push(Action::Linked { slot, link });
+            outbound.peer_slot = slot;
+            if let Some(peer_slot) = slot {
+                let link = outbound.link_id;
+                self.actions.push(Action::PeerLinked { peer_slot, link });
             }
             if let Some(peer) = slot.and_then(|slot| self.members.peer_mut(slot)) {
-                peer.was_linked = true;
+                peer.has_ever_been_linked = true;
             }
         }
-        for inbound in &mut self.inbound {
-            let hello = &inbound.hello;
-            let slot = if self.rules.is_enabled(Rule::ViewPerGeneration) {
-                self.members.slot(&hello.name, hello.generation)
+        for inbound in &mut self.inbound_links {
+            let hello = &inbound.peer_hello;
+            let slot = if self
+                .enabled_rules
+                .is_enabled(Rule::ScopePeerRoomsToGeneration)
+            {
+                self.members
+                    .slot_of_peer(&hello.node_name, hello.generation)
             } else {
                 let mut peers = self.members.peers();
-                peers.find(|(_, it)| it.name == hello.name).map(|it| it.0)
+                peers
+                    .find(|(_, it)| it.name == hello.node_name)
+                    .map(|it| it.0)
             };
-            if slot != inbound.slot {
-                inbound.was_peer |= inbound.slot.is_some();
-                inbound.slot = slot;
+            if slot != inbound.peer_slot {
+                inbound.has_lost_peer_slot |= inbound.peer_slot.is_some();
+                inbound.peer_slot = slot;
                 let peer = slot.and_then(|slot| self.members.peer(slot));
-                if let Some(summary) = peer.and_then(|peer| peer.interest) {
-                    inbound.view.gossiped(summary, now_ms);
+                if let Some(summary) = peer.and_then(|peer| peer.room_interest_summary) {
+                    inbound.peer_rooms.on_gossiped_summary(summary, now_ms);
                 }
             }
         }
     }
 
-    /// Recomputes the masks of all peers and of the peers that are sent everything.
-    fn update_route_masks(&mut self) {
+    /// Recomputes the bit masks of all peers, and of the peers whose rooms are not known exactly.
+    fn update_peer_masks(&mut self) {
         let bits = self.members.peers().map(|(slot, _)| 1_u64 << slot);
         self.peer_mask = bits.fold(0, |all, bit| all | bit);
         let mut known = 0;
-        for inbound in &mut self.inbound {
-            inbound.route_bit = match inbound.slot {
-                Some(slot) if inbound.view.is_synced() => 1 << slot,
+        for inbound in &mut self.inbound_links {
+            inbound.synced_peer_bit = match inbound.peer_slot {
+                Some(slot) if inbound.peer_rooms.is_synced() => 1 << slot,
                 _ => 0,
             };
-            known |= inbound.route_bit;
+            known |= inbound.synced_peer_bit;
         }
-        self.unsynced_mask = self.peer_mask & !known;
+        self.unsynced_peer_mask = self.peer_mask & !known;
     }
 
     /// Advances the ack watermark to the lowest acknowledgement among the relevant peers.
-    fn update_ack_watermark(&mut self) {
-        let before = self.ack_watermark();
-        if !self.needs_acks {
+    fn update_acked_join_seq(&mut self) {
+        let before = self.acked_join_seq();
+        if !self.needs_peer_acks {
             // Until now no peer had to acknowledge, so all joins were covered.
-            self.acked_seq = self.acked_seq.max(self.interest.summary().seq);
+            self.reported_acked_join_seq = self
+                .reported_acked_join_seq
+                .max(self.room_interest.summary().last_change_seq);
         }
-        let waits_for_joining = self.rules.is_enabled(Rule::WaitForJoiningPeers);
+        let waits_for_joining = self
+            .enabled_rules
+            .is_enabled(Rule::AwaitAcksFromJoiningPeers);
         let ackers = self.members.peers().filter(|(_, peer)| {
-            peer.lifecycle != Lifecycle::Joining || (peer.was_linked && waits_for_joining)
+            peer.lifecycle != NodeLifecycle::Joining
+                || (peer.has_ever_been_linked && waits_for_joining)
         });
-        let peers = ackers.map(|(slot, _)| self.acked_by(slot).unwrap_or_default());
+        let peers = ackers.map(|(slot, _)| self.seq_acked_by_peer(slot).unwrap_or_default());
         let early = self
-            .outbound
+            .outbound_links
             .iter()
-            .filter(|it| it.slot.is_none() && waits_for_joining);
-        let early = early.map(|it| it.acked.unwrap_or_default());
+            .filter(|it| it.peer_slot.is_none() && waits_for_joining);
+        let early = early.map(|it| it.acked_room_change_seq.unwrap_or_default());
         let lowest = peers.chain(early).min();
-        self.needs_acks = lowest.is_some();
-        self.acked_seq = self.acked_seq.max(lowest.unwrap_or_default());
-        let watermark = self.ack_watermark();
+        self.needs_peer_acks = lowest.is_some();
+        self.reported_acked_join_seq = self.reported_acked_join_seq.max(lowest.unwrap_or_default());
+        let watermark = self.acked_join_seq();
         if watermark != before {
-            self.actions.push(Action::AckWatermark(watermark));
+            self.actions.push(Action::AckedJoinSeqChanged(watermark));
         }
     }
 
-    /// Returns the sequence number that the peer in `slot` has acknowledged on its current link.
-    pub(super) fn acked_by(&self, slot: u8) -> Option<u64> {
-        let mut links = self.outbound.iter();
-        links.find(|it| it.slot == Some(slot))?.acked
+    /// Returns the sequence number up to which the peer in `slot` has acknowledged this node's room
+    /// changes on its current link.
+    pub(super) fn seq_acked_by_peer(&self, slot: u8) -> Option<u64> {
+        let mut links = self.outbound_links.iter();
+        links
+            .find(|it| it.peer_slot == Some(slot))?
+            .acked_room_change_seq
     }
 
-    /// Makes the node ready once it has joined and has no name conflict.
+    /// Makes the node ready once it has joined the cluster and no other node uses its name.
     fn update_readiness(&mut self, now_ms: u64) {
-        self.conflicts.retain(|conflict| now_ms < conflict.until_ms);
+        self.config_conflicts
+            .retain(|conflict| now_ms < conflict.expires_at_ms);
         let is_name_conflict =
-            |it: &super::Conflict| matches!(it.refused, Rejection::NameTaken { .. });
-        let is_free =
-            self.lifecycle == Lifecycle::Joining && !self.conflicts.iter().any(is_name_conflict);
-        if is_free && self.ticked_at_ms.is_some() && self.has_joined(now_ms) {
-            self.lifecycle = Lifecycle::Ready;
-            self.actions.push(Action::Lifecycle(Lifecycle::Ready));
+            |it: &super::ConfigConflict| matches!(it.rejection, LinkRejection::NameTaken { .. });
+        let is_free = self.lifecycle == NodeLifecycle::Joining
+            && !self.config_conflicts.iter().any(is_name_conflict);
+        if is_free && self.last_tick_at_ms.is_some() && self.has_joined_cluster(now_ms) {
+            self.lifecycle = NodeLifecycle::Ready;
+            self.actions
+                .push(Action::PublishLifecycle(NodeLifecycle::Ready));
         }
     }
 
-    fn has_joined(&self, now_ms: u64) -> bool {
+    fn has_joined_cluster(&self, now_ms: u64) -> bool {
         let mut peers = self.members.peers();
-        if !peers.all(|(slot, peer)| self.has_exchanged_with(slot, peer, now_ms)) {
+        if !peers.all(|(slot, peer)| self.has_exchanged_rooms_with(slot, peer, now_ms)) {
             return false;
         }
-        if self.outbound.iter().any(|it| it.slot.is_some()) {
-            return now_ms >= self.peer_appeared_at_ms + JOIN_QUIET_PERIOD_MS
-                && !self.may_find_cluster(now_ms);
+        if self.outbound_links.iter().any(|it| it.peer_slot.is_some()) {
+            return now_ms >= self.last_peer_appeared_at_ms + CLUSTER_JOIN_SETTLE_TIME_MS
+                && !self.may_still_find_running_cluster(now_ms);
         }
-        let is_alone = self.settings.may_be_alone
-            && now_ms >= self.running_since_ms + SEED_TIMEOUT_MS
-            && self.outbound.is_empty()
-            && self.dialer.all_failing_for(now_ms, SEED_TIMEOUT_MS);
+        let is_alone = self.settings.may_start_alone
+            && now_ms >= self.unpaused_since_ms + SEED_TIMEOUT_MS
+            && self.outbound_links.is_empty()
+            && self.dialer.are_all_targets_failing(now_ms, SEED_TIMEOUT_MS);
         !self.settings.has_seeds || is_alone
     }
 
@@ -184,14 +208,14 @@ impl Node {
     ///
     /// Replicas that start together find each other before they find the running cluster, and must
     /// not found a new one without its sessions.
-    fn may_find_cluster(&self, now_ms: u64) -> bool {
+    fn may_still_find_running_cluster(&self, now_ms: u64) -> bool {
         let mut peers = self.members.peers();
-        let is_pending =
-            self.outbound.iter().any(|it| it.slot.is_none()) || !self.dialer.all_linked(now_ms);
-        !self.settings.may_be_alone
-            && peers.all(|(_, peer)| peer.lifecycle == Lifecycle::Joining)
+        let is_pending = self.outbound_links.iter().any(|it| it.peer_slot.is_none())
+            || !self.dialer.are_all_targets_linked(now_ms);
+        !self.settings.may_start_alone
+            && peers.all(|(_, peer)| peer.lifecycle == NodeLifecycle::Joining)
             && is_pending
-            && now_ms < self.running_since_ms + COLD_START_TIMEOUT_MS
+            && now_ms < self.unpaused_since_ms + NEW_CLUSTER_SEED_WAIT_MS
     }
 
     /// Returns whether this node and a peer know each other's rooms, or the peer need not be waited
@@ -199,21 +223,23 @@ impl Node {
     ///
     /// Two joining nodes wait for each other only for a limited time; each waits again once the
     /// other is ready. A draining peer is not waited for, as it may no longer accept links.
-    fn has_exchanged_with(&self, slot: u8, peer: &Peer, now_ms: u64) -> bool {
+    fn has_exchanged_rooms_with(&self, slot: u8, peer: &Peer, now_ms: u64) -> bool {
         let must_wait = match peer.lifecycle {
-            Lifecycle::Joining => now_ms < peer.since_ms + JOINING_PEER_TIMEOUT_MS,
-            Lifecycle::Ready => true,
-            Lifecycle::Draining => false,
+            NodeLifecycle::Joining => now_ms < peer.joined_at_ms + JOINING_PEER_TIMEOUT_MS,
+            NodeLifecycle::Ready => true,
+            NodeLifecycle::Draining => false,
         };
-        !must_wait || (self.acked_by(slot).is_some() && self.unsynced_mask & (1 << slot) == 0)
+        !must_wait
+            || (self.seq_acked_by_peer(slot).is_some()
+                && self.unsynced_peer_mask & (1 << slot) == 0)
     }
 
     /// Distributes the counter keys among the ready nodes.
     fn update_counter_owners(&mut self, now_ms: u64) {
         let peers = self.members.peers().map(|(_, peer)| peer);
-        let ready = peers.filter(|peer| peer.lifecycle == Lifecycle::Ready);
+        let ready = peers.filter(|peer| peer.lifecycle == NodeLifecycle::Ready);
         let mut owners: BTreeSet<_> = ready.map(|peer| peer.name.clone()).collect();
-        if self.lifecycle == Lifecycle::Ready || owners.is_empty() {
+        if self.lifecycle == NodeLifecycle::Ready || owners.is_empty() {
             owners.insert(self.settings.name.clone());
         }
         self.counters.set_owners(owners, now_ms);
@@ -222,22 +248,22 @@ impl Node {
     fn dial_missing_peers(&mut self, now_ms: u64) {
         let mut missing = Vec::new();
         for (_, peer) in self.members.peers() {
-            if !self.is_linked(&peer.name) {
+            if !self.has_outbound_link_to(&peer.name) {
                 self.dialer.set_peer_address(peer.address, &peer.name);
                 missing.push(peer.address);
             }
         }
         let is_peer = |address| missing.contains(&address);
-        let outbound = &self.outbound;
-        let is_linked = |name: &str| outbound.iter().any(|it| *it.hello.name == *name);
+        let outbound = &self.outbound_links;
+        let is_linked = |name: &str| outbound.iter().any(|it| *it.peer_hello.node_name == *name);
         for address in self.dialer.start_due_dials(now_ms, is_linked, is_peer) {
             self.actions.push(Action::Dial { address });
         }
     }
 
     /// Derives a jitter value from the last random number passed in.
-    pub(super) fn jitter(&mut self) -> u64 {
-        self.random = mix64(self.random.wrapping_add(0x9e37_79b9_7f4a_7c15));
-        self.random
+    pub(super) fn next_jitter(&mut self) -> u64 {
+        self.rng_state = splitmix64_finalize(self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15));
+        self.rng_state
     }
 }

@@ -5,30 +5,30 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::host::Process;
-use super::{CheckResult, World};
-use crate::proto::{Lifecycle, RoomKey};
+use super::{CheckResult, SimWorld};
+use crate::proto::{NodeLifecycle, RoomKey};
 
 /// Upper bound of the time that a count takes to propagate.
-const PROPAGATION_SLACK_MS: u64 = 4000;
+const MAX_COUNT_PROPAGATION_MS: u64 = 4000;
 
-impl World {
+impl SimWorld {
     /// Stops all faults: heals partitions, resumes or restarts processes, and replaces draining
     /// nodes.
     pub(super) fn stop_faults(&mut self) -> CheckResult {
-        self.faults_stopped = true;
-        self.partitions.clear();
-        self.clear_suspicions();
+        self.have_faults_stopped = true;
+        self.partitioned_host_pairs.clear();
+        self.clear_false_death_marks();
         // Random choice of gossip targets alone must not make a node look dead.
-        self.failure_timeout_ms = 8000;
+        self.failure_detection_timeout_ms = 8000;
         for host in 0..self.hosts.len() {
-            if let Some(boot) = self.any_process(host).map(|it| it.0.boot) {
-                self.resume(host, boot)?;
+            if let Some(boot) = self.process_and_clock(host).map(|it| it.0.boot_id) {
+                self.resume_process(host, boot)?;
             }
             let process = self.hosts[host].process.as_ref();
-            if process.is_some_and(|it| it.lifecycle == Lifecycle::Draining) {
-                self.terminate(host);
+            if process.is_some_and(|it| it.lifecycle == NodeLifecycle::Draining) {
+                self.terminate_process(host);
             }
-            self.start(host)?;
+            self.start_process(host)?;
         }
         Ok(())
     }
@@ -38,25 +38,32 @@ impl World {
         for host in 0..self.hosts.len() {
             let process = self.running_process(host)?;
             let node = &process.node;
-            if node.lifecycle() != Lifecycle::Ready {
+            if node.lifecycle() != NodeLifecycle::Ready {
                 return Err(format!("host{host} is {:?}", node.lifecycle()));
             }
-            let rooms: BTreeSet<RoomKey> = process.rooms.keys().map(|it| RoomKey(*it)).collect();
+            let rooms: BTreeSet<RoomKey> = process
+                .join_seq_by_room
+                .keys()
+                .map(|it| RoomKey(*it))
+                .collect();
             if node.own_rooms() != rooms {
                 return Err(format!("host{host} announces {:?}", node.own_rooms()));
             }
-            if node.ack_watermark() != node.seq() {
+            if node.acked_join_seq() != node.last_room_change_seq() {
                 return Err(format!(
                     "host{host}: ack watermark {} of {}",
-                    node.ack_watermark(),
-                    node.seq()
+                    node.acked_join_seq(),
+                    node.last_room_change_seq()
                 ));
             }
-            if process.slots.len() + 1 != self.hosts.len() {
-                return Err(format!("host{host} has only the peers {:?}", process.slots));
+            if process.peer_names_by_slot.len() + 1 != self.hosts.len() {
+                return Err(format!(
+                    "host{host} has only the peers {:?}",
+                    process.peer_names_by_slot
+                ));
             }
             for other in (0..self.hosts.len()).filter(|other| *other != host) {
-                self.check_peer_view(host, other)?;
+                self.check_peer_linked_and_synced(host, other)?;
             }
             self.check_counters(host)?;
         }
@@ -69,31 +76,31 @@ impl World {
     }
 
     /// Checks that `host` is linked with `other` and knows its rooms exactly.
-    fn check_peer_view(&self, host: usize, other: usize) -> CheckResult {
+    fn check_peer_linked_and_synced(&self, host: usize, other: usize) -> CheckResult {
         let (here, there) = (self.running_process(host)?, self.running_process(other)?);
         let name = &self.hosts[other].name;
-        let slot = here.node.slot_of(name, there.generation);
+        let slot = here.node.slot_of_peer(name, there.generation);
         let slot = slot.ok_or_else(|| format!("host{host} does not see host{other}"))?;
         let peer = here
             .node
-            .peers()
+            .peer_snapshots()
             .into_iter()
-            .find(|peer| peer.slot == Some(slot));
-        if peer.is_none_or(|peer| peer.lifecycle != Lifecycle::Ready) {
+            .find(|peer| peer.peer_mask_bit_index == Some(slot));
+        if peer.is_none_or(|peer| peer.lifecycle != NodeLifecycle::Ready) {
             return Err(format!("host{host} does not see that host{other} is ready"));
         }
-        let link = here.node.link_to(name);
-        if link.is_none() || here.linked.get(&slot) != link.as_ref() {
+        let link = here.node.outbound_link_to(name);
+        if link.is_none() || here.links_by_peer_slot.get(&slot) != link.as_ref() {
             return Err(format!("host{host} has no link to host{other}"));
         }
         if there
             .node
-            .link_from(&self.hosts[host].name, here.generation)
+            .inbound_link_from(&self.hosts[host].name, here.generation)
             != link
         {
             return Err(format!("host{other} has another link from host{host}"));
         }
-        let rooms = here.node.rooms_of(name);
+        let rooms = here.node.rooms_of_peer(name);
         if rooms != Some(there.node.own_rooms()) {
             return Err(format!(
                 "host{host} has a wrong view of host{other}: {rooms:?}"
@@ -110,20 +117,23 @@ impl World {
         let mut parts = self
             .hosts
             .iter()
-            .flat_map(|host| host.counts.values().flatten());
+            .flat_map(|host| host.counts_by_key.values().flatten());
         let is_ending = |until_ms| {
-            until_ms + PROPAGATION_SLACK_MS > self.now_ms && until_ms < self.long_lived_after_ms()
+            until_ms + MAX_COUNT_PROPAGATION_MS > self.now_ms
+                && until_ms < self.long_lived_expiry_threshold_ms()
         };
         if parts.any(|part| is_ending(part.0)) {
             return Err("some counts are still expiring".into());
         }
         let process = self.running_process(host)?;
-        for key in self.hosts[host].counts.keys() {
-            if self.local_count(host, key) == 0 {
+        for key in self.hosts[host].counts_by_key.keys() {
+            if self.unexpired_count_on_host(host, key) == 0 {
                 continue;
             }
             let others = (0..self.hosts.len()).filter(|other| *other != host);
-            let expected: u32 = others.map(|other| self.local_count(other, key)).sum();
+            let expected: u32 = others
+                .map(|other| self.unexpired_count_on_host(other, key))
+                .sum();
             let actual = process.remote_counts.get(key).map_or(0, |(at_ms, parts)| {
                 let is_live = |ttl_ms| at_ms + u64::from(ttl_ms) > self.now_ms;
                 let live = parts.iter().filter(|part| is_live(part.0));
@@ -138,13 +148,17 @@ impl World {
         Ok(())
     }
 
-    /// Returns the time beyond which a count is considered to outlive the run.
-    fn long_lived_after_ms(&self) -> u64 {
+    /// Returns the expiry time beyond which a count is considered to outlive the simulation run.
+    fn long_lived_expiry_threshold_ms(&self) -> u64 {
         self.now_ms + 600_000
     }
 
-    fn local_count(&self, host: usize, key: &Bytes) -> u32 {
-        let parts = self.hosts[host].counts.get(key).into_iter().flatten();
+    fn unexpired_count_on_host(&self, host: usize, key: &Bytes) -> u32 {
+        let parts = self.hosts[host]
+            .counts_by_key
+            .get(key)
+            .into_iter()
+            .flatten();
         let live = parts.filter(|part| part.0 > self.now_ms);
         live.map(|part| part.1).sum()
     }

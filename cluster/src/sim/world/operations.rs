@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{CheckResult, Event, World};
+use super::{CheckResult, Event, SimWorld};
 use crate::proto::RoomKey;
 
 /// Number of rooms: few enough for constant churn, but more than fit in one snapshot frame.
@@ -12,85 +12,91 @@ const COUNTER_KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const SHORT_TTL_MS: u64 = 2000;
 const LONG_TTL_MS: u64 = 3_600_000;
 
-impl World {
+impl SimWorld {
     pub(super) fn run_random_operation(&mut self) -> CheckResult {
-        if self.faults_stopped {
+        if self.have_faults_stopped {
             return Ok(());
         }
-        let host = self.rng.below(self.hosts.len() as u64) as usize;
-        let inject_fault = self.rng.percent(self.fault_percent);
-        match self.rng.below(1000) {
-            0..560 => self.join_or_leave(host)?,
-            560..780 => self.set_random_count(host)?,
-            780..800 => self.join_many(host)?,
+        let host = self.rng.next_below(self.hosts.len() as u64) as usize;
+        let inject_fault = self
+            .rng
+            .true_with_percent_chance(self.fault_injection_percent);
+        match self.rng.next_below(1000) {
+            0..560 => self.join_or_leave_random_room(host)?,
+            560..780 => self.set_random_counter_value(host)?,
+            780..800 => self.join_or_leave_many_rooms(host)?,
             _ if !inject_fault => {}
             800..850 => self.break_random_link(),
             850..880 => self.partition_random_hosts(),
-            880..920 => self.falsely_suspect_peer(host),
+            880..920 => self.falsely_mark_peer_dead(host),
             920..940 => self.pause_process(host),
             940..960 => self.kill_process(host),
-            960..965 => self.drain(host)?,
-            _ => self.step_clock(host),
+            960..965 => self.drain_host(host)?,
+            _ => self.jump_wall_clock(host),
         }
-        self.check(host)?;
-        let after = self.rng.below(60);
-        self.schedule(after, Event::RandomOperation);
+        self.check_invariants(host)?;
+        let after = self.rng.next_below(60);
+        self.schedule_event(after, Event::RandomOperation);
         Ok(())
     }
 
-    fn is_running(&self, host: usize) -> bool {
-        self.hosts[host].process.is_some() && !self.hosts[host].is_stopped
+    fn is_process_running(&self, host: usize) -> bool {
+        self.hosts[host].process.is_some() && !self.hosts[host].is_paused
     }
 
-    fn join_or_leave(&mut self, host: usize) -> CheckResult {
-        let room = self.rng.below(ROOM_COUNT);
-        if !self.is_running(host) {
+    fn join_or_leave_random_room(&mut self, host: usize) -> CheckResult {
+        let room = self.rng.next_below(ROOM_COUNT);
+        if !self.is_process_running(host) {
             return Ok(());
         }
-        if let Some((process, now_ms)) = self.any_process(host) {
-            if process.rooms.remove(&room).is_some() {
-                process.node.leave(RoomKey(room), now_ms);
+        if let Some((process, now_ms)) = self.process_and_clock(host) {
+            if process.join_seq_by_room.remove(&room).is_some() {
+                process.node.leave_room(RoomKey(room), now_ms);
             } else {
-                let seq = process.node.join(RoomKey(room), now_ms);
-                process.rooms.insert(room, seq);
+                let seq = process.node.join_room(RoomKey(room), now_ms);
+                process.join_seq_by_room.insert(room, seq);
             }
         }
         self.stats.interest_changes += 1;
         self.run_actions(host)
     }
 
-    /// Makes more changes at once than the log retains for a lagging link.
-    fn join_many(&mut self, host: usize) -> CheckResult {
+    /// Joins or leaves more rooms at once than the change log retains for a lagging link.
+    fn join_or_leave_many_rooms(&mut self, host: usize) -> CheckResult {
         for _ in 0..3 * ROOM_COUNT {
-            self.join_or_leave(host)?;
+            self.join_or_leave_random_room(host)?;
         }
         Ok(())
     }
 
-    fn set_random_count(&mut self, host: usize) -> CheckResult {
-        if !self.is_running(host) {
+    fn set_random_counter_value(&mut self, host: usize) -> CheckResult {
+        if !self.is_process_running(host) {
             return Ok(());
         }
         let key = Bytes::from_static(self.rng.pick(&COUNTER_KEYS).as_bytes());
         let mut parts = Vec::new();
-        if self.rng.percent(80) {
+        if self.rng.true_with_percent_chance(80) {
             let duration_ms = *self.rng.pick(&[SHORT_TTL_MS, LONG_TTL_MS]);
-            parts.push((self.now_ms + duration_ms, 1 + self.rng.below(5) as u32));
+            parts.push((self.now_ms + duration_ms, 1 + self.rng.next_below(5) as u32));
             parts.push((self.now_ms + LONG_TTL_MS, 10));
         }
-        self.hosts[host].counts.insert(key.clone(), parts);
-        self.report_count(host, key)
+        self.hosts[host].counts_by_key.insert(key.clone(), parts);
+        self.report_counter_to_node(host, key)
     }
 
     /// Passes a host's current count for `key` to its node.
-    pub(super) fn report_count(&mut self, host: usize, key: Bytes) -> CheckResult {
+    pub(super) fn report_counter_to_node(&mut self, host: usize, key: Bytes) -> CheckResult {
         let world_ms = self.now_ms;
-        let parts = self.hosts[host].counts.get(&key).into_iter().flatten();
+        let parts = self.hosts[host]
+            .counts_by_key
+            .get(&key)
+            .into_iter()
+            .flatten();
         let parts = parts.filter(|(until_ms, _)| *until_ms > world_ms);
         let parts = parts.map(|(until_ms, amount)| ((until_ms - world_ms) as u32, *amount));
         let parts: Vec<_> = parts.collect();
-        if let Some((process, now_ms)) = self.any_process(host) {
-            process.node.set_count(key, &parts, now_ms);
+        if let Some((process, now_ms)) = self.process_and_clock(host) {
+            process.node.set_local_counter_share(key, &parts, now_ms);
         }
         self.run_actions(host)
     }
@@ -99,7 +105,7 @@ impl World {
         let up = self
             .links
             .iter()
-            .filter(|(_, it)| it.is_in_up && !it.is_lost);
+            .filter(|(_, it)| it.is_up_at_target && !it.is_broken);
         let up: Vec<_> = up.map(|(link, _)| *link).collect();
         if !up.is_empty() {
             let link = *self.rng.pick(&up);
@@ -111,55 +117,55 @@ impl World {
     /// Cuts the routes between a host and one or all others, in one or both directions.
     fn partition_random_hosts(&mut self) {
         let hosts = self.hosts.len();
-        let host = self.rng.below(hosts as u64) as usize;
-        let other = self.rng.below(hosts as u64) as usize;
-        let isolates_host = self.rng.percent(30);
-        let directions = 1 + self.rng.below(3);
-        let duration_ms = 300 + self.rng.below(5000);
+        let host = self.rng.next_below(hosts as u64) as usize;
+        let other = self.rng.next_below(hosts as u64) as usize;
+        let isolates_host = self.rng.true_with_percent_chance(30);
+        let directions = 1 + self.rng.next_below(3);
+        let duration_ms = 300 + self.rng.next_below(5000);
         for to in (0..hosts).filter(|to| *to != host && (isolates_host || *to == other)) {
             for (bit, route) in [(1, (host, to)), (2, (to, host))] {
                 if directions & bit != 0 {
                     self.stats.routes_blocked += 1;
-                    self.partitions.insert(route);
-                    self.schedule(duration_ms, Event::Heal(route.0, route.1));
+                    self.partitioned_host_pairs.insert(route);
+                    self.schedule_event(duration_ms, Event::HealPartition(route.0, route.1));
                 }
             }
         }
     }
 
     fn pause_process(&mut self, host: usize) {
-        let duration_ms = 200 + self.rng.below(4000);
-        let is_running = self.is_running(host);
-        if let Some((process, _)) = self.any_process(host).filter(|_| is_running) {
-            let boot = process.boot;
+        let duration_ms = 200 + self.rng.next_below(4000);
+        let is_running = self.is_process_running(host);
+        if let Some((process, _)) = self.process_and_clock(host).filter(|_| is_running) {
+            let boot = process.boot_id;
             self.stats.suspends += 1;
-            self.hosts[host].is_stopped = true;
-            self.schedule(duration_ms, Event::Resume(host, boot));
+            self.hosts[host].is_paused = true;
+            self.schedule_event(duration_ms, Event::ResumeProcess(host, boot));
         }
     }
 
     fn kill_process(&mut self, host: usize) {
         if self.hosts[host].process.is_some() {
             self.stats.kills += 1;
-            self.terminate(host);
-            let after = self.rng.below(3) * self.rng.below(2500);
-            self.schedule(after, Event::Start(host));
+            self.terminate_process(host);
+            let after = self.rng.next_below(3) * self.rng.next_below(2500);
+            self.schedule_event(after, Event::StartProcess(host));
         }
     }
 
-    fn drain(&mut self, host: usize) -> CheckResult {
-        if !self.is_running(host) {
+    fn drain_host(&mut self, host: usize) -> CheckResult {
+        if !self.is_process_running(host) {
             return Ok(());
         }
-        if let Some((process, now_ms)) = self.any_process(host) {
-            process.node.drain(now_ms);
+        if let Some((process, now_ms)) = self.process_and_clock(host) {
+            process.node.start_draining(now_ms);
         }
         self.stats.drains += 1;
         self.run_actions(host)
     }
 
     /// Steps the wall clock, backward or forward with equal probability.
-    fn step_clock(&mut self, host: usize) {
-        self.hosts[host].clock_offset_ms = self.rng.below(1_000_000);
+    fn jump_wall_clock(&mut self, host: usize) {
+        self.hosts[host].clock_offset_ms = self.rng.next_below(1_000_000);
     }
 }

@@ -14,9 +14,9 @@ sim_stats! { pub(in crate::sim), more than 50:
 impl SimStats {
     pub(super) fn count_frame(&mut self, frame: &ControlFrame) {
         match frame {
-            ControlFrame::Snapshot { .. } => self.snapshots += 1,
-            ControlFrame::Delta { .. } => self.deltas += 1,
-            ControlFrame::Resync => self.resyncs += 1,
+            ControlFrame::RoomSnapshot { .. } => self.snapshots += 1,
+            ControlFrame::RoomDelta { .. } => self.deltas += 1,
+            ControlFrame::ResyncRequest => self.resyncs += 1,
             _ => {}
         }
     }

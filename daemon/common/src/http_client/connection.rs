@@ -57,13 +57,13 @@ impl Connection {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpError> {
         let response = self.0.send_request(request).await;
-        response.map_err(HttpError::from_connection)
+        response.map_err(HttpError::from_connection_error)
     }
 }
 
 /// Sends a request to an `https` URL on a new connection, and reads the whole response. `timeout`
 /// includes connecting.
-pub async fn fetch_once(
+pub async fn fetch_on_new_connection(
     tls: &TlsConnector,
     mut request: Request<Full<Bytes>>,
     timeout: Duration,

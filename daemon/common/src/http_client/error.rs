@@ -8,7 +8,7 @@ pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Error for a request that got no complete response.
 ///
-/// Displays only the outermost message; [`error_chain`] adds the causes.
+/// Displays only the outermost message; [`format_error_chain`] adds the causes.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// No connection was established. The request was not sent.
@@ -16,10 +16,10 @@ pub enum HttpError {
     Connect(BoxError),
     /// The connection closed before any of the request was written. The request was not sent.
     #[error(transparent)]
-    Canceled(BoxError),
+    ClosedBeforeSend(BoxError),
     /// The response is missing, truncated, malformed or too large. The request may have been sent.
     #[error(transparent)]
-    Incomplete(BoxError),
+    IncompleteResponse(BoxError),
     /// The timeout expired. The request may have been sent.
     #[error("no response within {0:?}")]
     Timeout(Duration),
@@ -27,34 +27,34 @@ pub enum HttpError {
 
 impl HttpError {
     /// Returns whether the request certainly was not sent.
-    pub fn is_unsent(&self) -> bool {
-        matches!(self, Self::Connect(_) | Self::Canceled(_))
+    pub fn is_request_unsent(&self) -> bool {
+        matches!(self, Self::Connect(_) | Self::ClosedBeforeSend(_))
     }
 
     /// Classifies an error from the connection pool.
-    pub(super) fn from_pool(error: legacy::Error) -> Self {
+    pub(super) fn from_pool_error(error: legacy::Error) -> Self {
         let cause = error.source().and_then(|cause| cause.downcast_ref());
         if error.is_connect() {
             Self::Connect(error.into())
         } else if cause.is_some_and(hyper::Error::is_canceled) {
-            Self::Canceled(error.into())
+            Self::ClosedBeforeSend(error.into())
         } else {
-            Self::Incomplete(error.into())
+            Self::IncompleteResponse(error.into())
         }
     }
 
     /// Classifies an error from an established connection.
-    pub(super) fn from_connection(error: hyper::Error) -> Self {
+    pub(super) fn from_connection_error(error: hyper::Error) -> Self {
         if error.is_canceled() {
-            Self::Canceled(error.into())
+            Self::ClosedBeforeSend(error.into())
         } else {
-            Self::Incomplete(error.into())
+            Self::IncompleteResponse(error.into())
         }
     }
 }
 
 /// Formats an error with its chain of sources, since the outermost message alone is rarely useful.
-pub fn error_chain(error: &dyn Error) -> String {
+pub fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

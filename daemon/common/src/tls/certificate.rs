@@ -4,32 +4,32 @@ use super::{CertificateMetrics, ServerCert};
 use crate::{clock::now_ms, reloadable::Reloadable};
 
 /// The node's current server certificate and its metrics.
-pub struct Certificate {
+pub struct CertificateHolder {
     /// Certificate presented to clients. `None` if TLS is disabled.
-    pub current: Option<Reloadable<ServerCert>>,
+    pub server_cert: Option<Reloadable<ServerCert>>,
     /// Counters of renewals and failures.
     pub metrics: CertificateMetrics,
-    /// Whether the certificate comes from a CA, and so may not have been issued yet.
-    is_pending: bool,
+    /// Whether the certificate comes from an ACME CA, and so may not have been issued yet.
+    is_acme_managed: bool,
 }
 
-impl Certificate {
+impl CertificateHolder {
     /// Creates the holder with the certificate available at startup.
-    pub fn new(current: Option<ServerCert>, is_pending: bool) -> Self {
+    pub fn new(current: Option<ServerCert>, is_acme_managed: bool) -> Self {
         let metrics = CertificateMetrics::default();
         if current.as_ref().is_some_and(|it| it.validity.is_some()) {
             metrics.record_renewal();
         }
         Self {
-            current: current.map(Reloadable::new),
+            server_cert: current.map(Reloadable::new),
             metrics,
-            is_pending,
+            is_acme_managed,
         }
     }
 
     /// Installs a renewed certificate for all new connections.
     pub fn install(&self, renewed: ServerCert) {
-        if let Some(current) = &self.current {
+        if let Some(current) = &self.server_cert {
             self.metrics.record_renewal();
             current.replace(renewed);
             self.warn_if_invalid();
@@ -46,11 +46,11 @@ impl Certificate {
     /// Returns whether TLS is enabled but no certificate is currently valid.
     pub fn is_missing_or_invalid(&self) -> bool {
         let now = (now_ms() / 1000) as i64;
-        self.current
+        self.server_cert
             .as_ref()
             .is_some_and(|current| match current.load().validity {
                 Some(validity) => !validity.contains(now),
-                None => self.is_pending,
+                None => self.is_acme_managed,
             })
     }
 }

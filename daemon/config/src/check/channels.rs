@@ -1,21 +1,27 @@
 //! Cross-channel validation: unknown namespaces, exposed per-user rooms and conflicting classes.
 
-use super::quoted;
+use super::quote_as_toml;
 use crate::{
-    Channel, Class, Config, RoomTemplate, problem::Problems, room::USER_VARIABLE, value_type,
+    Channel, Config, DeliveryClass, RoomTemplate, problem::ProblemCollector,
+    room::USER_TEMPLATE_VARIABLE, value_type,
 };
 
-pub(super) fn check(config: &Config, problems: &mut Problems) {
+pub(super) fn check_channel_conflicts(config: &Config, problems: &mut ProblemCollector) {
     for (at, (name, channel)) in config.channels.iter().enumerate() {
         check_namespace_exists(config, name, channel, problems);
-        check_private_rooms(config, name, channel, problems);
+        check_per_user_room_overlap(config, name, channel, problems);
         for (earlier, other) in config.channels.iter().take(at) {
-            check_consistent_class(name, channel, earlier, other, problems);
+            check_consistent_delivery_class(name, channel, earlier, other, problems);
         }
     }
 }
 
-fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
+fn check_namespace_exists(
+    config: &Config,
+    name: &str,
+    channel: &Channel,
+    problems: &mut ProblemCollector,
+) {
     let names: Vec<_> = config
         .namespaces
         .iter()
@@ -25,14 +31,19 @@ fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, proble
         let message = format!("is not listed in [[namespaces]]: {}", names.join(", "));
         let key = format!("channels.{name}.namespace");
         let others = ["namespaces", "namespaces.name"];
-        problems.add_conflict(&key, quoted(&channel.namespace), &others, message);
+        problems.add_conflict(&key, quote_as_toml(&channel.namespace), &others, message);
     }
 }
 
-/// Rejects a template without `{user}` that overlaps a per-user one, because any client could then
-/// join another user's room.
-fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
-    let user_room = RoomTemplate::parse(&format!("user:{{{USER_VARIABLE}}}"));
+/// Rejects a room template without `{user}` that overlaps a per-user template, because any client
+/// could then join another user's room.
+fn check_per_user_room_overlap(
+    config: &Config,
+    name: &str,
+    channel: &Channel,
+    problems: &mut ProblemCollector,
+) {
+    let user_room = RoomTemplate::parse(&format!("user:{{{USER_TEMPLATE_VARIABLE}}}"));
     let user_room = user_room.expect("the user room template is valid");
     let same_namespace = |other: &&Channel| other.namespace == channel.namespace;
     let rooms = config
@@ -51,7 +62,7 @@ fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems:
             );
             problems.add_conflict(
                 &format!("channels.{name}.rooms"),
-                quoted(open),
+                quote_as_toml(open),
                 &[],
                 message,
             );
@@ -60,12 +71,12 @@ fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems:
 }
 
 /// Rejects overlapping rooms in channels with different delivery settings: a room has one class.
-fn check_consistent_class(
+fn check_consistent_delivery_class(
     name: &str,
     channel: &Channel,
     other_name: &str,
     other: &Channel,
-    problems: &mut Problems,
+    problems: &mut ProblemCollector,
 ) {
     let alike = channel.class == other.class
         && channel.interval == other.interval
@@ -81,8 +92,8 @@ fn check_consistent_class(
         let message = format!(
             "overlaps a room of channels.{other_name} (\"{shared}\", {}), but a room can have \
              only one class; this channel is {}",
-            describe_class(other),
-            describe_class(channel)
+            describe_delivery_class(other),
+            describe_delivery_class(channel)
         );
         let others = [
             format!("channels.{other_name}.rooms"),
@@ -91,13 +102,13 @@ fn check_consistent_class(
         ];
         let others: Vec<_> = others.iter().map(String::as_str).collect();
         let key = format!("channels.{name}.rooms");
-        problems.add_conflict(&key, quoted(room), &others, message);
+        problems.add_conflict(&key, quote_as_toml(room), &others, message);
     }
 }
 
-fn describe_class(channel: &Channel) -> String {
+fn describe_delivery_class(channel: &Channel) -> String {
     match channel.class {
-        Class::Conflated => {
+        DeliveryClass::Conflated => {
             format!(
                 "conflated every {}",
                 value_type::units::format_duration(channel.interval)

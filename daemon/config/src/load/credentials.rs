@@ -9,8 +9,8 @@ use tidings_common::secret::SecretFile;
 use toml::Value;
 
 use super::super::keys::SECTIONS;
-use super::super::problem::Problem;
-use super::{Loader, Location, RawSetting, Source, assign};
+use super::super::problem::SettingProblem;
+use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
 
 /// Environment variable in which systemd passes the credentials directory.
 pub(super) const CREDENTIALS_DIR_VAR: &str = "CREDENTIALS_DIRECTORY";
@@ -19,77 +19,82 @@ pub(super) const CREDENTIALS_DIR_VAR: &str = "CREDENTIALS_DIRECTORY";
 #[derive(Clone, Copy)]
 enum CredentialFormat {
     /// The value is the file's path.
-    Path,
+    FilePath,
     /// The value is the file's contents without the trailing newline.
-    Text,
+    FileContents,
     /// The value is a list with one item per line.
-    Lines,
+    ListOfLines,
 }
 
 /// Settings that can come from a credential. Other files in the directory are ignored.
-const CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
-    ("tls", "cert", CredentialFormat::Path),
-    ("tls", "key", CredentialFormat::Path),
-    ("cluster", "key", CredentialFormat::Path),
-    ("auth", "api_key", CredentialFormat::Text),
-    ("auth", "secrets", CredentialFormat::Lines),
-    ("mongodb", "uri", CredentialFormat::Text),
-    ("session", "secret", CredentialFormat::Text),
-    ("admin_ui", "password_hash", CredentialFormat::Text),
+const SYSTEMD_CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
+    ("tls", "cert", CredentialFormat::FilePath),
+    ("tls", "key", CredentialFormat::FilePath),
+    ("cluster", "key", CredentialFormat::FilePath),
+    ("auth", "api_key", CredentialFormat::FileContents),
+    ("auth", "secrets", CredentialFormat::ListOfLines),
+    ("mongodb", "uri", CredentialFormat::FileContents),
+    ("session", "secret", CredentialFormat::FileContents),
+    ("admin_ui", "password_hash", CredentialFormat::FileContents),
 ];
 
-impl Loader {
+impl ConfigLoader {
     /// Applies the credentials found in `dir`.
-    pub(super) fn apply_credentials(&mut self, dir: &Path) {
-        for (section, key, read_as) in CREDENTIAL_SETTINGS {
+    pub(super) fn apply_systemd_credentials(&mut self, dir: &Path) {
+        for (section, key, read_as) in SYSTEMD_CREDENTIAL_SETTINGS {
             let name = format!("{section}.{key}");
             let path = dir.join(&name);
             if !path.is_file() {
                 continue;
             }
             let value = match read_as {
-                CredentialFormat::Path => Ok(Value::from(path.to_string_lossy().into_owned())),
-                CredentialFormat::Text | CredentialFormat::Lines => {
+                CredentialFormat::FilePath => Ok(Value::from(path.to_string_lossy().into_owned())),
+                CredentialFormat::FileContents | CredentialFormat::ListOfLines => {
                     SecretFile::read(&path).map(|file| {
                         let empty = file
                             .text
                             .is_empty()
                             .then_some("the credential is empty, so the setting has no value");
                         if let Some(message) = empty.or(file.bom_warning()) {
-                            self.problems.warn(format!("{name}: {message}"));
+                            self.problems.add_warning(format!("{name}: {message}"));
                         }
                         match read_as {
-                            CredentialFormat::Lines => lines(&file),
+                            CredentialFormat::ListOfLines => parse_secret_lines(&file),
                             _ => Value::from(file.text),
                         }
                     })
                 }
             };
             match value {
-                Ok(value) => self.apply_credential(section, key, &value),
-                Err(error) => self.problems.add(Problem {
+                Ok(value) => self.apply_systemd_credential(section, key, &value),
+                Err(error) => self.problems.add_error(SettingProblem {
                     key: name.clone(),
                     value: None,
-                    source: Some(Source::Credential(name)),
+                    source: Some(SettingSource::SystemdCredential(name)),
                     message: format!("cannot be read: {error}"),
                 }),
             }
         }
     }
 
-    fn apply_credential(&mut self, section: &'static str, key: &'static str, value: &Value) {
-        let location = Location {
-            table: section,
+    fn apply_systemd_credential(
+        &mut self,
+        section: &'static str,
+        key: &'static str,
+        value: &Value,
+    ) {
+        let location = SettingLocation {
+            table_path: section,
             name: key,
-            source: Source::Credential(format!("{section}.{key}")),
+            source: SettingSource::SystemdCredential(format!("{section}.{key}")),
             sibling_keys: &[],
         };
         let section = SECTIONS.iter().find(|known| known.name == section);
         let keys = section
             .expect("every credential belongs to a known section")
             .keys;
-        let raw = RawSetting::File(value);
-        assign(&mut self.config, keys, location, raw, &mut self.problems);
+        let raw = RawSetting::TomlValue(value);
+        parse_and_assign_setting(&mut self.config, keys, location, raw, &mut self.problems);
     }
 }
 
@@ -97,7 +102,7 @@ impl Loader {
 ///
 /// An earlier release treated a byte-order mark as part of the first secret, so that variant is
 /// appended to keep its cookies valid.
-fn lines(file: &SecretFile) -> Value {
+fn parse_secret_lines(file: &SecretFile) -> Value {
     let lines = file.text.split(['\r', '\n']).map(str::trim);
     let mut lines: Vec<String> = lines
         .filter(|line| !line.is_empty())

@@ -3,13 +3,13 @@
 use toml::{Table, Value};
 
 use super::super::channels::{
-    CHANNEL_KEYS, ChannelBuilder, NAMESPACE_KEYS, PARAM_KEYS, is_channel_name,
+    CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS, is_valid_channel_name,
 };
 use super::super::keys::{ConfigKey, SECTIONS};
-use super::super::{Hook, Namespace, Snapshot, Stored, Stream, problem};
-use super::{Loader, Location, RawSetting, Source, assign};
+use super::super::{ChangeStreamSettings, Hook, Namespace, SnapshotQuery, StoredList, problem};
+use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
 
-impl Loader {
+impl ConfigLoader {
     /// Applies every table of the parsed file.
     pub(super) fn apply_file(&mut self, table: &Table) {
         for (name, value) in table {
@@ -31,18 +31,21 @@ impl Loader {
             );
             return self
                 .problems
-                .add(file_location("", name).problem(None, message));
+                .add_error(file_setting_location("", name).into_problem(None, message));
         };
-        let Some(table) = self.table(name, value) else {
+        let Some(table) = self.require_table(name, value) else {
             return;
         };
         for (key, value) in table {
             if (name, key.as_str()) == ("mongodb", "streams") {
-                self.apply_streams(value);
+                self.apply_mongodb_streams(value);
                 continue;
             }
-            let (location, raw) = (file_location(name, key), RawSetting::File(value));
-            assign(
+            let (location, raw) = (
+                file_setting_location(name, key),
+                RawSetting::TomlValue(value),
+            );
+            parse_and_assign_setting(
                 &mut self.config,
                 section.keys,
                 location,
@@ -57,26 +60,31 @@ impl Loader {
         if items.is_empty() || !items.iter().all(Value::is_table) {
             let message = "must be one or more [[namespaces]] tables, each with name = \"/…\"";
             let displayed = Some(value.to_string());
-            return self
-                .problems
-                .add(file_location("", "namespaces").problem(displayed, message.to_owned()));
+            return self.problems.add_error(
+                file_setting_location("", "namespaces").into_problem(displayed, message.to_owned()),
+            );
         }
-        self.config.names_namespaces = true;
+        self.config.has_explicit_namespaces = true;
         self.config.namespaces.clear();
         for item in items {
             let mut namespace = Namespace {
                 name: String::new(),
                 linked: false,
             };
-            self.keys(&mut namespace, &NAMESPACE_KEYS, "namespaces", item);
+            self.apply_table_entries(&mut namespace, &NAMESPACE_KEYS, "namespaces", item);
             self.config.namespaces.push(namespace);
         }
     }
 
-    fn apply_streams(&mut self, value: &Value) {
+    fn apply_mongodb_streams(&mut self, value: &Value) {
         let path = "mongodb.streams";
-        let streams: Vec<Stream> =
-            self.parse_table_array("mongodb", "streams", path, value, Stream::KEYS);
+        let streams: Vec<ChangeStreamSettings> = self.parse_table_array(
+            "mongodb",
+            "streams",
+            path,
+            value,
+            ChangeStreamSettings::KEYS,
+        );
         self.config.mongodb.streams.extend(streams);
     }
 
@@ -98,25 +106,31 @@ impl Loader {
         let Some(items) = items.filter(|items| items.iter().all(Value::is_table)) else {
             let message = format!("must be an array of tables, written as [[{path}]]");
             self.problems
-                .add(file_location(section, name).problem(None, message));
+                .add_error(file_setting_location(section, name).into_problem(None, message));
             return Vec::new();
         };
         let read = |item| {
             let mut one = T::default();
-            self.keys(&mut one, keys, path, item);
+            self.apply_table_entries(&mut one, keys, path, item);
             one
         };
         items.iter().map(read).collect()
     }
 
     /// Applies each entry of `table` to `target`.
-    fn keys<T>(&mut self, target: &mut T, keys: &[ConfigKey<T>], path: &str, table: &Value) {
-        for (key, value) in self.table(path, table).into_iter().flatten() {
-            let raw = RawSetting::File(value);
-            assign(
+    fn apply_table_entries<T>(
+        &mut self,
+        target: &mut T,
+        keys: &[ConfigKey<T>],
+        path: &str,
+        table: &Value,
+    ) {
+        for (key, value) in self.require_table(path, table).into_iter().flatten() {
+            let raw = RawSetting::TomlValue(value);
+            parse_and_assign_setting(
                 target,
                 keys,
-                file_location(path, key),
+                file_setting_location(path, key),
                 raw,
                 &mut self.problems,
             );
@@ -125,7 +139,7 @@ impl Loader {
 
     /// Replaces all built-in channels with those in the file.
     fn apply_channels(&mut self, value: &Value) {
-        let Some(table) = self.table("channels", value) else {
+        let Some(table) = self.require_table("channels", value) else {
             return;
         };
         self.channels.clear();
@@ -138,68 +152,89 @@ impl Loader {
 
     fn parse_channel(&mut self, name: &str, value: &Value) -> ChannelBuilder {
         let mut draft = ChannelBuilder::default();
-        self.check_channel_name(name, Source::File);
+        self.check_channel_name(name, SettingSource::File);
         let path = format!("channels.{name}");
-        for (key, value) in self.table(&path, value).into_iter().flatten() {
+        for (key, value) in self.require_table(&path, value).into_iter().flatten() {
             match key.as_str() {
-                "params" => self.apply_params(&path, value, &mut draft),
+                "params" => self.apply_channel_param_rules(&path, value, &mut draft),
                 "snapshot" => {
                     let snapshot = draft.snapshot.get_or_insert_default();
-                    self.keys(snapshot, Snapshot::KEYS, &format!("{path}.snapshot"), value);
+                    self.apply_table_entries(
+                        snapshot,
+                        SnapshotQuery::KEYS,
+                        &format!("{path}.snapshot"),
+                        value,
+                    );
                 }
                 "stored" => {
                     let stored = draft.stored.get_or_insert_default();
-                    self.keys(stored, Stored::KEYS, &format!("{path}.stored"), value);
+                    self.apply_table_entries(
+                        stored,
+                        StoredList::KEYS,
+                        &format!("{path}.stored"),
+                        value,
+                    );
                 }
                 key => {
-                    let location = Location {
+                    let location = SettingLocation {
                         sibling_keys: &["params", "snapshot", "stored"],
-                        ..file_location(&path, key)
+                        ..file_setting_location(&path, key)
                     };
-                    let raw = RawSetting::File(value);
-                    assign(&mut draft, &CHANNEL_KEYS, location, raw, &mut self.problems);
+                    let raw = RawSetting::TomlValue(value);
+                    parse_and_assign_setting(
+                        &mut draft,
+                        &CHANNEL_KEYS,
+                        location,
+                        raw,
+                        &mut self.problems,
+                    );
                 }
             }
         }
         draft
     }
 
-    fn apply_params(&mut self, channel: &str, value: &Value, draft: &mut ChannelBuilder) {
+    fn apply_channel_param_rules(
+        &mut self,
+        channel: &str,
+        value: &Value,
+        draft: &mut ChannelBuilder,
+    ) {
         let path = format!("{channel}.params");
-        for (name, value) in self.table(&path, value).into_iter().flatten() {
+        for (name, value) in self.require_table(&path, value).into_iter().flatten() {
             let param = draft.params.entry(name.clone()).or_default();
-            self.keys(param, &PARAM_KEYS, &format!("{path}.{name}"), value);
+            self.apply_table_entries(param, &CHANNEL_PARAM_KEYS, &format!("{path}.{name}"), value);
         }
     }
 
-    fn table<'v>(&mut self, path: &str, value: &'v Value) -> Option<&'v Table> {
+    fn require_table<'v>(&mut self, path: &str, value: &'v Value) -> Option<&'v Table> {
         if !value.is_table() {
             let message = format!("must be a table, written as [{path}]");
             self.problems
-                .add(file_location("", path).problem(None, message));
+                .add_error(file_setting_location("", path).into_problem(None, message));
         }
         value.as_table()
     }
 
-    pub(super) fn check_channel_name(&mut self, name: &str, source: Source) {
-        if !is_channel_name(name) {
+    pub(super) fn check_channel_name(&mut self, name: &str, source: SettingSource) {
+        if !is_valid_channel_name(name) {
             let message = "a channel name must have 1 to 64 letters, digits, `_` or `-`".to_owned();
-            self.problems.add(
-                Location {
+            self.problems.add_error(
+                SettingLocation {
                     source,
-                    ..file_location("channels", name)
+                    ..file_setting_location("channels", name)
                 }
-                .problem(None, message),
+                .into_problem(None, message),
             );
         }
     }
 }
 
-fn file_location<'a>(table: &'a str, name: &'a str) -> Location<'a> {
-    Location {
-        table,
+fn file_setting_location<'a>(table_path: &'a str, name: &'a str) -> SettingLocation<'a> {
+    SettingLocation {
+        table_path,
         name,
-        source: Source::File,
+        source: SettingSource::File,
         sibling_keys: &[],
     }
 }

@@ -3,9 +3,9 @@
 //! `docker run --env-file` keeps quotes, systemd keeps a trailing comment, `source` keeps the `\r`
 //! of a Windows file, and a Kubernetes secret created with `echo` keeps its newline.
 
-/// Part of a raw value that was probably not intended to belong to it.
+/// Stray text in an environment variable's value, left by a `.env` file or a secret mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Artifact {
+pub(super) enum StrayEnvSyntax {
     /// The value is enclosed in quotes.
     Quotes,
     /// The value ends in `\r` or `\n`.
@@ -14,10 +14,10 @@ pub(super) enum Artifact {
     TrailingComment,
 }
 
-impl Artifact {
+impl StrayEnvSyntax {
     /// Returns the first artifact found in `value`, if any.
     pub(super) fn detect(value: &str) -> Option<Self> {
-        if unquoted(value.trim()).is_some() {
+        if strip_quotes(value.trim()).is_some() {
             Some(Self::Quotes)
         } else if value.ends_with(['\r', '\n']) {
             Some(Self::TrailingNewline)
@@ -40,12 +40,12 @@ impl Artifact {
 
 /// Strips enclosing quotes and whitespace. An apparent comment is kept, as it may be part of the
 /// value.
-pub(super) fn normalize(value: &str) -> &str {
+pub(super) fn strip_quotes_and_whitespace(value: &str) -> &str {
     let value = value.trim();
-    unquoted(value).unwrap_or(value)
+    strip_quotes(value).unwrap_or(value)
 }
 
-fn unquoted(value: &str) -> Option<&str> {
+fn strip_quotes(value: &str) -> Option<&str> {
     let within = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
     let inner = within('"').or_else(|| within('\''))?;
     // `"a", "b"` is a list, not one quoted string.
@@ -60,17 +60,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detects_and_strips_artifacts() {
+    fn stray_quotes_and_newlines_are_detected_and_stripped() {
         for (value, artifact, normalized) in [
             ("plain", None, "plain"),
             ("", None, ""),
             ("\"", None, "\""),
-            ("\"quoted\"", Some(Artifact::Quotes), "quoted"),
-            ("'quoted'\r", Some(Artifact::Quotes), "quoted"),
-            ("line\r\n", Some(Artifact::TrailingNewline), "line"),
+            ("\"quoted\"", Some(StrayEnvSyntax::Quotes), "quoted"),
+            ("'quoted'\r", Some(StrayEnvSyntax::Quotes), "quoted"),
+            ("line\r\n", Some(StrayEnvSyntax::TrailingNewline), "line"),
             (
                 "key # the shop's",
-                Some(Artifact::TrailingComment),
+                Some(StrayEnvSyntax::TrailingComment),
                 "key # the shop's",
             ),
             ("a#b", None, "a#b"),
@@ -79,7 +79,10 @@ mod tests {
             ("it's", None, "it's"),
         ] {
             assert_eq!(
-                (Artifact::detect(value), normalize(value)),
+                (
+                    StrayEnvSyntax::detect(value),
+                    strip_quotes_and_whitespace(value)
+                ),
                 (artifact, normalized),
                 "{value:?}"
             );
@@ -89,8 +92,8 @@ mod tests {
     proptest! {
         #[test]
         fn normalizing_any_string_yields_a_substring(value in any::<String>()) {
-            prop_assert!(value.contains(normalize(&value)));
-            prop_assert!(Artifact::detect(&value).is_some() || value.trim() == normalize(&value));
+            prop_assert!(value.contains(strip_quotes_and_whitespace(&value)));
+            prop_assert!(StrayEnvSyntax::detect(&value).is_some() || value.trim() == strip_quotes_and_whitespace(&value));
         }
     }
 }

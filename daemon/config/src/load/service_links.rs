@@ -1,7 +1,7 @@
 //! PURE: recognizes variables that Kubernetes and Docker inject for a service named `tidings*`.
 
 /// Returns whether a variable is a Kubernetes service link or a Docker container link.
-pub(super) fn is_service_link(name: &str, value: &str) -> bool {
+pub(super) fn is_container_injected_var(name: &str, value: &str) -> bool {
     let Some(rest) = name.strip_prefix("TIDINGS_") else {
         return false;
     };
@@ -32,10 +32,10 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Formats from the Kubernetes "Service" page (Discovering services) and from `ToEnv` in moby's
-    /// `daemon/links/links.go`.
+    /// Covers the variable formats from the Kubernetes "Service" page (Discovering services) and
+    /// from `ToEnv` in moby's `daemon/links/links.go`.
     #[test]
-    fn variables_of_any_service_are_recognized() {
+    fn container_injected_vars_are_recognized() {
         for service in [
             "TIDINGS",
             "TIDINGS_API",
@@ -56,13 +56,13 @@ mod tests {
                 ("ENV_TIDINGS_CLUSTER__SIZE", "3"),
             ] {
                 let name = format!("{service}_{suffix}");
-                assert!(is_service_link(&name, value), "{name}");
+                assert!(is_container_injected_var(&name, value), "{name}");
             }
         }
     }
 
     #[test]
-    fn settings_and_typos_are_not_service_links() {
+    fn settings_are_not_mistaken_for_container_injected_vars() {
         for (name, value) in [
             ("TIDINGS_PORT", "8080"),
             ("TIDINGS_LISTEN_PORT", "8080"),
@@ -73,7 +73,7 @@ mod tests {
             ("TIDINGS_CHANNELS__MY_ENV_A__CLASS", "live"),
             ("TIDINGS_ENV", "production"),
         ] {
-            assert!(!is_service_link(name, value), "{name}");
+            assert!(!is_container_injected_var(name, value), "{name}");
         }
     }
 }

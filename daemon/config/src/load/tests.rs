@@ -4,31 +4,33 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::*;
-use crate::{AuthMode, Class, LogFormat, Origin, Secret};
+use crate::{AllowedOrigin, AuthMode, DeliveryClass, LogFormat, Secret};
 
-fn load(text: &str, env: &[(&str, &str)]) -> Result<Config, ConfigError> {
+fn load_config(text: &str, env: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let env = env
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Config::read(text, &env.collect())
+    Config::from_toml_and_env(text, &env.collect())
 }
 
-fn problems(text: &str, env: &[(&str, &str)]) -> Vec<String> {
-    match load(text, env) {
-        Err(ConfigError::Problems(problems)) => problems.iter().map(ToString::to_string).collect(),
+fn config_error_messages(text: &str, env: &[(&str, &str)]) -> Vec<String> {
+    match load_config(text, env) {
+        Err(ConfigError::InvalidSettings(problems)) => {
+            problems.iter().map(ToString::to_string).collect()
+        }
         Err(other) => vec![other.to_string()],
         Ok(_) => Vec::new(),
     }
 }
 
-fn address(text: &str) -> SocketAddr {
+fn parse_address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
 #[test]
 fn empty_config_equals_defaults() {
     assert_eq!(
-        load("", &[("HOME", "/root"), ("PATH", "")]).unwrap(),
+        load_config("", &[("HOME", "/root"), ("PATH", "")]).unwrap(),
         Config::default()
     );
 }
@@ -44,7 +46,9 @@ fn linked_server_authenticates_in_backend_mode_or_without_namespaces() {
         (&backend, true),
     ] {
         assert_eq!(
-            load(text, &[]).unwrap().linked_server_authenticates(),
+            load_config(text, &[])
+                .unwrap()
+                .is_auth_left_to_linked_server(),
             expected,
             "{text}"
         );
@@ -53,7 +57,7 @@ fn linked_server_authenticates_in_backend_mode_or_without_namespaces() {
 
 #[test]
 fn file_overrides_defaults() {
-    let config = load(
+    let config = load_config(
         r#"
         [node]
         name = "n1"
@@ -80,10 +84,10 @@ fn file_overrides_defaults() {
     )
     .unwrap();
     assert_eq!(config.node.name, "n1");
-    assert_eq!(config.listen.public, address("[::]:9000"));
+    assert_eq!(config.listen.public, parse_address("[::]:9000"));
     assert_eq!(
         config.http.origins,
-        [Origin::Exact("https://app.example".into())]
+        [AllowedOrigin::Exact("https://app.example".into())]
     );
     assert_eq!(config.http.trusted_proxies[0].to_string(), "10.0.0.0/8");
     assert_eq!(config.http.trusted_proxies[1].to_string(), "::1/128");
@@ -102,7 +106,7 @@ fn file_overrides_defaults() {
 
 #[test]
 fn environment_overrides_file() {
-    let config = load(
+    let config = load_config(
         "[listen]\npublic = \"127.0.0.1:9000\"\npath = \"/live/\"\n[limits]\nconnections = 5",
         &[
             ("TIDINGS_LISTEN__PUBLIC", "127.0.0.1:9001"),
@@ -117,7 +121,7 @@ fn environment_overrides_file() {
         ],
     )
     .unwrap();
-    assert_eq!(config.listen.public, address("127.0.0.1:9001"));
+    assert_eq!(config.listen.public, parse_address("127.0.0.1:9001"));
     assert_eq!(config.listen.path, "/live/");
     assert!(config.listen.insecure_private);
     assert_eq!(
@@ -131,8 +135,8 @@ fn environment_overrides_file() {
 }
 
 #[test]
-fn platform_variables_are_applied_or_ignored() {
-    let config = load(
+fn hosting_env_vars_are_applied_and_kubernetes_vars_ignored() {
+    let config = load_config(
         "[auth]\nsecrets = [\"0123456789abcdef\"]",
         &[
             ("PORT", "5000"),
@@ -145,8 +149,8 @@ fn platform_variables_are_applied_or_ignored() {
         ],
     )
     .unwrap();
-    assert_eq!(config.remarks, [""; 0]);
-    assert_eq!(config.listen.public, address("0.0.0.0:5000"));
+    assert_eq!(config.load_warnings, [""; 0]);
+    assert_eq!(config.listen.public, parse_address("0.0.0.0:5000"));
     let secrets: Vec<_> = config.auth.secrets.iter().map(Secret::expose).collect();
     assert_eq!(secrets, ["0123456789abcdef", "fedcba9876543210"]);
     assert_eq!(
@@ -155,7 +159,7 @@ fn platform_variables_are_applied_or_ignored() {
     );
 
     let repeated = [("SESSION_SECRET", "0123456789abcdef"), ("PORT", "")];
-    let config = load("[auth]\nsecrets = [\"0123456789abcdef\"]", &repeated).unwrap();
+    let config = load_config("[auth]\nsecrets = [\"0123456789abcdef\"]", &repeated).unwrap();
     assert_eq!(config.auth.secrets.len(), 1);
     assert_eq!(config.listen.public.port(), 8080);
 }
@@ -171,19 +175,25 @@ fn mongodb_uri_comes_from_config_environment_or_uri_file() {
     };
     let [a, b] = ["mongodb://u:hunter2@a/app", "mongodb://b/app"];
     let in_file = format!("[mongodb]\nuri = \"{a}\"");
-    assert_eq!(uri(&load(&in_file, &[]).unwrap()).as_deref(), Some(a));
+    assert_eq!(
+        uri(&load_config(&in_file, &[]).unwrap()).as_deref(),
+        Some(a)
+    );
     let env = [("DATABASE_URL", b)];
-    assert_eq!(uri(&load(&in_file, &env).unwrap()).as_deref(), Some(b));
+    assert_eq!(
+        uri(&load_config(&in_file, &env).unwrap()).as_deref(),
+        Some(b)
+    );
     let env = [("DATABASE_URL", b), ("TIDINGS_MONGODB__URI", a)];
-    assert_eq!(uri(&load("", &env).unwrap()).as_deref(), Some(a));
+    assert_eq!(uri(&load_config("", &env).unwrap()).as_deref(), Some(a));
     let env = [("DATABASE_URL", "postgres://db/app")];
-    assert_eq!(uri(&load("", &env).unwrap()), None);
+    assert_eq!(uri(&load_config("", &env).unwrap()), None);
 
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("uri");
     let by_file = format!("[mongodb]\nuri_file = {path:?}");
     let assert_rejected = |expected: &str| {
-        let found = problems(&by_file, &[]);
+        let found = config_error_messages(&by_file, &[]);
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         assert!(!found[0].contains("hunter2"), "{found:?}");
     };
@@ -197,14 +207,17 @@ fn mongodb_uri_comes_from_config_environment_or_uri_file() {
         "mongodb.database = \"\": required, because the connection string names no database",
     );
     std::fs::write(&path, format!("{a}\n")).unwrap();
-    assert_eq!(uri(&load(&by_file, &[]).unwrap()).as_deref(), Some(a));
-    let both = problems(&by_file, &[("DATABASE_URL", b)]);
+    assert_eq!(
+        uri(&load_config(&by_file, &[]).unwrap()).as_deref(),
+        Some(a)
+    );
+    let both = config_error_messages(&by_file, &[("DATABASE_URL", b)]);
     assert!(both[0].contains("mongodb.uri is set too"), "{both:?}");
 }
 
 #[test]
 fn configured_channels_replace_default_channels() {
-    let config = load(
+    let config = load_config(
         r#"
         [channels.news]
         rooms = ["news", "news:{topic}", "desk:{user}:{topic}"]
@@ -221,21 +234,24 @@ fn configured_channels_replace_default_channels() {
         ["news", "prices"]
     );
     let news = &config.channels["news"];
-    assert_eq!((news.class, news.interval), (Class::Live, Duration::ZERO));
-    assert_eq!(news.params["topic"], crate::Param::default());
+    assert_eq!(
+        (news.class, news.interval),
+        (DeliveryClass::Live, Duration::ZERO)
+    );
+    assert_eq!(news.params["topic"], crate::ParamRule::default());
     let prices = &config.channels["prices"];
     assert_eq!(prices.interval, Duration::from_millis(250));
     assert_eq!(
-        prices.params["item"].accept("ab.c@d"),
+        prices.params["item"].normalize_if_valid("ab.c@d"),
         Some("AB.C@D".into())
     );
-    assert_eq!(prices.params["item"].accept("abcdefghi"), None);
-    assert!(load("[channels]", &[]).unwrap().channels.is_empty());
+    assert_eq!(prices.params["item"].normalize_if_valid("abcdefghi"), None);
+    assert!(load_config("[channels]", &[]).unwrap().channels.is_empty());
 }
 
 #[test]
 fn environment_overrides_single_channel_keys() {
-    let config = load(
+    let config = load_config(
         "",
         &[
             ("TIDINGS_CHANNELS__WATCHLIST__INTERVAL", "1s"),
@@ -249,14 +265,14 @@ fn environment_overrides_single_channel_keys() {
     let watchlist = &config.channels["watchlist"];
     assert_eq!(watchlist.interval, Duration::from_secs(1));
     assert_eq!(watchlist.params["symbol"].max_len, 5);
-    assert!(watchlist.params["symbol"].upper);
+    assert!(watchlist.params["symbol"].converts_to_uppercase);
 
     let file = "[channels.Order-Book]\nrooms = [\"book:{Item}\"]\nclass = \"conflated\"";
     let env = [
         ("TIDINGS_CHANNELS__ORDER_BOOK__INTERVAL", "2s"),
         ("TIDINGS_CHANNELS__ORDER_BOOK__PARAMS__ITEM__MAX", "3"),
     ];
-    let config = load(file, &env).unwrap();
+    let config = load_config(file, &env).unwrap();
     let book = &config.channels["Order-Book"];
     assert_eq!(
         (book.interval.as_secs(), book.params["Item"].max_len),
@@ -264,7 +280,8 @@ fn environment_overrides_single_channel_keys() {
     );
 }
 
-/// Each message starts with the setting as written, so it doubles as the test input.
+/// Checks the error messages for invalid values. Each message starts with the setting as written,
+/// so it doubles as the test input.
 #[test]
 fn reports_invalid_values() {
     for expected in [
@@ -302,11 +319,11 @@ fn reports_invalid_values() {
         "namespaces = []: must be one or more [[namespaces]] tables, each with name = \"/…\"",
     ] {
         let (setting, _) = expected.split_once(": ").unwrap();
-        assert_eq!(problems(setting, &[]), [expected]);
+        assert_eq!(config_error_messages(setting, &[]), [expected]);
     }
 }
 
-/// Each input must produce exactly the given problem.
+/// Checks that each invalid configuration file produces exactly the expected problem.
 #[test]
 fn reports_errors_in_file() {
     for (text, expected) in [
@@ -364,7 +381,7 @@ fn reports_errors_in_file() {
              `\"`",
         ),
     ] {
-        assert_eq!(problems(text, &[]), [expected], "{text}");
+        assert_eq!(config_error_messages(text, &[]), [expected], "{text}");
     }
 }
 
@@ -444,7 +461,7 @@ fn reports_invalid_channels() {
              another user's private room",
         ),
     ] {
-        assert_eq!(problems(text, &[]), [expected], "{text}");
+        assert_eq!(config_error_messages(text, &[]), [expected], "{text}");
     }
 }
 
@@ -503,13 +520,17 @@ fn reports_invalid_environment_variables() {
              starts with / and has no space, comma or question mark",
         ),
     ] {
-        assert_eq!(problems("", &[(name, value)]), [expected], "{name}");
+        assert_eq!(
+            config_error_messages("", &[(name, value)]),
+            [expected],
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn reports_all_problems_at_once() {
-    let found = problems(
+    let found = config_error_messages(
         "[nodes]\n[listen]\npublic = 1\nprivate = \"0.0.0.0:8080\"\n[limits]\nheader = 1",
         &[("TIDINGS_AUTH__MODE", "open")],
     );
@@ -562,7 +583,7 @@ const EDGE_CASE_VALUES: [&str; 12] = [
 ];
 
 #[test]
-fn every_key_accepts_or_reports_every_toml_type() {
+fn wrong_value_type_error_names_the_key() {
     for section in &crate::keys::SECTIONS {
         for (key, value) in section
             .keys
@@ -570,14 +591,14 @@ fn every_key_accepts_or_reports_every_toml_type() {
             .flat_map(|key| EDGE_CASE_VALUES.map(|v| (key, v)))
         {
             let path = format!("{}.{}", section.name, key.name);
-            for problem in problems(&format!("{path} = {value}"), &[]) {
+            for problem in config_error_messages(&format!("{path} = {value}"), &[]) {
                 let named = problem.contains(&path) && !problem.contains("not valid TOML");
                 assert!(named, "{path} = {value}: {problem}");
             }
             let variable = format!("TIDINGS_{}__{}", section.name, key.name).to_uppercase();
             let env = [(variable.as_str(), value)];
             assert!(
-                problems("", &env)
+                config_error_messages("", &env)
                     .iter()
                     .all(|problem| !problem.contains("unknown"))
             );
@@ -603,7 +624,7 @@ fn errors_never_include_secrets() {
         format!("[mongodb]\nuri = \"mongodb://user:{secret}@localhost\""),
         format!("[mongodb]\nuri = [\"mongodb://user:{secret}@localhost/app\"]"),
     ] {
-        let found = problems(&text, &[]);
+        let found = config_error_messages(&text, &[]);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
         assert!(!found[0].contains("hunter2"), "{text}: {found:?}");
     }
@@ -627,18 +648,18 @@ fn credentials_override_file_but_not_environment() {
                 [cluster]\nadvertise = \"10.0.0.1:7946\"\n[node]\nname = \"n\"";
     let dir_name = dir.path().to_str().unwrap();
     let directory = ("CREDENTIALS_DIRECTORY", dir_name);
-    let config = load(file, &[directory]).unwrap();
+    let config = load_config(file, &[directory]).unwrap();
     let key = Some(Secret::new("a key of 16 characters"));
     assert_eq!(config.auth.api_key, key);
     let secrets = ["the first, with a comma", "the second, as old"].map(Secret::new);
     assert_eq!(config.auth.secrets, secrets);
-    let key_file = crate::KeySource::File(dir.path().join("cluster.key"));
+    let key_file = crate::ClusterKeySource::File(dir.path().join("cluster.key"));
     assert_eq!(config.cluster.key, Some(key_file));
     let uri = Some(Secret::new("mongodb://u:p@db/app"));
     assert_eq!(config.mongodb.uri, uri);
     let secret = Some(Secret::new("of the application"));
     assert_eq!(config.session.secret, secret);
-    let config = load(
+    let config = load_config(
         file,
         &[directory, ("TIDINGS_API_KEY", "one that comes before all")],
     );
@@ -651,7 +672,7 @@ fn invalid_credential_is_reported_without_its_value() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("auth.api_key"), "short").unwrap();
     let dir = dir.path().to_str().unwrap();
-    let errors = problems("", &[("CREDENTIALS_DIRECTORY", dir)]).join("\n");
+    let errors = config_error_messages("", &[("CREDENTIALS_DIRECTORY", dir)]).join("\n");
     assert!(
         errors.contains("auth.api_key = *** (from the credential auth.api_key)"),
         "{errors}"
@@ -659,11 +680,11 @@ fn invalid_credential_is_reported_without_its_value() {
 }
 
 #[test]
-fn admin_ui_requires_password_hash_and_dedicated_namespace() {
+fn admin_ui_requires_password_hash_and_own_namespace() {
     let hash = "password_hash = '$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
                 $AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8'";
     let admin_ui = |more: &str| format!("[admin_ui]\nenabled = true\n{more}");
-    assert_eq!(problems(&admin_ui(hash), &[]), [""; 0]);
+    assert_eq!(config_error_messages(&admin_ui(hash), &[]), [""; 0]);
     for (text, key) in [
         (admin_ui(""), "admin_ui.password_hash"),
         (
@@ -675,7 +696,7 @@ fn admin_ui_requires_password_hash_and_dedicated_namespace() {
             "admin_ui.namespace",
         ),
     ] {
-        let errors = problems(&text, &[]);
+        let errors = config_error_messages(&text, &[]);
         assert!(errors.iter().all(|it| it.starts_with(key)), "{errors:?}");
         assert!(
             !errors.is_empty() && !errors[0].contains("heqvAk"),
@@ -685,15 +706,15 @@ fn admin_ui_requires_password_hash_and_dedicated_namespace() {
 }
 
 #[test]
-fn acme_requires_domains_and_terms_and_excludes_tls() {
+fn incomplete_or_conflicting_acme_settings_are_rejected() {
     let valid = "[acme]\ndomains = ['Live.example.com', 'b.example']\ncontact = ['ops@example.com']
                  terms_agreed = true\n[listen]\nprivate = '10.0.0.1:8081'";
-    let config = load(valid, &[]).unwrap();
+    let config = load_config(valid, &[]).unwrap();
     assert_eq!(config.acme.domains, ["live.example.com", "b.example"]);
-    assert!(config.uses_tls() && config.private_uses_tls());
+    assert!(config.public_listener_uses_tls() && config.private_listener_uses_tls());
     let by_environment = [("TIDINGS_ACME__DOMAINS", "a.example,b.example")];
     let text = "[acme]\nterms_agreed = true";
-    let config = load(text, &by_environment).unwrap();
+    let config = load_config(text, &by_environment).unwrap();
     assert_eq!(config.acme.domains, ["a.example", "b.example"]);
 
     for (text, expected) in [
@@ -722,7 +743,7 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
             "acme.ca = \"/no/such\": cannot read the file: No such file or directory (os error 2)",
         ),
     ] {
-        assert_eq!(problems(text, &[]), [expected], "{text}");
+        assert_eq!(config_error_messages(text, &[]), [expected], "{text}");
     }
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let both = format!(
@@ -730,13 +751,14 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
     );
     let expected =
         "acme.domains = [\"a.example\"]: cannot be combined with [tls]; configure only one of them";
-    assert_eq!(problems(&both, &[]), [expected]);
+    assert_eq!(config_error_messages(&both, &[]), [expected]);
 }
 
-/// RFC 8555 (section 7.3.4) does not specify how a CA encodes the key. Some use padding or the
-/// standard alphabet, and copying may add whitespace.
+/// Checks that every base64 variant of the external account binding (EAB) key is accepted. RFC 8555
+/// (section 7.3.4) does not specify how a CA encodes the key. Some use padding or the standard
+/// alphabet, and copying may add whitespace.
 #[test]
-fn eab_key_accepts_any_base64_variant() {
+fn acme_eab_key_accepts_any_base64_variant() {
     let bound = |key: &str| {
         format!(
             "[acme]\ndomains = ['a.example']\nterms_agreed = true\neab_kid = 'k'\n\
@@ -752,15 +774,15 @@ fn eab_key_accepts_any_base64_variant() {
         // The last character has non-zero trailing bits.
         "__79_Pv6-fj39vX08_Lx8O_u7R",
     ] {
-        let config = load(&bound(key), &[]).unwrap();
+        let config = load_config(&bound(key), &[]).unwrap();
         assert_eq!(
-            config.acme.hmac_key(),
+            config.acme.decode_hmac_key(),
             Some(expected_key.clone()),
             "{key:?}"
         );
     }
     for key in ["no base64 at all: *", "================"] {
-        let errors = problems(&bound(key), &[]);
+        let errors = config_error_messages(&bound(key), &[]);
         assert!(
             errors[0].contains("must be set together, and the key must be base64"),
             "{errors:?}"
@@ -768,21 +790,24 @@ fn eab_key_accepts_any_base64_variant() {
     }
 }
 
-/// `docker run --env-file` keeps quotes, systemd keeps a trailing comment, `source` keeps the `\r`
-/// of a Windows file, and a secret created with `echo` keeps its newline.
+/// Checks the handling of stray text in environment values: `docker run --env-file` keeps quotes,
+/// systemd keeps a trailing comment, `source` keeps the `\r` of a Windows file, and a secret
+/// created with `echo` keeps its newline.
 #[test]
-fn env_file_artifacts_are_handled_with_a_warning() {
+fn stray_syntax_in_env_value_triggers_warning() {
     let key = "0123456789abcdef";
     let read = |name: &str, value: &str| {
-        let config = load("", &[(name, value)]).unwrap();
+        let config = load_config("", &[(name, value)]).unwrap();
         assert_eq!(
-            config.remarks.len(),
+            config.load_warnings.len(),
             1,
             "{name}={value:?}: {:?}",
-            config.remarks
+            config.load_warnings
         );
-        assert!(config.remarks[0].starts_with(name) && !config.remarks[0].contains(key));
-        assert_eq!(config.warnings()[0], config.remarks[0]);
+        assert!(
+            config.load_warnings[0].starts_with(name) && !config.load_warnings[0].contains(key)
+        );
+        assert_eq!(config.warnings()[0], config.load_warnings[0]);
         config
     };
     let secrets = |config: Config| {
@@ -812,55 +837,55 @@ fn env_file_artifacts_are_handled_with_a_warning() {
         assert_eq!(read, [value, key.to_owned()]);
     }
     assert_eq!(
-        load(
+        load_config(
             "",
             &[("PGPASSWORD", "\"x\""), ("DATABASE_URL", "'postgres://a'")]
         )
         .unwrap()
-        .remarks,
+        .load_warnings,
         [""; 0]
     );
 }
 
 #[test]
 fn invisible_characters_are_reported() {
-    let marked = load("", &[("\u{feff}TIDINGS_API_KEY", "0123456789abcdef")]).unwrap();
+    let marked = load_config("", &[("\u{feff}TIDINGS_API_KEY", "0123456789abcdef")]).unwrap();
     assert!(marked.auth.api_key.is_some());
     assert!(
-        marked.remarks[0].contains("byte-order mark"),
+        marked.load_warnings[0].contains("byte-order mark"),
         "{:?}",
-        marked.remarks
+        marked.load_warnings
     );
-    let spaced = problems("[log]\n\u{a0}level = \"info\"", &[]);
+    let spaced = config_error_messages("[log]\n\u{a0}level = \"info\"", &[]);
     assert!(
         spaced[0].contains("line 2") && spaced[0].contains("U+00A0"),
         "{spaced:?}"
     );
-    let named = problems("[node]\nname = \"Büro\"", &[]);
+    let named = config_error_messages("[node]\nname = \"Büro\"", &[]);
     assert!(named[0].contains("'ü'"), "{named:?}");
 }
 
 #[test]
 fn duration_in_months_triggers_warning() {
     for (text, remarks) in [("1M", 1), ("1m", 0), ("30d", 0)] {
-        let config = load(&format!("[recovery]\nwindow = {text:?}"), &[]).unwrap();
+        let config = load_config(&format!("[recovery]\nwindow = {text:?}"), &[]).unwrap();
         assert_eq!(
-            config.remarks.len(),
+            config.load_warnings.len(),
             remarks,
             "{text}: {:?}",
-            config.remarks
+            config.load_warnings
         );
     }
 }
 
 #[test]
-fn environment_overrides_default_snapshot_and_stored_keys() {
+fn env_vars_override_mongodb_settings_of_default_channels() {
     let uri = ("TIDINGS_MONGODB__URI", "mongodb://db/app");
     let join = ("TIDINGS_MONGODB__JOIN_WATCHLISTS", "true");
     let limit = ("TIDINGS_CHANNELS__TRADES__SNAPSHOT__LIMIT", "7");
     let field = ("TIDINGS_CHANNELS__WATCHLIST__STORED__FIELD", "tickers");
-    let plain = load("", &[uri, join]).unwrap();
-    let changed = load("", &[uri, join, limit, field]).unwrap();
+    let plain = load_config("", &[uri, join]).unwrap();
+    let changed = load_config("", &[uri, join, limit, field]).unwrap();
     let mut expected = plain.channels.clone();
     let trades = expected.get_mut("trades").unwrap();
     trades.snapshot.as_mut().unwrap().limit = 7;
@@ -871,11 +896,14 @@ fn environment_overrides_default_snapshot_and_stored_keys() {
 }
 
 #[test]
-fn listen_public_variable_overrides_port() {
-    let public = |env: &[(&str, &str)]| load("", env).unwrap().listen.public;
+fn public_listen_env_var_takes_precedence_over_port_env_var() {
+    let public = |env: &[(&str, &str)]| load_config("", env).unwrap().listen.public;
     let ours = ("TIDINGS_LISTEN__PUBLIC", "127.0.0.1:9000");
-    assert_eq!(public(&[("PORT", "3000")]), address("0.0.0.0:3000"));
-    assert_eq!(public(&[("PORT", "3000"), ours]), address("127.0.0.1:9000"));
+    assert_eq!(public(&[("PORT", "3000")]), parse_address("0.0.0.0:3000"));
+    assert_eq!(
+        public(&[("PORT", "3000"), ours]),
+        parse_address("127.0.0.1:9000")
+    );
 }
 
 #[test]
@@ -898,7 +926,7 @@ fn user_data_dir_follows_xdg_spec() {
 fn existing_user_data_dir_takes_precedence() {
     let dir = tempfile::tempdir().unwrap();
     let (own, service) = (dir.path().join("own"), dir.path().join("service"));
-    let chosen = || choose_data_dir(own.clone(), service.clone());
+    let chosen = || choose_user_or_system_data_dir(own.clone(), service.clone());
     assert_eq!(chosen(), own);
     std::fs::create_dir(&service).unwrap();
     assert_eq!(chosen(), service);
@@ -907,18 +935,18 @@ fn existing_user_data_dir_takes_precedence() {
 }
 
 #[test]
-fn data_dir_is_found_in_invalid_file_but_not_unreadable_one() {
+fn data_dir_lookup_tolerates_invalid_but_readable_config() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tidings.toml");
     let by = |name: &str, path: &Path| (name.to_owned(), path.display().to_string());
-    assert_eq!(data_dir(Some(&file), []), None);
-    assert_eq!(data_dir(None, [by(CONFIG_FILE_VAR, &file)]), None);
+    assert_eq!(find_data_dir(Some(&file), []), None);
+    assert_eq!(find_data_dir(None, [by(CONFIG_FILE_VAR, &file)]), None);
     let dir_var = by("TIDINGS_NODE__DATA_DIR", Path::new("/data"));
     assert_eq!(
-        data_dir(Some(&file), [dir_var]).unwrap(),
+        find_data_dir(Some(&file), [dir_var]).unwrap(),
         Path::new("/data")
     );
-    let default_dir = data_dir(None, []);
+    let default_dir = find_data_dir(None, []);
     for (text, expected) in [
         ("node.data_dir = '/its'\nlisten = 1", Some("/its".into())),
         ("listen = 1", default_dir.clone()),
@@ -930,7 +958,7 @@ fn data_dir_is_found_in_invalid_file_but_not_unreadable_one() {
         ("node.data_dir = '/its", None),
     ] {
         std::fs::write(&file, text).unwrap();
-        assert_eq!(data_dir(Some(&file), []), expected, "{text}");
+        assert_eq!(find_data_dir(Some(&file), []), expected, "{text}");
     }
 }
 
@@ -943,17 +971,17 @@ fn cluster_key_can_be_given_inline() {
     let escaped = format!("\"{}\"", pem.replace('\n', "\\n"));
     for key in [&pem, &escaped, CLUSTER_SECRET, &padded] {
         let env = [("TIDINGS_CLUSTER__KEY", key), ("TIDINGS_NODE__NAME", "a")];
-        let config = load("", &env).unwrap();
-        let output = format!("{config:?} {}", crate::describe(&config));
+        let config = load_config("", &env).unwrap();
+        let output = format!("{config:?} {}", crate::summarize_config(&config));
         assert!(!output.contains(&key[key.len() / 2..][..8]), "{output}");
-        assert_eq!(config.cluster.address(), None);
+        assert_eq!(config.cluster.advertised_address(), None);
     }
 }
 
 #[test]
-fn missing_key_file_path_is_not_used_as_key() {
+fn missing_cluster_key_file_is_an_error() {
     for path in ["/usr/secrets/tidings/production/clusterkey", "cluster.key"] {
-        let found = problems("", &[("TIDINGS_CLUSTER__KEY", path)]).join("\n");
+        let found = config_error_messages("", &[("TIDINGS_CLUSTER__KEY", path)]).join("\n");
         assert!(
             found.contains(&format!("{path}\": cannot be read")),
             "{found}"
@@ -995,7 +1023,7 @@ fn malformed_or_misplaced_secret_is_redacted() {
         ));
     }
     for (name, value, secret) in cases {
-        let found = problems("", &[(name, &value)]).join("\n");
+        let found = config_error_messages("", &[(name, &value)]).join("\n");
         assert!(
             !found.is_empty() && !found.contains(&secret[..12]),
             "{name}: {found}"
@@ -1011,13 +1039,13 @@ fn environment_list_may_start_with_ipv6_address() {
         ("TIDINGS_CLUSTER__SEEDS", "[::1]:7946, [fd00::2],gw"),
         ("TIDINGS_HTTP__TRUSTED_PROXIES", "[fd00::]/8,[::1]"),
     ];
-    let config = load("", &env).unwrap();
+    let config = load_config("", &env).unwrap();
     assert_eq!(config.cluster.seeds, ["[::1]:7946", "[fd00::2]", "gw"]);
     assert_eq!(config.http.trusted_proxies.len(), 2);
 }
 
 #[test]
-fn advertised_address_defaults_port_and_must_match_family() {
+fn advertised_address_inherits_listen_port_and_must_match_ip_version() {
     let with = |listen, advertise| {
         [
             ("TIDINGS_NODE__NAME", "a"),
@@ -1032,10 +1060,13 @@ fn advertised_address_defaults_port_and_must_match_family() {
         ("fd00::5:7946", Some("[fd00::5]:7946")),
         ("gw-1.internal", None),
     ] {
-        let config = load("", &with("0.0.0.0:7946", advertise)).unwrap();
-        assert_eq!(config.cluster.address(), expected.map(address));
+        let config = load_config("", &with("0.0.0.0:7946", advertise)).unwrap();
+        assert_eq!(
+            config.cluster.advertised_address(),
+            expected.map(parse_address)
+        );
     }
-    let found = problems("", &with("10.0.0.1:7946", "fd00::5"));
+    let found = config_error_messages("", &with("10.0.0.1:7946", "fd00::5"));
     assert!(found[0].contains("address family"), "{found:?}");
 }
 
@@ -1054,10 +1085,12 @@ fn shell_syntax_is_rejected_or_warned_about() {
         ("cluster.key = '~/cluster.key'", "absolute path"),
         ("mongodb.uri_file = '$HOME/uri'", "absolute path"),
     ] {
-        let found = problems(text, &[]);
+        let found = config_error_messages(text, &[]);
         assert!(found[0].contains(advice), "{found:?}");
     }
-    let remarks = load("node.name = '${HOSTNAME}'", &[]).unwrap().remarks;
+    let remarks = load_config("node.name = '${HOSTNAME}'", &[])
+        .unwrap()
+        .load_warnings;
     assert!(remarks[0].contains("set TIDINGS_NODE__NAME"), "{remarks:?}");
 }
 
@@ -1072,7 +1105,7 @@ fn secret_file_is_stripped_of_bom_and_newline() {
     let directory = dir.path().to_str().unwrap();
     let hook =
         format!("[[hooks]]\nurl = 'http://app/'\nevents = ['e']\nsecret_file = '{directory}/hook'");
-    let config = load(&hook, &[("CREDENTIALS_DIRECTORY", directory)]).unwrap();
+    let config = load_config(&hook, &[("CREDENTIALS_DIRECTORY", directory)]).unwrap();
     let secret = Some(Secret::new(SECRET));
     assert_eq!(
         (&config.auth.api_key, &config.hooks[0].secret),
@@ -1085,16 +1118,16 @@ fn secret_file_is_stripped_of_bom_and_newline() {
     ];
     assert_eq!(config.auth.secrets, signing);
     let marks = config
-        .remarks
+        .load_warnings
         .iter()
         .filter(|it| it.contains("byte-order mark"));
-    assert_eq!((marks.count(), config.remarks.len()), (3, 3));
+    assert_eq!((marks.count(), config.load_warnings.len()), (3, 3));
 
     write("hook", &format!("\"{SECRET}\"\n"));
-    assert!(load(&hook, &[]).unwrap().remarks[0].contains("quotes"));
+    assert!(load_config(&hook, &[]).unwrap().load_warnings[0].contains("quotes"));
     write("auth.api_key", "\n");
-    let remarks = load("", &[("CREDENTIALS_DIRECTORY", directory)])
+    let remarks = load_config("", &[("CREDENTIALS_DIRECTORY", directory)])
         .unwrap()
-        .remarks;
+        .load_warnings;
     assert!(remarks[0].contains("credential is empty"), "{remarks:?}");
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Ten years: enough for any setting, and small enough to add to a timestamp without overflow.
+/// Longest accepted duration, ten years: enough for any setting, and small enough to add to a
+/// timestamp without overflow.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
 /// Size units in ascending order; `format_size` searches from the end.

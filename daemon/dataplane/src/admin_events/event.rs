@@ -5,93 +5,102 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
-use super::view::{AdminSocketView, time};
+use super::view::{AdminSocketView, format_iso_time};
 use crate::{
-    event::{Emit, Event},
+    event::{EncodedEmit, Event},
     protocol::{
         reason::{Reason, Transport},
         socket,
     },
 };
 
-/// Maximum payload size that is displayed. For larger payloads, only the size is.
-const MAX_PAYLOAD_BYTES: usize = 4 << 10;
+/// Maximum size of a payload that the Admin UI displays. A larger payload is replaced by a note of
+/// its size.
+const MAX_DISPLAYED_PAYLOAD_BYTES: usize = 4 << 10;
 
 /// Maximum length of the event name displayed for an omitted payload.
-const MAX_NAME_CHARS: usize = 256;
+const MAX_EVENT_NAME_CHARS: usize = 256;
 
 /// A timestamped event on a shard, for the Admin UI.
 #[derive(Debug)]
 pub struct AdminEvent {
     /// Time of the event, in Unix milliseconds.
-    pub(crate) at_ms: u64,
+    pub(crate) timestamp_ms: u64,
     pub(crate) kind: AdminEventKind,
 }
 
 /// A socket's namespace name and id.
-pub(crate) type SocketName = (Arc<str>, Arc<str>);
+pub(crate) type NamespacedSocketId = (Arc<str>, Arc<str>);
 
 /// The kinds of admin event. Payloads are JSON arrays of event name and arguments.
 #[derive(Debug)]
 pub(crate) enum AdminEventKind {
     /// A socket connected.
-    Connected(Box<AdminSocketView>),
+    SocketConnected(Box<AdminSocketView>),
     /// A socket's connection changed its transport.
-    Upgraded(SocketName, Transport),
+    TransportUpgraded(NamespacedSocketId, Transport),
     /// A socket disconnected and left these rooms.
-    Disconnected(SocketName, Vec<Arc<str>>, Reason),
+    SocketDisconnected(NamespacedSocketId, Vec<Arc<str>>, Reason),
     /// A socket joined a room.
-    Joined(SocketName, Arc<str>),
+    RoomJoined(NamespacedSocketId, Arc<str>),
     /// A socket left a room.
-    Left(SocketName, Arc<str>),
+    RoomLeft(NamespacedSocketId, Arc<str>),
     /// A socket sent an event.
-    Received(SocketName, String),
+    EventReceived(NamespacedSocketId, String),
     /// An emit was delivered to these sockets of a namespace.
-    Sent(Arc<str>, Vec<Arc<str>>, Arc<Emit>),
+    EmitDelivered(Arc<str>, Vec<Arc<str>>, Arc<EncodedEmit>),
     /// A handler sent an event directly to a socket.
-    SentByHandler(SocketName, String),
+    EventSentByHandler(NamespacedSocketId, String),
 }
 
 impl AdminEvent {
     /// Converts to the Socket.IO events that the Admin UI expects, in order.
-    pub fn into_events(self) -> Vec<Event> {
-        let at = time(self.at_ms);
+    pub fn into_socket_io_events(self) -> Vec<Event> {
+        let at = format_iso_time(self.timestamp_ms);
         match self.kind {
-            AdminEventKind::Connected(socket) => vec![
+            AdminEventKind::SocketConnected(socket) => vec![
                 // The reference server joins a socket to its own room before it reports the
                 // connection.
-                event(
+                build_event(
                     "room_joined",
                     &(&socket.namespace, &socket.id, &socket.id, &at),
                 ),
-                event("socket_connected", &(socket.json(), &at)),
+                build_event("socket_connected", &(socket.to_json(), &at)),
             ],
-            AdminEventKind::Upgraded((namespace, id), transport) => {
+            AdminEventKind::TransportUpgraded((namespace, id), transport) => {
                 let moved = json!({ "id": id, "nsp": namespace, "transport": transport });
-                vec![event("socket_updated", &(moved,))]
+                vec![build_event("socket_updated", &(moved,))]
             }
-            AdminEventKind::Disconnected((namespace, id), rooms, reason) => {
+            AdminEventKind::SocketDisconnected((namespace, id), rooms, reason) => {
                 let rooms = rooms.iter().chain([&id]);
                 // The Admin UI does not remove a disconnected socket from its rooms by itself.
-                let left = rooms.map(|room| event("room_left", &(&namespace, room, &id, &at)));
+                let left =
+                    rooms.map(|room| build_event("room_left", &(&namespace, room, &id, &at)));
                 let gone = (&namespace, &id, reason.name(), &at);
-                left.chain([event("socket_disconnected", &gone)]).collect()
+                left.chain([build_event("socket_disconnected", &gone)])
+                    .collect()
             }
-            AdminEventKind::Joined((namespace, id), room) => {
-                vec![event("room_joined", &(namespace, room, id, at))]
+            AdminEventKind::RoomJoined((namespace, id), room) => {
+                vec![build_event("room_joined", &(namespace, room, id, at))]
             }
-            AdminEventKind::Left((namespace, id), room) => {
-                vec![event("room_left", &(namespace, room, id, at))]
+            AdminEventKind::RoomLeft((namespace, id), room) => {
+                vec![build_event("room_left", &(namespace, room, id, at))]
             }
-            AdminEventKind::Received((namespace, id), data) => {
-                vec![event("event_received", &(namespace, id, raw(data), at))]
+            AdminEventKind::EventReceived((namespace, id), data) => {
+                vec![build_event(
+                    "event_received",
+                    &(namespace, id, raw_json_or_null(data), at),
+                )]
             }
-            AdminEventKind::SentByHandler((namespace, id), data) => {
-                vec![event("event_sent", &(namespace, id, raw(data), at))]
+            AdminEventKind::EventSentByHandler((namespace, id), data) => {
+                vec![build_event(
+                    "event_sent",
+                    &(namespace, id, raw_json_or_null(data), at),
+                )]
             }
-            AdminEventKind::Sent(namespace, ids, emit) => {
-                let data = raw(truncated_event(&emit.body.event()));
-                let to = |id| event("event_sent", &(&namespace, id, &data, &at));
+            AdminEventKind::EmitDelivered(namespace, ids, emit) => {
+                let data = raw_json_or_null(truncated_event_json(&emit.encoded_event.to_event()));
+                let to = |id| build_event("event_sent", &(&namespace, id, &data, &at));
                 ids.iter().map(to).collect()
             }
         }
@@ -99,7 +108,7 @@ impl AdminEvent {
 }
 
 /// Builds an event whose arguments are the elements of the tuple `args`.
-pub fn event(name: &str, args: &impl Serialize) -> Event {
+pub fn build_event(name: &str, args: &impl Serialize) -> Event {
     let args = serde_json::to_string(args).unwrap_or_default();
     Event {
         name: name.to_owned(),
@@ -111,20 +120,20 @@ pub fn event(name: &str, args: &impl Serialize) -> Event {
 }
 
 /// Returns a client's event as a JSON array, with an oversized payload replaced by its size.
-pub(crate) fn truncated_data(data: &str) -> String {
-    if data.len() <= MAX_PAYLOAD_BYTES {
+pub(crate) fn truncated_client_event_json(data: &str) -> String {
+    if data.len() <= MAX_DISPLAYED_PAYLOAD_BYTES {
         return data.to_owned();
     }
-    let name = socket::event(data).map(|event| event.name.into_owned());
-    omitted_payload(&name.unwrap_or_default(), data.len())
+    let name = socket::parse_event(data).map(|event| event.name.into_owned());
+    omitted_payload_json(&name.unwrap_or_default(), data.len())
 }
 
 /// Returns an event as a JSON array, with an oversized payload replaced by its size.
-pub(crate) fn truncated_event(event: &Event) -> String {
+pub(crate) fn truncated_event_json(event: &Event) -> String {
     let args = event.args.iter().map(|arg| arg.get().len());
     let len = event.name.len() + args.sum::<usize>();
-    if len > MAX_PAYLOAD_BYTES {
-        return omitted_payload(&event.name, len);
+    if len > MAX_DISPLAYED_PAYLOAD_BYTES {
+        return omitted_payload_json(&event.name, len);
     }
     let mut data = json!([event.name]).to_string();
     data.pop();
@@ -136,15 +145,15 @@ pub(crate) fn truncated_event(event: &Event) -> String {
     data
 }
 
-fn omitted_payload(name: &str, len: usize) -> String {
-    let name = match name.char_indices().nth(MAX_NAME_CHARS) {
+fn omitted_payload_json(name: &str, len: usize) -> String {
+    let name = match name.char_indices().nth(MAX_EVENT_NAME_CHARS) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
     };
     json!([name, format!("({len} bytes, not shown)")]).to_string()
 }
 
-fn raw(data: String) -> Box<RawValue> {
+fn raw_json_or_null(data: String) -> Box<RawValue> {
     RawValue::from_string(data).unwrap_or_else(|_| RawValue::NULL.to_owned())
 }
 
@@ -152,13 +161,17 @@ fn raw(data: String) -> Box<RawValue> {
 mod tests {
     use super::*;
 
-    fn render(kind: AdminEventKind) -> Vec<String> {
-        let events = AdminEvent { at_ms: 0, kind }.into_events();
+    fn render_events(kind: AdminEventKind) -> Vec<String> {
+        let events = AdminEvent {
+            timestamp_ms: 0,
+            kind,
+        }
+        .into_socket_io_events();
         let events = events.iter();
         events
             .map(|event| {
                 assert!(event.attachments.is_empty());
-                truncated_event(event)
+                truncated_event_json(event)
             })
             .collect()
     }
@@ -166,10 +179,11 @@ mod tests {
     #[test]
     fn disconnect_is_preceded_by_room_left_events() {
         let socket = ("/".into(), "s".into());
-        let gone = AdminEventKind::Disconnected(socket, vec!["r".into()], Reason::TransportClose);
+        let gone =
+            AdminEventKind::SocketDisconnected(socket, vec!["r".into()], Reason::TransportClose);
         let at = "\"1970-01-01T00:00:00.000Z\"";
         assert_eq!(
-            render(gone),
+            render_events(gone),
             [
                 format!(r#"["room_left","/","r","s",{at}]"#),
                 format!(r#"["room_left","/","s","s",{at}]"#),
@@ -179,25 +193,34 @@ mod tests {
     }
 
     #[test]
-    fn payload_is_verbatim_unless_too_long() {
+    fn only_oversized_payload_is_omitted() {
         let received = |data: &str| {
             let socket = ("/".into(), "s".into());
-            render(AdminEventKind::Received(socket, truncated_data(data)))
+            render_events(AdminEventKind::EventReceived(
+                socket,
+                truncated_client_event_json(data),
+            ))
         };
         let short = received(r#"["e", 1.50 ,{"_placeholder":true,"num":0}]"#);
         assert!(short[0].contains(r#"["e", 1.50 ,{"_pl"#), "{short:?}");
-        let long = received(&format!(r#"["é\n","{}"]"#, "x".repeat(MAX_PAYLOAD_BYTES)));
-        let expected = format!("({} bytes, not shown)", MAX_PAYLOAD_BYTES + 11);
+        let long = received(&format!(
+            r#"["é\n","{}"]"#,
+            "x".repeat(MAX_DISPLAYED_PAYLOAD_BYTES)
+        ));
+        let expected = format!("({} bytes, not shown)", MAX_DISPLAYED_PAYLOAD_BYTES + 11);
         assert!(
             long[0].contains(&expected) && long[0].contains(r"é\n"),
             "{long:?}"
         );
-        let name = received(&format!(r#"["{}"]"#, "n".repeat(MAX_PAYLOAD_BYTES)));
-        assert!(name[0].len() < 2 * MAX_NAME_CHARS, "{name:?}");
+        let name = received(&format!(
+            r#"["{}"]"#,
+            "n".repeat(MAX_DISPLAYED_PAYLOAD_BYTES)
+        ));
+        assert!(name[0].len() < 2 * MAX_EVENT_NAME_CHARS, "{name:?}");
         let event = Event {
-            name: "é".repeat(MAX_PAYLOAD_BYTES),
-            ..event("", &())
+            name: "é".repeat(MAX_DISPLAYED_PAYLOAD_BYTES),
+            ..build_event("", &())
         };
-        assert!(truncated_event(&event).len() < 3 * MAX_NAME_CHARS);
+        assert!(truncated_event_json(&event).len() < 3 * MAX_EVENT_NAME_CHARS);
     }
 }

@@ -8,17 +8,17 @@ use percent_encoding::percent_decode_str;
 use crate::utf8::truncate_utf8;
 
 /// Placeholder for a redacted value.
-const REDACTED: &str = "***";
+const REDACTED_PLACEHOLDER: &str = "***";
 
 /// Length at which displayed values are truncated.
 const MAX_VALUE_BYTES: usize = 256;
 
 /// Maximum number of headers or query parameters displayed, so that one client's handshake cannot
 /// crowd out the others.
-const MAX_NAMES: usize = 64;
+const MAX_DISPLAYED_HEADERS_OR_PARAMS: usize = 64;
 
 /// Headers whose values are not secret.
-const SAFE_HEADERS: [&str; 25] = [
+const NON_SECRET_HEADERS: [&str; 25] = [
     "accept",
     "accept-encoding",
     "accept-language",
@@ -47,35 +47,42 @@ const SAFE_HEADERS: [&str; 25] = [
 ];
 
 /// Prefixes of headers in which browsers describe themselves.
-const SAFE_HEADER_PREFIXES: [&str; 2] = ["sec-ch-", "sec-fetch-"];
+const NON_SECRET_HEADER_PREFIXES: [&str; 2] = ["sec-ch-", "sec-fetch-"];
 
 /// Query parameters of Engine.IO and Tidings whose values are not secret.
-const SAFE_PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "b64", "recovery"];
+const NON_SECRET_QUERY_PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "b64", "recovery"];
 
 /// Returns the redacted headers by name. The last of any duplicates wins.
-pub(super) fn headers(headers: &[(String, String)]) -> BTreeMap<&str, String> {
-    let redacted = headers.iter().take(MAX_NAMES).map(|(name, value)| {
-        let harmless = SAFE_HEADERS.contains(&name.as_str())
-            || SAFE_HEADER_PREFIXES
-                .iter()
-                .any(|prefix| name.starts_with(prefix));
-        let value = if harmless { truncate(value) } else { REDACTED };
-        (name.as_str(), value.to_owned())
-    });
+pub(super) fn redact_headers(headers: &[(String, String)]) -> BTreeMap<&str, String> {
+    let redacted = headers
+        .iter()
+        .take(MAX_DISPLAYED_HEADERS_OR_PARAMS)
+        .map(|(name, value)| {
+            let harmless = NON_SECRET_HEADERS.contains(&name.as_str())
+                || NON_SECRET_HEADER_PREFIXES
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix));
+            let value = if harmless {
+                truncate_value(value)
+            } else {
+                REDACTED_PLACEHOLDER
+            };
+            (name.as_str(), value.to_owned())
+        });
     redacted.collect()
 }
 
 /// Returns the redacted URL and its decoded query parameters.
-pub(super) fn url(url: &str) -> (String, BTreeMap<String, String>) {
+pub(super) fn redact_url(url: &str) -> (String, BTreeMap<String, String>) {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
-    let mut redacted = truncate(path).to_owned();
+    let mut redacted = truncate_value(path).to_owned();
     let mut parameters = BTreeMap::new();
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
-    for (at, pair) in pairs.take(MAX_NAMES).enumerate() {
+    for (at, pair) in pairs.take(MAX_DISPLAYED_HEADERS_OR_PARAMS).enumerate() {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (name, value) = match SAFE_PARAMETERS.contains(&name) {
-            true => (name, truncate(value)),
-            false => (truncate(name), REDACTED),
+        let (name, value) = match NON_SECRET_QUERY_PARAMETERS.contains(&name) {
+            true => (name, truncate_value(value)),
+            false => (truncate_value(name), REDACTED_PLACEHOLDER),
         };
         redacted.push(if at == 0 { '?' } else { '&' });
         redacted.push_str(name);
@@ -87,7 +94,7 @@ pub(super) fn url(url: &str) -> (String, BTreeMap<String, String>) {
     (redacted, parameters)
 }
 
-fn truncate(text: &str) -> &str {
+fn truncate_value(text: &str) -> &str {
     truncate_utf8(text, MAX_VALUE_BYTES)
 }
 
@@ -109,7 +116,7 @@ mod tests {
             ("user-agent", "Firefox"),
         ];
         let given = given.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let redacted = headers(&given);
+        let redacted = redact_headers(&given);
         assert_eq!(redacted.len(), given.len(), "every name is shown");
         assert!(!format!("{redacted:?}").contains("secret"), "{redacted:?}");
         assert_eq!(
@@ -121,7 +128,8 @@ mod tests {
 
     #[test]
     fn redacted_query_keeps_parameter_names() {
-        let (redacted, query) = url("/socket.io/?EIO=4&token=secret&a%20b=c&transport=polling");
+        let (redacted, query) =
+            redact_url("/socket.io/?EIO=4&token=secret&a%20b=c&transport=polling");
         assert_eq!(
             redacted,
             "/socket.io/?EIO=4&token=***&a%20b=***&transport=polling"
@@ -130,14 +138,17 @@ mod tests {
             (&*query["token"], &*query["a b"], &*query["EIO"]),
             ("***", "***", "4")
         );
-        assert_eq!(url("/socket.io/").0, "/socket.io/");
+        assert_eq!(redact_url("/socket.io/").0, "/socket.io/");
         assert_eq!(
-            url(&format!("/?{}", "a&b&".repeat(MAX_NAMES)))
-                .0
-                .matches('=')
-                .count(),
-            MAX_NAMES
+            redact_url(&format!(
+                "/?{}",
+                "a&b&".repeat(MAX_DISPLAYED_HEADERS_OR_PARAMS)
+            ))
+            .0
+            .matches('=')
+            .count(),
+            MAX_DISPLAYED_HEADERS_OR_PARAMS
         );
-        assert!(url(&format!("/?{}=secret", "é".repeat(999))).0.len() < 600);
+        assert!(redact_url(&format!("/?{}=secret", "é".repeat(999))).0.len() < 600);
     }
 }

@@ -13,7 +13,7 @@ use super::redact;
 use crate::{handler::Handshake, protocol::reason::Transport};
 
 /// Length of the hashed connection id.
-const CLIENT_ID_LEN: usize = 12;
+const HASHED_CLIENT_ID_LEN: usize = 12;
 
 /// Snapshot of a socket for the Admin UI.
 #[derive(Clone, Debug)]
@@ -21,39 +21,39 @@ pub struct AdminSocketView {
     pub(crate) id: Arc<str>,
     pub(crate) namespace: Arc<str>,
     /// Engine.IO session id. A secret, displayed only as a hash.
-    pub(crate) connection: Arc<str>,
+    pub(crate) connection_id: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) transport: Transport,
     /// The socket's rooms, excluding the one named by its id.
     pub(crate) rooms: Vec<Arc<str>>,
     pub(crate) handshake: Arc<Handshake>,
     /// When the connection was opened, in Unix milliseconds.
-    pub(crate) issued_ms: u64,
+    pub(crate) opened_at_ms: u64,
 }
 
 impl AdminSocketView {
     /// Serializes in the format of `socket.io`'s Admin UI, without the CONNECT payload or any
     /// secrets.
-    pub fn json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         let handshake = &*self.handshake;
         let headers = handshake.headers.as_deref().unwrap_or_default();
         let has_origin = headers.iter().any(|(name, _)| name == "origin");
-        let (url, query) = redact::url(handshake.url.as_deref().unwrap_or_default());
+        let (url, query) = redact::redact_url(handshake.url.as_deref().unwrap_or_default());
         let data = self.user.as_ref().map(|user| json!({ "userId": user }));
         let rooms: Vec<&Arc<str>> = std::iter::once(&self.id).chain(&self.rooms).collect();
         json!({
             "id": self.id,
-            "clientId": client_id(&self.connection),
+            "clientId": hashed_client_id(&self.connection_id),
             "transport": self.transport.name(),
             "nsp": self.namespace,
             "data": data.unwrap_or_else(|| json!({})),
             "handshake": {
                 "address": handshake.ip,
-                "headers": redact::headers(headers),
+                "headers": redact::redact_headers(headers),
                 "query": query,
-                "issued": self.issued_ms,
+                "issued": self.opened_at_ms,
                 "secure": handshake.secure,
-                "time": time(self.issued_ms),
+                "time": format_iso_time(self.opened_at_ms),
                 "url": url,
                 "xdomain": has_origin,
             },
@@ -63,14 +63,14 @@ impl AdminSocketView {
 }
 
 /// Derives a public id from a connection id with a one-way hash.
-fn client_id(connection: &str) -> String {
+fn hashed_client_id(connection: &str) -> String {
     let mut text = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(connection));
-    text.truncate(CLIENT_ID_LEN);
+    text.truncate(HASHED_CLIENT_ID_LEN);
     text
 }
 
 /// Formats a time like JavaScript's `toISOString`.
-pub(super) fn time(ms: u64) -> String {
+pub(super) fn format_iso_time(ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
@@ -81,12 +81,12 @@ mod tests {
     #[test]
     fn json_contains_no_secrets() {
         let handshake = Handshake {
-            reads_close_frame: false,
-            accepts_unlimited_packets: false,
+            reconnects_after_close_frame: false,
+            accepts_unlimited_poll_packets: false,
             ip: [192, 0, 2, 7].into(),
             secure: true,
             cookie: Some("connect.sid=secret".into()),
-            recovery: true,
+            accepts_recovery: true,
             url: Some("/socket.io/?EIO=4&transport=websocket&token=secret".into()),
             headers: Some(vec![
                 ("cookie".into(), "connect.sid=secret".into()),
@@ -96,19 +96,22 @@ mod tests {
         let view = AdminSocketView {
             id: "id".into(),
             namespace: "/".into(),
-            connection: "secret connection".into(),
+            connection_id: "secret connection".into(),
             user: Some("alice".into()),
             transport: Transport::WebSocket,
             rooms: vec!["news".into()],
             handshake: Arc::new(handshake),
-            issued_ms: 1_000,
+            opened_at_ms: 1_000,
         };
-        let rendered = view.json();
+        let rendered = view.to_json();
         assert!(!rendered.to_string().contains("secret"), "{rendered:#}");
         assert_eq!(rendered["rooms"], json!(["id", "news"]));
         assert_eq!(rendered["data"], json!({ "userId": "alice" }));
         assert_eq!(rendered["handshake"]["time"], "1970-01-01T00:00:01.000Z");
         assert_eq!(rendered["handshake"]["xdomain"], true);
-        assert_eq!(rendered["clientId"].as_str().unwrap().len(), CLIENT_ID_LEN);
+        assert_eq!(
+            rendered["clientId"].as_str().unwrap().len(),
+            HASHED_CLIENT_ID_LEN
+        );
     }
 }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tidings_history::slots::Room;
 
 /// Builds the log key of a room.
-pub fn key(namespace: &str, room: &str) -> Room {
+pub fn room_log_key(namespace: &str, room: &str) -> Room {
     let mut key = BytesMut::with_capacity(namespace.len() + 1 + room.len());
     key.put_slice(namespace.as_bytes());
     key.put_u8(0);
@@ -14,7 +14,7 @@ pub fn key(namespace: &str, room: &str) -> Room {
 }
 
 /// Splits a [`key`] into namespace and room name.
-pub fn parse(key: &Bytes) -> Option<(&str, &str)> {
+pub fn split_room_log_key(key: &Bytes) -> Option<(&str, &str)> {
     std::str::from_utf8(key).ok()?.split_once('\0')
 }
 
@@ -27,13 +27,13 @@ mod tests {
     proptest! {
         #[test]
         fn key_round_trips(namespace in "/[a-z]{0,9}", room in "\\PC{0,9}") {
-            let key = key(&namespace, &room);
-            prop_assert_eq!(parse(&key), Some((&*namespace, &*room)));
+            let key = room_log_key(&namespace, &room);
+            prop_assert_eq!(split_room_log_key(&key), Some((&*namespace, &*room)));
         }
 
         #[test]
         fn parse_never_panics(bytes: Vec<u8>) {
-            let _ = parse(&bytes.into());
+            let _ = split_room_log_key(&bytes.into());
         }
     }
 }

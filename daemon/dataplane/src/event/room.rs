@@ -7,7 +7,7 @@ use std::{fmt, ops::Deref, sync::Arc};
 pub const MAX_ROOM_NAME_BYTES: usize = 1024;
 
 /// The log key of a recoverable room must fit both room name and namespace.
-const _: () = assert!(MAX_ROOM_NAME_BYTES <= tidings_history::slots::MAX_NAME_BYTES / 2);
+const _: () = assert!(MAX_ROOM_NAME_BYTES <= tidings_history::slots::MAX_ROOM_KEY_BYTES / 2);
 
 /// A valid room name: 1 to `MAX_ROOM_NAME_BYTES` bytes of UTF-8. Names are compared exactly,
 /// without case folding, trimming or Unicode normalization.
@@ -25,12 +25,12 @@ pub struct InvalidRoomName(
 impl RoomName {
     /// Validates and wraps a name.
     pub fn new(name: impl Into<Arc<str>> + AsRef<str>) -> Result<Self, InvalidRoomName> {
-        Self::check(name.as_ref())?;
+        Self::validate(name.as_ref())?;
         Ok(Self(name.into()))
     }
 
     /// Validates a name without wrapping it.
-    pub fn check(name: &str) -> Result<(), InvalidRoomName> {
+    pub fn validate(name: &str) -> Result<(), InvalidRoomName> {
         match (1..=MAX_ROOM_NAME_BYTES).contains(&name.len()) {
             true => Ok(()),
             false => Err(InvalidRoomName(name.chars().take(64).collect())),

@@ -9,29 +9,33 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use crate::random;
 
 /// Ids have 31 bits, because the Java client parses them as an `int`.
-const ID_MASK: u64 = (1 << 31) - 1;
+const ACK_ID_BITMASK: u64 = (1 << 31) - 1;
 
 /// Generator of acknowledgement ids.
 #[derive(Debug)]
-pub(super) struct AckIds {
-    count: AtomicU64,
-    first: u64,
-    /// Odd, so that every id is used once before any repeats.
-    step: u64,
+pub(super) struct AckIdGenerator {
+    issued_count: AtomicU64,
+    first_id: u64,
+    /// Distance between consecutive ids. It is odd, so that every id is used once before any
+    /// repeats.
+    id_stride: u64,
 }
 
-impl AckIds {
+impl AckIdGenerator {
     pub(super) fn new() -> Self {
         Self {
-            count: AtomicU64::new(0),
-            first: u64::from_be_bytes(random::bytes()),
-            step: u64::from_be_bytes(random::bytes()) | 1,
+            issued_count: AtomicU64::new(0),
+            first_id: u64::from_be_bytes(random::bytes()),
+            id_stride: u64::from_be_bytes(random::bytes()) | 1,
         }
     }
 
-    pub(super) fn next(&self) -> u64 {
-        let count = self.count.fetch_add(1, Relaxed);
-        count.wrapping_mul(self.step).wrapping_add(self.first) & ID_MASK
+    pub(super) fn next_id(&self) -> u64 {
+        let count = self.issued_count.fetch_add(1, Relaxed);
+        count
+            .wrapping_mul(self.id_stride)
+            .wrapping_add(self.first_id)
+            & ACK_ID_BITMASK
     }
 }
 
@@ -43,8 +47,12 @@ mod tests {
 
     #[test]
     fn ids_are_unique_and_fit_31_bits() {
-        let numbers = |of: &AckIds| (0..10_000).map(|_| of.next()).collect::<HashSet<_>>();
-        let (one, other) = (numbers(&AckIds::new()), numbers(&AckIds::new()));
+        let numbers =
+            |of: &AckIdGenerator| (0..10_000).map(|_| of.next_id()).collect::<HashSet<_>>();
+        let (one, other) = (
+            numbers(&AckIdGenerator::new()),
+            numbers(&AckIdGenerator::new()),
+        );
         assert_eq!((one.len(), other.len()), (10_000, 10_000));
         assert!(one.iter().all(|number| i32::try_from(*number).is_ok()));
         // About one pair of processes in twenty shares an id by chance, but never many.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidings_history::{
     HistoryEvent,
-    slots::{Entry, EntryBody as Said},
+    slots::{Entry, EntryBody as HistoryEntryBody},
 };
 use tokio::sync::mpsc;
 
@@ -12,46 +12,59 @@ use super::{LocalNode, RoomTarget};
 use crate::{
     cursor::{
         room,
-        slot::{Offset, SlotNo},
+        slot::{LogOffset, SlotNo},
     },
-    event::{Delivery, EncodedEvent},
+    event::{DeliveryMode, EncodedEvent},
     recovery::event::LoggedEvent,
 };
 
 /// Dispatches history events in order until the channel closes.
-pub async fn run(node: Arc<LocalNode>, mut events: mpsc::Receiver<HistoryEvent>) {
+pub async fn dispatch_history_events(
+    node: Arc<LocalNode>,
+    mut events: mpsc::Receiver<HistoryEvent>,
+) {
     while let Some(event) = events.recv().await {
         match event {
-            HistoryEvent::Deliver {
+            HistoryEvent::DeliverEntries {
                 slot,
                 entries,
-                guard,
+                delivery_guard,
             } => {
                 for entry in &entries {
-                    deliver(&node, slot, entry).await;
+                    deliver_log_entry(&node, slot, entry).await;
                 }
                 if let Some(last) = entries.last() {
-                    node.hub.watermarks.advance(slot, last.position.seq);
+                    node.hub
+                        .delivery_watermarks
+                        .advance(slot, last.position.seq);
                 }
-                drop(guard);
+                drop(delivery_guard);
             }
-            HistoryEvent::FeedInterrupted { room, .. } => {
-                if let Some((namespace, name)) = room::parse(&room) {
-                    node.hub.reset_room(namespace, name).await;
+            HistoryEvent::RoomFeedInterrupted { room, .. } => {
+                if let Some((namespace, name)) = room::split_room_log_key(&room) {
+                    node.hub.disconnect_room_members(namespace, name).await;
                 }
             }
-            HistoryEvent::RecordEvicted { record_owner, .. } => {
-                node.hub.close_record_owner(record_owner).await
+            HistoryEvent::RecoveryRecordTakenOver {
+                evicted_connection, ..
+            } => {
+                node.hub
+                    .close_superseded_connection(evicted_connection)
+                    .await
             }
-            HistoryEvent::EpochChanged { slot, .. } => node.hub.rewrite_records(slot).await,
-            HistoryEvent::RenewRecords { slot } => node.hub.renew_records(slot).await,
+            HistoryEvent::EpochChanged { slot, .. } => {
+                node.hub.rewrite_recovery_records(slot).await
+            }
+            HistoryEvent::RenewRecoveryRecords { slot } => {
+                node.hub.renew_recovery_records(slot).await
+            }
         }
     }
 }
 
 /// Delivers a log entry to the shards with members in its room.
-async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
-    let Said::Event {
+async fn deliver_log_entry(node: &LocalNode, slot: SlotNo, entry: &Entry) {
+    let HistoryEntryBody::Event {
         room,
         payload: Some(payload),
         ..
@@ -59,15 +72,17 @@ async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
     else {
         return;
     };
-    let Some((namespace, name)) = room::parse(room) else {
+    let Some((namespace, name)) = room::split_room_log_key(room) else {
         return;
     };
-    let Some(number) = node.room_index.namespaces.intern(namespace) else {
+    let Some(number) = node.room_index.namespaces.get_or_create_id(namespace) else {
         return;
     };
     let room: Arc<str> = name.into();
     // A room's feed continues briefly after its last member has left.
-    let shards = node.hub.shard_mask(number, std::slice::from_ref(&room));
+    let shards = node
+        .hub
+        .shard_mask_for_rooms(number, std::slice::from_ref(&room));
     if shards == 0 {
         return;
     }
@@ -78,20 +93,25 @@ async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
         }
     };
     let part = RoomTarget {
-        namespace: number,
+        namespace_id: number,
         room,
-        except: logged
-            .except
+        excluded_rooms: logged
+            .excluded_rooms
             .iter()
             .map(|name| name.as_str().into())
             .collect(),
     };
-    let offset = Offset {
+    let offset = LogOffset {
         slot,
         position: entry.position,
     };
     let body = EncodedEvent::new(namespace, &logged.event, Some(offset));
-    let copy_id = entry.multi_room_copy().map(|(_, id)| id.clone());
-    let delivery = Delivery::Recoverable { offset, copy_id };
-    node.hub.deliver_entry(shards, part, body, delivery).await;
+    let multi_room_emit_id = entry.as_multi_room_event().map(|(_, id)| id.clone());
+    let delivery = DeliveryMode::Recoverable {
+        offset,
+        multi_room_emit_id,
+    };
+    node.hub
+        .deliver_log_entry(shards, part, body, delivery)
+        .await;
 }

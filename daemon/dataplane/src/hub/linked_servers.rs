@@ -6,13 +6,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     EmitError, Hub,
-    order::{Audience, EmitOrder},
+    order::{EmitOrderTracker, RecipientMasks},
     publish::PendingEmit,
 };
 use crate::{
     event::{EmitRequest, RoomClass},
-    linked_servers::message::{ClientCommand, ClientNumber, shard_of},
-    shard::{command::Command, context::DataPlane, state::StateCell},
+    linked_servers::message::{ClientCommand, ClientNumber, shard_of_client},
+    shard::{command::Command, context::DataPlane, state::ShardStateCell},
 };
 
 /// Delay between two batches of clients during failover.
@@ -24,11 +24,12 @@ const BUSY_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The nodes that a linked server's emit must reach. A server that is linked to several nodes sends
 /// the emit to each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EmitScope {
-    /// Deliver only to this node's clients; another node forwards the emit.
+pub struct EmitNodeScope {
+    /// Whether to deliver only to this node's clients, because another node forwards the emit to
+    /// the rest of the cluster.
     pub local_only: bool,
     /// Nodes that get the emit directly from the server.
-    pub skip_nodes: Vec<String>,
+    pub excluded_nodes: Vec<String>,
 }
 
 /// A linked server's commands for the clients of one shard, in order.
@@ -39,7 +40,7 @@ pub(crate) type ShardCommands = Vec<(ClientNumber, ClientCommand)>;
 pub(crate) trait LinkThread {
     /// Applies `commands` immediately if this is the thread of `shard` and no earlier commands are
     /// waiting. Otherwise returns them.
-    fn try_apply_inline(
+    fn try_apply_commands_inline(
         &self,
         shard: usize,
         server: u64,
@@ -51,7 +52,7 @@ pub(crate) trait LinkThread {
 pub(crate) struct NonShardThread;
 
 impl LinkThread for NonShardThread {
-    fn try_apply_inline(
+    fn try_apply_commands_inline(
         &self,
         _shard: usize,
         _backend: u64,
@@ -61,18 +62,18 @@ impl LinkThread for NonShardThread {
     }
 }
 
-impl LinkThread for StateCell {
-    fn try_apply_inline(
+impl LinkThread for ShardStateCell {
+    fn try_apply_commands_inline(
         &self,
         shard: usize,
         server: u64,
         commands: ShardCommands,
     ) -> Result<(), ShardCommands> {
         let mut state = self.borrow_mut();
-        if state.index != shard || state.has_commands() {
+        if state.index != shard || state.has_pending_commands() {
             return Err(commands);
         }
-        state.step(|state| state.apply_client_commands(server, commands));
+        state.run_step_and_flush(|state| state.apply_linked_server_commands(server, commands));
         Ok(())
     }
 }
@@ -82,22 +83,29 @@ impl Hub {
     /// earlier emits to these clients.
     pub(crate) async fn apply_client_commands(
         &self,
-        order: &mut EmitOrder,
-        server: u64,
+        order: &mut EmitOrderTracker,
+        linked_server_id: u64,
         commands: ShardCommands,
         link_thread: &impl LinkThread,
     ) {
         if !order.is_empty() {
             let follows = commands
                 .iter()
-                .filter(|(_, command)| command.is_ordered_after_emits());
-            let shards = follows.fold(0, |all, (client, _)| all | 1_u64 << shard_of(*client));
-            let listeners = Audience { shards, peers: 0 };
-            order.wait(&self.overdue_appends, listeners).await;
+                .filter(|(_, command)| command.must_wait_for_earlier_emits());
+            let shard_mask = follows.fold(0, |all, (client, _)| {
+                all | 1_u64 << shard_of_client(*client)
+            });
+            let listeners = RecipientMasks {
+                shard_mask,
+                peer_mask: 0,
+            };
+            order
+                .wait_for_overlapping_appends(&self.overdue_log_appends, listeners)
+                .await;
         }
         let mut by_shard: Vec<Vec<_>> = self.shards.iter().map(|_| Vec::new()).collect();
         for (client, command) in commands {
-            if let Some(commands) = by_shard.get_mut(shard_of(client)) {
+            if let Some(commands) = by_shard.get_mut(shard_of_client(client)) {
                 commands.push((client, command));
             }
         }
@@ -105,7 +113,9 @@ impl Hub {
             if commands.is_empty() {
                 continue;
             }
-            let Err(commands) = link_thread.try_apply_inline(number, server, commands) else {
+            let Err(commands) =
+                link_thread.try_apply_commands_inline(number, linked_server_id, commands)
+            else {
                 // Yield to other tasks on this thread.
                 tokio::task::coop::consume_budget().await;
                 continue;
@@ -115,44 +125,51 @@ impl Hub {
                 continue;
             };
             if commands.iter().any(|(_, command)| command.may_join_rooms()) {
-                shard.metrics.begin_join();
+                shard.metrics.increment_pending_join_batches();
             }
             // Clients are waiting for replies, so skip the cooldown.
-            shard.metrics.mark_urgent();
-            permit.send(Command::ClientCommands { server, commands });
+            shard.metrics.request_flush_cooldown_skip();
+            permit.send(Command::ApplyClientCommands {
+                linked_server_id,
+                commands,
+            });
             // A shard does not poll its mailbox during the cooldown.
-            shard.wake.notify_one();
+            shard.loop_waker.notify_one();
         }
     }
 
     /// Resumes reading from clients that were paused until their server's queue had space.
-    pub async fn resume_clients(&self, clients: Vec<ClientNumber>) {
+    pub async fn resume_paused_clients(&self, clients: Vec<ClientNumber>) {
         for (number, shard) in self.shards.iter().enumerate() {
             let on_shard = clients.iter().copied();
-            let on_shard: Vec<_> = on_shard.filter(|it| shard_of(*it) == number).collect();
+            let on_shard: Vec<_> = on_shard
+                .filter(|it| shard_of_client(*it) == number)
+                .collect();
             if !on_shard.is_empty() {
-                let resume = Command::run(move |state| state.resume_clients(&on_shard));
+                let resume = Command::from_closure(move |state| {
+                    state.resume_backpressured_clients(&on_shard)
+                });
                 let _ = shard.mailbox.send(resume).await;
             }
         }
     }
 
     /// Publishes a linked server's emit. Returns `None` if this node has nothing to deliver.
-    pub async fn publish_from_server(
+    pub async fn publish_from_linked_server(
         &self,
         plane: &DataPlane,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         mut request: EmitRequest,
-        scope: &EmitScope,
+        scope: &EmitNodeScope,
     ) -> Result<Option<PendingEmit>, EmitError> {
-        let class = |room: &String| plane.handler.class(&request.namespace, room);
+        let class = |room: &String| plane.client_handler.room_class(&request.namespace, room);
         let volatile = request.volatile;
         let is_recoverable = |room: &String| !volatile && class(room) == RoomClass::Recoverable;
         if !scope.local_only && request.rooms.iter().any(is_recoverable) {
-            self.wait_for_pending_joins().await;
+            self.wait_for_pending_room_joins().await;
         }
         if scope.local_only {
-            request.local = true;
+            request.local_only = true;
             // The forwarding node appends to the recoverable rooms.
             let (recoverable, others): (Vec<_>, Vec<_>) =
                 request.rooms.into_iter().partition(is_recoverable);
@@ -160,19 +177,20 @@ impl Hub {
                 return Ok(None);
             }
             request.rooms = others;
-            request.except.extend(recoverable);
+            request.excluded_rooms.extend(recoverable);
         }
-        let pending = self.publish_skipping_nodes(plane, Some(order), request, &scope.skip_nodes);
+        let pending =
+            self.publish_skipping_nodes(plane, Some(order), request, &scope.excluded_nodes);
         pending.await.map(Some)
     }
 
     /// Waits until shards have applied pending joins, because a socket gets a recoverable room's
     /// events only from its join onwards.
-    async fn wait_for_pending_joins(&self) {
+    async fn wait_for_pending_room_joins(&self) {
         if self
             .shards
             .iter()
-            .any(|shard| shard.metrics.has_pending_joins())
+            .any(|shard| shard.metrics.has_pending_room_joins())
         {
             self.query_shards(|_| ()).await;
         }
@@ -180,12 +198,17 @@ impl Hub {
 
     /// Called when a server links. If the handler hands its namespaces over, disconnects their
     /// clients so that they reconnect to the server.
-    pub async fn yield_namespaces(&self, plane: &DataPlane) {
-        if plane.handler.yield_to_linked_server().await {
+    pub async fn cede_namespaces_to_linked_servers(&self, plane: &DataPlane) {
+        if plane
+            .client_handler
+            .cede_namespaces_to_linked_server()
+            .await
+        {
             tracing::info!("a server has linked; all namespaces are now handled by linked servers");
-            self.query_shards(|state| state.yield_namespaces()).await;
+            self.query_shards(|state| state.close_clients_of_newly_linked_namespaces())
+                .await;
         }
-        if !plane.handler.has_linked_namespaces() {
+        if !plane.client_handler.has_linked_namespaces() {
             tracing::warn!(
                 setting = "[[namespaces]]",
                 "a server has linked but will get no clients; set linked = true in its namespaces"
@@ -194,10 +217,10 @@ impl Hub {
     }
 
     /// Fails the clients of lost servers over to live ones, or closes them, in batches.
-    pub async fn run_failover(&self, plane: &DataPlane) {
+    pub async fn fail_over_lost_servers(&self, plane: &DataPlane) {
         loop {
             let mut clients = 0;
-            for from in plane.linked_servers.pending_failovers() {
+            for from in plane.linked_servers.servers_awaiting_failover() {
                 let counts = self
                     .query_shards(move |state| state.fail_over_clients(&from))
                     .await;
@@ -208,7 +231,8 @@ impl Hub {
             }
             let began = Instant::now();
             sleep(FAILOVER_BATCH_DELAY).await;
-            while plane.linked_servers.any_busy() && began.elapsed() < BUSY_SERVER_TIMEOUT {
+            while plane.linked_servers.is_any_server_busy() && began.elapsed() < BUSY_SERVER_TIMEOUT
+            {
                 sleep(FAILOVER_BATCH_DELAY).await;
             }
         }

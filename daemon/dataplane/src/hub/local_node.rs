@@ -11,7 +11,7 @@ use crate::shard::context::DataPlane;
 /// any lower layer.
 pub struct LocalNode {
     /// State shared by the shards.
-    pub plane: Arc<DataPlane>,
+    pub data_plane: Arc<DataPlane>,
     /// Routes emits and queries to the shards.
     pub hub: Arc<Hub>,
 }
@@ -20,6 +20,6 @@ impl Deref for LocalNode {
     type Target = DataPlane;
 
     fn deref(&self) -> &DataPlane {
-        &self.plane
+        &self.data_plane
     }
 }

@@ -22,8 +22,8 @@ use tokio::time::{Instant, timeout};
 use super::Hub;
 use crate::{
     cursor::room,
-    event::{EmitRequest, NamespaceId, room_names},
-    peers::{Peers, frame::Dependency, recent_commits::DEPENDENCY_TTL},
+    event::{EmitRequest, NamespaceId, unique_rooms_or_broadcast},
+    peers::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     recovery::service::CommitFuture,
     shard::context::DataPlane,
 };
@@ -32,8 +32,9 @@ use crate::{
 /// slot has no owner or a disk hangs.
 const APPEND_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Replaces `APPEND_WAIT_TIMEOUT` while an overdue append is still in flight.
-const DEGRADED_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
+/// Shorter timeout that replaces `APPEND_WAIT_TIMEOUT` while an append that already caused a
+/// timeout is still in flight.
+const OVERDUE_APPEND_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Maximum appends tracked per emitter; more than any caller has in flight.
 const MAX_TRACKED_APPENDS: usize = 4096;
@@ -41,138 +42,162 @@ const MAX_TRACKED_APPENDS: usize = 4096;
 /// An emitter's recent appends, which its next emit may have to wait for. Stays empty for an
 /// emitter of only live events.
 #[derive(Default)]
-pub struct EmitOrder(VecDeque<TrackedAppend>);
+pub struct EmitOrderTracker(VecDeque<TrackedLogAppend>);
 
 /// An in-flight append to one recoverable room.
-pub(super) struct PendingAppend {
-    commit: CommitFuture,
-    remote: Option<RemoteMembers>,
+pub(super) struct PendingLogAppend {
+    commit_future: CommitFuture,
+    peers_with_members: Option<PeersWithRoomMembers>,
 }
 
 /// The peers that have members in a recoverable room.
-struct RemoteMembers {
+struct PeersWithRoomMembers {
     /// The room's log key.
-    room: Bytes,
+    room_key: Bytes,
     peer_mask: u64,
     peers: Arc<Peers>,
 }
 
-impl PendingAppend {
+impl PendingLogAppend {
     pub(super) fn new(
         plane: &DataPlane,
         namespace: &str,
         name: &str,
-        commit: CommitFuture,
+        commit_future: CommitFuture,
     ) -> Self {
-        let peer_mask = plane.peers.interested_in_room(namespace, name);
-        let remote = (peer_mask != 0).then(|| RemoteMembers {
-            room: room::key(namespace, name),
+        let peer_mask = plane.peers.peer_mask_for_room(namespace, name);
+        let peers_with_members = (peer_mask != 0).then(|| PeersWithRoomMembers {
+            room_key: room::room_log_key(namespace, name),
             peer_mask,
             peers: plane.peers.clone(),
         });
-        Self { commit, remote }
+        Self {
+            commit_future,
+            peers_with_members,
+        }
     }
 
     /// Waits for the commit, and records it as a dependency of live emits forwarded afterwards.
-    pub(super) async fn committed(self) -> Result<AppendReceipt, HistoryError> {
-        let done = self.commit.await?;
-        if let Some(RemoteMembers {
-            room,
+    pub(super) async fn wait_for_commit(self) -> Result<AppendReceipt, HistoryError> {
+        let done = self.commit_future.await?;
+        if let Some(PeersWithRoomMembers {
+            room_key,
             peer_mask,
             peers,
-        }) = self.remote
+        }) = self.peers_with_members
         {
-            let seq = done.position.seq;
-            peers.record_commit(Dependency { room, seq }, peer_mask);
+            let log_seq = done.position.seq;
+            peers.record_recent_commit(EmitDependency { room_key, log_seq }, peer_mask);
         }
         Ok(done)
     }
 }
 
-/// One of an emitter's earlier appends.
-struct TrackedAppend {
-    append: CommitFuture,
+/// A log append that an emitter has started, and that its later emits may have to wait for.
+struct TrackedLogAppend {
+    commit_future: CommitFuture,
     /// The room's log key; empty if no peer has members.
-    room: Bytes,
-    audience: Audience,
+    room_key: Bytes,
+    recipient_masks: RecipientMasks,
     started_at: Instant,
 }
 
 /// Bitmasks of the local shards and the peers that have members in a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Audience {
-    pub(super) shards: u64,
-    pub(super) peers: u64,
+pub(super) struct RecipientMasks {
+    pub(super) shard_mask: u64,
+    pub(super) peer_mask: u64,
 }
 
 /// Counts timed-out waits whose appends are still in flight.
 #[derive(Debug, Default)]
-pub(super) struct OverdueAppends(Arc<AtomicUsize>);
+pub(super) struct OverdueAppendCounter(Arc<AtomicUsize>);
 
 impl Hub {
     /// Waits, with a timeout, until the emitter's earlier events have reached this node's shards.
-    pub async fn wait_for_delivery(&self, order: &mut EmitOrder) {
-        let audience = Audience {
-            shards: u64::MAX,
-            peers: 0,
+    pub async fn wait_for_local_delivery(&self, order: &mut EmitOrderTracker) {
+        let audience = RecipientMasks {
+            shard_mask: u64::MAX,
+            peer_mask: 0,
         };
-        order.wait(&self.overdue_appends, audience).await;
+        order
+            .wait_for_overlapping_appends(&self.overdue_log_appends, audience)
+            .await;
     }
 
     /// Waits until `request` can be delivered without overtaking the emitter's earlier events.
     /// Returns the events that peers must deliver first.
-    pub(crate) async fn wait_for_earlier(
+    pub(crate) async fn wait_for_earlier_emits(
         &self,
         plane: &DataPlane,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         request: &EmitRequest,
-    ) -> Vec<Dependency> {
-        match self.room_index.namespaces.find(&request.namespace) {
+    ) -> Vec<EmitDependency> {
+        match self.room_index.namespaces.id_of(&request.namespace) {
             Some(number) if !order.is_empty() => {
-                let rooms = room_names(&request.rooms);
-                self.wait_for_earlier_in_rooms(plane, order, number, &rooms, request)
+                let rooms = unique_rooms_or_broadcast(&request.rooms);
+                self.wait_for_earlier_emits_in_rooms(plane, order, number, &rooms, request)
                     .await
             }
             _ => Vec::new(),
         }
     }
 
-    /// Like `wait_for_earlier`, for only the given non-recoverable `rooms`.
-    pub(super) async fn wait_for_earlier_in_rooms(
+    /// Waits until an emit to the non-recoverable `rooms` of `request` cannot overtake the
+    /// emitter's earlier events. Returns the events that peers must deliver first.
+    pub(super) async fn wait_for_earlier_emits_in_rooms(
         &self,
         plane: &DataPlane,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         namespace: NamespaceId,
         rooms: &[Arc<str>],
         request: &EmitRequest,
-    ) -> Vec<Dependency> {
-        let peers = match request.local {
+    ) -> Vec<EmitDependency> {
+        let peer_mask = match request.local_only {
             true => 0,
-            false => plane.peers.interested_in_emit(request),
+            false => plane.peers.peer_mask_for_emit(request),
         };
-        let shards = self.shard_mask(namespace, rooms);
+        let shard_mask = self.shard_mask_for_rooms(namespace, rooms);
         order
-            .wait(&self.overdue_appends, Audience { shards, peers })
+            .wait_for_overlapping_appends(
+                &self.overdue_log_appends,
+                RecipientMasks {
+                    shard_mask,
+                    peer_mask,
+                },
+            )
             .await
     }
 
     /// Adds an emit's appends, one per room, to the emitter's `order`.
-    pub(super) fn track_appends(
+    pub(super) fn track_log_appends(
         &self,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         namespace: NamespaceId,
         rooms: &[Arc<str>],
-        appends: &[PendingAppend],
+        appends: &[PendingLogAppend],
     ) {
-        for (name, PendingAppend { commit, remote }) in rooms.iter().zip(appends) {
-            let remote = remote.as_ref().map(|it| (it.room.clone(), it.peer_mask));
-            let (room, peers) = remote.unwrap_or_default();
-            let shards = self.shard_mask(namespace, slice::from_ref(name));
-            let audience = Audience { shards, peers };
-            order.add(TrackedAppend {
-                append: commit.clone(),
-                room,
-                audience,
+        for (
+            name,
+            PendingLogAppend {
+                commit_future,
+                peers_with_members,
+            },
+        ) in rooms.iter().zip(appends)
+        {
+            let remote = peers_with_members
+                .as_ref()
+                .map(|it| (it.room_key.clone(), it.peer_mask));
+            let (room_key, peer_mask) = remote.unwrap_or_default();
+            let shard_mask = self.shard_mask_for_rooms(namespace, slice::from_ref(name));
+            let recipient_masks = RecipientMasks {
+                shard_mask,
+                peer_mask,
+            };
+            order.track_append(TrackedLogAppend {
+                commit_future: commit_future.clone(),
+                room_key,
+                recipient_masks,
                 started_at: Instant::now(),
             });
         }
@@ -180,42 +205,44 @@ impl Hub {
 
     /// Waits, with a timeout, until a forwarded emit's dependencies have reached this node's
     /// shards.
-    pub(crate) async fn wait_for_dependencies(
+    pub(crate) async fn wait_for_emit_dependencies(
         &self,
         plane: &DataPlane,
-        dependencies: Vec<Dependency>,
+        dependencies: Vec<EmitDependency>,
     ) {
-        for Dependency { room, seq } in dependencies {
-            let named = room::parse(&room);
+        for EmitDependency { room_key, log_seq } in dependencies {
+            let named = room::split_room_log_key(&room_key);
             let number =
-                named.and_then(|(namespace, _)| self.room_index.namespaces.find(namespace));
+                named.and_then(|(namespace, _)| self.room_index.namespaces.id_of(namespace));
             let Some((number, (_, name))) = number.zip(named) else {
                 continue;
             };
-            if self.room_index.registry.shards(number, name) != 0 {
-                let slot = plane.recovery.history().slot_of(&room);
-                self.watermarks.wait_for(slot, seq).await;
+            if self.room_index.shards_by_room.shard_mask(number, name) != 0 {
+                let slot = plane.recovery_service.event_log().slot_of_room(&room_key);
+                self.delivery_watermarks
+                    .wait_until_delivered(slot, log_seq)
+                    .await;
             }
         }
     }
 }
 
-impl Audience {
+impl RecipientMasks {
     fn overlaps(self, other: Self) -> bool {
-        self.shards & other.shards != 0 || self.peers & other.peers != 0
+        self.shard_mask & other.shard_mask != 0 || self.peer_mask & other.peer_mask != 0
     }
 }
 
-impl OverdueAppends {
+impl OverdueAppendCounter {
     fn wait_timeout(&self) -> Duration {
         match self.0.load(Relaxed) {
             0 => APPEND_WAIT_TIMEOUT,
-            _ => DEGRADED_WAIT_TIMEOUT,
+            _ => OVERDUE_APPEND_WAIT_TIMEOUT,
         }
     }
 
     /// Counts `appends` as overdue until they complete, which takes seconds at most.
-    fn track(&self, appends: Vec<CommitFuture>) {
+    fn track_until_complete(&self, appends: Vec<CommitFuture>) {
         let count = self.0.clone();
         count.fetch_add(1, Relaxed);
         tokio::spawn(async move {
@@ -225,18 +252,18 @@ impl OverdueAppends {
     }
 }
 
-impl EmitOrder {
+impl EmitOrderTracker {
     /// Returns whether there is nothing to wait for.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Tracks an append, unless its room has no members anywhere.
-    fn add(&mut self, tracked: TrackedAppend) {
-        if tracked.audience == Audience::default() {
+    fn track_append(&mut self, tracked: TrackedLogAppend) {
+        if tracked.recipient_masks == RecipientMasks::default() {
             return;
         }
-        self.prune();
+        self.prune_finished_appends();
         if self.0.len() == MAX_TRACKED_APPENDS {
             self.0.pop_front();
         }
@@ -245,43 +272,52 @@ impl EmitOrder {
 
     /// Waits, with a timeout, for earlier appends whose audience overlaps `audience`. Returns the
     /// events that the peers in `audience` must deliver first.
-    pub(super) async fn wait(
+    pub(super) async fn wait_for_overlapping_appends(
         &mut self,
-        overdue: &OverdueAppends,
-        audience: Audience,
-    ) -> Vec<Dependency> {
-        self.prune();
-        let is_in_flight = |it: &&TrackedAppend| it.append.peek().is_none();
-        let before = self.0.iter().filter(|it| it.audience.overlaps(audience));
-        let before = before.filter(is_in_flight).map(|it| it.append.clone());
+        overdue: &OverdueAppendCounter,
+        audience: RecipientMasks,
+    ) -> Vec<EmitDependency> {
+        self.prune_finished_appends();
+        let is_in_flight = |it: &&TrackedLogAppend| it.commit_future.peek().is_none();
+        let before = self
+            .0
+            .iter()
+            .filter(|it| it.recipient_masks.overlaps(audience));
+        let before = before
+            .filter(is_in_flight)
+            .map(|it| it.commit_future.clone());
         let before: Vec<CommitFuture> = before.collect();
         if !before.is_empty() {
             let all = join_all(before.iter().cloned());
             if timeout(overdue.wait_timeout(), all).await.is_err() {
-                overdue.track(before);
+                overdue.track_until_complete(before);
             }
         }
         let mut dependencies = Vec::new();
         for it in &mut self.0 {
-            let peers = it.audience.peers & audience.peers;
-            let result = it.append.peek().and_then(|result| result.as_ref().ok());
+            let peers = it.recipient_masks.peer_mask & audience.peer_mask;
+            let result = it
+                .commit_future
+                .peek()
+                .and_then(|result| result.as_ref().ok());
             if let Some(done) = result.filter(|_| peers != 0) {
-                let (room, seq) = (it.room.clone(), done.position.seq);
-                dependencies.push(Dependency { room, seq });
+                let (room_key, log_seq) = (it.room_key.clone(), done.position.seq);
+                dependencies.push(EmitDependency { room_key, log_seq });
             }
             // Delivery is ordered, so one wait per recipient is enough. An overdue append is not
             // awaited again.
-            it.audience.peers &= !peers;
-            it.audience.shards &= !audience.shards;
+            it.recipient_masks.peer_mask &= !peers;
+            it.recipient_masks.shard_mask &= !audience.shard_mask;
         }
         dependencies
     }
 
-    fn prune(&mut self) {
+    fn prune_finished_appends(&mut self) {
         while let Some(first) = self.0.front() {
-            let is_known = first.audience.peers == 0 || first.started_at.elapsed() > DEPENDENCY_TTL;
-            let is_over = first.append.peek().is_some() && is_known;
-            if !is_over && first.audience != Audience::default() {
+            let is_known =
+                first.recipient_masks.peer_mask == 0 || first.started_at.elapsed() > DEPENDENCY_TTL;
+            let is_over = first.commit_future.peek().is_some() && is_known;
+            if !is_over && first.recipient_masks != RecipientMasks::default() {
                 break;
             }
             self.0.pop_front();
@@ -301,24 +337,30 @@ mod tests {
 
     type CommitSender = oneshot::Sender<Result<AppendReceipt, HistoryError>>;
 
-    fn audience(shards: u64, peers: u64) -> Audience {
-        Audience { shards, peers }
+    fn recipient_masks(shard_mask: u64, peer_mask: u64) -> RecipientMasks {
+        RecipientMasks {
+            shard_mask,
+            peer_mask,
+        }
     }
 
-    /// Tracks an append for `audience`. It completes when a result is sent on the returned channel.
-    fn add_append(order: &mut EmitOrder, audience: Audience) -> CommitSender {
+    /// Tracks an append for `recipient_masks`. It completes when a result is sent on the returned channel.
+    fn track_test_append(
+        order: &mut EmitOrderTracker,
+        recipient_masks: RecipientMasks,
+    ) -> CommitSender {
         let (tx, rx) = oneshot::channel();
-        let append = async { rx.await.unwrap_or(Err(HistoryError::Closed)) };
-        order.add(TrackedAppend {
-            append: append.boxed().shared(),
-            room: Bytes::from_static(b"r"),
-            audience,
+        let append = async { rx.await.unwrap_or(Err(HistoryError::ShuttingDown)) };
+        order.track_append(TrackedLogAppend {
+            commit_future: append.boxed().shared(),
+            room_key: Bytes::from_static(b"r"),
+            recipient_masks,
             started_at: Instant::now(),
         });
         tx
     }
 
-    fn done(seq: u64) -> Result<AppendReceipt, HistoryError> {
+    fn receipt_with_seq(seq: u64) -> Result<AppendReceipt, HistoryError> {
         let position = Position {
             seq,
             ..Position::default()
@@ -332,34 +374,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn emit_waits_only_if_audiences_overlap() {
-        let (mut order, overdue) = (EmitOrder::default(), OverdueAppends::default());
-        let tx = add_append(&mut order, audience(0b01, 0));
-        let no_overlap = order.wait(&overdue, audience(0b10, 1)).now_or_never();
+    async fn emit_waits_for_earlier_emit_only_if_recipients_overlap() {
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+        let tx = track_test_append(&mut order, recipient_masks(0b01, 0));
+        let no_overlap = order
+            .wait_for_overlapping_appends(&overdue, recipient_masks(0b10, 1))
+            .now_or_never();
         assert!(no_overlap.is_some(), "the audiences do not overlap");
         {
-            let mut waiting = pin!(order.wait(&overdue, audience(0b11, 1)));
+            let mut waiting =
+                pin!(order.wait_for_overlapping_appends(&overdue, recipient_masks(0b11, 1)));
             assert!(waiting.as_mut().now_or_never().is_none());
-            tx.send(done(1)).unwrap();
+            tx.send(receipt_with_seq(1)).unwrap();
             assert!(waiting.await.is_empty());
         }
-        let again = order.wait(&overdue, audience(0b11, 1)).now_or_never();
+        let again = order
+            .wait_for_overlapping_appends(&overdue, recipient_masks(0b11, 1))
+            .now_or_never();
         assert!(again.is_some() && order.is_empty());
     }
 
     #[tokio::test]
     async fn dependency_is_sent_once_per_peer() {
-        let (mut order, overdue) = (EmitOrder::default(), OverdueAppends::default());
-        let tx = add_append(&mut order, audience(0, 0b011));
-        tx.send(done(5)).unwrap();
-        let failed = add_append(&mut order, audience(0, 0b011));
-        failed.send(Err(HistoryError::Unavailable)).unwrap();
-        let dependency = Dependency {
-            room: Bytes::from_static(b"r"),
-            seq: 5,
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+        let tx = track_test_append(&mut order, recipient_masks(0, 0b011));
+        tx.send(receipt_with_seq(5)).unwrap();
+        let failed = track_test_append(&mut order, recipient_masks(0, 0b011));
+        failed.send(Err(HistoryError::SlotUnavailable)).unwrap();
+        let dependency = EmitDependency {
+            room_key: Bytes::from_static(b"r"),
+            log_seq: 5,
         };
         for (peers, expected) in [(0b101, true), (0b001, false), (0b010, true), (0b011, false)] {
-            let dependencies = order.wait(&overdue, audience(0, peers)).await;
+            let dependencies = order
+                .wait_for_overlapping_appends(&overdue, recipient_masks(0, peers))
+                .await;
             let expected = expected.then(|| dependency.clone());
             assert_eq!(
                 dependencies,
@@ -372,24 +421,26 @@ mod tests {
 
     #[tokio::test]
     async fn overdue_append_shortens_the_timeout() {
-        let (mut order, overdue) = (EmitOrder::default(), OverdueAppends::default());
-        let all = audience(1, 0);
-        let slow = add_append(&mut order, all);
-        order.wait(&overdue, all).await;
-        assert_eq!(overdue.wait_timeout(), DEGRADED_WAIT_TIMEOUT);
-        let again = order.wait(&overdue, all).now_or_never();
+        let (mut order, overdue) = (EmitOrderTracker::default(), OverdueAppendCounter::default());
+        let all = recipient_masks(1, 0);
+        let slow = track_test_append(&mut order, all);
+        order.wait_for_overlapping_appends(&overdue, all).await;
+        assert_eq!(overdue.wait_timeout(), OVERDUE_APPEND_WAIT_TIMEOUT);
+        let again = order
+            .wait_for_overlapping_appends(&overdue, all)
+            .now_or_never();
         assert!(again.is_some(), "an overdue append is awaited only once");
         drop(slow);
-        while overdue.wait_timeout() == DEGRADED_WAIT_TIMEOUT {
+        while overdue.wait_timeout() == OVERDUE_APPEND_WAIT_TIMEOUT {
             tokio::task::yield_now().await;
         }
     }
 
     #[tokio::test]
     async fn memory_is_bounded() {
-        let mut order = EmitOrder::default();
+        let mut order = EmitOrderTracker::default();
         let senders: Vec<CommitSender> = (0..=MAX_TRACKED_APPENDS)
-            .map(|_| add_append(&mut order, audience(1, 0)))
+            .map(|_| track_test_append(&mut order, recipient_masks(1, 0)))
             .collect();
         assert_eq!(order.0.len(), MAX_TRACKED_APPENDS);
         drop(senders);

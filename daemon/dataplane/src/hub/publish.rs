@@ -13,50 +13,50 @@ use tidings_history::HistoryError;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByClass,
-    dedup::{self, Origin},
-    order::{EmitOrder, PendingAppend},
-    room_names_or_none,
+    AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByDeliveryClass,
+    dedup::{self, EmitOrigin},
+    order::{EmitOrderTracker, PendingLogAppend},
+    unique_room_names,
 };
 use crate::{
-    cursor::slot::Offset,
+    cursor::slot::LogOffset,
     event::{
-        AckReport, AckRequest, ClientAck, Delivery, Emit, EmitRequest, EncodedEvent, is_change_id,
-        room_names,
+        AckReport, AckRequest, ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
+        is_database_change_emit_id, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
     ids,
-    peers::frame::Dependency,
+    peers::frame::EmitDependency,
     shard::context::DataPlane,
 };
 
 /// A published emit whose commit may still be pending.
 #[must_use = "the commit may still fail"]
 pub struct PendingEmit {
-    id: String,
+    emit_id: String,
     /// One append per recoverable room.
-    appends: Vec<PendingAppend>,
+    log_appends: Vec<PendingLogAppend>,
     /// Start time and latency histogram; `None` if there are no appends.
-    commit_timer: Option<(Instant, Arc<Histogram>)>,
+    commit_latency_timer: Option<(Instant, Arc<Histogram>)>,
     /// Whether the only target is one recoverable room.
-    is_single_recoverable_room: bool,
+    targets_one_recoverable_room: bool,
 }
 
 /// A delivered emit whose acknowledgements are pending.
 #[must_use = "the acknowledgements must be collected"]
 pub struct PendingAcks {
-    reports: mpsc::UnboundedReceiver<AckReport>,
+    report_rx: mpsc::UnboundedReceiver<AckReport>,
     /// Number of shards that deliver the emit.
-    shards: usize,
+    delivering_shard_count: usize,
     deadline: Instant,
 }
 
 /// Progress of an emit that requests acknowledgements.
 pub enum AckProgress {
     /// The number of clients that received the emit.
-    Sent(usize),
+    RecipientCount(usize),
     /// A client acknowledged.
-    Ack(ClientAck),
+    ClientAcked(ClientAck),
 }
 
 impl Hub {
@@ -70,12 +70,12 @@ impl Hub {
         self.publish_skipping_nodes(plane, None, request, &[]).await
     }
 
-    /// Like `publish`, but also preserves the emitter's order across rooms, which may mean waiting
-    /// for its earlier emits.
+    /// Publishes an emit and preserves the emitter's order across rooms, which may mean waiting for
+    /// its earlier emits.
     pub async fn publish_ordered(
         &self,
         plane: &DataPlane,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         request: EmitRequest,
     ) -> Result<PendingEmit, EmitError> {
         self.publish_skipping_nodes(plane, Some(order), request, &[])
@@ -86,105 +86,130 @@ impl Hub {
     pub(super) async fn publish_skipping_nodes(
         &self,
         plane: &DataPlane,
-        mut order: Option<&mut EmitOrder>,
+        mut order: Option<&mut EmitOrderTracker>,
         request: EmitRequest,
         skip_nodes: &[String],
     ) -> Result<PendingEmit, EmitError> {
-        let namespace = self.validate(plane, &request)?;
+        let namespace_id = self.validate_emit(plane, &request)?;
         let started_at = Instant::now();
-        self.count_emit(&request);
-        let id = request.id.clone().unwrap_or_else(ids::emit);
-        let RoomsByClass {
-            live,
-            conflated,
-            recoverable,
-        } = self.classify_rooms(plane, &request);
-        let is_single_recoverable_room =
-            live.is_empty() && conflated.is_empty() && recoverable.len() == 1;
-        let has_live = !live.is_empty();
-        let is_mixed = !recoverable.is_empty() && (has_live || !conflated.is_empty());
-        let mut except = room_names_or_none(&request.except);
+        self.increment_accepted_emit_count(&request);
+        let emit_id = request
+            .idempotency_key
+            .clone()
+            .unwrap_or_else(ids::new_emit_id);
+        let RoomsByDeliveryClass {
+            live_rooms,
+            conflated_rooms,
+            recoverable_rooms,
+        } = self.group_rooms_by_delivery_class(plane, &request);
+        let targets_one_recoverable_room =
+            live_rooms.is_empty() && conflated_rooms.is_empty() && recoverable_rooms.len() == 1;
+        let has_live = !live_rooms.is_empty();
+        let is_mixed = !recoverable_rooms.is_empty() && (has_live || !conflated_rooms.is_empty());
+        let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
         // Recoverable rooms take precedence: on every node, their members get the event from the
         // log.
-        let appends = plane.recovery.submit(&request, &recoverable, &id).await;
-        except.extend(recoverable.iter().cloned());
+        let appends = plane
+            .recovery_service
+            .append_to_room_logs(&request, &recoverable_rooms, &emit_id)
+            .await;
+        excluded_rooms.extend(recoverable_rooms.iter().cloned());
         // Conflated values are unordered and never wait.
         let after = match &mut order {
-            Some(order) if !order.is_empty() && !live.is_empty() => {
-                self.wait_for_earlier_in_rooms(plane, order, namespace, &live, &request)
-                    .await
+            Some(order) if !order.is_empty() && !live_rooms.is_empty() => {
+                self.wait_for_earlier_emits_in_rooms(
+                    plane,
+                    order,
+                    namespace_id,
+                    &live_rooms,
+                    &request,
+                )
+                .await
             }
             _ => Vec::new(),
         };
-        let part = dedup::key(&id, is_mixed, request.local);
+        let part = dedup::dedup_key(&emit_id, is_mixed, request.local_only);
         let first_sender = part.as_ref().and_then(|part| {
-            let origin = match request.local {
-                true => Origin::Peer,
-                false => Origin::Local,
+            let origin = match request.local_only {
+                true => EmitOrigin::Peer,
+                false => EmitOrigin::Local,
             };
-            self.dedup.record(part, origin, started_at.into_std())
+            self.emit_deduplicator
+                .check_and_record(part, origin, started_at.into_std())
         });
         let is_duplicate = first_sender.is_some();
-        for (room, interval) in conflated.into_iter().filter(|_| !is_duplicate) {
+        for (room, interval) in conflated_rooms.into_iter().filter(|_| !is_duplicate) {
             let part = RoomTarget {
-                namespace,
+                namespace_id,
                 room: room.clone(),
-                except: except.clone(),
+                excluded_rooms: excluded_rooms.clone(),
             };
             self.emit_conflated(&request, part, interval).await;
-            except.push(room);
+            excluded_rooms.push(room);
         }
-        let shards = match live.is_empty() || is_duplicate {
+        let shards = match live_rooms.is_empty() || is_duplicate {
             true => 0,
-            false => self.shard_mask(namespace, &live),
+            false => self.shard_mask_for_rooms(namespace_id, &live_rooms),
         };
         if shards != 0 {
-            let delivery = if request.volatile {
-                Delivery::Volatile
+            let delivery_mode = if request.volatile {
+                DeliveryMode::Volatile
             } else {
-                Delivery::Live
+                DeliveryMode::Live
             };
-            let body = EncodedEvent::new(&request.namespace, &request.event, None);
-            let emit = Emit {
-                namespace,
-                rooms: live,
-                except,
-                body,
-                delivery,
+            let encoded_event = EncodedEvent::new(&request.namespace, &request.event, None);
+            let emit = EncodedEmit {
+                namespace_id,
+                rooms: live_rooms,
+                excluded_rooms,
+                encoded_event,
+                delivery_mode,
             };
-            self.send_to(shards, Arc::new(emit)).await;
+            self.send_to_shards(shards, Arc::new(emit)).await;
         }
         let append = |(keeping, name): (_, &Arc<str>)| {
-            PendingAppend::new(plane, &request.namespace, name, keeping)
+            PendingLogAppend::new(plane, &request.namespace, name, keeping)
         };
-        let appends: Vec<_> = appends.into_iter().zip(&recoverable).map(append).collect();
+        let log_appends: Vec<_> = appends
+            .into_iter()
+            .zip(&recoverable_rooms)
+            .map(append)
+            .collect();
         if let Some(order) = order {
-            self.track_appends(order, namespace, &recoverable, &appends);
+            self.track_log_appends(order, namespace_id, &recoverable_rooms, &log_appends);
         }
         // Forward only after local delivery, so that no peer delays local clients. Recoverable
         // rooms are fed by their slot owners instead.
-        if !request.local && (first_sender != Some(Origin::Local) || is_change_id(&id)) {
-            let name = part.as_deref().unwrap_or(&id);
+        if !request.local_only
+            && (first_sender != Some(EmitOrigin::Local) || is_database_change_emit_id(&emit_id))
+        {
+            let name = part.as_deref().unwrap_or(&emit_id);
             let after = has_live.then_some(&after[..]);
-            match recoverable.is_empty() {
-                true => plane.peers.forward(&request, name, skip_nodes, after),
-                false => {
-                    forward_unrecoverable(plane, request, &recoverable, name, skip_nodes, after)
-                }
+            match recoverable_rooms.is_empty() {
+                true => plane.peers.forward_emit(&request, name, skip_nodes, after),
+                false => forward_non_recoverable_emit(
+                    plane,
+                    request,
+                    &recoverable_rooms,
+                    name,
+                    skip_nodes,
+                    after,
+                ),
             }
         }
-        let commit_timer = (!appends.is_empty()).then(|| (started_at, self.commit_latency.clone()));
+        let commit_latency_timer =
+            (!log_appends.is_empty()).then(|| (started_at, self.commit_latency.clone()));
         Ok(PendingEmit {
-            id,
-            appends,
-            commit_timer,
-            is_single_recoverable_room,
+            emit_id,
+            log_appends,
+            commit_latency_timer,
+            targets_one_recoverable_room,
         })
     }
 
-    fn count_emit(&self, request: &EmitRequest) {
-        if !request.local {
-            self.emits.fetch_add(1, Relaxed);
+    fn increment_accepted_emit_count(&self, request: &EmitRequest) {
+        if !request.local_only {
+            self.accepted_emit_count.fetch_add(1, Relaxed);
         }
     }
 
@@ -195,41 +220,45 @@ impl Hub {
         request: EmitRequest,
         timeout: Duration,
     ) -> Result<PendingAcks, EmitError> {
-        let namespace = self.validate(plane, &request)?;
-        self.count_emit(&request);
+        let namespace_id = self.validate_emit(plane, &request)?;
+        self.increment_accepted_emit_count(&request);
         let deadline = Instant::now() + timeout;
-        let id = self.ack_ids.next();
+        let packet_id = self.ack_id_generator.next_id();
         // Bounded by the number of recipients, which each report once.
-        let (sender, reports) = mpsc::unbounded_channel();
-        let rooms = room_names(&request.rooms);
-        let mask = self.shard_mask(namespace, &rooms);
-        let emit = Emit {
-            namespace,
+        let (sender, report_rx) = mpsc::unbounded_channel();
+        let rooms = unique_rooms_or_broadcast(&request.rooms);
+        let mask = self.shard_mask_for_rooms(namespace_id, &rooms);
+        let emit = EncodedEmit {
+            namespace_id,
             rooms,
-            except: room_names_or_none(&request.except),
-            body: EncodedEvent::with_ack(&request.namespace, &request.event, id),
-            delivery: Delivery::Acknowledged(Arc::new(AckRequest {
-                id,
-                reports: sender,
+            excluded_rooms: unique_room_names(&request.excluded_rooms),
+            encoded_event: EncodedEvent::with_ack_request(
+                &request.namespace,
+                &request.event,
+                packet_id,
+            ),
+            delivery_mode: DeliveryMode::AckRequested(Arc::new(AckRequest {
+                packet_id,
+                report_tx: sender,
             })),
         };
-        let shards = self.send_to(mask, Arc::new(emit)).await;
+        let delivering_shard_count = self.send_to_shards(mask, Arc::new(emit)).await;
         Ok(PendingAcks {
-            reports,
-            shards,
+            report_rx,
+            delivering_shard_count,
             deadline,
         })
     }
 }
 
 /// Forwards an emit for its live and conflated rooms only, excluding the members of `recoverable`.
-fn forward_unrecoverable(
+fn forward_non_recoverable_emit(
     plane: &DataPlane,
     mut request: EmitRequest,
     recoverable: &[Arc<str>],
     id: &str,
     skip_nodes: &[String],
-    after: Option<&[Dependency]>,
+    after: Option<&[EmitDependency]>,
 ) {
     let is_recoverable = |room: &String| {
         recoverable
@@ -241,49 +270,56 @@ fn forward_unrecoverable(
         return;
     }
     let recoverable = recoverable.iter().map(|room| room.to_string());
-    request.except.extend(recoverable);
-    plane.peers.forward(&request, id, skip_nodes, after);
+    request.excluded_rooms.extend(recoverable);
+    plane.peers.forward_emit(&request, id, skip_nodes, after);
 }
 
 impl PendingEmit {
     /// Returns whether the emit went to recoverable rooms, so that `committed` has to wait.
-    pub fn awaits_commit(&self) -> bool {
-        !self.appends.is_empty()
+    pub fn needs_log_commit(&self) -> bool {
+        !self.log_appends.is_empty()
     }
 
     /// Waits until the emit is committed in all its recoverable rooms.
-    pub async fn committed(self) -> Result<EmitReceipt, EmitError> {
+    pub async fn wait_for_commit(self) -> Result<EmitReceipt, EmitError> {
         let Self {
-            id,
-            appends,
-            commit_timer,
-            is_single_recoverable_room,
+            emit_id,
+            log_appends,
+            commit_latency_timer,
+            targets_one_recoverable_room,
         } = self;
-        let mut history: Option<CommitInfo> = None;
-        for append in appends {
-            let done = append.committed().await.map_err(|error| match error {
-                HistoryError::Closed => EmitError::Draining,
-                HistoryError::TooLarge => {
-                    EmitError::TooLong("the event is too large for a recoverable room".into())
-                }
-                _ => EmitError::History(error.to_string()),
-            })?;
-            let offset = Offset {
+        let mut commit_info: Option<CommitInfo> = None;
+        for append in log_appends {
+            let done = append
+                .wait_for_commit()
+                .await
+                .map_err(|error| match error {
+                    HistoryError::ShuttingDown => EmitError::NodeDraining,
+                    HistoryError::EventTooLarge => EmitError::EventTooLarge(
+                        "the event is too large for a recoverable room".into(),
+                    ),
+                    _ => EmitError::CommitFailed(error.to_string()),
+                })?;
+            let offset = LogOffset {
                 slot: done.slot,
                 position: done.position,
             };
-            let before =
-                history.map_or((u8::MAX, true), |kept| (kept.copies, kept.quorum_committed));
-            history = Some(CommitInfo {
-                offset: is_single_recoverable_room.then_some(offset),
-                copies: done.replica_count.min(before.0),
+            let before = commit_info.map_or((u8::MAX, true), |kept| {
+                (kept.replica_count, kept.quorum_committed)
+            });
+            commit_info = Some(CommitInfo {
+                offset: targets_one_recoverable_room.then_some(offset),
+                replica_count: done.replica_count.min(before.0),
                 quorum_committed: done.quorum_committed && before.1,
             });
         }
-        if let Some((started_at, keeping)) = commit_timer {
+        if let Some((started_at, keeping)) = commit_latency_timer {
             keeping.record(started_at.elapsed());
         }
-        Ok(EmitReceipt { id, history })
+        Ok(EmitReceipt {
+            id: emit_id,
+            commit_info,
+        })
     }
 }
 
@@ -292,11 +328,11 @@ impl PendingAcks {
     pub async fn collect(self) -> AckResponses {
         let mut collected = AckResponses::default();
         let missing = self.for_each_ack(|ack| match ack {
-            AckProgress::Sent(_) => {}
-            AckProgress::Ack(ack) => collected.responses.push(ack),
+            AckProgress::RecipientCount(_) => {}
+            AckProgress::ClientAcked(ack) => collected.responses.push(ack),
         });
         let missing = missing.await;
-        collected.missing = missing;
+        collected.unacked_socket_ids = missing;
         collected
     }
 
@@ -307,8 +343,8 @@ impl PendingAcks {
         mut on_progress: impl FnMut(AckProgress),
     ) -> Vec<Arc<str>> {
         let Self {
-            mut reports,
-            shards,
+            mut report_rx,
+            delivering_shard_count,
             deadline,
         } = self;
         let mut missing = Vec::new();
@@ -317,25 +353,25 @@ impl PendingAcks {
         let mut waiting: HashSet<Arc<str>> = HashSet::new();
         // An acknowledgement can arrive before its shard's `Sent` report.
         let mut early: HashSet<Arc<str>> = HashSet::new();
-        while reported < shards || !waiting.is_empty() {
-            let report = tokio::time::timeout_at(deadline, reports.recv()).await;
+        while reported < delivering_shard_count || !waiting.is_empty() {
+            let report = tokio::time::timeout_at(deadline, report_rx.recv()).await;
             let Ok(Some(report)) = report else { break };
             match report {
-                AckReport::Sent(sockets) => {
+                AckReport::SentToSockets(sockets) => {
                     reported += 1;
                     sent += sockets.len();
-                    if reported == shards {
-                        on_progress(AckProgress::Sent(sent));
+                    if reported == delivering_shard_count {
+                        on_progress(AckProgress::RecipientCount(sent));
                     }
                     waiting.extend(sockets.into_iter().filter(|socket| !early.contains(socket)));
                 }
-                AckReport::Acked(ack) => {
+                AckReport::SocketAcked(ack) => {
                     if !waiting.remove(&ack.0) {
                         early.insert(ack.0.clone());
                     }
-                    on_progress(AckProgress::Ack(ack));
+                    on_progress(AckProgress::ClientAcked(ack));
                 }
-                AckReport::Disconnected(socket) => {
+                AckReport::SocketDisconnected(socket) => {
                     if !waiting.remove(&socket) {
                         early.insert(socket.clone());
                     }
@@ -343,8 +379,8 @@ impl PendingAcks {
                 }
             }
         }
-        if shards == 0 {
-            on_progress(AckProgress::Sent(0));
+        if delivering_shard_count == 0 {
+            on_progress(AckProgress::RecipientCount(0));
         }
         missing.extend(waiting);
         missing

@@ -6,17 +6,17 @@ use std::{
     time::Duration,
 };
 
-use tidings_history::slots::RecordOwner;
+use tidings_history::slots::RecoveryRecordOwner;
 use tokio::sync::oneshot;
 
 use super::Hub;
-use crate::shard::{command::Command, state::ShardState, target::EndedSessionOwners};
+use crate::shard::{command::Command, state::ShardState, target::NewUserByEndedSession};
 
-pub use crate::shard::target::{SocketAction, SocketInfo, Target};
+pub use crate::shard::target::{SocketAction, SocketInfo, SocketSelector};
 
 impl Hub {
     /// Returns the sockets that match `target`, sorted by id.
-    pub async fn sockets(&self, target: Target) -> Vec<SocketInfo> {
+    pub async fn list_sockets(&self, target: SocketSelector) -> Vec<SocketInfo> {
         let target = Arc::new(target);
         let inspect = move |state: &mut ShardState| state.list_sockets(&target);
         let mut sockets: Vec<SocketInfo> = self
@@ -31,9 +31,9 @@ impl Hub {
 
     /// Returns the number of matching sockets, and a sorted page with at least the first `limit`
     /// ids after `after`, or all of them if there are fewer.
-    pub async fn sockets_page(
+    pub async fn list_sockets_page(
         &self,
-        target: Target,
+        target: SocketSelector,
         after: Option<String>,
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
@@ -50,13 +50,13 @@ impl Hub {
     }
 
     /// Returns the member count of each room in a namespace.
-    pub async fn rooms(&self, namespace: &str) -> BTreeMap<Arc<str>, usize> {
-        let Some(namespace) = self.room_index.namespaces.find(namespace) else {
+    pub async fn room_member_counts(&self, namespace: &str) -> BTreeMap<Arc<str>, usize> {
+        let Some(namespace) = self.room_index.namespaces.id_of(namespace) else {
             return BTreeMap::new();
         };
         let mut all = BTreeMap::new();
         for rooms in self
-            .query_shards(move |state| state.count_rooms(namespace))
+            .query_shards(move |state| state.count_members_per_room(namespace))
             .await
         {
             for (room, members) in rooms {
@@ -68,11 +68,11 @@ impl Hub {
 
     /// Applies an action to the matching sockets and returns their number. Waits up to a second for
     /// joins of recoverable rooms to take effect.
-    pub async fn socket_action(&self, target: Target, act: SocketAction) -> usize {
+    pub async fn apply_socket_action(&self, target: SocketSelector, act: SocketAction) -> usize {
         const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
         let (target, act) = (Arc::new(target), Arc::new(act));
         let results = self
-            .query_shards(move |state| state.apply_action(&target, &act))
+            .query_shards(move |state| state.apply_socket_action(&target, &act))
             .await;
         let (counts, pending_commits): (Vec<usize>, Vec<Vec<_>>) = results.into_iter().unzip();
         let committed = futures_util::future::join_all(pending_commits.into_iter().flatten());
@@ -81,9 +81,9 @@ impl Hub {
     }
 
     /// Disconnects a user's sockets in the given sessions, and returns their number.
-    pub async fn end_sessions(&self, user: &str, sessions: Vec<String>) -> usize {
+    pub async fn disconnect_sessions(&self, user: &str, sessions: Vec<String>) -> usize {
         let (user, sessions): (Arc<str>, Arc<[String]>) = (user.into(), sessions.into());
-        self.query_shards(move |state| state.end_sessions(&user, &sessions))
+        self.query_shards(move |state| state.disconnect_session_sockets(&user, &sessions))
             .await
             .into_iter()
             .sum()
@@ -100,7 +100,7 @@ impl Hub {
     /// each shard's sockets.
     pub async fn apply_session_changes(
         &self,
-        ended: EndedSessionOwners,
+        ended: NewUserByEndedSession,
         new_expiries: HashMap<String, u64>,
     ) {
         if ended.is_empty() && new_expiries.is_empty() {
@@ -112,14 +112,15 @@ impl Hub {
     }
 
     /// Returns the sessions that have sockets on this node.
-    pub async fn live_sessions(&self) -> HashSet<Arc<str>> {
+    pub async fn connected_session_ids(&self) -> HashSet<Arc<str>> {
         let live = self.query_shards(|state| state.live_sessions()).await;
         live.into_iter().flatten().collect()
     }
 
-    /// Closes the connection that owned a recovery record, after another one has taken it over.
-    pub(crate) async fn close_record_owner(&self, owner: RecordOwner) {
-        self.query_shards(move |state| state.close_record_owner(owner))
+    /// Closes the connection that owned a recovery record, after another connection has taken the
+    /// record over.
+    pub(crate) async fn close_superseded_connection(&self, owner: RecoveryRecordOwner) {
+        self.query_shards(move |state| state.close_replaced_connection(owner))
             .await;
     }
 
@@ -135,7 +136,12 @@ impl Hub {
             let run_query = move |state: &mut ShardState| {
                 let _ = reply.send(query(state));
             };
-            if shard.mailbox.send(Command::run(run_query)).await.is_ok() {
+            if shard
+                .mailbox
+                .send(Command::from_closure(run_query))
+                .await
+                .is_ok()
+            {
                 waiting.push(response);
             }
         }

@@ -4,7 +4,7 @@
 //! room that a user is in on two nodes therefore counts twice.
 
 use super::{
-    sync::{CountUpdate, to_remote_hits},
+    sync::{CountUpdate, ttls_to_expiry_times},
     window::{RemoteHits, sum_remote_hits},
 };
 use crate::locks::{StripedLocks, lock};
@@ -12,9 +12,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(super) const STRIPES: usize = 16;
+pub(super) const LOCK_STRIPE_COUNT: usize = 16;
 /// Lifetime of a count on peers, and so the time for which a dead node's subscriptions still count.
-/// `refresh_stripe` resends it three times within this period.
+/// `mark_stripe_for_resend` resends it three times within this period.
 const REMOTE_COUNT_TTL_MS: u32 = 30_000;
 
 /// The user has reached the subscription limit. The attempt was not counted.
@@ -27,40 +27,41 @@ pub struct SubscriptionLimitError {
 
 /// The number of each user's sockets in each room.
 #[derive(Debug)]
-pub(super) struct Subscriptions {
-    stripes: StripedLocks<Mutex<Stripe>, STRIPES>,
+pub(super) struct SubscriptionCounts {
+    lock_stripes: StripedLocks<Mutex<SubscriptionStripe>, LOCK_STRIPE_COUNT>,
     /// Notified when a user's number of rooms has changed.
-    unsynced: Arc<Notify>,
+    sync_needed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct Stripe {
-    /// In a cluster, a user without rooms is removed at the next sync.
-    users: HashMap<Box<str>, User>,
+struct SubscriptionStripe {
+    /// Subscriptions by user name. In a cluster, a user without rooms stays until the next sync
+    /// with peers.
+    users: HashMap<Box<str>, UserSubscriptions>,
     /// Users whose count must be synced; `None` without a cluster.
-    unsynced: Option<HashSet<Box<str>>>,
+    unsynced_users: Option<HashSet<Box<str>>>,
 }
 
 #[derive(Debug, Default)]
-struct User {
+struct UserSubscriptions {
     /// Number of the user's sockets in each room; never 0.
-    rooms: HashMap<Box<str>, u32>,
+    socket_count_by_room: HashMap<Box<str>, u32>,
     /// Counts received from peers.
-    remote: Box<[RemoteHits]>,
+    peer_counts: Box<[RemoteHits]>,
     /// Whether peers have been sent a non-zero count.
-    was_synced: bool,
+    was_sent_to_peers: bool,
 }
 
-impl Subscriptions {
+impl SubscriptionCounts {
     pub(super) fn new(unsynced: &Arc<Notify>) -> Self {
         Self {
-            stripes: StripedLocks::default(),
-            unsynced: unsynced.clone(),
+            lock_stripes: StripedLocks::default(),
+            sync_needed: unsynced.clone(),
         }
     }
 
-    /// Counts a socket into a room, and returns whether the room is new for the user. A `limit` of
-    /// 0 never rejects.
+    /// Records that one of `user`'s sockets joins `room`, and returns whether the room is new for
+    /// the user. Fails if a new room would exceed `limit`; a `limit` of 0 never rejects.
     pub(super) fn add(
         &self,
         user: &str,
@@ -68,94 +69,113 @@ impl Subscriptions {
         limit: u32,
         now_ms: u64,
     ) -> Result<bool, SubscriptionLimitError> {
-        let mut guard = self.stripe(user);
+        let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
         match stripe.users.get_mut(user) {
             Some(entry) => {
-                if let Some(sockets) = entry.rooms.get_mut(room) {
+                if let Some(sockets) = entry.socket_count_by_room.get_mut(room) {
                     *sockets += 1;
                     return Ok(false);
                 }
-                let remote = sum_remote_hits(&entry.remote, now_ms) as usize;
-                if limit > 0 && entry.rooms.len() + remote >= limit as usize {
+                let remote = sum_remote_hits(&entry.peer_counts, now_ms) as usize;
+                if limit > 0 && entry.socket_count_by_room.len() + remote >= limit as usize {
                     return Err(SubscriptionLimitError { limit });
                 }
-                entry.rooms.insert(room.into(), 1);
+                entry.socket_count_by_room.insert(room.into(), 1);
             }
             None => {
-                let rooms = HashMap::from([(room.into(), 1)]);
-                let fresh = User {
-                    rooms,
-                    ..User::default()
+                let socket_count_by_room = HashMap::from([(room.into(), 1)]);
+                let fresh = UserSubscriptions {
+                    socket_count_by_room,
+                    ..UserSubscriptions::default()
                 };
                 stripe.users.insert(user.into(), fresh);
             }
         }
         stripe.mark_unsynced(user);
-        self.unsynced.notify_one();
+        self.sync_needed.notify_one();
         Ok(true)
     }
 
     pub(super) fn remove(&self, user: &str, room: &str) {
-        let mut guard = self.stripe(user);
+        let mut guard = self.lock_stripe(user);
         let stripe = &mut *guard;
         let Some(entry) = stripe.users.get_mut(user) else {
             return;
         };
-        let Some(sockets) = entry.rooms.get_mut(room) else {
+        let Some(sockets) = entry.socket_count_by_room.get_mut(room) else {
             return;
         };
         *sockets -= 1;
         if *sockets > 0 {
             return;
         }
-        entry.rooms.remove(room);
+        entry.socket_count_by_room.remove(room);
         // In a cluster, keep the entry until the next sync, so that the peers' counts are not lost.
-        if entry.rooms.is_empty() && stripe.unsynced.is_none() {
+        if entry.socket_count_by_room.is_empty() && stripe.unsynced_users.is_none() {
             stripe.users.remove(user);
         }
         stripe.mark_unsynced(user);
-        self.unsynced.notify_one();
+        self.sync_needed.notify_one();
     }
 
-    pub(super) fn count(&self, user: &str) -> usize {
-        let stripe = self.stripe(user);
-        stripe.users.get(user).map_or(0, |user| user.rooms.len())
+    pub(super) fn subscribed_room_count(&self, user: &str) -> usize {
+        let stripe = self.lock_stripe(user);
+        stripe
+            .users
+            .get(user)
+            .map_or(0, |user| user.socket_count_by_room.len())
     }
 
     /// Starts tracking changes for peers, beginning with all current users.
-    pub(super) fn enable_sync(&self) {
-        for stripe in &self.stripes.stripes {
+    pub(super) fn enable_peer_sync(&self) {
+        for stripe in &self.lock_stripes.stripes {
             let mut stripe = lock(stripe);
-            if stripe.unsynced.is_none() {
-                stripe.unsynced = Some(stripe.users.keys().cloned().collect());
+            if stripe.unsynced_users.is_none() {
+                stripe.unsynced_users = Some(stripe.users.keys().cloned().collect());
             }
         }
     }
 
     /// Marks all users of one stripe for resending.
-    pub(super) fn refresh_stripe(&self, stripe: usize) {
-        let mut guard = lock(&self.stripes.stripes[stripe % STRIPES]);
-        let Stripe { users, unsynced } = &mut *guard;
-        if let Some(unsynced) = unsynced {
+    pub(super) fn mark_stripe_for_resend(&self, stripe: usize) {
+        let mut guard = lock(&self.lock_stripes.stripes[stripe % LOCK_STRIPE_COUNT]);
+        let SubscriptionStripe {
+            users,
+            unsynced_users,
+        } = &mut *guard;
+        if let Some(unsynced) = unsynced_users {
             unsynced.extend(users.keys().cloned());
         }
     }
 
     /// Appends the counts that peers do not have yet to `updates`.
-    pub(super) fn take_unsynced(&self, kind: u8, updates: &mut Vec<CountUpdate>) {
-        for stripe in &self.stripes.stripes {
+    pub(super) fn take_unsynced_counts(&self, kind: u8, updates: &mut Vec<CountUpdate>) {
+        for stripe in &self.lock_stripes.stripes {
             let mut guard = lock(stripe);
-            let Stripe { users, unsynced } = &mut *guard;
-            for user in unsynced.as_mut().map(std::mem::take).unwrap_or_default() {
+            let SubscriptionStripe {
+                users,
+                unsynced_users,
+            } = &mut *guard;
+            for user in unsynced_users
+                .as_mut()
+                .map(std::mem::take)
+                .unwrap_or_default()
+            {
                 let Some(entry) = users.get_mut(&user) else {
                     continue;
                 };
                 let key = [&[kind], user.as_bytes()].concat();
-                if !entry.rooms.is_empty() {
-                    entry.was_synced = true;
-                    updates.push((key, vec![(REMOTE_COUNT_TTL_MS, entry.rooms.len() as u32)]));
-                } else if users.remove(&user).is_some_and(|entry| entry.was_synced) {
+                if !entry.socket_count_by_room.is_empty() {
+                    entry.was_sent_to_peers = true;
+                    updates.push((
+                        key,
+                        vec![(REMOTE_COUNT_TTL_MS, entry.socket_count_by_room.len() as u32)],
+                    ));
+                } else if users
+                    .remove(&user)
+                    .is_some_and(|entry| entry.was_sent_to_peers)
+                {
                     updates.push((key, Vec::new()));
                 }
             }
@@ -164,25 +184,25 @@ impl Subscriptions {
 
     /// Stores the peers' counts, if the user has subscriptions on this node.
     pub(super) fn apply_remote_counts(&self, user: &str, parts: &[(u32, u32)], now_ms: u64) {
-        if let Some(entry) = self.stripe(user).users.get_mut(user) {
-            entry.remote = to_remote_hits(parts, now_ms);
+        if let Some(entry) = self.lock_stripe(user).users.get_mut(user) {
+            entry.peer_counts = ttls_to_expiry_times(parts, now_ms);
         }
     }
 
     #[cfg(test)]
-    pub(super) fn users(&self) -> usize {
-        let stripes = self.stripes.stripes.iter();
+    pub(super) fn user_count(&self) -> usize {
+        let stripes = self.lock_stripes.stripes.iter();
         stripes.map(|stripe| lock(stripe).users.len()).sum()
     }
 
-    fn stripe(&self, user: &str) -> MutexGuard<'_, Stripe> {
-        lock(self.stripes.for_key(user))
+    fn lock_stripe(&self, user: &str) -> MutexGuard<'_, SubscriptionStripe> {
+        lock(self.lock_stripes.stripe_for_key(user))
     }
 }
 
-impl Stripe {
+impl SubscriptionStripe {
     fn mark_unsynced(&mut self, user: &str) {
-        if let Some(unsynced) = self.unsynced.as_mut().filter(|it| !it.contains(user)) {
+        if let Some(unsynced) = self.unsynced_users.as_mut().filter(|it| !it.contains(user)) {
             unsynced.insert(user.into());
         }
     }

@@ -1,14 +1,14 @@
-//! PURE: a one-minute sliding window counter, in at most [`MAX_SLICES`] slices.
+//! PURE: a one-minute sliding window counter, in at most [`MAX_TIME_SLICES`] slices.
 //!
-//! A slice starts with its first hit and takes the hits of the next [`SLICE_MS`]. It expires as a
-//! whole, one minute after its *last* hit. For any limit `L`, this guarantees:
+//! A slice starts with its first hit and takes the hits of the next [`TIME_SLICE_DURATION_MS`]. It
+//! expires as a whole, one minute after its *last* hit. For any limit `L`, this guarantees:
 //!
-//! * at most `L` hits pass in any 60-second period;
-//! * a hit counts for at most one minute plus one slice, and an instantaneous burst for exactly one
+//! - at most `L` hits pass in any 60-second period;
+//! - a hit counts for at most one minute plus one slice, and an instantaneous burst for exactly one
 //!   minute.
 //!
 //! Only the sum matters, so other nodes' hits are simply added when a hit is checked
-//! ([`SlidingWindow::hit_with_remote`]).
+//! ([`SlidingWindow::try_record_hit_with_peer_counts`]).
 
 use std::time::Duration;
 
@@ -17,15 +17,16 @@ use bytes::{Buf, BufMut};
 /// Length of the window.
 pub const WINDOW_MS: u64 = 60_000;
 /// Length of one slice, which is the granularity of expiry.
-pub const SLICE_MS: u64 = 5_000;
-/// Maximum number of live slices, given that their starts are at least `SLICE_MS` apart.
-pub const MAX_SLICES: usize = (WINDOW_MS / SLICE_MS) as usize + 1;
-/// Threads read the clock before taking a lock, so hits may be slightly out of order. A larger step
-/// back is treated as a clock adjustment.
-const CLOCK_TOLERANCE_MS: u64 = 1_000;
+pub const TIME_SLICE_DURATION_MS: u64 = 5_000;
+/// Maximum number of live slices, given that their starts are at least `TIME_SLICE_DURATION_MS`
+/// apart.
+pub const MAX_TIME_SLICES: usize = (WINDOW_MS / TIME_SLICE_DURATION_MS) as usize + 1;
+/// Largest step back of the clock that is not treated as a clock adjustment. Threads read the clock
+/// before taking a lock, so hits may be slightly out of order.
+const BACKWARD_CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// First byte of a stored window.
 const FORMAT_VERSION: u8 = 1;
-const SLICE_BYTES: usize = 8 + 2 + 4;
+const ENCODED_SLICE_BYTES: usize = 8 + 2 + 4;
 
 /// Hits counted by other nodes: expiry in Unix milliseconds, and count.
 pub type RemoteHits = (u64, u32);
@@ -33,27 +34,27 @@ pub type RemoteHits = (u64, u32);
 /// The hits of one key in the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlidingWindow {
-    /// Oldest first; none is empty.
-    slices: Vec<Slice>,
+    /// The time slices that still count, oldest first. Each has at least one hit.
+    time_slices: Vec<TimeSlice>,
 }
 
 /// Hits that expire together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Slice {
+struct TimeSlice {
     /// Time of the first hit, in Unix milliseconds.
     start_ms: u64,
-    /// Time from the first to the last hit; less than [`SLICE_MS`].
-    span_ms: u16,
-    hits: u32,
+    /// Time from the first to the last hit; less than [`TIME_SLICE_DURATION_MS`].
+    first_to_last_hit_ms: u16,
+    hit_count: u32,
 }
 
 /// The result of checking a hit against the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HitResult {
+pub enum RateLimitDecision {
     /// The hit was counted.
     Allowed {
         /// Number of further hits that would pass right now.
-        remaining: u32,
+        remaining_hits: u32,
     },
     /// The hit was not counted, so that a rejected client does not prolong its own wait.
     Rejected {
@@ -64,76 +65,84 @@ pub enum HitResult {
 
 impl SlidingWindow {
     /// Counts one hit, unless the window already has `limit` hits.
-    pub fn hit(&mut self, now_ms: u64, limit: u32) -> HitResult {
-        self.hit_with_remote(&[], now_ms, limit)
+    pub fn try_record_hit(&mut self, now_ms: u64, limit: u32) -> RateLimitDecision {
+        self.try_record_hit_with_peer_counts(&[], now_ms, limit)
     }
 
     /// Counts one hit, unless local and `remote` hits already total `limit`. `remote` must be
     /// sorted by expiry.
-    pub fn hit_with_remote(&mut self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> HitResult {
-        let now_ms = self.advance(now_ms);
-        let count = self.sum().saturating_add(sum_remote_hits(remote, now_ms));
+    pub fn try_record_hit_with_peer_counts(
+        &mut self,
+        remote: &[RemoteHits],
+        now_ms: u64,
+        limit: u32,
+    ) -> RateLimitDecision {
+        let now_ms = self.expire_old_slices(now_ms);
+        let count = self
+            .total_hits()
+            .saturating_add(sum_remote_hits(remote, now_ms));
         if count >= limit {
-            return HitResult::Rejected {
+            return RateLimitDecision::Rejected {
                 retry_after: self.retry_after(remote, now_ms, limit),
             };
         }
-        self.record(now_ms);
-        HitResult::Allowed {
-            remaining: limit - count - 1,
+        self.record_hit(now_ms);
+        RateLimitDecision::Allowed {
+            remaining_hits: limit - count - 1,
         }
     }
 
     /// Removes the newest hit, which turned out to be exempt.
-    pub fn refund(&mut self, now_ms: u64) {
-        self.advance(now_ms);
-        let Some(newest) = self.slices.last_mut() else {
+    pub fn refund_hit(&mut self, now_ms: u64) {
+        self.expire_old_slices(now_ms);
+        let Some(newest) = self.time_slices.last_mut() else {
             return;
         };
-        newest.hits -= 1;
-        if newest.hits == 0 {
-            self.slices.pop();
+        newest.hit_count -= 1;
+        if newest.hit_count == 0 {
+            self.time_slices.pop();
         }
     }
 
     /// Returns the number of hits in the window that ends now.
-    pub fn count(&mut self, now_ms: u64) -> u32 {
-        self.advance(now_ms);
-        self.sum()
+    pub fn current_hit_count(&mut self, now_ms: u64) -> u32 {
+        self.expire_old_slices(now_ms);
+        self.total_hits()
     }
 
     /// Returns whether the window is empty, so that its key can be removed.
     pub fn is_idle(&mut self, now_ms: u64) -> bool {
-        self.advance(now_ms);
-        self.slices.is_empty()
+        self.expire_old_slices(now_ms);
+        self.time_slices.is_empty()
     }
 
     /// Returns the time of the newest hit, or `None` if the window is empty.
-    pub fn last_hit_ms(&self) -> Option<u64> {
-        self.slices.last().map(Slice::last_ms)
+    pub fn last_hit_at_ms(&self) -> Option<u64> {
+        self.time_slices.last().map(TimeSlice::last_hit_at_ms)
     }
 
     /// Returns when the window will be empty, in Unix milliseconds; 0 if it already is.
-    pub fn expires_ms(&self) -> u64 {
-        self.slices.last().map_or(0, Slice::expires_ms)
+    pub fn expires_at_ms(&self) -> u64 {
+        self.time_slices.last().map_or(0, TimeSlice::expires_at_ms)
     }
 
     /// Returns each slice as remaining lifetime in milliseconds and hit count.
-    pub fn hits_by_ttl(&mut self, now_ms: u64) -> impl Iterator<Item = (u32, u32)> {
-        let now_ms = self.advance(now_ms);
-        let left = move |slice: &Slice| ((slice.expires_ms() - now_ms) as u32, slice.hits);
-        self.slices.iter().map(left)
+    pub fn ttl_and_hit_count_pairs(&mut self, now_ms: u64) -> impl Iterator<Item = (u32, u32)> {
+        let now_ms = self.expire_old_slices(now_ms);
+        let left =
+            move |slice: &TimeSlice| ((slice.expires_at_ms() - now_ms) as u32, slice.hit_count);
+        self.time_slices.iter().map(left)
     }
 
     /// Serializes the window: a version byte, then each slice as start (u64), span (u16) and hits
     /// (u32), all big-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(1 + self.slices.len() * SLICE_BYTES);
+        let mut bytes = Vec::with_capacity(1 + self.time_slices.len() * ENCODED_SLICE_BYTES);
         bytes.push(FORMAT_VERSION);
-        for slice in &self.slices {
+        for slice in &self.time_slices {
             bytes.put_u64(slice.start_ms);
-            bytes.put_u16(slice.span_ms);
-            bytes.put_u32(slice.hits);
+            bytes.put_u16(slice.first_to_last_hit_ms);
+            bytes.put_u32(slice.hit_count);
         }
         bytes
     }
@@ -143,82 +152,84 @@ impl SlidingWindow {
         let (&FORMAT_VERSION, rest) = bytes.split_first()? else {
             return None;
         };
-        let chunks = rest.chunks_exact(SLICE_BYTES);
-        if !chunks.remainder().is_empty() || chunks.len() > MAX_SLICES {
+        let chunks = rest.chunks_exact(ENCODED_SLICE_BYTES);
+        if !chunks.remainder().is_empty() || chunks.len() > MAX_TIME_SLICES {
             return None;
         }
-        let slices: Vec<Slice> = chunks.map(Slice::from_bytes).collect::<Option<_>>()?;
-        let apart = |pair: &[Slice]| pair[1].start_ms - pair[0].start_ms >= SLICE_MS;
-        let ordered = slices
+        let time_slices: Vec<TimeSlice> =
+            chunks.map(TimeSlice::from_bytes).collect::<Option<_>>()?;
+        let apart =
+            |pair: &[TimeSlice]| pair[1].start_ms - pair[0].start_ms >= TIME_SLICE_DURATION_MS;
+        let ordered = time_slices
             .windows(2)
             .all(|pair| pair[0].start_ms <= pair[1].start_ms && apart(pair));
-        let countable = slices
+        let countable = time_slices
             .iter()
-            .try_fold(0_u32, |sum, s| sum.checked_add(s.hits))
+            .try_fold(0_u32, |sum, s| sum.checked_add(s.hit_count))
             .is_some();
-        (ordered && countable).then_some(Self { slices })
+        (ordered && countable).then_some(Self { time_slices })
     }
 
     /// Drops expired slices, and returns the time at which to count a hit.
-    fn advance(&mut self, now_ms: u64) -> u64 {
-        let Some(last_ms) = self.last_hit_ms() else {
+    fn expire_old_slices(&mut self, now_ms: u64) -> u64 {
+        let Some(last_ms) = self.last_hit_at_ms() else {
             return now_ms;
         };
         if now_ms >= last_ms {
             let gone = self
-                .slices
+                .time_slices
                 .iter()
-                .take_while(|s| s.expires_ms() <= now_ms)
+                .take_while(|s| s.expires_at_ms() <= now_ms)
                 .count();
-            self.slices.drain(..gone);
+            self.time_slices.drain(..gone);
             return now_ms;
         }
         let behind = last_ms - now_ms;
-        if behind <= CLOCK_TOLERANCE_MS {
+        if behind <= BACKWARD_CLOCK_TOLERANCE_MS {
             return last_ms;
         }
-        self.rebase(behind);
+        self.adjust_for_clock_rollback(behind);
         now_ms
     }
 
     /// Shifts slices after the clock was set back. Otherwise every hit would be rejected until the
     /// clock caught up.
-    fn rebase(&mut self, behind: u64) {
-        self.slices.retain(|slice| slice.start_ms >= behind);
-        for slice in &mut self.slices {
+    fn adjust_for_clock_rollback(&mut self, behind: u64) {
+        self.time_slices.retain(|slice| slice.start_ms >= behind);
+        for slice in &mut self.time_slices {
             slice.start_ms -= behind;
         }
     }
 
-    fn record(&mut self, now_ms: u64) {
-        if let Some(newest) = self.slices.last_mut() {
+    fn record_hit(&mut self, now_ms: u64) {
+        if let Some(newest) = self.time_slices.last_mut() {
             let span = now_ms - newest.start_ms;
-            if span < SLICE_MS {
-                newest.span_ms = span as u16;
-                newest.hits += 1;
+            if span < TIME_SLICE_DURATION_MS {
+                newest.first_to_last_hit_ms = span as u16;
+                newest.hit_count += 1;
                 return;
             }
         }
         // Most keys are hit rarely; `Vec`'s default capacity of four would double their memory.
-        if self.slices.is_empty() {
-            self.slices.reserve_exact(1);
+        if self.time_slices.is_empty() {
+            self.time_slices.reserve_exact(1);
         }
-        self.slices.push(Slice {
+        self.time_slices.push(TimeSlice {
             start_ms: now_ms,
-            span_ms: 0,
-            hits: 1,
+            first_to_last_hit_ms: 0,
+            hit_count: 1,
         });
     }
 
-    fn sum(&self) -> u32 {
-        self.slices.iter().map(|slice| slice.hits).sum()
+    fn total_hits(&self) -> u32 {
+        self.time_slices.iter().map(|slice| slice.hit_count).sum()
     }
 
     fn retry_after(&self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> Duration {
         let own = self
-            .slices
+            .time_slices
             .iter()
-            .map(|slice| (slice.expires_ms(), slice.hits));
+            .map(|slice| (slice.expires_at_ms(), slice.hit_count));
         let remote = remote.iter().copied().filter(|it| is_unexpired(it, now_ms));
         let (mut own, mut remote) = (own.rev(), remote.rev());
         let (mut last_own, mut last_other) = (own.next(), remote.next());
@@ -252,96 +263,116 @@ pub fn sum_remote_hits(remote: &[RemoteHits], now_ms: u64) -> u32 {
 /// Returns whether remote hits still count. An expiry more than a window ahead means that the clock
 /// was set back; such hits are ignored rather than counted indefinitely.
 fn is_unexpired((until_ms, _): &RemoteHits, now_ms: u64) -> bool {
-    (now_ms..=now_ms + WINDOW_MS + CLOCK_TOLERANCE_MS).contains(until_ms) && *until_ms > now_ms
+    (now_ms..=now_ms + WINDOW_MS + BACKWARD_CLOCK_TOLERANCE_MS).contains(until_ms)
+        && *until_ms > now_ms
 }
 
-impl Slice {
-    fn last_ms(&self) -> u64 {
-        self.start_ms + u64::from(self.span_ms)
+impl TimeSlice {
+    fn last_hit_at_ms(&self) -> u64 {
+        self.start_ms + u64::from(self.first_to_last_hit_ms)
     }
 
-    fn expires_ms(&self) -> u64 {
-        self.last_ms() + WINDOW_MS
+    fn expires_at_ms(&self) -> u64 {
+        self.last_hit_at_ms() + WINDOW_MS
     }
 
     fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let slice = Self {
             start_ms: bytes.try_get_u64().ok()?,
-            span_ms: bytes.try_get_u16().ok()?,
-            hits: bytes.try_get_u32().ok()?,
+            first_to_last_hit_ms: bytes.try_get_u16().ok()?,
+            hit_count: bytes.try_get_u32().ok()?,
         };
         // Far from overflow, so that no arithmetic on a stored time needs a check.
-        let sane = slice.start_ms < u64::MAX / 2 && u64::from(slice.span_ms) < SLICE_MS;
-        (sane && slice.hits > 0).then_some(slice)
+        let sane = slice.start_ms < u64::MAX / 2
+            && u64::from(slice.first_to_last_hit_ms) < TIME_SLICE_DURATION_MS;
+        (sane && slice.hit_count > 0).then_some(slice)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HitResult, MAX_SLICES, SLICE_MS, SlidingWindow, WINDOW_MS};
+    use super::{
+        MAX_TIME_SLICES, RateLimitDecision, SlidingWindow, TIME_SLICE_DURATION_MS, WINDOW_MS,
+    };
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
     use std::time::Duration;
 
-    const T0: u64 = 1_800_000_000_000;
+    const START_TIME_MS: u64 = 1_800_000_000_000;
 
-    fn passes(window: &mut SlidingWindow, now_ms: u64, limit: u32) -> bool {
-        matches!(window.hit(now_ms, limit), HitResult::Allowed { .. })
+    fn is_hit_allowed(window: &mut SlidingWindow, now_ms: u64, limit: u32) -> bool {
+        matches!(
+            window.try_record_hit(now_ms, limit),
+            RateLimitDecision::Allowed { .. }
+        )
     }
 
     #[test]
     fn a_fresh_window_lets_exactly_the_limit_pass() {
         let mut window = SlidingWindow::default();
         for left in (0..10).rev() {
-            assert_eq!(window.hit(T0, 10), HitResult::Allowed { remaining: left });
+            assert_eq!(
+                window.try_record_hit(START_TIME_MS, 10),
+                RateLimitDecision::Allowed {
+                    remaining_hits: left
+                }
+            );
         }
-        let refused = HitResult::Rejected {
+        let refused = RateLimitDecision::Rejected {
             retry_after: Duration::from_secs(60),
         };
-        assert_eq!(window.hit(T0, 10), refused);
-        assert_eq!(window.count(T0), 10);
+        assert_eq!(window.try_record_hit(START_TIME_MS, 10), refused);
+        assert_eq!(window.current_hit_count(START_TIME_MS), 10);
     }
 
     #[test]
     fn a_burst_is_forgotten_after_a_minute_to_the_millisecond() {
         let mut window = SlidingWindow::default();
         for _ in 0..3 {
-            assert!(passes(&mut window, T0 + 123, 3));
+            assert!(is_hit_allowed(&mut window, START_TIME_MS + 123, 3));
         }
-        assert!(!passes(&mut window, T0 + 123 + WINDOW_MS - 1, 3));
-        assert!(passes(&mut window, T0 + 123 + WINDOW_MS, 3));
+        assert!(!is_hit_allowed(
+            &mut window,
+            START_TIME_MS + 123 + WINDOW_MS - 1,
+            3
+        ));
+        assert!(is_hit_allowed(
+            &mut window,
+            START_TIME_MS + 123 + WINDOW_MS,
+            3
+        ));
     }
 
     #[test]
-    fn a_refund_makes_room_for_one() {
+    fn refund_allows_one_more_hit() {
         let mut window = SlidingWindow::default();
-        assert!(passes(&mut window, T0, 1));
-        window.refund(T0 + 5);
-        assert!(passes(&mut window, T0 + 6, 1));
-        assert!(!passes(&mut window, T0 + 7, 1));
-        window.refund(T0 + 8);
-        window.refund(T0 + 9);
-        assert_eq!(window.count(T0 + 9), 0);
-        assert_eq!(window.expires_ms(), 0);
+        assert!(is_hit_allowed(&mut window, START_TIME_MS, 1));
+        window.refund_hit(START_TIME_MS + 5);
+        assert!(is_hit_allowed(&mut window, START_TIME_MS + 6, 1));
+        assert!(!is_hit_allowed(&mut window, START_TIME_MS + 7, 1));
+        window.refund_hit(START_TIME_MS + 8);
+        window.refund_hit(START_TIME_MS + 9);
+        assert_eq!(window.current_hit_count(START_TIME_MS + 9), 0);
+        assert_eq!(window.expires_at_ms(), 0);
     }
 
     #[test]
-    fn hits_a_little_out_of_order_do_not_age_the_window() {
+    fn slightly_out_of_order_hits_do_not_expire_early() {
         let mut window = SlidingWindow::default();
-        let first = T0 - 6_000;
-        window.hit(first, 2_000);
+        let first = START_TIME_MS - 6_000;
+        window.try_record_hit(first, 2_000);
         for _ in 0..500 {
-            window.hit(T0 + 1, 2_000);
-            window.hit(T0, 2_000);
+            window.try_record_hit(START_TIME_MS + 1, 2_000);
+            window.try_record_hit(START_TIME_MS, 2_000);
         }
-        assert_eq!(window.count(first + WINDOW_MS - 1), 1_001);
-        assert_eq!(window.count(first + WINDOW_MS), 1_000);
+        assert_eq!(window.current_hit_count(first + WINDOW_MS - 1), 1_001);
+        assert_eq!(window.current_hit_count(first + WINDOW_MS), 1_000);
     }
 
     #[test]
     fn malformed_bytes_are_rejected() {
         let mut window = SlidingWindow::default();
-        window.hit(T0, 5);
+        window.try_record_hit(START_TIME_MS, 5);
         let good = window.to_bytes();
         for (at, byte) in [(0, 2), (9, 0xff), (1, 0xff)] {
             let mut bad = good.clone();
@@ -357,35 +388,35 @@ mod tests {
     }
 
     /// Generates gaps between hits: bursts, trickles and long silences.
-    fn pauses() -> impl Strategy<Value = Vec<u64>> {
+    fn hit_interval_strategy() -> impl Strategy<Value = Vec<u64>> {
         let pause = prop_oneof![0..20_u64, 0..2_000_u64, 0..20_000_u64, 50_000..70_000_u64];
         vec(pause, 1..300)
     }
 
     proptest! {
         #[test]
-        fn stays_within_bounds_of_an_exact_log(pauses in pauses(), limit in 1..20_u32) {
-            let (mut window, mut log, mut now) = (SlidingWindow::default(), Vec::new(), T0);
+        fn stays_within_bounds_of_an_exact_log(pauses in hit_interval_strategy(), limit in 1..20_u32) {
+            let (mut window, mut log, mut now) = (SlidingWindow::default(), Vec::new(), START_TIME_MS);
             for pause in pauses {
                 now += pause;
                 let within = |ms: u64| log.iter().filter(|&&at| at + ms > now).count() as u32;
-                let (minute, longer) = (within(WINDOW_MS), within(WINDOW_MS + SLICE_MS));
-                match window.hit(now, limit) {
-                    HitResult::Allowed { remaining } => {
+                let (minute, longer) = (within(WINDOW_MS), within(WINDOW_MS + TIME_SLICE_DURATION_MS));
+                match window.try_record_hit(now, limit) {
+                    RateLimitDecision::Allowed { remaining_hits } => {
                         prop_assert!(minute < limit);
-                        prop_assert!(remaining < limit - minute);
+                        prop_assert!(remaining_hits < limit - minute);
                         log.push(now);
                     }
-                    HitResult::Rejected { retry_after } => {
+                    RateLimitDecision::Rejected { retry_after } => {
                         prop_assert!(longer >= limit);
                         prop_assert!(retry_after > Duration::ZERO);
                         let later = now + retry_after.as_millis() as u64;
-                        prop_assert!(!passes(&mut window.clone(), later - 1, limit));
-                        prop_assert!(passes(&mut window.clone(), later, limit));
+                        prop_assert!(!is_hit_allowed(&mut window.clone(), later - 1, limit));
+                        prop_assert!(is_hit_allowed(&mut window.clone(), later, limit));
                     }
                 }
-                let count = window.count(now);
-                prop_assert!(window.slices.len() <= MAX_SLICES);
+                let count = window.current_hit_count(now);
+                prop_assert!(window.time_slices.len() <= MAX_TIME_SLICES);
                 prop_assert!(count >= minute && count <= longer + 1);
                 let stored = SlidingWindow::from_bytes(&window.to_bytes());
                 prop_assert_eq!(stored.as_ref(), Some(&window));
@@ -399,12 +430,12 @@ mod tests {
         ) {
             let mut window = SlidingWindow::default();
             for now in times {
-                window.hit(now, limit);
-                prop_assert!(window.count(now) <= limit);
-                prop_assert!(window.slices.len() <= MAX_SLICES);
+                window.try_record_hit(now, limit);
+                prop_assert!(window.current_hit_count(now) <= limit);
+                prop_assert!(window.time_slices.len() <= MAX_TIME_SLICES);
                 // A second of tolerance for unordered hits, a slice for rounding.
-                let free = now + WINDOW_MS + SLICE_MS + 1_000;
-                prop_assert!(limit == 0 || passes(&mut window.clone(), free, limit));
+                let free = now + WINDOW_MS + TIME_SLICE_DURATION_MS + 1_000;
+                prop_assert!(limit == 0 || is_hit_allowed(&mut window.clone(), free, limit));
             }
         }
 
@@ -415,8 +446,8 @@ mod tests {
         ) {
             if let Some(mut window) = SlidingWindow::from_bytes(&bytes) {
                 prop_assert_eq!(window.to_bytes(), bytes);
-                window.hit(now, 3);
-                window.refund(now);
+                window.try_record_hit(now, 3);
+                window.refund_hit(now);
             }
         }
     }
@@ -424,7 +455,7 @@ mod tests {
     #[test]
     fn stored_format_is_unchanged() {
         let mut window = SlidingWindow::default();
-        assert!(passes(&mut window, 258, 9) && passes(&mut window, 261, 9));
+        assert!(is_hit_allowed(&mut window, 258, 9) && is_hit_allowed(&mut window, 261, 9));
         let expected = b"\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x02";
         assert_eq!(window.to_bytes(), expected);
         assert_eq!(SlidingWindow::from_bytes(expected), Some(window));

@@ -6,22 +6,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::wire::{Emit, ServerRequest};
+use super::wire::{EmitMessage, LinkedServerRequest};
 use crate::{
     event::{EmitRequest, Event, RoomName},
     hub::{
         LocalNode,
-        linked_servers::{EmitScope, LinkThread},
-        order::EmitOrder,
+        linked_servers::{EmitNodeScope, LinkThread},
+        order::EmitOrderTracker,
         publish::{AckProgress, PendingEmit},
     },
     linked_servers::{
         LinkedServer,
-        message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, Packet, ToServer},
-        verdict::Verdict,
+        message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, MessageToServer, Packet},
+        verdict::ConnectVerdict,
     },
     protocol::socket,
-    relay::{Relay, linked_servers::ServerMessage},
+    relay::{ClusterRelay, linked_servers::InterServerMessage},
 };
 
 /// Time reserved for acknowledgements to travel from a peer to the server.
@@ -29,120 +29,134 @@ const PEER_ACK_TRANSIT_MARGIN: Duration = Duration::from_millis(200);
 
 /// Executes the requests of one linked server.
 pub(super) struct RequestHandler<H> {
-    local: Arc<LocalNode>,
-    relay: Arc<Relay>,
-    server: Arc<LinkedServer>,
+    local_node: Arc<LocalNode>,
+    relay: Arc<ClusterRelay>,
+    linked_server: Arc<LinkedServer>,
     /// The thread that serves the link.
     link_thread: H,
     /// Time of the last warning, for throttling the log.
     last_warned_at: Option<Instant>,
     /// Commands batched until the next emit.
-    client_commands: Vec<(ClientNumber, ClientCommand)>,
+    batched_client_commands: Vec<(ClientNumber, ClientCommand)>,
     /// Preserves the order of the server's emits.
-    order: EmitOrder,
-    /// An interest announcement that some peer did not acknowledge in time.
-    unacked_interest_seq: Option<u64>,
+    emit_order_tracker: EmitOrderTracker,
+    /// Sequence number of the last announcement of joined rooms that some peer did not acknowledge
+    /// in time.
+    unacked_room_announcement_seq: Option<u64>,
 }
 
 impl<H: LinkThread> RequestHandler<H> {
     pub(super) fn new(
-        local: Arc<LocalNode>,
-        relay: Arc<Relay>,
-        server: Arc<LinkedServer>,
+        local_node: Arc<LocalNode>,
+        relay: Arc<ClusterRelay>,
+        linked_server: Arc<LinkedServer>,
         link_thread: H,
     ) -> Self {
         Self {
-            local,
+            local_node,
             relay,
-            server,
+            linked_server,
             link_thread,
             last_warned_at: None,
-            client_commands: Vec::new(),
-            order: EmitOrder::default(),
-            unacked_interest_seq: None,
+            batched_client_commands: Vec::new(),
+            emit_order_tracker: EmitOrderTracker::default(),
+            unacked_room_announcement_seq: None,
         }
     }
 
     /// Executes one batch, waiting while shards are overloaded. Returns `Break` if the server sent
     /// `bye`.
-    pub(super) async fn execute(&mut self, requests: Vec<ServerRequest>) -> ControlFlow<()> {
-        self.announce_joins(&requests).await;
+    pub(super) async fn execute_batch(
+        &mut self,
+        requests: Vec<LinkedServerRequest>,
+    ) -> ControlFlow<()> {
+        self.announce_joins_to_peers(&requests).await;
         for requests in requests {
             match requests {
-                ServerRequest::Packet {
+                LinkedServerRequest::SendPacket {
                     client,
                     packet,
                     volatile,
                 } => {
-                    let packet = ClientCommand::Packet { packet, volatile };
-                    self.client_commands.push((client, packet));
+                    let packet = ClientCommand::SendPacket { packet, volatile };
+                    self.batched_client_commands.push((client, packet));
                 }
-                ServerRequest::Close { client } => {
-                    self.client_commands.push((client, ClientCommand::Close))
-                }
-                ServerRequest::Join { client, nsp, rooms } => {
+                LinkedServerRequest::CloseClient { client } => self
+                    .batched_client_commands
+                    .push((client, ClientCommand::CloseConnection)),
+                LinkedServerRequest::JoinRooms { client, nsp, rooms } => {
                     for room in &rooms {
-                        if let Err(error) = RoomName::check(room) {
-                            self.warn_rejected(&error);
+                        if let Err(error) = RoomName::validate(room) {
+                            self.warn_request_rejected(&error);
                         }
                     }
-                    self.client_commands
-                        .push((client, ClientCommand::Join(nsp, rooms)));
+                    self.batched_client_commands
+                        .push((client, ClientCommand::JoinRooms(nsp, rooms)));
                 }
-                ServerRequest::Leave { client, nsp, rooms } => {
-                    self.client_commands
-                        .push((client, ClientCommand::Leave(nsp, rooms)));
+                LinkedServerRequest::LeaveRooms { client, nsp, rooms } => {
+                    self.batched_client_commands
+                        .push((client, ClientCommand::LeaveRooms(nsp, rooms)));
                 }
-                ServerRequest::Data { client, nsp, data } => {
-                    self.client_commands
-                        .push((client, ClientCommand::SetData(nsp, data)));
+                LinkedServerRequest::SetSocketData { client, nsp, data } => {
+                    self.batched_client_commands
+                        .push((client, ClientCommand::SetSocketData(nsp, data)));
                 }
-                ServerRequest::Emit(emit) => {
+                LinkedServerRequest::Emit(emit) => {
                     self.flush_client_commands().await;
                     self.emit(emit).await;
                 }
-                ServerRequest::Ask {
+                LinkedServerRequest::EmitWithAck {
                     request_id,
-                    timeout,
+                    timeout_ms,
                     emit,
                 } => {
                     self.flush_client_commands().await;
-                    let ack_timeout = timeout.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
+                    let ack_timeout = timeout_ms.map_or(DEFAULT_ACK_TIMEOUT, Duration::from_millis);
                     self.emit_with_ack(request_id, emit, ack_timeout).await;
                 }
-                ServerRequest::Relay { to, body } => {
-                    let message = ServerMessage {
-                        from: self.server.info.id.to_string(),
-                        to,
-                        body: Some(body),
-                    };
-                    self.relay.send_to_servers(&self.local, &message);
-                }
-                ServerRequest::Done { count } => {
-                    // Apply the server's replies before releasing the messages that caused them.
-                    self.flush_client_commands().await;
-                    let limit = self.local.linked_servers.settings.max_queue_bytes;
-                    let clients = self.server.acknowledge(count, limit);
-                    self.local.hub.resume_clients(clients).await;
-                }
-                ServerRequest::Judge {} => self.server.enable_vetting(),
-                ServerRequest::Verdict {
-                    request_id,
-                    token,
-                    status,
-                    headers,
+                LinkedServerRequest::RelayToServers {
+                    to: recipient_id,
                     body,
                 } => {
-                    let verdict = Verdict {
-                        rejection: status.map(|status| (status, body)),
-                        headers,
-                        token,
+                    let message = InterServerMessage {
+                        sender_id: self.linked_server.info.id.to_string(),
+                        recipient_id,
+                        body: Some(body),
                     };
-                    self.server.resolve_verdict(request_id, verdict);
+                    self.relay
+                        .send_to_linked_servers(&self.local_node, &message);
                 }
-                ServerRequest::Take {} => self.local.linked_servers.mark_accepting(&self.server),
-                ServerRequest::Ready(_) => {}
-                ServerRequest::Bye {} => {
+                LinkedServerRequest::AckMessages { count } => {
+                    // Apply the server's replies before releasing the messages that caused them.
+                    self.flush_client_commands().await;
+                    let limit = self.local_node.linked_servers.settings.max_queue_bytes;
+                    let clients = self.linked_server.acknowledge_messages(count, limit);
+                    self.local_node.hub.resume_paused_clients(clients).await;
+                }
+                LinkedServerRequest::StartVettingClients {} => {
+                    self.linked_server.require_connect_verdicts()
+                }
+                LinkedServerRequest::ConnectVerdict {
+                    request_id,
+                    token: client_token,
+                    status,
+                    headers: response_headers,
+                    body,
+                } => {
+                    let verdict = ConnectVerdict {
+                        http_rejection: status.map(|status| (status, body)),
+                        response_headers,
+                        client_token,
+                    };
+                    self.linked_server
+                        .deliver_connect_verdict(request_id, verdict);
+                }
+                LinkedServerRequest::StartAcceptingClients {} => self
+                    .local_node
+                    .linked_servers
+                    .mark_accepting_clients(&self.linked_server),
+                LinkedServerRequest::Ready(_) => {}
+                LinkedServerRequest::Bye {} => {
                     self.flush_client_commands().await;
                     return ControlFlow::Break(());
                 }
@@ -153,12 +167,12 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn flush_client_commands(&mut self) {
-        if !self.client_commands.is_empty() {
-            let commands = std::mem::take(&mut self.client_commands);
-            let hub = &self.local.hub;
+        if !self.batched_client_commands.is_empty() {
+            let commands = std::mem::take(&mut self.batched_client_commands);
+            let hub = &self.local_node.hub;
             hub.apply_client_commands(
-                &mut self.order,
-                self.server.number,
+                &mut self.emit_order_tracker,
+                self.linked_server.local_id,
                 commands,
                 &self.link_thread,
             )
@@ -169,72 +183,82 @@ impl<H: LinkThread> RequestHandler<H> {
     /// Announces the rooms that a batch joins and waits for peers to acknowledge them. A recipient
     /// of a later request may react by emitting to those rooms on another node. An unresponsive
     /// peer delays a server only once.
-    async fn announce_joins(&mut self, requests: &[ServerRequest]) {
-        /// Healthy peers acknowledge within a millisecond.
+    async fn announce_joins_to_peers(&mut self, requests: &[LinkedServerRequest]) {
+        /// Maximum wait for peers to acknowledge the announced rooms. Healthy peers take under a
+        /// millisecond.
         const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
         let peers = &self.relay.peers;
         let joins = requests.iter().filter_map(|requests| match requests {
-            ServerRequest::Join { nsp, rooms, .. } => Some((nsp, rooms)),
+            LinkedServerRequest::JoinRooms { nsp, rooms, .. } => Some((nsp, rooms)),
             _ => None,
         });
         let rooms = joins.flat_map(|(nsp, rooms)| rooms.iter().map(move |room| (nsp, room)));
         let interest_seq = rooms
-            .map(|(nsp, room)| peers.preannounce_interest(nsp, room))
+            .map(|(nsp, room)| peers.announce_upcoming_room_join(nsp, room))
             .max();
         if let Some(interest_seq) = interest_seq
             && self
-                .unacked_interest_seq
-                .is_none_or(|unacked_interest_seq| peers.is_interest_acked(unacked_interest_seq))
+                .unacked_room_announcement_seq
+                .is_none_or(|unacked_interest_seq| {
+                    peers.is_room_announcement_acked(unacked_interest_seq)
+                })
         {
             let is_known = peers
-                .wait_for_interest_ack(interest_seq, PEER_ACK_TIMEOUT)
+                .wait_for_room_announcement_ack(interest_seq, PEER_ACK_TIMEOUT)
                 .await;
-            self.unacked_interest_seq = (!is_known).then_some(interest_seq);
+            self.unacked_room_announcement_seq = (!is_known).then_some(interest_seq);
         }
     }
 
-    async fn emit(&mut self, emit: Emit) {
-        let Some((request, scope)) = self.emit_request(emit) else {
+    async fn emit(&mut self, emit: EmitMessage) {
+        let Some((request, scope)) = self.build_emit_request(emit) else {
             return;
         };
-        let hub = &self.local.hub;
-        let pending = hub.publish_from_server(&self.local, &mut self.order, request, &scope);
+        let hub = &self.local_node.hub;
+        let pending = hub.publish_from_linked_server(
+            &self.local_node,
+            &mut self.emit_order_tracker,
+            request,
+            &scope,
+        );
         match pending.await {
-            Ok(Some(pending)) if pending.awaits_commit() => {
+            Ok(Some(pending)) if pending.needs_log_commit() => {
                 drop(tokio::spawn(log_commit_failure(pending)))
             }
             Ok(_) => {}
-            Err(error) => self.warn_rejected(&error),
+            Err(error) => self.warn_request_rejected(&error),
         }
     }
 
-    async fn emit_with_ack(&mut self, request_id: u64, emit: Emit, ack_timeout: Duration) {
-        let Some((mut request, scope)) = self.emit_request(emit) else {
+    async fn emit_with_ack(&mut self, request_id: u64, emit: EmitMessage, ack_timeout: Duration) {
+        let Some((mut request, scope)) = self.build_emit_request(emit) else {
             return;
         };
-        request.local = scope.local_only;
+        request.local_only = scope.local_only;
         // The server enforces the timeout itself, so peers must finish early enough to report back.
         let peer_timeout = ack_timeout - (ack_timeout / 10).min(PEER_ACK_TRANSIT_MARGIN);
         let pending = self.relay.emit_with_ack_skipping_nodes(
-            &self.local,
-            &mut self.order,
+            &self.local_node,
+            &mut self.emit_order_tracker,
             request,
             ack_timeout,
             peer_timeout,
-            &scope.skip_nodes,
+            &scope.excluded_nodes,
         );
         let pending = match pending.await {
             Ok(pending) => pending,
-            Err(error) => return self.warn_rejected(&error),
+            Err(error) => return self.warn_request_rejected(&error),
         };
-        let server = self.server.clone();
+        let server = self.linked_server.clone();
         tokio::spawn(async move {
             let on_progress = |progress| match progress {
-                AckProgress::Sent(clients) => server.send(ToServer::AckCount(request_id, clients)),
-                AckProgress::Ack((_, data, attachments)) => {
-                    let text = socket::ack_text("/", request_id, attachments.len(), &data);
+                AckProgress::RecipientCount(clients) => {
+                    server.send(MessageToServer::EmitRecipientCount(request_id, clients))
+                }
+                AckProgress::ClientAcked((_, data, attachments)) => {
+                    let text = socket::encode_ack_text("/", request_id, attachments.len(), &data);
                     let packet = Packet { text, attachments };
-                    server.send(ToServer::Ack(request_id, packet));
+                    server.send(MessageToServer::ClientAck(request_id, packet));
                 }
             };
             pending.for_each_ack(on_progress).await;
@@ -242,56 +266,58 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     /// Converts a server's emit for the hub. Returns `None` if its packet is not an event.
-    fn emit_request(&mut self, emit: Emit) -> Option<(EmitRequest, EmitScope)> {
-        let Emit {
+    fn build_emit_request(&mut self, emit: EmitMessage) -> Option<(EmitRequest, EmitNodeScope)> {
+        let EmitMessage {
             nsp,
             rooms,
-            except,
+            except: excluded_rooms,
             volatile,
             packet: Packet { text, attachments },
             local_only,
-            skip_nodes,
+            skip_nodes: excluded_nodes,
         } = emit;
-        let data = socket::envelope(&text).ok().map(|envelope| envelope.data);
-        let Some(Ok(event)) = data.map(socket::event) else {
-            self.warn_rejected(&"the emit's packet is not an event");
+        let data = socket::decode_envelope(&text)
+            .ok()
+            .map(|envelope| envelope.raw_payload);
+        let Some(Ok(event)) = data.map(socket::parse_event) else {
+            self.warn_request_rejected(&"the emit's packet is not an event");
             return None;
         };
         let request = EmitRequest {
             namespace: nsp,
             rooms,
-            except,
+            excluded_rooms,
             event: Event {
                 name: event.name.clone().into_owned(),
                 args: event.args.iter().map(|arg| (*arg).to_owned()).collect(),
                 attachments,
             },
             volatile,
-            id: None,
-            local: false,
+            idempotency_key: None,
+            local_only: false,
         };
-        let scope = EmitScope {
+        let scope = EmitNodeScope {
             local_only,
-            skip_nodes,
+            excluded_nodes,
         };
         Some((request, scope))
     }
 
-    fn warn_rejected(&mut self, error: &dyn std::fmt::Display) {
+    fn warn_request_rejected(&mut self, error: &dyn std::fmt::Display) {
         const WARN_INTERVAL: Duration = Duration::from_secs(10);
         if self
             .last_warned_at
             .is_none_or(|at| at.elapsed() > WARN_INTERVAL)
         {
             self.last_warned_at = Some(Instant::now());
-            tracing::warn!(backend = &*self.server.info.name, %error, "rejected a request from a linked server");
+            tracing::warn!(backend = &*self.linked_server.info.name, %error, "rejected a request from a linked server");
         }
     }
 }
 
 /// Waits for an emit's commit, and logs a failure.
 async fn log_commit_failure(pending: PendingEmit) {
-    if let Err(error) = pending.committed().await {
+    if let Err(error) = pending.wait_for_commit().await {
         tracing::warn!(%error, "failed to commit a linked server's emit");
     }
 }

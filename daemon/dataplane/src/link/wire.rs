@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     ids::is_anonymous,
-    linked_servers::message::{self, ConnectionInfo, ToServer},
+    linked_servers::message::{self, ConnectionInfo, MessageToServer},
 };
 
 /// The newest supported protocol version. All earlier versions are supported too.
@@ -23,15 +23,19 @@ pub(super) const PROTOCOL_VERSION: u32 = 2;
 
 /// The node's first message to a linked server.
 #[derive(Clone, Debug, Serialize)]
-pub struct Hello {
+pub struct HelloMessage {
     /// The newest protocol version that the node supports.
-    protocol: u32,
+    #[serde(rename = "protocol")]
+    protocol_version: u32,
     /// Node name.
-    node: String,
+    #[serde(rename = "node")]
+    node_name: String,
     /// Software version of the node.
-    version: &'static str,
+    #[serde(rename = "version")]
+    software_version: &'static str,
     /// The node's public listener.
-    public: PublicEndpoint,
+    #[serde(rename = "public")]
+    public_endpoint: PublicEndpoint,
 }
 
 /// The node's public listener, as seen from this machine.
@@ -43,28 +47,29 @@ pub struct PublicEndpoint {
     pub path: String,
     /// Whether the listener uses TLS.
     pub secure: bool,
-    /// A host name that its certificate is valid for, if known.
-    pub name: Option<String>,
+    /// A host name for which the listener's TLS certificate is valid, if known.
+    #[serde(rename = "name")]
+    pub certificate_host_name: Option<String>,
     /// Proxies that are trusted to report client addresses.
     pub trusted_proxies: Vec<String>,
-    /// Header in which those proxies report the client address, or `auto`.
+    /// Header in which trusted proxies report the client address, or `auto`.
     pub client_ip_header: String,
 }
 
-impl Hello {
+impl HelloMessage {
     /// Creates the greeting of the named node.
-    pub fn new(node: &str, public: PublicEndpoint) -> Self {
+    pub fn new(node: &str, public_endpoint: PublicEndpoint) -> Self {
         Self {
-            protocol: PROTOCOL_VERSION,
-            node: node.to_owned(),
-            version: env!("CARGO_PKG_VERSION"),
-            public,
+            protocol_version: PROTOCOL_VERSION,
+            node_name: node.to_owned(),
+            software_version: env!("CARGO_PKG_VERSION"),
+            public_endpoint,
         }
     }
 }
 
-/// Serializes a `ToServer` in the wire format.
-struct OutboundMessage<'a>(&'a ToServer);
+/// Serializes a `MessageToServer` in the wire format.
+struct OutboundMessage<'a>(&'a MessageToServer);
 
 /// Serializes a link message from its name and `field => value` pairs.
 macro_rules! message {
@@ -78,61 +83,67 @@ macro_rules! message {
 impl Serialize for OutboundMessage<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            ToServer::VerdictRequest(request_id, connection) => {
-                serialize_connection(to, "arrive", "q", *request_id, connection)
+            MessageToServer::ConnectVerdictRequest(request_id, connection) => {
+                serialize_connection_message(to, "arrive", "q", *request_id, connection)
             }
-            ToServer::Open(client, connection) => {
-                serialize_connection(to, "open", "c", *client, connection)
+            MessageToServer::ConnectionOpened(client, connection) => {
+                serialize_connection_message(to, "open", "c", *client, connection)
             }
-            ToServer::Connect(it) => message!(
+            MessageToServer::SocketConnectRequest(it) => message!(
                 to, "connect",
-                "c" => it.client,
+                "c" => it.client_number,
                 "nsp" => it.namespace,
                 "sid" => it.id,
                 "user" => it.user.as_ref().filter(|user| !is_anonymous(user)),
                 // JSON.
-                "auth" => it.auth.as_deref().map(RawValue::get),
+                "auth" => it.auth_payload.as_deref().map(RawValue::get),
                 "rooms" => it.rooms,
-                "recovered" => it.recovered,
-                "resumed" => it.resumed,
-                "data" => it.data.as_deref().map(Bin)
+                "recovered" => it.was_recovered,
+                "resumed" => it.was_admitted_by_lost_server,
+                "data" => it.socket_data.as_deref().map(MessagePackBinary)
             ),
-            ToServer::Packet(client, packet) => {
+            MessageToServer::ClientPacket(client, packet) => {
                 message!(to, "packet", "c" => client, "p" => PacketParts(packet))
             }
-            ToServer::Upgraded(client) => message!(to, "upgrade", "c" => client),
-            ToServer::Joined(client, namespace, rooms) => {
+            MessageToServer::TransportUpgraded(client) => message!(to, "upgrade", "c" => client),
+            MessageToServer::RoomsJoined(client, namespace, rooms) => {
                 message!(to, "join", "c" => client, "nsp" => namespace, "rooms" => rooms)
             }
-            ToServer::Left(client, namespace, rooms) => {
+            MessageToServer::RoomsLeft(client, namespace, rooms) => {
                 message!(to, "leave", "c" => client, "nsp" => namespace, "rooms" => rooms)
             }
-            ToServer::Disconnected {
-                client,
+            MessageToServer::SocketDisconnected {
+                client_number,
                 namespace,
                 reason,
                 ..
-            } => message!(to, "gone", "c" => client, "nsp" => namespace, "reason" => reason.name()),
-            ToServer::Closed { client, reason, .. } => {
-                message!(to, "close", "c" => client, "reason" => reason.name())
+            } => {
+                message!(to, "gone", "c" => client_number, "nsp" => namespace, "reason" => reason.name())
             }
-            ToServer::AckCount(request_id, clients) => {
+            MessageToServer::ConnectionClosed {
+                client_number,
+                reason,
+                ..
+            } => {
+                message!(to, "close", "c" => client_number, "reason" => reason.name())
+            }
+            MessageToServer::EmitRecipientCount(request_id, clients) => {
                 message!(to, "count", "q" => request_id, "n" => clients)
             }
-            ToServer::Ack(request_id, packet) => {
+            MessageToServer::ClientAck(request_id, packet) => {
                 message!(to, "ack", "q" => request_id, "p" => PacketParts(packet))
             }
-            ToServer::Relayed(from, body) => {
-                message!(to, "relay", "from" => from, "body" => Bin(body))
+            MessageToServer::RelayedFromServer(from, body) => {
+                message!(to, "relay", "from" => from, "body" => MessagePackBinary(body))
             }
-            ToServer::ServerLost(id) => message!(to, "lost", "id" => id),
+            MessageToServer::ServerLost(id) => message!(to, "lost", "id" => id),
         }
     }
 }
 
 /// Serializes a message that describes a connection. `number` is a request id or a client number,
 /// stored under `key`.
-fn serialize_connection<S: Serializer>(
+fn serialize_connection_message<S: Serializer>(
     to: S,
     name: &'static str,
     key: &'static str,
@@ -152,9 +163,9 @@ fn serialize_connection<S: Serializer>(
 }
 
 /// Serializes as MessagePack binary rather than as an array of integers.
-struct Bin<'a>(&'a [u8]);
+struct MessagePackBinary<'a>(&'a [u8]);
 
-impl Serialize for Bin<'_> {
+impl Serialize for MessagePackBinary<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
@@ -169,39 +180,39 @@ impl Serialize for PacketParts<'_> {
         let mut parts = serializer.serialize_seq(Some(1 + attachments.len()))?;
         parts.serialize_element(text)?;
         for attachment in attachments {
-            parts.serialize_element(&Bin(attachment))?;
+            parts.serialize_element(&MessagePackBinary(attachment))?;
         }
         parts.end()
     }
 }
 
 /// Encodes the batch that opens a link.
-pub(super) fn hello(hello: &Hello) -> Bytes {
+pub(super) fn encode_hello(hello: &HelloMessage) -> Bytes {
     let mut bytes = Vec::new();
-    write(&mut bytes, &HashMap::from([("hello", hello)]));
-    encode_array(1, &bytes)
+    write_message(&mut bytes, &HashMap::from([("hello", hello)]));
+    prepend_msgpack_array_header(1, &bytes)
 }
 
 /// Encodes messages into batches of about `size` bytes each.
-pub(super) fn outbound_messages(words: &[Arc<ToServer>], size: usize) -> Vec<Bytes> {
+pub(super) fn encode_batches(words: &[Arc<MessageToServer>], size: usize) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let (mut bytes, mut count) = (Vec::new(), 0);
     for message in words {
-        write(&mut bytes, &OutboundMessage(message));
+        write_message(&mut bytes, &OutboundMessage(message));
         count += 1;
         if bytes.len() >= size {
-            messages.push(encode_array(count, &bytes));
+            messages.push(prepend_msgpack_array_header(count, &bytes));
             bytes.clear();
             count = 0;
         }
     }
     if count > 0 {
-        messages.push(encode_array(count, &bytes));
+        messages.push(prepend_msgpack_array_header(count, &bytes));
     }
     messages
 }
 
-fn write(bytes: &mut Vec<u8>, message: &impl Serialize) {
+fn write_message(bytes: &mut Vec<u8>, message: &impl Serialize) {
     let mut serializer = rmp_serde::Serializer::new(bytes).with_struct_map();
     message
         .serialize(&mut serializer)
@@ -209,10 +220,10 @@ fn write(bytes: &mut Vec<u8>, message: &impl Serialize) {
 }
 
 /// Prefixes `count` encoded messages with an array header.
-fn encode_array(count: u32, messages: &[u8]) -> Bytes {
+fn prepend_msgpack_array_header(count: u32, messages: &[u8]) -> Bytes {
     /// MessagePack's `array 32`.
-    const ARRAY_32: u8 = 0xdd;
-    [&[ARRAY_32], &count.to_be_bytes()[..], messages]
+    const ARRAY_32_MARKER: u8 = 0xdd;
+    [&[ARRAY_32_MARKER], &count.to_be_bytes()[..], messages]
         .concat()
         .into()
 }
@@ -220,15 +231,19 @@ fn encode_array(count: u32, messages: &[u8]) -> Bytes {
 /// A message from a linked server.
 #[derive(Debug, Deserialize, PartialEq)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum ServerRequest {
+pub(super) enum LinkedServerRequest {
     /// Identifies the server; must be its first message.
-    Ready(Ready),
+    Ready(ReadyMessage),
     /// The server accepts clients from now on.
-    Take {},
-    /// The server vets clients before they connect, from now on.
-    Judge {},
+    #[serde(rename = "take")]
+    StartAcceptingClients {},
+    /// Asks the node to request this server's verdict on each client before it connects, from now
+    /// on.
+    #[serde(rename = "judge")]
+    StartVettingClients {},
     /// The server's verdict on a connecting client.
-    Verdict {
+    #[serde(rename = "verdict")]
+    ConnectVerdict {
         #[serde(rename = "q")]
         request_id: u64,
         /// Token by which the server recognizes the client later.
@@ -242,7 +257,8 @@ pub(super) enum ServerRequest {
         #[serde(default, deserialize_with = "bytes")]
         body: Bytes,
     },
-    Packet {
+    #[serde(rename = "packet")]
+    SendPacket {
         #[serde(rename = "c")]
         client: u64,
         #[serde(deserialize_with = "packet")]
@@ -251,48 +267,56 @@ pub(super) enum ServerRequest {
         #[serde(default)]
         volatile: bool,
     },
-    Close {
+    #[serde(rename = "close")]
+    CloseClient {
         #[serde(rename = "c")]
         client: u64,
     },
-    Join {
-        #[serde(rename = "c")]
-        client: u64,
-        nsp: String,
-        #[serde(deserialize_with = "names_of")]
-        rooms: Vec<String>,
-    },
-    Leave {
+    #[serde(rename = "join")]
+    JoinRooms {
         #[serde(rename = "c")]
         client: u64,
         nsp: String,
         #[serde(deserialize_with = "names_of")]
         rooms: Vec<String>,
     },
-    Data {
+    #[serde(rename = "leave")]
+    LeaveRooms {
+        #[serde(rename = "c")]
+        client: u64,
+        nsp: String,
+        #[serde(deserialize_with = "names_of")]
+        rooms: Vec<String>,
+    },
+    #[serde(rename = "data")]
+    SetSocketData {
         #[serde(rename = "c")]
         client: u64,
         nsp: String,
         #[serde(deserialize_with = "bytes")]
         data: Bytes,
     },
-    Emit(Emit),
-    Ask {
+    Emit(EmitMessage),
+    #[serde(rename = "ask")]
+    EmitWithAck {
         #[serde(rename = "q")]
         request_id: u64,
         /// Acknowledgement timeout in milliseconds.
         #[serde(default)]
-        timeout: Option<u64>,
-        emit: Emit,
+        #[serde(rename = "timeout")]
+        timeout_ms: Option<u64>,
+        emit: EmitMessage,
     },
-    Relay {
+    #[serde(rename = "relay")]
+    RelayToServers {
         #[serde(default)]
         to: Option<String>,
         #[serde(deserialize_with = "bytes")]
         body: Bytes,
     },
     /// The server has processed `count` more of the node's messages.
-    Done {
+    #[serde(rename = "done")]
+    AckMessages {
         #[serde(rename = "n")]
         count: u64,
     },
@@ -302,8 +326,9 @@ pub(super) enum ServerRequest {
 
 /// A server's identity and options. Omitted fields default to the behaviour of protocol 1.
 #[derive(Debug, Deserialize, PartialEq)]
-pub(super) struct Ready {
-    pub(super) protocol: u32,
+pub(super) struct ReadyMessage {
+    #[serde(rename = "protocol")]
+    pub(super) protocol_version: u32,
     pub(super) id: String,
     #[serde(default)]
     pub(super) name: String,
@@ -311,11 +336,11 @@ pub(super) struct Ready {
     pub(super) application: String,
     #[serde(default)]
     pub(super) path: Option<String>,
-    /// Whether its clients fail over to another server when it is lost.
+    /// Whether the server's clients fail over to another server when this one is lost.
     #[serde(default = "yes")]
     #[serde(rename = "survive")]
     pub(super) supports_failover: bool,
-    /// Whether it accepts clients without first sending `take`.
+    /// Whether the server accepts clients immediately, without first sending a `take` message.
     #[serde(default = "yes")]
     #[serde(rename = "takes")]
     pub(super) accepts_clients: bool,
@@ -327,7 +352,7 @@ fn yes() -> bool {
 
 /// A server's emit to rooms.
 #[derive(Debug, Deserialize, PartialEq)]
-pub(super) struct Emit {
+pub(super) struct EmitMessage {
     pub(super) nsp: String,
     /// Target rooms; empty for the whole namespace.
     #[serde(default, deserialize_with = "names_of")]
@@ -339,7 +364,7 @@ pub(super) struct Emit {
     #[serde(deserialize_with = "packet")]
     #[serde(rename = "p")]
     pub(super) packet: message::Packet,
-    /// Deliver only to this node's clients.
+    /// Whether to deliver only to this node's clients.
     #[serde(default)]
     #[serde(rename = "near")]
     pub(super) local_only: bool,
@@ -354,7 +379,9 @@ pub(super) struct Emit {
 const MAX_NESTING_DEPTH: usize = 100;
 
 /// Decodes a batch from a server.
-pub(super) fn read(bytes: &[u8]) -> Result<Vec<ServerRequest>, rmp_serde::decode::Error> {
+pub(super) fn decode_batch(
+    bytes: &[u8],
+) -> Result<Vec<LinkedServerRequest>, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     // Each level uses stack space.
     reader.set_max_depth(MAX_NESTING_DEPTH);
@@ -362,7 +389,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<ServerRequest>, rmp_serde::decode
 }
 
 fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-    Part::deserialize(deserializer).map(Bytes::from)
+    PacketPart::deserialize(deserializer).map(Bytes::from)
 }
 
 /// Deserializes a list of room names leniently.
@@ -382,11 +409,11 @@ fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet,
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<message::Packet, A::Error> {
-            let Some(Part::Text(text)) = parts.next_element()? else {
+            let Some(PacketPart::Text(text)) = parts.next_element()? else {
                 return Err(serde::de::Error::invalid_length(0, &self));
             };
             let mut attachments = Vec::new();
-            while let Some(part) = parts.next_element::<Part>()? {
+            while let Some(part) = parts.next_element::<PacketPart>()? {
                 attachments.push(Bytes::from(part));
             }
             Ok(message::Packet { text, attachments })
@@ -464,37 +491,37 @@ impl<'de> Deserialize<'de> for LenientRoomName {
 }
 
 /// One element of an encoded packet: its text or an attachment.
-enum Part {
+enum PacketPart {
     Text(String),
     Bytes(Bytes),
 }
 
-impl From<Part> for Bytes {
-    fn from(part: Part) -> Self {
+impl From<PacketPart> for Bytes {
+    fn from(part: PacketPart) -> Self {
         match part {
-            Part::Text(text) => text.into(),
-            Part::Bytes(bytes) => bytes,
+            PacketPart::Text(text) => text.into(),
+            PacketPart::Bytes(bytes) => bytes,
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Part {
+impl<'de> Deserialize<'de> for PacketPart {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct PartVisitor;
 
         impl Visitor<'_> for PartVisitor {
-            type Value = Part;
+            type Value = PacketPart;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("text or bytes")
             }
 
-            fn visit_str<E>(self, text: &str) -> Result<Part, E> {
-                Ok(Part::Text(text.to_owned()))
+            fn visit_str<E>(self, text: &str) -> Result<PacketPart, E> {
+                Ok(PacketPart::Text(text.to_owned()))
             }
 
-            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Part, E> {
-                Ok(Part::Bytes(Bytes::copy_from_slice(bytes)))
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<PacketPart, E> {
+                Ok(PacketPart::Bytes(Bytes::copy_from_slice(bytes)))
             }
         }
 
@@ -506,32 +533,34 @@ impl<'de> Deserialize<'de> for Part {
 mod tests {
     use proptest::prelude::{Just, any, prop_assert_eq, proptest};
     use serde_json::json;
-    use tidings_test_support::{assert_memory_bound_with_base, msgpack, mutated};
+    use tidings_test_support::{
+        assert_memory_bound_with_base, msgpack_bytes_strategy, with_random_mutations,
+    };
 
     use super::*;
 
     /// Encodes `value` as a server in another language would.
-    fn written(value: &serde_json::Value) -> Vec<u8> {
+    fn encode_as_msgpack(value: &serde_json::Value) -> Vec<u8> {
         rmp_serde::to_vec_named(value).unwrap()
     }
 
     #[test]
     fn decodes_server_requests() {
-        let bytes = written(&json!([
+        let bytes = encode_as_msgpack(&json!([
             { "ready": { "protocol": 1, "id": "a", "more": true } },
             { "packet": { "c": 65, "p": ["2[\"a\"]"] } },
             { "emit": { "nsp": "/", "p": ["2[\"b\"]"], "skip": ["n2"] } },
             { "done": { "n": 3 } },
             { "bye": {} },
         ]));
-        let messages = read(&bytes).unwrap();
+        let messages = decode_batch(&bytes).unwrap();
         let text = |text: &str| message::Packet {
             text: text.to_owned(),
             attachments: Vec::new(),
         };
         let expected = [
-            ServerRequest::Ready(Ready {
-                protocol: 1,
+            LinkedServerRequest::Ready(ReadyMessage {
+                protocol_version: 1,
                 id: "a".into(),
                 name: String::new(),
                 application: String::new(),
@@ -539,12 +568,12 @@ mod tests {
                 supports_failover: true,
                 accepts_clients: true,
             }),
-            ServerRequest::Packet {
+            LinkedServerRequest::SendPacket {
                 client: 65,
                 packet: text("2[\"a\"]"),
                 volatile: false,
             },
-            ServerRequest::Emit(Emit {
+            LinkedServerRequest::Emit(EmitMessage {
                 nsp: "/".into(),
                 rooms: Vec::new(),
                 except: Vec::new(),
@@ -553,8 +582,8 @@ mod tests {
                 local_only: false,
                 skip_nodes: vec!["n2".into()],
             }),
-            ServerRequest::Done { count: 3 },
-            ServerRequest::Bye {},
+            LinkedServerRequest::AckMessages { count: 3 },
+            LinkedServerRequest::Bye {},
         ];
         assert_eq!(messages, expected);
     }
@@ -566,8 +595,8 @@ mod tests {
         let bytes =
             b"\x91\x81\xa4join\x83\xa1c\x01\xa3nsp\xa1/\xa5rooms\x97\xa4a\xed\xa0\xbd\x2a\xc0\
                       \xd6\xff\0\0\0\0\x91\x01\x80\xcb\x3f\xe0\0\0\0\0\0\0";
-        let messages = read(bytes).unwrap();
-        let ServerRequest::Join { rooms, .. } = &messages[0] else {
+        let messages = decode_batch(bytes).unwrap();
+        let LinkedServerRequest::JoinRooms { rooms, .. } = &messages[0] else {
             panic!("expected a join");
         };
         let cut = "a\u{fffd}\u{fffd}\u{fffd}";
@@ -582,17 +611,17 @@ mod tests {
             [&head[..], &lists.collect::<Vec<u8>>(), b"\x01"].concat()
         };
         assert_eq!(
-            read(&deep(MAX_NESTING_DEPTH / 2)).unwrap(),
-            [ServerRequest::Bye {}]
+            decode_batch(&deep(MAX_NESTING_DEPTH / 2)).unwrap(),
+            [LinkedServerRequest::Bye {}]
         );
-        assert!(read(&deep(100_000)).is_err());
+        assert!(decode_batch(&deep(100_000)).is_err());
     }
 
     #[test]
     fn messages_are_split_into_batches() {
-        let message = || Arc::new(ToServer::ServerLost("x".repeat(40).into()));
+        let message = || Arc::new(MessageToServer::ServerLost("x".repeat(40).into()));
         let all = [message(), message(), message()];
-        let messages = outbound_messages(&all, 60);
+        let messages = encode_batches(&all, 60);
         let counts: Vec<u32> = messages
             .iter()
             .map(|bytes| u32::from_be_bytes(bytes[1..5].try_into().unwrap()))
@@ -610,16 +639,16 @@ mod tests {
         ) {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
             let packet = message::Packet { text, attachments };
-            let queued = [Arc::new(ToServer::Packet(7, packet.clone()))];
+            let queued = [Arc::new(MessageToServer::ClientPacket(7, packet.clone()))];
             // `packet` has the same format in both directions.
-            let read = read(&outbound_messages(&queued, 100)[0]).unwrap();
-            prop_assert_eq!(read, [ServerRequest::Packet { client: 7, packet, volatile: false }]);
+            let read = decode_batch(&encode_batches(&queued, 100)[0]).unwrap();
+            prop_assert_eq!(read, [LinkedServerRequest::SendPacket { client: 7, packet, volatile: false }]);
         }
 
         #[test]
         fn decode_memory_is_bounded(
-            arbitrary in msgpack(),
-            messages in mutated(Just(written(&json!([
+            arbitrary in msgpack_bytes_strategy(),
+            messages in with_random_mutations(Just(encode_as_msgpack(&json!([
                 { "ready": { "protocol": 1, "id": "a", "more": [[{}]] } },
                 { "packet": { "c": 65, "p": ["2[\"a\"]"], "volatile": true } },
                 { "emit": { "nsp": "/", "rooms": ["r", "s"], "p": ["2[\"b\"]"], "skip": ["n2"] } },
@@ -633,46 +662,46 @@ mod tests {
             /// Memory that serde preallocates for lists from their declared length.
             const SERDE_PREALLOC_BYTES: usize = 4 << 20;
             for bytes in [arbitrary, messages] {
-                assert_memory_bound_with_base(SERDE_PREALLOC_BYTES, 60, &bytes, || read(&bytes).is_ok());
+                assert_memory_bound_with_base(SERDE_PREALLOC_BYTES, 60, &bytes, || decode_batch(&bytes).is_ok());
             }
         }
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _ = read(&bytes);
+            let _ = decode_batch(&bytes);
         }
     }
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::{Samples, assert_snapshot};
+    use tidings_test_support::golden::{GoldenSamples, assert_matches_golden_file};
 
     use super::*;
 
     #[test]
-    fn inbound_messages_are_unchanged() {
-        Samples::load("link", "from-server")
-            .assert_fields_are_read::<ServerRequest>()
-            .assert_covers::<Ready>()
-            .assert_covers::<Emit>();
+    fn inbound_wire_format_is_unchanged() {
+        GoldenSamples::load("link", "from-server")
+            .assert_no_field_is_ignored::<LinkedServerRequest>()
+            .assert_covers_fields_and_variants::<ReadyMessage>()
+            .assert_covers_fields_and_variants::<EmitMessage>();
     }
 
     #[test]
-    fn hello_is_unchanged() {
+    fn hello_wire_format_is_unchanged() {
         let public = PublicEndpoint {
             port: 3000,
             path: "/socket.io/".into(),
             secure: true,
-            name: Some("a.example".into()),
+            certificate_host_name: Some("a.example".into()),
             trusted_proxies: vec!["10.0.0.0/8".into()],
             client_ip_header: "auto".into(),
         };
-        let hello = Hello {
-            version: "1.2.3",
-            ..Hello::new("a", public)
+        let hello = HelloMessage {
+            software_version: "1.2.3",
+            ..HelloMessage::new("a", public)
         };
-        assert_snapshot(
+        assert_matches_golden_file(
             "link-hello",
             &(serde_json::to_string_pretty(&hello).unwrap() + "\n"),
         );

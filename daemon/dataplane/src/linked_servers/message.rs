@@ -17,16 +17,16 @@ use crate::{
 /// number.
 pub type ClientNumber = u64;
 
-const SHARD_BITS: u32 = 6;
+const SHARD_INDEX_BITS: u32 = 6;
 
 /// Combines a counter and a shard index into a client number.
-pub(super) fn client(number: u64, shard: usize) -> ClientNumber {
-    number << SHARD_BITS | shard as u64
+pub(super) fn compose_client_number(number: u64, shard: usize) -> ClientNumber {
+    number << SHARD_INDEX_BITS | shard as u64
 }
 
 /// Returns the shard that owns a client.
-pub fn shard_of(client: ClientNumber) -> usize {
-    (client & ((1 << SHARD_BITS) - 1)) as usize
+pub fn shard_of_client(client: ClientNumber) -> usize {
+    (client & ((1 << SHARD_INDEX_BITS) - 1)) as usize
 }
 
 /// A Socket.IO packet with its attachments.
@@ -42,7 +42,7 @@ pub struct Packet {
 #[derive(Clone, Debug)]
 pub struct LinkedSocketInfo {
     /// The socket's connection.
-    pub client: ClientNumber,
+    pub client_number: ClientNumber,
     /// Namespace name.
     pub namespace: Arc<str>,
     /// Socket id.
@@ -50,15 +50,15 @@ pub struct LinkedSocketInfo {
     /// The authenticated user, if any.
     pub user: Option<Arc<str>>,
     /// Payload of the CONNECT packet.
-    pub auth: Option<Box<RawValue>>,
+    pub auth_payload: Option<Box<RawValue>>,
     /// Rooms that the socket is in.
     pub rooms: Vec<Arc<str>>,
     /// Whether the socket was recovered with its previous id and rooms.
-    pub recovered: bool,
-    /// Whether an earlier server already admitted the socket.
-    pub resumed: bool,
-    /// The `socket.data` that the earlier server stored.
-    pub data: Option<Bytes>,
+    pub was_recovered: bool,
+    /// Whether a linked server that has since been lost already admitted the socket.
+    pub was_admitted_by_lost_server: bool,
+    /// The `socket.data` that the socket's previous linked server stored.
+    pub socket_data: Option<Bytes>,
 }
 
 /// A connection's handshake and transport, as sent to a linked server.
@@ -72,67 +72,67 @@ pub struct ConnectionInfo {
 
 /// A message from the node to a linked server.
 #[derive(Debug)]
-pub enum ToServer {
+pub enum MessageToServer {
     /// Asks whether a client may connect. Carries the request id.
-    VerdictRequest(u64, ConnectionInfo),
+    ConnectVerdictRequest(u64, ConnectionInfo),
     /// A connection was assigned to the server.
-    Open(ClientNumber, ConnectionInfo),
+    ConnectionOpened(ClientNumber, ConnectionInfo),
     /// A socket requests a namespace, or is already in it after a failover.
-    Connect(Box<LinkedSocketInfo>),
+    SocketConnectRequest(Box<LinkedSocketInfo>),
     /// A client sent a packet.
-    Packet(ClientNumber, Packet),
+    ClientPacket(ClientNumber, Packet),
     /// A client upgraded to WebSocket.
-    Upgraded(ClientNumber),
+    TransportUpgraded(ClientNumber),
     /// A socket was added to rooms by something other than this server.
-    Joined(ClientNumber, Arc<str>, Vec<Arc<str>>),
+    RoomsJoined(ClientNumber, Arc<str>, Vec<Arc<str>>),
     /// A socket was removed from rooms by something other than this server.
-    Left(ClientNumber, Arc<str>, Vec<Arc<str>>),
+    RoomsLeft(ClientNumber, Arc<str>, Vec<Arc<str>>),
     /// A socket left its namespace.
-    Disconnected {
+    SocketDisconnected {
         /// The socket's connection.
-        client: ClientNumber,
+        client_number: ClientNumber,
         /// Namespace name.
         namespace: Arc<str>,
         /// Disconnect reason.
         reason: Reason,
         /// The socket's last state, for replay to a server that never saw it.
-        snapshot: Option<Box<LinkedSocketInfo>>,
+        last_socket_info: Option<Box<LinkedSocketInfo>>,
     },
     /// A connection was closed.
-    Closed {
+    ConnectionClosed {
         /// The connection.
-        client: ClientNumber,
+        client_number: ClientNumber,
         /// Close reason.
         reason: Reason,
         /// The connection's details, for replay to a server that never saw it.
-        snapshot: Option<ConnectionInfo>,
+        connection_info: Option<ConnectionInfo>,
     },
     /// The number of clients that received the emit with this request id.
-    AckCount(u64, usize),
+    EmitRecipientCount(u64, usize),
     /// A client acknowledged the emit with this request id.
-    Ack(u64, Packet),
+    ClientAck(u64, Packet),
     /// A message from another linked server, with that server's id.
-    Relayed(Arc<str>, Bytes),
+    RelayedFromServer(Arc<str>, Bytes),
     /// The linked server with this id was lost.
     ServerLost(Arc<str>),
 }
 
-impl ToServer {
+impl MessageToServer {
     /// Returns the client that the message is about, if any.
-    pub(crate) fn client(&self) -> Option<ClientNumber> {
+    pub(crate) fn client_number(&self) -> Option<ClientNumber> {
         match self {
-            Self::Connect(socket) => Some(socket.client),
-            Self::Open(client, _)
-            | Self::Packet(client, _)
-            | Self::Upgraded(client)
-            | Self::Joined(client, ..)
-            | Self::Left(client, ..)
-            | Self::Disconnected { client, .. }
-            | Self::Closed { client, .. } => Some(*client),
-            Self::VerdictRequest(..)
-            | Self::AckCount(..)
-            | Self::Ack(..)
-            | Self::Relayed(..)
+            Self::SocketConnectRequest(socket) => Some(socket.client_number),
+            Self::ConnectionOpened(client_number, _)
+            | Self::ClientPacket(client_number, _)
+            | Self::TransportUpgraded(client_number)
+            | Self::RoomsJoined(client_number, ..)
+            | Self::RoomsLeft(client_number, ..)
+            | Self::SocketDisconnected { client_number, .. }
+            | Self::ConnectionClosed { client_number, .. } => Some(*client_number),
+            Self::ConnectVerdictRequest(..)
+            | Self::EmitRecipientCount(..)
+            | Self::ClientAck(..)
+            | Self::RelayedFromServer(..)
             | Self::ServerLost(_) => None,
         }
     }
@@ -140,7 +140,7 @@ impl ToServer {
     /// Returns the size in bytes of a client packet, or 0 for other messages.
     pub(super) fn packet_len(&self) -> usize {
         match self {
-            Self::Packet(_, Packet { text, attachments }) => {
+            Self::ClientPacket(_, Packet { text, attachments }) => {
                 text.len() + attachments.iter().map(Bytes::len).sum::<usize>()
             }
             _ => 0,
@@ -153,39 +153,39 @@ impl ToServer {
 pub enum ClientCommand {
     /// Sends a packet. CONNECT, CONNECT_ERROR and DISCONNECT also admit, reject and disconnect the
     /// socket.
-    Packet {
+    SendPacket {
         /// The packet to send.
         packet: Packet,
         /// Whether the packet may be dropped if the client is not writable.
         volatile: bool,
     },
     /// Closes the connection.
-    Close,
+    CloseConnection,
     /// Adds the socket of a namespace to rooms.
-    Join(String, Vec<String>),
+    JoinRooms(String, Vec<String>),
     /// Removes the socket of a namespace from rooms.
-    Leave(String, Vec<String>),
+    LeaveRooms(String, Vec<String>),
     /// Stores `socket.data` for the socket of a namespace.
-    SetData(String, Bytes),
+    SetSocketData(String, Bytes),
 }
 
 impl ClientCommand {
     /// Returns whether the command must wait for the server's earlier emits. Acknowledgements and
     /// CONNECT replies must not wait for the disk.
-    pub(crate) fn is_ordered_after_emits(&self) -> bool {
+    pub(crate) fn must_wait_for_earlier_emits(&self) -> bool {
         match self {
-            Self::Packet { packet, .. } => packet.text.starts_with(['1', '2', '5']),
-            Self::Close | Self::Leave(..) => true,
-            Self::Join(..) | Self::SetData(..) => false,
+            Self::SendPacket { packet, .. } => packet.text.starts_with(['1', '2', '5']),
+            Self::CloseConnection | Self::LeaveRooms(..) => true,
+            Self::JoinRooms(..) | Self::SetSocketData(..) => false,
         }
     }
 
     /// Returns whether the command may add a socket to rooms, which admitting it also does.
     pub(crate) fn may_join_rooms(&self) -> bool {
         match self {
-            Self::Packet { packet, .. } => packet.text.starts_with('0'),
-            Self::Join(..) => true,
-            Self::Close | Self::Leave(..) | Self::SetData(..) => false,
+            Self::SendPacket { packet, .. } => packet.text.starts_with('0'),
+            Self::JoinRooms(..) => true,
+            Self::CloseConnection | Self::LeaveRooms(..) | Self::SetSocketData(..) => false,
         }
     }
 }

@@ -9,10 +9,10 @@ use std::{
     time::Instant,
 };
 
-use super::message::{ClientNumber, ToServer};
+use super::message::{ClientNumber, MessageToServer};
 
-/// One client may use at most the queue's byte limit divided by this.
-const CLIENT_SHARE_DIVISOR: usize = 8;
+/// Divisor of the queue's byte limit that gives the share one client may use.
+const PER_CLIENT_BYTE_LIMIT_DIVISOR: usize = 8;
 
 /// Unsent and unacknowledged messages, in order.
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ pub(super) struct MessageQueue {
     in_flight: VecDeque<QueuedMessage>,
     unsent: VecDeque<QueuedMessage>,
     /// Bytes of client packets in `in_flight` and `unsent`.
-    bytes: usize,
+    queued_bytes: usize,
     bytes_by_client: HashMap<ClientNumber, usize>,
     /// Clients that are paused until the queue has space.
     paused_clients: HashSet<ClientNumber>,
@@ -28,7 +28,7 @@ pub(super) struct MessageQueue {
 
 #[derive(Debug)]
 struct QueuedMessage {
-    message: Arc<ToServer>,
+    message: Arc<MessageToServer>,
     queued_at: Instant,
 }
 
@@ -43,15 +43,16 @@ impl MessageQueue {
     }
 
     /// Returns the bytes of queued client packets.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queued_bytes
     }
 
     /// Returns whether `client` may send more under a total of `limit` bytes. If not, records it as
-    /// paused, for `take_resumable` to return later.
-    pub(super) fn check_capacity(&mut self, client: ClientNumber, limit: usize) -> bool {
+    /// paused, for `take_resumable_clients` to return later.
+    pub(super) fn check_capacity_or_pause(&mut self, client: ClientNumber, limit: usize) -> bool {
         let has_space = limit == 0
-            || self.bytes_of(client) <= limit / CLIENT_SHARE_DIVISOR && self.bytes <= limit;
+            || self.queued_bytes_of_client(client) <= limit / PER_CLIENT_BYTE_LIMIT_DIVISOR
+                && self.queued_bytes <= limit;
         if !has_space {
             self.paused_clients.insert(client);
         }
@@ -60,35 +61,35 @@ impl MessageQueue {
 
     /// Removes and returns the paused clients that may resume. The low watermark is half the limit,
     /// so that clients do not pause again after every message.
-    pub(super) fn take_resumable(&mut self, limit: usize) -> Vec<ClientNumber> {
-        if self.paused_clients.is_empty() || self.bytes > limit / 2 {
+    pub(super) fn take_resumable_clients(&mut self, limit: usize) -> Vec<ClientNumber> {
+        if self.paused_clients.is_empty() || self.queued_bytes > limit / 2 {
             return Vec::new();
         }
         let bytes_by_client = &self.bytes_by_client;
         let has_space = |client: &ClientNumber| {
             let own = bytes_by_client.get(client).copied().unwrap_or_default();
-            own <= limit / CLIENT_SHARE_DIVISOR / 2
+            own <= limit / PER_CLIENT_BYTE_LIMIT_DIVISOR / 2
         };
         self.paused_clients.extract_if(has_space).collect()
     }
 
-    fn bytes_of(&self, client: ClientNumber) -> usize {
+    fn queued_bytes_of_client(&self, client: ClientNumber) -> usize {
         self.bytes_by_client
             .get(&client)
             .copied()
             .unwrap_or_default()
     }
 
-    pub(super) fn push(&mut self, message: Arc<ToServer>, queued_at: Instant) {
-        if let (Some(client), len @ 1..) = (message.client(), message.packet_len()) {
-            self.bytes += len;
+    pub(super) fn push(&mut self, message: Arc<MessageToServer>, queued_at: Instant) {
+        if let (Some(client), len @ 1..) = (message.client_number(), message.packet_len()) {
+            self.queued_bytes += len;
             *self.bytes_by_client.entry(client).or_default() += len;
         }
         self.unsent.push_back(QueuedMessage { message, queued_at });
     }
 
     /// Returns all unsent messages and marks them as in flight.
-    pub(super) fn take_unsent(&mut self) -> Vec<Arc<ToServer>> {
+    pub(super) fn take_unsent(&mut self) -> Vec<Arc<MessageToServer>> {
         let messages = self.unsent.iter().map(|it| it.message.clone()).collect();
         self.in_flight.append(&mut self.unsent);
         messages
@@ -106,7 +107,10 @@ impl MessageQueue {
     }
 
     /// Removes and returns the selected messages, in order.
-    pub(super) fn remove(&mut self, is_selected: impl Fn(&ToServer) -> bool) -> Vec<Arc<ToServer>> {
+    pub(super) fn remove_matching(
+        &mut self,
+        is_selected: impl Fn(&MessageToServer) -> bool,
+    ) -> Vec<Arc<MessageToServer>> {
         let mut removed = Vec::new();
         for queue in [&mut self.in_flight, &mut self.unsent] {
             let all = std::mem::take(queue);
@@ -129,22 +133,26 @@ impl MessageQueue {
             let old = queue.iter().take_while(|it| it.queued_at < before).count();
             let old: Vec<_> = queue.drain(..old).collect();
             for it in old {
-                subtract_bytes(&mut self.bytes, &mut self.bytes_by_client, &it.message);
+                subtract_client_bytes(
+                    &mut self.queued_bytes,
+                    &mut self.bytes_by_client,
+                    &it.message,
+                );
             }
         }
     }
 
-    fn subtract_bytes(&mut self, message: &ToServer) {
-        subtract_bytes(&mut self.bytes, &mut self.bytes_by_client, message);
+    fn subtract_bytes(&mut self, message: &MessageToServer) {
+        subtract_client_bytes(&mut self.queued_bytes, &mut self.bytes_by_client, message);
     }
 }
 
-fn subtract_bytes(
+fn subtract_client_bytes(
     bytes: &mut usize,
     bytes_by_client: &mut HashMap<ClientNumber, usize>,
-    message: &ToServer,
+    message: &MessageToServer,
 ) {
-    let (Some(client), len @ 1..) = (message.client(), message.packet_len()) else {
+    let (Some(client), len @ 1..) = (message.client_number(), message.packet_len()) else {
         return;
     };
     *bytes -= len;
@@ -164,16 +172,18 @@ mod tests {
 
     use super::{super::message::Packet, *};
 
-    fn packet(client: ClientNumber, len: usize) -> ToServer {
+    fn packet_message(client: ClientNumber, len: usize) -> MessageToServer {
         let text = "x".repeat(len);
         let attachments = Vec::new();
-        ToServer::Packet(client, Packet { text, attachments })
+        MessageToServer::ClientPacket(client, Packet { text, attachments })
     }
 
-    fn clients_and_sizes(messages: &[Arc<ToServer>]) -> Vec<(Option<ClientNumber>, usize)> {
+    fn client_numbers_and_packet_sizes(
+        messages: &[Arc<MessageToServer>],
+    ) -> Vec<(Option<ClientNumber>, usize)> {
         messages
             .iter()
-            .map(|message| (message.client(), message.packet_len()))
+            .map(|message| (message.client_number(), message.packet_len()))
             .collect()
     }
 
@@ -182,18 +192,18 @@ mod tests {
         let now = Instant::now();
         let mut queue = MessageQueue::default();
         for len in 1..=3 {
-            queue.push(Arc::new(packet(7, len)), now);
+            queue.push(Arc::new(packet_message(7, len)), now);
         }
-        queue.push(Arc::new(packet(8, 9)), now);
+        queue.push(Arc::new(packet_message(8, 9)), now);
         assert_eq!(queue.take_unsent().len(), 4);
-        queue.push(Arc::new(packet(7, 4)), now);
+        queue.push(Arc::new(packet_message(7, 4)), now);
         assert_eq!(queue.acknowledge(1), [now]);
-        let left = queue.remove(|message| message.client() == Some(7));
+        let left = queue.remove_matching(|message| message.client_number() == Some(7));
         assert_eq!(
-            clients_and_sizes(&left),
+            client_numbers_and_packet_sizes(&left),
             [(Some(7), 2), (Some(7), 3), (Some(7), 4)]
         );
-        assert_eq!(queue.bytes(), 9);
+        assert_eq!(queue.queued_bytes(), 9);
         assert!(queue.take_unsent().is_empty());
         assert_eq!(queue.acknowledge(u64::MAX).len(), 1);
         assert!(queue.is_empty());
@@ -204,18 +214,18 @@ mod tests {
         let now = Instant::now();
         let mut queue = MessageQueue::default();
         let limit = 80;
-        queue.push(Arc::new(packet(1, 10)), now);
-        assert!(queue.check_capacity(1, limit));
-        queue.push(Arc::new(packet(1, 1)), now);
-        assert!(!queue.check_capacity(1, limit));
-        assert!(queue.check_capacity(2, limit));
-        assert!(queue.check_capacity(1, 0), "no limit");
+        queue.push(Arc::new(packet_message(1, 10)), now);
+        assert!(queue.check_capacity_or_pause(1, limit));
+        queue.push(Arc::new(packet_message(1, 1)), now);
+        assert!(!queue.check_capacity_or_pause(1, limit));
+        assert!(queue.check_capacity_or_pause(2, limit));
+        assert!(queue.check_capacity_or_pause(1, 0), "no limit");
         queue.take_unsent();
-        assert!(queue.take_resumable(limit).is_empty());
+        assert!(queue.take_resumable_clients(limit).is_empty());
         queue.acknowledge(1);
-        assert_eq!(queue.take_resumable(limit), [1]);
+        assert_eq!(queue.take_resumable_clients(limit), [1]);
         assert!(
-            queue.take_resumable(limit).is_empty(),
+            queue.take_resumable_clients(limit).is_empty(),
             "a client is resumed only once"
         );
     }
@@ -225,20 +235,20 @@ mod tests {
         let mut queue = MessageQueue::default();
         let limit = 80;
         for client in 1..=9 {
-            queue.push(Arc::new(packet(client, 9)), Instant::now());
+            queue.push(Arc::new(packet_message(client, 9)), Instant::now());
         }
         assert!(
-            !queue.check_capacity(10, limit),
+            !queue.check_capacity_or_pause(10, limit),
             "the total exceeds the limit"
         );
         queue.take_unsent();
         queue.acknowledge(4);
         assert!(
-            queue.take_resumable(limit).is_empty(),
+            queue.take_resumable_clients(limit).is_empty(),
             "the queue is still more than half full"
         );
         queue.acknowledge(1);
-        assert_eq!(queue.take_resumable(limit), [10]);
+        assert_eq!(queue.take_resumable_clients(limit), [10]);
     }
 
     #[test]
@@ -246,14 +256,20 @@ mod tests {
         let began = Instant::now();
         let mut queue = MessageQueue::default();
         for at in 0..4 {
-            queue.push(Arc::new(packet(at, 5)), began + Duration::from_secs(at));
+            queue.push(
+                Arc::new(packet_message(at, 5)),
+                began + Duration::from_secs(at),
+            );
             if at == 1 {
                 queue.take_unsent();
             }
         }
         queue.drop_older_than(began + Duration::from_secs(3));
-        assert_eq!(clients_and_sizes(&queue.take_unsent()), [(Some(3), 5)]);
-        assert_eq!(queue.bytes(), 5);
+        assert_eq!(
+            client_numbers_and_packet_sizes(&queue.take_unsent()),
+            [(Some(3), 5)]
+        );
+        assert_eq!(queue.queued_bytes(), 5);
     }
 
     proptest! {
@@ -264,14 +280,14 @@ mod tests {
             let mut queue = MessageQueue::default();
             for (op, client, len) in steps {
                 match op {
-                    0 => queue.push(Arc::new(packet(client, len)), now),
+                    0 => queue.push(Arc::new(packet_message(client, len)), now),
                     1 => drop(queue.take_unsent()),
                     2 => drop(queue.acknowledge(client)),
-                    _ => drop(queue.remove(|message| message.client() == Some(client))),
+                    _ => drop(queue.remove_matching(|message| message.client_number() == Some(client))),
                 }
                 let all = queue.in_flight.iter().chain(&queue.unsent);
-                prop_assert_eq!(queue.bytes(), all.map(|it| it.message.packet_len()).sum::<usize>());
-                prop_assert_eq!(queue.bytes(), queue.bytes_by_client.values().sum::<usize>());
+                prop_assert_eq!(queue.queued_bytes(), all.map(|it| it.message.packet_len()).sum::<usize>());
+                prop_assert_eq!(queue.queued_bytes(), queue.bytes_by_client.values().sum::<usize>());
             }
         }
     }

@@ -5,21 +5,23 @@ use std::{
     sync::Arc,
 };
 
-use super::message::{LinkedSocketInfo, ToServer};
+use super::message::{LinkedSocketInfo, MessageToServer};
 
 /// Returns the messages that bring a successor up to date on one client, given its current
 /// `sockets` and the unacknowledged `messages`.
 ///
 /// Sockets that have since disconnected are connected again first, so that their packets have a
 /// handler.
-pub(crate) fn replay(
+pub(crate) fn build_failover_messages(
     sockets: Vec<LinkedSocketInfo>,
-    messages: Vec<Arc<ToServer>>,
-) -> Vec<Arc<ToServer>> {
+    messages: Vec<Arc<MessageToServer>>,
+) -> Vec<Arc<MessageToServer>> {
     // The successive sockets of each namespace, oldest first.
     let mut sockets_in: BTreeMap<Arc<str>, VecDeque<Box<LinkedSocketInfo>>> = BTreeMap::new();
     let gone = messages.iter().filter_map(|message| match &**message {
-        ToServer::Disconnected { snapshot, .. } => snapshot.clone(),
+        MessageToServer::SocketDisconnected {
+            last_socket_info, ..
+        } => last_socket_info.clone(),
         _ => None,
     });
     for socket_info in gone.chain(sockets.into_iter().map(Box::new)) {
@@ -29,15 +31,17 @@ pub(crate) fn replay(
             .or_default()
             .push_back(socket_info);
     }
-    let connect = |socket_info| Arc::new(ToServer::Connect(socket_info));
+    let connect = |socket_info| Arc::new(MessageToServer::SocketConnectRequest(socket_info));
     let first = sockets_in.values_mut().filter_map(VecDeque::pop_front);
     let mut replayed: Vec<_> = first.map(connect).collect();
     for message in messages {
         match &*message {
-            ToServer::Packet(..) | ToServer::Closed { .. } => replayed.push(message),
-            ToServer::Disconnected {
+            MessageToServer::ClientPacket(..) | MessageToServer::ConnectionClosed { .. } => {
+                replayed.push(message)
+            }
+            MessageToServer::SocketDisconnected {
                 namespace,
-                snapshot: Some(_),
+                last_socket_info: Some(_),
                 ..
             } => {
                 let next = sockets_in.get_mut(namespace).and_then(VecDeque::pop_front);
@@ -58,39 +62,44 @@ mod tests {
 
     fn socket_info(namespace: &str, id: &str) -> LinkedSocketInfo {
         LinkedSocketInfo {
-            client: 64,
+            client_number: 64,
             namespace: namespace.into(),
             id: id.into(),
             user: None,
-            auth: None,
+            auth_payload: None,
             rooms: Vec::new(),
-            recovered: false,
-            resumed: true,
-            data: None,
+            was_recovered: false,
+            was_admitted_by_lost_server: true,
+            socket_data: None,
         }
     }
 
-    fn packet(text: &str) -> Arc<ToServer> {
+    fn packet_message(text: &str) -> Arc<MessageToServer> {
         let text = text.to_owned();
         let attachments = Vec::new();
-        Arc::new(ToServer::Packet(64, Packet { text, attachments }))
+        Arc::new(MessageToServer::ClientPacket(
+            64,
+            Packet { text, attachments },
+        ))
     }
 
-    fn gone(was: LinkedSocketInfo) -> Arc<ToServer> {
-        Arc::new(ToServer::Disconnected {
-            client: 64,
+    fn disconnect_message(was: LinkedSocketInfo) -> Arc<MessageToServer> {
+        Arc::new(MessageToServer::SocketDisconnected {
+            client_number: 64,
             namespace: was.namespace.clone(),
             reason: Reason::ClientDisconnect,
-            snapshot: Some(Box::new(was)),
+            last_socket_info: Some(Box::new(was)),
         })
     }
 
-    fn describe(messages: &[Arc<ToServer>]) -> Vec<String> {
-        let show = |message: &Arc<ToServer>| match &**message {
-            ToServer::Connect(it) => format!("connect {}", it.id),
-            ToServer::Packet(_, packet) => packet.text.clone(),
-            ToServer::Disconnected { snapshot, .. } => {
-                format!("gone {}", snapshot.as_ref().unwrap().id)
+    fn describe_messages(messages: &[Arc<MessageToServer>]) -> Vec<String> {
+        let show = |message: &Arc<MessageToServer>| match &**message {
+            MessageToServer::SocketConnectRequest(it) => format!("connect {}", it.id),
+            MessageToServer::ClientPacket(_, packet) => packet.text.clone(),
+            MessageToServer::SocketDisconnected {
+                last_socket_info, ..
+            } => {
+                format!("gone {}", last_socket_info.as_ref().unwrap().id)
             }
             other => format!("{other:?}"),
         };
@@ -100,11 +109,13 @@ mod tests {
     #[test]
     fn disconnect_and_reconnect_are_replayed_in_order() {
         let messages = vec![
-            packet("2/chat,[\"a\"]"),
-            gone(socket_info("/chat", "c1")),
-            Arc::new(ToServer::Connect(Box::new(socket_info("/chat", "c2")))),
-            packet("2[\"b\"]"),
-            packet("2/chat,[\"c\"]"),
+            packet_message("2/chat,[\"a\"]"),
+            disconnect_message(socket_info("/chat", "c1")),
+            Arc::new(MessageToServer::SocketConnectRequest(Box::new(
+                socket_info("/chat", "c2"),
+            ))),
+            packet_message("2[\"b\"]"),
+            packet_message("2/chat,[\"c\"]"),
         ];
         let sockets = vec![socket_info("/chat", "c2"), socket_info("/", "m")];
         let expected = [
@@ -116,6 +127,9 @@ mod tests {
             "2[\"b\"]",
             "2/chat,[\"c\"]",
         ];
-        assert_eq!(describe(&replay(sockets, messages)), expected);
+        assert_eq!(
+            describe_messages(&build_failover_messages(sockets, messages)),
+            expected
+        );
     }
 }

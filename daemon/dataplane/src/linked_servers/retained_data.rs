@@ -15,39 +15,40 @@ const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 /// `socket.data` by socket id, in insertion order.
 #[derive(Debug, Default)]
-pub(super) struct RetainedData {
-    seq_by_id: HashMap<Arc<str>, u64>,
+pub(super) struct RetainedSocketData {
+    insertion_seq_by_socket_id: HashMap<Arc<str>, u64>,
     entries: BTreeMap<u64, (Arc<str>, Option<Bytes>)>,
     next_seq: u64,
-    bytes: usize,
+    total_bytes: usize,
 }
 
 fn entry_size(data: Option<&Bytes>) -> usize {
     ENTRY_OVERHEAD_BYTES + data.map_or(0, Bytes::len)
 }
 
-impl RetainedData {
+impl RetainedSocketData {
     /// Stores a disconnected client's data, and evicts old entries if the cache is full.
     pub(super) fn insert(&mut self, id: Arc<str>, data: Option<Bytes>) {
         self.remove(&id);
-        self.bytes += entry_size(data.as_ref());
-        self.seq_by_id.insert(id.clone(), self.next_seq);
+        self.total_bytes += entry_size(data.as_ref());
+        self.insertion_seq_by_socket_id
+            .insert(id.clone(), self.next_seq);
         self.entries.insert(self.next_seq, (id, data));
         self.next_seq += 1;
-        while self.bytes > MAX_TOTAL_BYTES
+        while self.total_bytes > MAX_TOTAL_BYTES
             && let Some((_, (id, data))) = self.entries.pop_first()
         {
-            self.bytes -= entry_size(data.as_ref());
-            self.seq_by_id.remove(&id);
+            self.total_bytes -= entry_size(data.as_ref());
+            self.insertion_seq_by_socket_id.remove(&id);
         }
     }
 
     /// Removes and returns a client's data, which may itself be `None`. The outer `None` means that
     /// there is no entry.
     pub(super) fn remove(&mut self, id: &str) -> Option<Option<Bytes>> {
-        let seq = self.seq_by_id.remove(id)?;
+        let seq = self.insertion_seq_by_socket_id.remove(id)?;
         let (_, data) = self.entries.remove(&seq)?;
-        self.bytes -= entry_size(data.as_ref());
+        self.total_bytes -= entry_size(data.as_ref());
         Some(data)
     }
 }
@@ -57,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_is_returned_once_and_oldest_is_evicted_first() {
-        let mut retained = RetainedData::default();
+    fn socket_data_is_taken_once_and_oldest_is_evicted_first() {
+        let mut retained = RetainedSocketData::default();
         let data = Some(Bytes::from(vec![0; MAX_TOTAL_BYTES / 4]));
         retained.insert("first".into(), data.clone());
         retained.insert("empty".into(), None);
@@ -70,11 +71,14 @@ mod tests {
         }
         assert_eq!(retained.remove("first"), None);
         assert_eq!(retained.remove("fourth"), Some(data));
-        assert_eq!(retained.seq_by_id.len(), retained.entries.len());
+        assert_eq!(
+            retained.insertion_seq_by_socket_id.len(),
+            retained.entries.len()
+        );
         let left = retained
             .entries
             .values()
             .map(|(_, data)| entry_size(data.as_ref()));
-        assert_eq!(retained.bytes, left.sum::<usize>());
+        assert_eq!(retained.total_bytes, left.sum::<usize>());
     }
 }

@@ -6,24 +6,26 @@ use super::{LinkedServer, ServerInfo};
 use crate::handler::Handshake;
 
 /// Header with the id of the server whose own port received the request.
-const SERVER_HEADER: &str = "tidings-server";
+const SERVER_ID_HEADER: &str = "tidings-server";
 
-/// Header with that server's application name.
-const APPLICATION_HEADER: &str = "tidings-application";
+/// Header with the application name of the linked server whose own port received the request.
+const APPLICATION_NAME_HEADER: &str = "tidings-application";
 
-/// Header with the token by which that server recognizes the client.
-const REQUEST_HEADER: &str = "tidings-request";
+/// Header with the token by which a linked server recognizes a client that it has already approved.
+const APPROVAL_TOKEN_HEADER: &str = "tidings-request";
 
 impl LinkedServer {
     /// Returns the request headers that route a client to this server and identify it by `token`.
     pub fn routing_headers(&self, token: String) -> Vec<(String, String)> {
         let ServerInfo {
-            id, application, ..
+            id,
+            application_name,
+            ..
         } = &self.info;
         let routing_headers = [
-            (SERVER_HEADER, &**id),
-            (APPLICATION_HEADER, application),
-            (REQUEST_HEADER, &token),
+            (SERVER_ID_HEADER, &**id),
+            (APPLICATION_NAME_HEADER, application_name),
+            (APPROVAL_TOKEN_HEADER, &token),
         ];
         let routing_headers =
             routing_headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -33,11 +35,11 @@ impl LinkedServer {
 
 /// Returns whether the request was already vetted on a server's own port. That server checks the
 /// token later.
-pub(super) fn has_request_token(handshake: &Handshake) -> bool {
-    header(handshake, REQUEST_HEADER).is_some()
+pub(super) fn has_approval_token(handshake: &Handshake) -> bool {
+    header_value(handshake, APPROVAL_TOKEN_HEADER).is_some()
 }
 
-fn header<'a>(handshake: &'a Handshake, name: &str) -> Option<&'a str> {
+fn header_value<'a>(handshake: &'a Handshake, name: &str) -> Option<&'a str> {
     let mut headers = handshake.headers.iter().flatten();
     let found = headers.find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map(|(_, value)| &**value)
@@ -47,57 +49,64 @@ fn header<'a>(handshake: &'a Handshake, name: &str) -> Option<&'a str> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ServerSelector<'a> {
     /// Id of the server whose port the client connected to.
-    server: Option<&'a str>,
+    server_id: Option<&'a str>,
     /// Application that the server must belong to.
-    application: Option<&'a str>,
+    application_name: Option<&'a str>,
     /// URL path of the client's request.
-    path: Option<&'a str>,
+    url_path: Option<&'a str>,
 }
 
 impl<'a> ServerSelector<'a> {
     /// Reads the hints from a client's handshake.
     pub(crate) fn from_handshake(handshake: &'a Handshake) -> Self {
         let url = handshake.url.as_deref();
-        let server = header(handshake, SERVER_HEADER);
+        let server_id = header_value(handshake, SERVER_ID_HEADER);
         Self {
-            server,
-            application: server.map(|_| header(handshake, APPLICATION_HEADER).unwrap_or_default()),
-            path: url.and_then(|url| url.split('?').next()),
+            server_id,
+            application_name: server_id
+                .map(|_| header_value(handshake, APPLICATION_NAME_HEADER).unwrap_or_default()),
+            url_path: url.and_then(|url| url.split('?').next()),
         }
     }
 
     /// Restricts the selector to the application of `previous`, because only that application knows
     /// the client.
     pub(crate) fn for_failover_from(self, previous: &'a LinkedServer) -> Self {
-        let known = previous.number != 0;
-        let application = known.then_some(&*previous.info.application);
+        let known = previous.local_id != 0;
+        let application = known.then_some(&*previous.info.application_name);
         Self {
-            application: application.or(self.application),
+            application_name: application.or(self.application_name),
             ..self
         }
     }
 
     /// Returns the best match among `servers`; ties go to the one with the fewest clients.
-    pub(super) fn choose<'b>(
+    pub(super) fn choose_server<'b>(
         &self,
         servers: &'b [Arc<LinkedServer>],
     ) -> Option<&'b Arc<LinkedServer>> {
         let fewest = |is_candidate: &dyn Fn(&LinkedServer) -> bool| {
             let candidates = servers.iter().filter(|it| is_candidate(it));
-            candidates.min_by_key(|it| it.clients())
+            candidates.min_by_key(|it| it.client_count())
         };
-        let named = self.server.and_then(|id| fewest(&|it| *it.info.id == *id));
+        let named = self
+            .server_id
+            .and_then(|id| fewest(&|it| *it.info.id == *id));
         if named.is_some() {
             return named;
         }
-        if let Some(application) = self.application {
-            return fewest(&|it| *it.info.application == *application);
+        if let Some(application) = self.application_name {
+            return fewest(&|it| *it.info.application_name == *application);
         }
-        let path = self.path.map(trim_trailing_slash);
-        let serves_path =
-            |it: &LinkedServer| it.info.path.as_deref().is_none_or(|own| path == Some(own));
+        let path = self.url_path.map(trim_trailing_slash);
+        let serves_path = |it: &LinkedServer| {
+            it.info
+                .url_path
+                .as_deref()
+                .is_none_or(|own| path == Some(own))
+        };
         fewest(&serves_path)
-            .or_else(|| fewest(&|it| it.info.application.is_empty()))
+            .or_else(|| fewest(&|it| it.info.application_name.is_empty()))
             .or_else(|| fewest(&|_| true))
     }
 }
@@ -111,35 +120,35 @@ pub(super) fn trim_trailing_slash(path: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn server(id: &str, application: &str, path: &str) -> Arc<LinkedServer> {
+    fn test_server(id: &str, application: &str, path: &str) -> Arc<LinkedServer> {
         let about = ServerInfo {
             id: id.into(),
-            application: application.into(),
-            path: (!path.is_empty()).then(|| path.into()),
+            application_name: application.into(),
+            url_path: (!path.is_empty()).then(|| path.into()),
             ..ServerInfo::default()
         };
         LinkedServer::new(1, about)
     }
 
-    fn chosen<'a>(
+    fn chosen_server_id<'a>(
         servers: &'a [Arc<LinkedServer>],
         selector: ServerSelector<'_>,
     ) -> Option<&'a str> {
-        selector.choose(servers).map(|it| &*it.info.id)
+        selector.choose_server(servers).map(|it| &*it.info.id)
     }
 
     #[test]
     fn prefers_named_server_then_same_application() {
         let servers = [
-            server("game", "", "/game/io"),
-            server("support", "support/io", "/support/io"),
-            server("support 2", "support/io", "/support/io"),
+            test_server("game", "", "/game/io"),
+            test_server("support", "support/io", "/support/io"),
+            test_server("support 2", "support/io", "/support/io"),
         ];
         servers[1].add_client();
         let by = |server, application| ServerSelector {
-            server: Some(server),
-            application: Some(application),
-            path: Some("/socket.io/"),
+            server_id: Some(server),
+            application_name: Some(application),
+            url_path: Some("/socket.io/"),
         };
         let cases = [
             (by("support", "support/io"), Some("support")),
@@ -147,25 +156,38 @@ mod tests {
             (by("gone", "chat"), None),
         ];
         for (selector, expected) in cases {
-            assert_eq!(chosen(&servers, selector), expected, "{selector:?}");
+            assert_eq!(
+                chosen_server_id(&servers, selector),
+                expected,
+                "{selector:?}"
+            );
         }
         let successor = by("game", "").for_failover_from(&servers[1]);
-        assert_eq!(chosen(&servers[1..], successor), Some("support 2"));
+        assert_eq!(
+            chosen_server_id(&servers[1..], successor),
+            Some("support 2")
+        );
     }
 
     #[test]
-    fn direct_client_is_routed_by_path() {
+    fn client_without_routing_headers_is_routed_by_url_path() {
         let servers = [
-            server("game", "", "/game/io"),
-            server("support", "support/io", "/support/io"),
+            test_server("game", "", "/game/io"),
+            test_server("support", "support/io", "/support/io"),
         ];
         let at = |path| ServerSelector {
-            path: Some(path),
+            url_path: Some(path),
             ..ServerSelector::default()
         };
-        assert_eq!(chosen(&servers, at("/support/io/")), Some("support"));
-        assert_eq!(chosen(&servers, at("/socket.io/")), Some("game"));
-        let older = [server("game", "", "/game/io"), server("older", "", "")];
-        assert_eq!(chosen(&older, at("/socket.io/")), Some("older"));
+        assert_eq!(
+            chosen_server_id(&servers, at("/support/io/")),
+            Some("support")
+        );
+        assert_eq!(chosen_server_id(&servers, at("/socket.io/")), Some("game"));
+        let older = [
+            test_server("game", "", "/game/io"),
+            test_server("older", "", ""),
+        ];
+        assert_eq!(chosen_server_id(&older, at("/socket.io/")), Some("older"));
     }
 }

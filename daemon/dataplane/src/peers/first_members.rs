@@ -13,12 +13,12 @@ pub(crate) type NamespacedRoom = (Arc<str>, Arc<str>);
 
 /// Rooms whose latest value is to be fetched from peers.
 #[derive(Debug)]
-pub(crate) struct FirstMemberQueue {
+pub(crate) struct LatestValueFetchQueue {
     sender: mpsc::Sender<NamespacedRoom>,
     receiver: Mutex<Option<mpsc::Receiver<NamespacedRoom>>>,
 }
 
-impl Default for FirstMemberQueue {
+impl Default for LatestValueFetchQueue {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         Self {
@@ -28,7 +28,7 @@ impl Default for FirstMemberQueue {
     }
 }
 
-impl FirstMemberQueue {
+impl LatestValueFetchQueue {
     /// Queues a room for fetching. Never blocks.
     pub(crate) fn push(&self, namespace: &Arc<str>, room: &Arc<str>) {
         let _ = self.sender.try_send((namespace.clone(), room.clone()));

@@ -7,12 +7,12 @@ use tidings_cluster::Cluster;
 
 use super::{
     Peers,
-    frame::{self, Dependency, RemoteAckRequest},
-    room_key,
+    frame::{self, EmitDependency, RemoteAckRequest},
+    room_hash,
 };
 use crate::{
     event::{BROADCAST_ROOM, EmitRequest},
-    ids::socket_node_tag,
+    ids::node_name_hash_of_socket_id,
     locks::lock,
 };
 
@@ -21,65 +21,68 @@ impl Peers {
     ///
     /// `after` lists the recoverable events that it must follow, and is `None` for an emit to only
     /// conflated rooms.
-    pub(crate) fn forward(
+    pub(crate) fn forward_emit(
         &self,
         request: &EmitRequest,
         id: &str,
         skip_nodes: &[String],
-        after: Option<&[Dependency]>,
+        after: Option<&[EmitDependency]>,
     ) {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        let peers = self.interested_peers(cluster, request) & !peer_mask(cluster, skip_nodes);
-        let send =
-            |after: &[Dependency]| cluster.forward(peers, &frame::encode(request, id, None, after));
+        let peers = self.interested_peer_mask(cluster, request)
+            & !peer_mask_from_names(cluster, skip_nodes);
+        let send = |after: &[EmitDependency]| {
+            cluster.forward_frame(peers, &frame::encode(request, id, None, after))
+        };
         match after {
             _ if peers == 0 => {}
-            Some(after) => self.send_with_dependencies(peers, after, send),
+            Some(after) => self.send_with_emit_dependencies(peers, after, send),
             None => send(&[]),
         }
     }
 
     /// Forwards an emit whose acknowledgements the peers collect. Returns the bitmask of those
     /// peers.
-    pub(crate) fn forward_with_ack(
+    pub(crate) fn forward_emit_with_ack(
         &self,
         cluster: &Cluster,
         request: &EmitRequest,
         call: RemoteAckRequest,
         skip_nodes: &[String],
-        after: &[Dependency],
+        after: &[EmitDependency],
     ) -> u64 {
-        let peers = self.interested_peers(cluster, request) & !peer_mask(cluster, skip_nodes);
+        let peers = self.interested_peer_mask(cluster, request)
+            & !peer_mask_from_names(cluster, skip_nodes);
         if peers != 0 {
-            let id = request.id.as_deref().unwrap_or_default();
-            self.send_with_dependencies(peers, after, |after| {
-                cluster.forward(peers, &frame::encode(request, id, Some(call), after));
+            let id = request.idempotency_key.as_deref().unwrap_or_default();
+            self.send_with_emit_dependencies(peers, after, |after| {
+                cluster.forward_frame(peers, &frame::encode(request, id, Some(call), after));
             });
         }
         peers
     }
 
     /// Records a commit in a room with members on `peers`, just before its emitter gets the result.
-    pub(crate) fn record_commit(&self, dependency: Dependency, peers: u64) {
+    pub(crate) fn record_recent_commit(&self, dependency: EmitDependency, peers: u64) {
         lock(&self.recent_commits).add(dependency, peers, Instant::now());
     }
 
     /// Calls `send` with the dependencies in `after` plus the recent commits that `peers` do not
     /// know of yet.
-    fn send_with_dependencies(
+    fn send_with_emit_dependencies(
         &self,
         peers: u64,
-        after: &[Dependency],
-        send: impl FnOnce(&[Dependency]),
+        after: &[EmitDependency],
+        send: impl FnOnce(&[EmitDependency]),
     ) {
         let mut commits = lock(&self.recent_commits);
         if commits.is_empty() {
             drop(commits);
             return send(after);
         }
-        let mut dependencies = commits.take(peers, Instant::now());
+        let mut dependencies = commits.take_dependencies(peers, Instant::now());
         dependencies.extend_from_slice(after);
         // Send under the lock, so that a concurrent emit that finds no dependencies left cannot
         // overtake this one.
@@ -87,40 +90,42 @@ impl Peers {
     }
 
     /// Forwards an encoded message between linked servers to all peers. Never blocks.
-    pub(crate) fn forward_server_message(&self, message: &Bytes) {
+    pub(crate) fn forward_linked_server_message(&self, message: &Bytes) {
         if let Some(cluster) = self.cluster() {
-            let peers = peer_mask(cluster, &cluster.peers());
+            let peers = peer_mask_from_names(cluster, &cluster.live_peer_names());
             if peers != 0 {
-                cluster.forward(peers, message);
+                cluster.forward_frame(peers, message);
             }
         }
     }
 
     /// Returns the bitmask of peers that may have members in an emit's rooms.
-    pub(crate) fn interested_in_emit(&self, request: &EmitRequest) -> u64 {
+    pub(crate) fn peer_mask_for_emit(&self, request: &EmitRequest) -> u64 {
         let cluster = self.cluster();
-        cluster.map_or(0, |cluster| self.interested_peers(cluster, request))
+        cluster.map_or(0, |cluster| self.interested_peer_mask(cluster, request))
     }
 
     /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.
-    pub(crate) fn interested_in_room(&self, namespace: &str, room: &str) -> u64 {
+    pub(crate) fn peer_mask_for_room(&self, namespace: &str, room: &str) -> u64 {
         let cluster = self.cluster();
-        cluster.map_or(0, |it| it.interested_peers(&[room_key(namespace, room)]))
+        cluster.map_or(0, |it| {
+            it.interested_peer_mask(&[room_hash(namespace, room)])
+        })
     }
 
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
-    fn interested_peers(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
+    fn interested_peer_mask(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
         let everybody = request.rooms.is_empty().then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
-        let key = |room: &str| room_key(&request.namespace, room);
+        let key = |room: &str| room_hash(&request.namespace, room);
         let mut peers = match &request.rooms[..] {
-            [room] => cluster.interested_peers(&[key(room)]),
-            _ => cluster.interested_peers(&rooms.map(key).collect::<Vec<_>>()),
+            [room] => cluster.interested_peer_mask(&[key(room)]),
+            _ => cluster.interested_peer_mask(&rooms.map(key).collect::<Vec<_>>()),
         };
         for room in &request.rooms {
-            if let Some(tag) = socket_node_tag(room) {
-                for name in self.peers_by_name_tag(tag) {
-                    peers |= cluster.mask_of(&name);
+            if let Some(tag) = node_name_hash_of_socket_id(room) {
+                for name in self.peers_by_name_hash(tag) {
+                    peers |= cluster.mask_of_peer(&name);
                 }
             }
         }
@@ -129,8 +134,8 @@ impl Peers {
 }
 
 /// Converts peer names to a bitmask.
-fn peer_mask(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
+fn peer_mask_from_names(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
     names
         .iter()
-        .fold(0, |all, name| all | cluster.mask_of(name.as_ref()))
+        .fold(0, |all, name| all | cluster.mask_of_peer(name.as_ref()))
 }

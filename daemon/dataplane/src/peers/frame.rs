@@ -9,35 +9,35 @@ use tidings_codec::{Decode, Encode};
 use crate::event::{EmitRequest, Event};
 
 /// Format version, the first byte of a frame.
-const VERSION: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const FLAG_VOLATILE: u8 = 1;
-const FLAG_ACK: u8 = 2;
+const FLAG_ACK_REQUESTED: u8 = 2;
 
 /// An emit received from a peer.
 #[derive(Debug)]
 pub(crate) struct ForwardedEmit {
     pub(crate) request: EmitRequest,
-    /// Present if acknowledgements are collected.
-    pub(crate) call: Option<RemoteAckRequest>,
+    /// The request to collect acknowledgements from this node's clients, if the emitter wants them.
+    pub(crate) ack_request: Option<RemoteAckRequest>,
     /// Earlier recoverable events that must be delivered first.
-    pub(crate) after: Vec<Dependency>,
+    pub(crate) dependencies: Vec<EmitDependency>,
 }
 
 /// A recoverable event that must reach clients before a forwarded emit. The event itself arrives
 /// separately, from its slot's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Dependency {
+pub(crate) struct EmitDependency {
     /// The room's log key.
-    pub(crate) room: Bytes,
+    pub(crate) room_key: Bytes,
     /// The event's sequence number in the room's slot.
-    pub(crate) seq: u64,
+    pub(crate) log_seq: u64,
 }
 
 /// Asks a peer to collect the acknowledgements of a forwarded emit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteAckRequest {
-    /// Identifies the collection between the two nodes.
-    pub(crate) id: u64,
+    /// Id with which the emitting node later asks for the collected acknowledgements.
+    pub(crate) ack_collection_id: u64,
     /// How long to wait for acknowledgements.
     pub(crate) timeout: Duration,
 }
@@ -55,68 +55,75 @@ pub(crate) fn encode(
     request: &EmitRequest,
     id: &str,
     call: Option<RemoteAckRequest>,
-    after: &[Dependency],
+    after: &[EmitDependency],
 ) -> Vec<u8> {
     /// Capacity reserved for the fields before the event.
     const TYPICAL_HEADER_BYTES: usize = 128;
-    let event_len = request.event.stored_len();
+    let event_len = request.event.serialized_len();
     let mut bytes = Vec::with_capacity(TYPICAL_HEADER_BYTES + event_len);
-    bytes.put_u8(VERSION);
+    bytes.put_u8(FORMAT_VERSION);
     let flags = if request.volatile { FLAG_VOLATILE } else { 0 };
-    bytes.put_u8(flags | if call.is_some() { FLAG_ACK } else { 0 });
+    bytes.put_u8(
+        flags
+            | if call.is_some() {
+                FLAG_ACK_REQUESTED
+            } else {
+                0
+            },
+    );
     if let Some(call) = call {
-        bytes.put_u64(call.id);
+        bytes.put_u64(call.ack_collection_id);
         bytes.put_u64(call.timeout.as_millis() as u64);
     }
-    bytes.put_prefixed::<u32>(&request.namespace);
-    bytes.put_prefixed::<u32>(id);
+    bytes.put_length_prefixed::<u32>(&request.namespace);
+    bytes.put_length_prefixed::<u32>(id);
     bytes.put_list(request.rooms.iter());
-    bytes.put_list(request.except.iter());
+    bytes.put_list(request.excluded_rooms.iter());
     bytes.put_u32(event_len as u32);
     request.event.write_to(&mut bytes);
     for dependency in after {
-        bytes.put_prefixed::<u32>(&dependency.room);
-        bytes.put_u64(dependency.seq);
+        bytes.put_length_prefixed::<u32>(&dependency.room_key);
+        bytes.put_u64(dependency.log_seq);
     }
     bytes
 }
 
 /// Decodes the output of [`encode`].
 pub(crate) fn decode(mut bytes: Bytes) -> Result<ForwardedEmit, FrameDecodeError> {
-    read(&mut bytes).ok_or(FrameDecodeError)
+    read_forwarded_emit(&mut bytes).ok_or(FrameDecodeError)
 }
 
-fn read(rest: &mut Bytes) -> Option<ForwardedEmit> {
-    if rest.try_get_u8() != Ok(VERSION) {
+fn read_forwarded_emit(rest: &mut Bytes) -> Option<ForwardedEmit> {
+    if rest.try_get_u8() != Ok(FORMAT_VERSION) {
         return None;
     }
     let flags = rest.try_get_u8().ok()?;
-    let call = match flags & FLAG_ACK {
+    let ack_request = match flags & FLAG_ACK_REQUESTED {
         0 => None,
         _ => Some(RemoteAckRequest {
-            id: rest.try_get_u64().ok()?,
+            ack_collection_id: rest.try_get_u64().ok()?,
             timeout: Duration::from_millis(rest.try_get_u64().ok()?),
         }),
     };
     let request = EmitRequest {
         namespace: rest.take_string::<u32>()?,
-        id: Some(rest.take_string::<u32>()?),
+        idempotency_key: Some(rest.take_string::<u32>()?),
         rooms: rest.take_list(Bytes::take_string::<u32>)?,
-        except: rest.take_list(Bytes::take_string::<u32>)?,
-        event: Event::from_bytes(&rest.take_prefixed::<u32>()?)?,
+        excluded_rooms: rest.take_list(Bytes::take_string::<u32>)?,
+        event: Event::from_bytes(&rest.take_length_prefixed::<u32>()?)?,
         volatile: flags & FLAG_VOLATILE != 0,
-        local: true,
+        local_only: true,
     };
-    let mut after = Vec::new();
+    let mut dependencies = Vec::new();
     while rest.has_remaining() {
-        let room = rest.take_prefixed::<u32>()?;
-        let seq = rest.try_get_u64().ok()?;
-        after.push(Dependency { room, seq });
+        let room_key = rest.take_length_prefixed::<u32>()?;
+        let log_seq = rest.try_get_u64().ok()?;
+        dependencies.push(EmitDependency { room_key, log_seq });
     }
     Some(ForwardedEmit {
         request,
-        call,
-        after,
+        ack_request,
+        dependencies,
     })
 }
 
@@ -126,7 +133,7 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert_eq, proptest},
     };
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
@@ -134,7 +141,7 @@ mod tests {
         #[test]
         fn emit_round_trips(
             rooms in vec(".{0,9}", 0..4),
-            except in vec(".{0,9}", 0..3),
+            excluded_rooms in vec(".{0,9}", 0..3),
             attachment in vec(any::<u8>(), 0..20),
             volatile: bool,
             call in proptest::option::of((any::<u64>(), 0..100_000_u64)),
@@ -143,18 +150,18 @@ mod tests {
             let request = EmitRequest {
                 namespace: "/".into(),
                 rooms,
-                except,
+                excluded_rooms,
                 event: Event { name: "e".into(), args: Vec::new(), attachments: vec![attachment.into()] },
                 volatile,
-                id: Some("i 1".into()),
-                local: true,
+                idempotency_key: Some("i 1".into()),
+                local_only: true,
             };
-            let call = call.map(|(id, ms)| RemoteAckRequest { id, timeout: Duration::from_millis(ms) });
-            let after = after.into_iter().map(|(room, seq)| Dependency { room: room.into(), seq });
-            let after: Vec<Dependency> = after.collect();
+            let call = call.map(|(ack_collection_id, ms)| RemoteAckRequest { ack_collection_id, timeout: Duration::from_millis(ms) });
+            let after = after.into_iter().map(|(room, log_seq)| EmitDependency { room_key: room.into(), log_seq });
+            let after: Vec<EmitDependency> = after.collect();
             let bytes = encode(&request, "i 1", call, &after);
             let back = decode(bytes.into()).unwrap();
-            prop_assert_eq!((back.call, back.after), (call, after));
+            prop_assert_eq!((back.ack_request, back.dependencies), (call, after));
             let bytes = Bytes::from(encode(&request, "i 1", call, &[]));
             prop_assert_eq!(format!("{:?}", back.request), format!("{request:?}"));
             for len in 0..bytes.len() {
@@ -164,15 +171,15 @@ mod tests {
 
         #[test]
         fn decode_memory_is_bounded(
-            bytes in mutated(vec(".{0,3}", 0..9).prop_map(|rooms| {
+            bytes in with_random_mutations(vec(".{0,3}", 0..9).prop_map(|rooms| {
                 let request = EmitRequest {
                     namespace: "/".into(),
-                    except: rooms.clone(),
+                    excluded_rooms: rooms.clone(),
                     rooms,
                     event: Event { name: "e".into(), args: Vec::new(), attachments: Vec::new() },
                     volatile: false,
-                    id: None,
-                    local: true,
+                    idempotency_key: None,
+                    local_only: true,
                 };
                 encode(&request, "i", None, &[])
             })),
@@ -191,19 +198,19 @@ mod tests {
         let request = EmitRequest {
             namespace: "/".into(),
             rooms: vec!["r".into(), "s".into()],
-            except: vec!["x".into()],
+            excluded_rooms: vec!["x".into()],
             event: Event::for_test("e", &[]),
             volatile: true,
-            id: None,
-            local: false,
+            idempotency_key: None,
+            local_only: false,
         };
         let call = RemoteAckRequest {
-            id: 5,
+            ack_collection_id: 5,
             timeout: Duration::from_millis(258),
         };
-        let after = [Dependency {
-            room: "k".into(),
-            seq: 7,
+        let after = [EmitDependency {
+            room_key: "k".into(),
+            log_seq: 7,
         }];
         let expected: [&[u8]; 5] = [
             b"\x01\x03\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\x01\x02",

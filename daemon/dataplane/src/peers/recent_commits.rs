@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::frame::Dependency;
+use super::frame::EmitDependency;
 
 /// How long a commit is listed as a dependency. Peers have received it by then.
 pub(crate) const DEPENDENCY_TTL: Duration = Duration::from_millis(500);
@@ -23,21 +23,26 @@ pub(super) struct RecentCommits(VecDeque<RecentCommit>);
 
 #[derive(Debug)]
 struct RecentCommit {
-    dependency: Dependency,
-    peers: u64,
+    dependency: EmitDependency,
+    unnotified_peer_mask: u64,
     committed_at: Instant,
 }
 
 impl RecentCommits {
-    /// Records a commit in a room with members on `peers`.
-    pub(super) fn add(&mut self, dependency: Dependency, peers: u64, committed_at: Instant) {
-        self.expire(committed_at);
+    /// Records a commit in a room with members on `unnotified_peer_mask`.
+    pub(super) fn add(
+        &mut self,
+        dependency: EmitDependency,
+        unnotified_peer_mask: u64,
+        committed_at: Instant,
+    ) {
+        self.remove_expired(committed_at);
         if self.0.len() == MAX_ENTRIES {
             self.0.pop_front();
         }
         self.0.push_back(RecentCommit {
             dependency,
-            peers,
+            unnotified_peer_mask,
             committed_at,
         });
     }
@@ -48,20 +53,20 @@ impl RecentCommits {
 
     /// Returns the dependencies for an emit to `peers`. Each peer needs one only once, because it
     /// receives emits in order.
-    pub(super) fn take(&mut self, peers: u64, now: Instant) -> Vec<Dependency> {
-        self.expire(now);
+    pub(super) fn take_dependencies(&mut self, peers: u64, now: Instant) -> Vec<EmitDependency> {
+        self.remove_expired(now);
         let mut dependencies = Vec::new();
         self.0.retain_mut(|it| {
-            if it.peers & peers != 0 {
+            if it.unnotified_peer_mask & peers != 0 {
                 dependencies.push(it.dependency.clone());
-                it.peers &= !peers;
+                it.unnotified_peer_mask &= !peers;
             }
-            it.peers != 0
+            it.unnotified_peer_mask != 0
         });
         dependencies
     }
 
-    fn expire(&mut self, now: Instant) {
+    fn remove_expired(&mut self, now: Instant) {
         while self
             .0
             .front()
@@ -76,28 +81,40 @@ impl RecentCommits {
 mod tests {
     use super::*;
 
-    fn dependency(seq: u64) -> Dependency {
-        let room = "r".into();
-        Dependency { room, seq }
+    fn test_emit_dependency(log_seq: u64) -> EmitDependency {
+        let room_key = "r".into();
+        EmitDependency { room_key, log_seq }
     }
 
     #[test]
     fn each_peer_gets_each_dependency_once() {
         let (mut commits, now) = (RecentCommits::default(), Instant::now());
-        commits.add(dependency(1), 0b011, now);
-        commits.add(dependency(2), 0b010, now);
-        assert_eq!(commits.take(0b100, now), []);
-        assert_eq!(commits.take(0b001, now), [dependency(1)]);
-        assert_eq!(commits.take(0b001, now), []);
-        assert_eq!(commits.take(0b011, now), [dependency(1), dependency(2)]);
+        commits.add(test_emit_dependency(1), 0b011, now);
+        commits.add(test_emit_dependency(2), 0b010, now);
+        assert_eq!(commits.take_dependencies(0b100, now), []);
+        assert_eq!(
+            commits.take_dependencies(0b001, now),
+            [test_emit_dependency(1)]
+        );
+        assert_eq!(commits.take_dependencies(0b001, now), []);
+        assert_eq!(
+            commits.take_dependencies(0b011, now),
+            [test_emit_dependency(1), test_emit_dependency(2)]
+        );
         assert!(commits.is_empty());
     }
 
     #[test]
     fn expired_and_excess_entries_are_dropped() {
         let (mut commits, now) = (RecentCommits::default(), Instant::now());
-        (0..=MAX_ENTRIES as u64).for_each(|seq| commits.add(dependency(seq), 0b11, now));
-        assert_eq!(commits.take(0b01, now + DEPENDENCY_TTL).len(), MAX_ENTRIES);
-        assert_eq!(commits.take(0b10, now + DEPENDENCY_TTL * 2), []);
+        (0..=MAX_ENTRIES as u64).for_each(|seq| commits.add(test_emit_dependency(seq), 0b11, now));
+        assert_eq!(
+            commits.take_dependencies(0b01, now + DEPENDENCY_TTL).len(),
+            MAX_ENTRIES
+        );
+        assert_eq!(
+            commits.take_dependencies(0b10, now + DEPENDENCY_TTL * 2),
+            []
+        );
     }
 }

@@ -16,97 +16,101 @@ use bytes::Bytes;
 use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 
 /// How long after the first copy others may arrive: the idempotency window plus time in transit.
-const RETENTION: Duration = IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
+const DUPLICATE_DETECTION_WINDOW: Duration =
+    IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
 
 /// Maximum number of copies tracked; the oldest emits are evicted first.
-const MAX_COPIES: usize = 64 << 10;
+const MAX_TRACKED_LOG_ENTRIES: usize = 64 << 10;
 
-/// Assigns numbers to the copied emits that a shard has seen recently.
+/// Assigns numbers to the recent emits that were copied to many rooms, so that a shard can deliver
+/// each to a socket only once.
 #[derive(Debug, Default)]
-pub(crate) struct CopyTracker {
-    emits: HashMap<Bytes, TrackedEmit>,
+pub(crate) struct MultiRoomEmitTracker {
+    emits_by_id: HashMap<Bytes, TrackedEmit>,
     /// Number, id and arrival time of each emit, oldest first.
-    order: VecDeque<(u64, Bytes, Instant)>,
+    expiry_queue: VecDeque<(u64, Bytes, Instant)>,
     /// The last number assigned.
-    last_number: u64,
+    last_emit_number: u64,
     /// Number of copies tracked.
-    count: usize,
+    tracked_log_entry_count: usize,
 }
 
 #[derive(Debug)]
 struct TrackedEmit {
-    number: u64,
+    emit_number: u64,
     /// Log position of each copy seen so far, by room.
-    rooms: HashMap<Arc<str>, Position>,
+    position_by_room: HashMap<Arc<str>, Position>,
 }
 
-impl CopyTracker {
+impl MultiRoomEmitTracker {
     /// Returns the number of the emit that a copy belongs to, assigning one if needed.
-    pub(crate) fn emit_number(
+    pub(crate) fn get_or_assign_emit_number(
         &mut self,
         id: &Bytes,
         room: &Arc<str>,
         position: Position,
         now: Instant,
     ) -> u64 {
-        self.expire(now);
-        if let Some(known) = self.emits.get_mut(id) {
-            match known.rooms.get(room) {
+        self.remove_expired(now);
+        if let Some(known) = self.emits_by_id.get_mut(id) {
+            match known.position_by_room.get(room) {
                 // A log holds an id only once while it remembers it, so this is a new emit.
                 Some(before) if *before < position => self.remove(id),
-                Some(_) => return known.number,
+                Some(_) => return known.emit_number,
                 None => {
-                    known.rooms.insert(room.clone(), position);
-                    self.count += 1;
-                    return known.number;
+                    known.position_by_room.insert(room.clone(), position);
+                    self.tracked_log_entry_count += 1;
+                    return known.emit_number;
                 }
             }
         }
-        self.last_number += 1;
-        self.count += 1;
+        self.last_emit_number += 1;
+        self.tracked_log_entry_count += 1;
         let known = TrackedEmit {
-            number: self.last_number,
-            rooms: HashMap::from([(room.clone(), position)]),
+            emit_number: self.last_emit_number,
+            position_by_room: HashMap::from([(room.clone(), position)]),
         };
-        self.emits.insert(id.clone(), known);
-        self.order.push_back((self.last_number, id.clone(), now));
-        self.last_number
+        self.emits_by_id.insert(id.clone(), known);
+        self.expiry_queue
+            .push_back((self.last_emit_number, id.clone(), now));
+        self.last_emit_number
     }
 
     /// Returns the lowest number that is still in use.
-    pub(crate) fn oldest(&self) -> u64 {
-        self.order
+    pub(crate) fn oldest_emit_number(&self) -> u64 {
+        self.expiry_queue
             .front()
-            .map_or(self.last_number, |(number, ..)| *number)
+            .map_or(self.last_emit_number, |(number, ..)| *number)
     }
 
-    fn expire(&mut self, now: Instant) {
-        let is_expired = |since: Instant| now.saturating_duration_since(since) > RETENTION;
-        while let Some((number, id, since)) = self.order.front()
-            && (is_expired(*since) || self.count > MAX_COPIES)
+    fn remove_expired(&mut self, now: Instant) {
+        let is_expired =
+            |since: Instant| now.saturating_duration_since(since) > DUPLICATE_DETECTION_WINDOW;
+        while let Some((number, id, since)) = self.expiry_queue.front()
+            && (is_expired(*since) || self.tracked_log_entry_count > MAX_TRACKED_LOG_ENTRIES)
         {
-            let is_same_emit = |known: &TrackedEmit| known.number == *number;
+            let is_same_emit = |known: &TrackedEmit| known.emit_number == *number;
             let id = self
-                .emits
+                .emits_by_id
                 .get(id)
                 .is_some_and(is_same_emit)
                 .then(|| id.clone());
-            self.order.pop_front();
+            self.expiry_queue.pop_front();
             id.iter().for_each(|id| self.remove(id));
         }
     }
 
     fn remove(&mut self, id: &Bytes) {
-        let known = self.emits.remove(id);
-        self.count -= known.map_or(0, |known| known.rooms.len());
+        let known = self.emits_by_id.remove(id);
+        self.tracked_log_entry_count -= known.map_or(0, |known| known.position_by_room.len());
     }
 }
 
 /// Sparse bitset of the emit numbers that a socket has received, as pairs of row index and 64 bits.
 #[derive(Debug, Default)]
-pub(crate) struct ReceivedEmits(Vec<(u64, u64)>);
+pub(crate) struct ReceivedEmitBitset(Vec<(u64, u64)>);
 
-impl ReceivedEmits {
+impl ReceivedEmitBitset {
     /// Adds `number`, and returns `false` if it was already present. Prunes rows below `oldest`.
     pub(crate) fn insert(&mut self, number: u64, oldest: u64) -> bool {
         let (row, bit) = (number / 64, 1 << (number % 64));
@@ -132,89 +136,101 @@ mod tests {
     use crate::cursor::slot::EpochId;
 
     struct Fixture {
-        copies: CopyTracker,
+        tracker: MultiRoomEmitTracker,
         now: Instant,
     }
 
     impl Fixture {
         fn new() -> Self {
-            let (copies, now) = (CopyTracker::default(), Instant::now());
-            Self { copies, now }
+            let (tracker, now) = (MultiRoomEmitTracker::default(), Instant::now());
+            Self { tracker, now }
         }
 
         /// Returns whether a room's copy would be delivered to the socket.
-        fn gets(
+        fn deliver_unless_duplicate(
             &mut self,
-            received: &mut ReceivedEmits,
+            received: &mut ReceivedEmitBitset,
             id: &'static str,
             room: &str,
             seq: u64,
         ) -> bool {
             let (id, epoch) = (Bytes::from_static(id.as_bytes()), EpochId::default());
             let position = Position { epoch, seq };
-            let number = self
-                .copies
-                .emit_number(&id, &room.into(), position, self.now);
-            received.insert(number, self.copies.oldest())
+            let number =
+                self.tracker
+                    .get_or_assign_emit_number(&id, &room.into(), position, self.now);
+            received.insert(number, self.tracker.oldest_emit_number())
         }
     }
 
     #[test]
-    fn a_socket_gets_one_copy_of_each_emit() {
+    fn socket_receives_multi_room_emit_only_once() {
         let (mut fixture, mut one, mut other) = (
             Fixture::new(),
-            ReceivedEmits::default(),
-            ReceivedEmits::default(),
+            ReceivedEmitBitset::default(),
+            ReceivedEmitBitset::default(),
         );
-        assert!(fixture.gets(&mut one, "x", "a", 1));
-        assert!(fixture.gets(&mut other, "x", "b", 1));
-        assert!(!fixture.gets(&mut one, "x", "b", 1) && !fixture.gets(&mut other, "x", "a", 1));
-        assert!(fixture.gets(&mut one, "y", "a", 2));
+        assert!(fixture.deliver_unless_duplicate(&mut one, "x", "a", 1));
+        assert!(fixture.deliver_unless_duplicate(&mut other, "x", "b", 1));
+        assert!(
+            !fixture.deliver_unless_duplicate(&mut one, "x", "b", 1)
+                && !fixture.deliver_unless_duplicate(&mut other, "x", "a", 1)
+        );
+        assert!(fixture.deliver_unless_duplicate(&mut one, "y", "a", 2));
         // A delayed copy arrives after other emits.
-        assert!(!fixture.gets(&mut one, "x", "c", 7));
+        assert!(!fixture.deliver_unless_duplicate(&mut one, "x", "c", 7));
     }
 
     #[test]
-    fn copies_are_deduplicated_within_the_idempotency_window() {
-        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmits::default());
-        assert!(fixture.gets(&mut received, "x", "a", 1));
+    fn multi_room_emit_is_deduplicated_within_idempotency_window() {
+        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmitBitset::default());
+        assert!(fixture.deliver_unless_duplicate(&mut received, "x", "a", 1));
         fixture.now += IDEMPOTENCY_WINDOW;
-        assert!(!fixture.gets(&mut received, "x", "b", 1));
+        assert!(!fixture.deliver_unless_duplicate(&mut received, "x", "b", 1));
         fixture.now += IDEMPOTENCY_WINDOW;
-        assert!(fixture.gets(&mut received, "x", "c", 1));
-        assert_eq!(fixture.copies.emits.len(), 1);
+        assert!(fixture.deliver_unless_duplicate(&mut received, "x", "c", 1));
+        assert_eq!(fixture.tracker.emits_by_id.len(), 1);
     }
 
     #[test]
-    fn id_reused_in_a_room_is_a_new_emit() {
-        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmits::default());
+    fn emit_id_reused_in_same_room_counts_as_new_emit() {
+        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmitBitset::default());
         assert!(
-            fixture.gets(&mut received, "x", "a", 1) && !fixture.gets(&mut received, "x", "b", 1)
+            fixture.deliver_unless_duplicate(&mut received, "x", "a", 1)
+                && !fixture.deliver_unless_duplicate(&mut received, "x", "b", 1)
         );
         assert!(
-            fixture.gets(&mut received, "x", "b", 2) && !fixture.gets(&mut received, "x", "a", 2)
+            fixture.deliver_unless_duplicate(&mut received, "x", "b", 2)
+                && !fixture.deliver_unless_duplicate(&mut received, "x", "a", 2)
         );
     }
 
     #[test]
     fn memory_is_bounded_and_no_emit_is_skipped() {
-        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmits::default());
-        for seq in 0..2 * MAX_COPIES as u64 {
+        let (mut fixture, mut received) = (Fixture::new(), ReceivedEmitBitset::default());
+        for seq in 0..2 * MAX_TRACKED_LOG_ENTRIES as u64 {
             let id = Bytes::from(seq.to_string());
             let epoch = EpochId::default();
             let position = Position { epoch, seq };
-            let number = fixture
-                .copies
-                .emit_number(&id, &"a".into(), position, fixture.now);
-            assert!(received.insert(number, fixture.copies.oldest()));
+            let number =
+                fixture
+                    .tracker
+                    .get_or_assign_emit_number(&id, &"a".into(), position, fixture.now);
+            assert!(received.insert(number, fixture.tracker.oldest_emit_number()));
         }
         assert!(
-            fixture.copies.emits.len() <= MAX_COPIES + 1
-                && fixture.copies.order.len() <= MAX_COPIES + 1
+            fixture.tracker.emits_by_id.len() <= MAX_TRACKED_LOG_ENTRIES + 1
+                && fixture.tracker.expiry_queue.len() <= MAX_TRACKED_LOG_ENTRIES + 1
         );
-        assert!(received.0.len() <= MAX_COPIES / 64 + 2);
-        fixture.now += 2 * RETENTION;
-        assert!(fixture.gets(&mut received, "x", "a", u64::MAX));
-        assert_eq!((fixture.copies.count, fixture.copies.order.len()), (1, 1));
+        assert!(received.0.len() <= MAX_TRACKED_LOG_ENTRIES / 64 + 2);
+        fixture.now += 2 * DUPLICATE_DETECTION_WINDOW;
+        assert!(fixture.deliver_unless_duplicate(&mut received, "x", "a", u64::MAX));
+        assert_eq!(
+            (
+                fixture.tracker.tracked_log_entry_count,
+                fixture.tracker.expiry_queue.len()
+            ),
+            (1, 1)
+        );
     }
 }

@@ -9,7 +9,7 @@ use crate::event::Event;
 #[derive(Clone, Debug)]
 pub struct LoggedEvent {
     /// Rooms and socket ids that are excluded from delivery.
-    pub except: Vec<String>,
+    pub excluded_rooms: Vec<String>,
     /// The event to deliver.
     pub event: Event,
 }
@@ -35,11 +35,14 @@ impl LoggedEvent {
     /// Decodes the output of `encode`. Attachments share the input's buffer.
     pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
         let mut rest = bytes.clone();
-        let except = rest
+        let excluded_rooms = rest
             .take_list(Bytes::take_string::<u32>)
             .ok_or(EventDecodeError)?;
         let event = Event::from_bytes(&rest).ok_or(EventDecodeError)?;
-        Ok(Self { except, event })
+        Ok(Self {
+            excluded_rooms,
+            event,
+        })
     }
 }
 
@@ -49,7 +52,7 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert_eq, proptest},
     };
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
@@ -59,7 +62,7 @@ mod tests {
             let event = Event { name, args: Vec::new(), attachments: vec![Bytes::from_static(b"x")] };
             let bytes = LoggedEvent::encode(except.iter().map(String::as_str), &event);
             let back = LoggedEvent::decode(&bytes).unwrap();
-            prop_assert_eq!(back.except, except);
+            prop_assert_eq!(back.excluded_rooms, except);
             prop_assert_eq!(format!("{:?}", back.event), format!("{event:?}"));
             for len in 0..bytes.len() {
                 prop_assert_eq!(LoggedEvent::decode(&bytes.slice(..len)).err(), Some(EventDecodeError));
@@ -68,7 +71,7 @@ mod tests {
 
         #[test]
         fn decode_memory_is_bounded(
-            bytes in mutated(vec("[a-z]{0,3}", 0..9).prop_map(|except| {
+            bytes in with_random_mutations(vec("[a-z]{0,3}", 0..9).prop_map(|except| {
                 let event = Event { name: "e".into(), args: Vec::new(), attachments: Vec::new() };
                 LoggedEvent::encode(except.iter().map(String::as_str), &event).into()
             })),

@@ -15,49 +15,49 @@ use tidings_storage::{Store, StoreError};
 use crate::{clock::now_ms, locks::lock};
 
 /// Recoveries per user and minute that do not count against the address's limit.
-const FREE_RECOVERIES_PER_MINUTE: u32 = 30;
+const LIMIT_EXEMPT_RECOVERIES_PER_MINUTE: u32 = 30;
 
 /// Maximum number of addresses tracked.
-const MAX_ADDRESSES: usize = 100_000;
+const MAX_TRACKED_ADDRESSES: usize = 100_000;
 const MAX_RECONNECTS_PER_ADDRESS: usize = 1000;
 
 /// Key, among the store's counters, of the time until which this run's clients may reconnect to the
 /// next run.
-const DEADLINE_KEY: &[u8] = b"n";
+const RECONNECT_DEADLINE_KEY: &[u8] = b"n";
 
 /// Tracks the disconnected clients that may reconnect beyond their address's limit.
 #[derive(Debug, Default)]
-pub struct ReconnectAllowance {
+pub struct ReconnectLimitExemptions {
     /// Time until which clients of a previous run or a lost node may arrive. Their number and
     /// addresses are unknown.
-    unknown_clients_until_ms: AtomicU64,
-    /// Attempts by such clients, per address.
-    unknown_attempts: Mutex<HashMap<IpAddr, usize>>,
+    orphaned_client_deadline_ms: AtomicU64,
+    /// Number of reconnect attempts per address by clients of a previous run or a lost node.
+    orphaned_client_attempts_by_ip: Mutex<HashMap<IpAddr, usize>>,
     /// The current minute, and each user's recoveries in it.
-    free: Mutex<(u64, HashMap<Arc<str>, u32>)>,
+    recoveries_this_minute: Mutex<(u64, HashMap<Arc<str>, u32>)>,
     /// For each address, the expiry of each lost connection's allowance.
-    expected: Mutex<HashMap<IpAddr, VecDeque<u64>>>,
+    exemption_expiries_by_ip: Mutex<HashMap<IpAddr, VecDeque<u64>>>,
 }
 
-impl ReconnectAllowance {
+impl ReconnectLimitExemptions {
     /// Counts a user's recovery and returns whether it is exempt from the address's limit. This
     /// exempts a whole office after a restart, but not a client in a reconnect loop.
-    pub(crate) fn try_free_recovery(&self, user: &Arc<str>) -> bool {
+    pub(crate) fn try_exempt_recovery(&self, user: &Arc<str>) -> bool {
         let minute = now_ms() / 60_000;
-        let mut free = lock(&self.free);
+        let mut free = lock(&self.recoveries_this_minute);
         if free.0 != minute {
             *free = (minute, HashMap::new());
         }
         let count = free.1.entry(user.clone()).or_default();
         *count += 1;
-        *count <= FREE_RECOVERIES_PER_MINUTE
+        *count <= LIMIT_EXEMPT_RECOVERIES_PER_MINUTE
     }
 
     /// Grants `ip` one reconnect within `window`, after it lost a recoverable connection.
-    pub(crate) fn expect_reconnect(&self, ip: IpAddr, window: Duration) {
+    pub(crate) fn grant_exemption(&self, ip: IpAddr, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
-        let mut expected = lock(&self.expected);
-        if expected.len() < MAX_ADDRESSES || expected.contains_key(&ip) {
+        let mut expected = lock(&self.exemption_expiries_by_ip);
+        if expected.len() < MAX_TRACKED_ADDRESSES || expected.contains_key(&ip) {
             let times = expected.entry(ip).or_default();
             times.push_back(until);
             if times.len() > MAX_RECONNECTS_PER_ADDRESS {
@@ -67,40 +67,49 @@ impl ReconnectAllowance {
     }
 
     /// Allows reconnects from unknown clients within `window`, after a peer went down.
-    pub(crate) fn expect_unknown_clients(&self, window: Duration) {
+    pub(crate) fn exempt_orphaned_clients(&self, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
-        self.unknown_clients_until_ms.fetch_max(until, Relaxed);
+        self.orphaned_client_deadline_ms.fetch_max(until, Relaxed);
     }
 
     /// Persists a deadline until which the next run expects this run's clients, even after a crash.
-    pub async fn persist_deadline(store: &Store, window: Duration) -> Result<(), StoreError> {
+    pub async fn persist_reconnect_deadline(
+        store: &Store,
+        window: Duration,
+    ) -> Result<(), StoreError> {
         let until = now_ms() + window.as_millis() as u64;
-        let row = (DEADLINE_KEY.to_vec(), until.to_be_bytes().to_vec(), until);
+        let row = (
+            RECONNECT_DEADLINE_KEY.to_vec(),
+            until.to_be_bytes().to_vec(),
+            until,
+        );
         store.save_counters(vec![row]).await
     }
 
     /// Loads the deadline that the previous run persisted.
-    pub async fn load_deadline(&self, store: &Store) -> Result<(), StoreError> {
-        let counters = store.counters().await?;
-        let row = counters.iter().find(|(key, _)| key == DEADLINE_KEY);
+    pub async fn load_reconnect_deadline(&self, store: &Store) -> Result<(), StoreError> {
+        let counters = store.list_counters().await?;
+        let row = counters
+            .iter()
+            .find(|(key, _)| key == RECONNECT_DEADLINE_KEY);
         let until = row.and_then(|(_, value)| value.as_slice().try_into().ok());
         let until = until.map_or(0, u64::from_be_bytes);
-        self.unknown_clients_until_ms.fetch_max(until, Relaxed);
+        self.orphaned_client_deadline_ms.fetch_max(until, Relaxed);
         Ok(())
     }
 
     /// Uses up one allowance for `ip`, and returns whether there was one. Each lost connection
     /// grants one attempt.
-    pub fn redeem(&self, ip: IpAddr) -> bool {
-        self.redeem_known(ip) || self.redeem_unknown(ip)
+    pub fn try_use_exemption(&self, ip: IpAddr) -> bool {
+        self.try_exempt_lost_connection(ip) || self.try_exempt_orphaned_client(ip)
     }
 
-    fn redeem_unknown(&self, ip: IpAddr) -> bool {
-        if self.unknown_clients_until_ms.load(Relaxed) <= now_ms() {
+    fn try_exempt_orphaned_client(&self, ip: IpAddr) -> bool {
+        if self.orphaned_client_deadline_ms.load(Relaxed) <= now_ms() {
             return false;
         }
-        let mut unknown_attempts = lock(&self.unknown_attempts);
-        if unknown_attempts.len() >= MAX_ADDRESSES && !unknown_attempts.contains_key(&ip) {
+        let mut unknown_attempts = lock(&self.orphaned_client_attempts_by_ip);
+        if unknown_attempts.len() >= MAX_TRACKED_ADDRESSES && !unknown_attempts.contains_key(&ip) {
             return false;
         }
         let count = unknown_attempts.entry(ip).or_default();
@@ -108,9 +117,9 @@ impl ReconnectAllowance {
         *count <= MAX_RECONNECTS_PER_ADDRESS
     }
 
-    fn redeem_known(&self, ip: IpAddr) -> bool {
+    fn try_exempt_lost_connection(&self, ip: IpAddr) -> bool {
         let now = now_ms();
-        let mut expected = lock(&self.expected);
+        let mut expected = lock(&self.exemption_expiries_by_ip);
         let Some(times) = expected.get_mut(&ip) else {
             return false;
         };
@@ -125,11 +134,12 @@ impl ReconnectAllowance {
     }
 
     /// Removes expired allowances.
-    pub fn sweep(&self) {
+    pub fn remove_expired(&self) {
         let now = now_ms();
-        lock(&self.expected).retain(|_, times| times.back().is_some_and(|until| *until > now));
-        if self.unknown_clients_until_ms.load(Relaxed) <= now {
-            *lock(&self.unknown_attempts) = HashMap::new();
+        lock(&self.exemption_expiries_by_ip)
+            .retain(|_, times| times.back().is_some_and(|until| *until > now));
+        if self.orphaned_client_deadline_ms.load(Relaxed) <= now {
+            *lock(&self.orphaned_client_attempts_by_ip) = HashMap::new();
         }
     }
 }
@@ -140,39 +150,39 @@ mod tests {
 
     use super::*;
 
-    const IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
-    const WINDOW: Duration = Duration::from_secs(60);
+    const CLIENT_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const RECOVERY_WINDOW: Duration = Duration::from_secs(60);
 
     #[test]
-    fn unknown_clients_get_limited_attempts_after_node_loss() {
-        let allowance = ReconnectAllowance::default();
-        assert!(!allowance.redeem(IP));
-        allowance.expect_unknown_clients(WINDOW);
-        assert!((0..MAX_RECONNECTS_PER_ADDRESS).all(|_| allowance.redeem(IP)));
-        assert!(!allowance.redeem(IP));
-        allowance.sweep();
-        assert!(!allowance.redeem(IP));
-        allowance.expect_reconnect(IP, WINDOW);
-        assert!(allowance.redeem(IP) && !allowance.redeem(IP));
+    fn clients_of_lost_node_get_limited_reconnect_attempts() {
+        let allowance = ReconnectLimitExemptions::default();
+        assert!(!allowance.try_use_exemption(CLIENT_IP));
+        allowance.exempt_orphaned_clients(RECOVERY_WINDOW);
+        assert!((0..MAX_RECONNECTS_PER_ADDRESS).all(|_| allowance.try_use_exemption(CLIENT_IP)));
+        assert!(!allowance.try_use_exemption(CLIENT_IP));
+        allowance.remove_expired();
+        assert!(!allowance.try_use_exemption(CLIENT_IP));
+        allowance.grant_exemption(CLIENT_IP, RECOVERY_WINDOW);
+        assert!(allowance.try_use_exemption(CLIENT_IP) && !allowance.try_use_exemption(CLIENT_IP));
     }
 
     #[tokio::test]
-    async fn allowance_survives_a_restart_within_the_window() {
+    async fn reconnect_exemption_survives_restart_within_recovery_window() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
         for (window, expects) in [
             (None, false),
             (Some(Duration::ZERO), false),
-            (Some(WINDOW), true),
+            (Some(RECOVERY_WINDOW), true),
         ] {
             if let Some(window) = window {
-                ReconnectAllowance::persist_deadline(&store, window)
+                ReconnectLimitExemptions::persist_reconnect_deadline(&store, window)
                     .await
                     .unwrap();
             }
-            let next = ReconnectAllowance::default();
-            next.load_deadline(&store).await.unwrap();
-            assert_eq!(next.redeem(IP), expects, "{window:?}");
+            let next = ReconnectLimitExemptions::default();
+            next.load_reconnect_deadline(&store).await.unwrap();
+            assert_eq!(next.try_use_exemption(CLIENT_IP), expects, "{window:?}");
         }
         store.close().await.unwrap();
     }

@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSocket {
     /// The socket's public id, which a recovered socket keeps.
-    pub sid: String,
+    #[serde(rename = "sid")]
+    pub socket_id: String,
     /// The socket's user; verified again on recovery.
     pub user: String,
     /// The login session; verified again on recovery.
-    pub session: String,
+    #[serde(rename = "session")]
+    pub session_id: String,
     /// Namespace name.
     pub namespace: String,
     /// All of the socket's rooms. Recovery restores exactly these.
@@ -20,21 +22,21 @@ pub struct SavedSocket {
 
 /// Error from decoding a `SavedSocket`.
 #[derive(Debug, thiserror::Error)]
-pub enum SavedSocketError {
+pub enum SavedSocketDecodeError {
     /// The input is empty or has an unknown version.
-    #[error("unknown recovery record version; expected {VERSION}")]
-    Version,
+    #[error("unknown recovery record version; expected {FORMAT_VERSION}")]
+    UnknownVersion,
     /// The JSON is invalid.
     #[error("corrupt recovery record: {0}")]
-    Damaged(#[from] serde_json::Error),
+    InvalidJson(#[from] serde_json::Error),
 }
 
-const VERSION: u8 = 2;
+const FORMAT_VERSION: u8 = 2;
 
 impl SavedSocket {
     /// Encodes as a version byte followed by JSON.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![VERSION];
+        let mut bytes = vec![FORMAT_VERSION];
         // Cannot fail: keys are strings, there is no custom serializer, and writes to a `Vec`
         // succeed.
         serde_json::to_writer(&mut bytes, self).expect("serializing a SavedSocket cannot fail");
@@ -42,10 +44,10 @@ impl SavedSocket {
     }
 
     /// Decodes the output of `encode`.
-    pub fn decode(bytes: &[u8]) -> Result<Self, SavedSocketError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, SavedSocketDecodeError> {
         match bytes.split_first() {
-            Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),
-            _ => Err(SavedSocketError::Version),
+            Some((&FORMAT_VERSION, json)) => Ok(serde_json::from_slice(json)?),
+            _ => Err(SavedSocketDecodeError::UnknownVersion),
         }
     }
 }
@@ -56,42 +58,42 @@ mod tests {
         collection::vec,
         prelude::{any, prop_assert_eq, proptest},
     };
-    use tidings_test_support::{assert_memory_bound, json};
+    use tidings_test_support::{assert_memory_bound, json_text_strategy};
 
     use super::*;
 
     proptest! {
         #[test]
         fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
-            let [sid, user, session, namespace] = strings.try_into().unwrap();
-            let saved = SavedSocket { sid, user, session, namespace, rooms };
+            let [socket_id, user, session_id, namespace] = strings.try_into().unwrap();
+            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms };
             prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 
         #[test]
         fn decode_memory_is_bounded(
-            json in json(&["sid", "user", "session", "namespace", "rooms"]),
+            json in json_text_strategy(&["sid", "user", "session", "namespace", "rooms"]),
         ) {
-            let bytes = [&[VERSION], json.as_bytes()].concat();
+            let bytes = [&[FORMAT_VERSION], json.as_bytes()].concat();
             assert_memory_bound(40, &bytes, || SavedSocket::decode(&bytes).is_ok());
         }
 
         #[test]
         fn decode_never_panics(bytes in vec(any::<u8>(), 0..40)) {
             assert!(SavedSocket::decode(&bytes).is_err());
-            assert!(SavedSocket::decode(&[&[VERSION], &bytes[..]].concat()).is_err());
+            assert!(SavedSocket::decode(&[&[FORMAT_VERSION], &bytes[..]].concat()).is_err());
         }
     }
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn stored_format_is_unchanged() {
-        Samples::load("node", "recovery-record").assert_round_trip::<SavedSocket>();
+        GoldenSamples::load("node", "recovery-record").assert_round_trip::<SavedSocket>();
     }
 }

@@ -15,31 +15,32 @@ use futures_util::{
     future::{BoxFuture, Shared, join_all},
 };
 use tidings_history::{
-    AppendReceipt, History, HistoryError, PendingSubscription, RecordCommit, RecoveredState,
+    AppendReceipt, History, HistoryError, PendingSubscription, RecordWriteReceipt, RecoveredState,
     RecoveryOutcome,
     slots::{
-        Cursor as Positions, Entry, EntryBody, MULTI_ROOM_SUFFIX, NodeId, Pid, PresentedOffset,
-        RecordOwner, RecoveryRecord,
+        DeliveryCursor as SlotPositions, Entry, EntryBody, MULTI_ROOM_ID_SUFFIX, NodeId,
+        PrivateSessionId, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner,
     },
 };
 use tidings_storage::Store;
 
 use super::{
     event::{EventDecodeError, LoggedEvent},
-    reconnect_allowance::ReconnectAllowance,
+    reconnect_allowance::ReconnectLimitExemptions,
     record::SavedSocket,
     socket_state::{
-        MissedEvent, OwnedRecord, ReadOutcome, RecordDraft, RecordRelease, Replay, ReturningClient,
-        RoomFeed, SocketStart, WriteOutcome, record_slot,
+        MissedEvent, MissedEventsOutcome, MissedEventsReplay, OwnedRecoveryRecord,
+        RecordWriteOutcome, RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode,
+        ReturningClient, RoomLogSubscription, recovery_record_slot,
     },
 };
 use crate::{
     cursor::{
         Cursor, room,
-        slot::{Offset, SlotNo},
+        slot::{LogOffset, SlotNo},
     },
     event::EmitRequest,
-    handler::{Admission, ConnectError},
+    handler::{AdmittedClient, ConnectError},
     ids,
     locks::lock,
     protocol::reason::Reason,
@@ -49,53 +50,55 @@ use crate::{
 /// shorter.
 const MAX_STALE_OFFSET_BYTES: usize = 256;
 
-/// Up to this many rooms, each entry of an emit excludes the rooms before it; beyond it, the
-/// entries are copies. A node of an earlier version delivers every copy, once for each of a
-/// client's rooms.
-const MAX_ROOMS_WITH_EXCLUSIONS: usize = 16;
+/// Largest number of target rooms for which each log entry of an emit lists the earlier rooms as
+/// exclusions. With more rooms, the entries are identical copies that shards deduplicate. A node of
+/// an earlier version delivers every copy, once for each of a client's rooms.
+const MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION: usize = 16;
 
 /// A cloneable future for an append. Resolves once the entry is committed and handed to the local
 /// shards with members in the room.
 pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<AppendReceipt, HistoryError>>>;
 
-/// The rest of the node's interface to recovery.
+/// Connection state recovery for shards and emitters: appends events to the log, and manages
+/// sockets' recovery records.
 pub struct RecoveryService {
     store: Store,
-    history: History,
+    event_log: History,
     /// Identifies this boot of the node in records.
-    boot: u64,
-    connections: AtomicU64,
+    boot_number: u64,
+    connection_counter: AtomicU64,
     /// Maximum time for which a disconnected client can recover.
-    window: Duration,
+    recovery_window: Duration,
     /// Memory limit in bytes for the history of all rooms.
-    memory_limit: usize,
+    history_memory_limit_bytes: usize,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
-    ended: Mutex<HashSet<Arc<str>>>,
-    /// Releases that did not reach the slot's owner. They are retried, because a record that
-    /// appears to be in use never expires.
-    pending_releases: Mutex<Vec<RecordRelease>>,
-    reconnect_allowance: ReconnectAllowance,
+    ended_private_session_ids: Mutex<HashSet<Arc<str>>>,
+    /// Releases of recovery records that did not reach the slot's owner. They are retried, because
+    /// a record that appears to be in use never expires.
+    record_releases_to_retry: Mutex<Vec<RecoveryRecordRelease>>,
+    reconnect_limit_exemptions: ReconnectLimitExemptions,
 }
 
 impl RecoveryService {
-    /// Creates the service over an open store and log. `boot` identifies this boot of the node.
+    /// Creates the service over an open store and log. `boot_number` identifies this boot of the
+    /// node.
     pub fn new(
         store: Store,
-        history: History,
-        boot: u64,
-        window: Duration,
-        memory_limit: usize,
+        event_log: History,
+        boot_number: u64,
+        recovery_window: Duration,
+        history_memory_limit_bytes: usize,
     ) -> Self {
         Self {
             store,
-            history,
-            boot,
-            connections: AtomicU64::new(0),
-            window,
-            memory_limit,
-            ended: Mutex::default(),
-            pending_releases: Mutex::default(),
-            reconnect_allowance: ReconnectAllowance::default(),
+            event_log,
+            boot_number,
+            connection_counter: AtomicU64::new(0),
+            recovery_window,
+            history_memory_limit_bytes,
+            ended_private_session_ids: Mutex::default(),
+            record_releases_to_retry: Mutex::default(),
+            reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
         }
     }
 
@@ -105,33 +108,33 @@ impl RecoveryService {
     }
 
     /// Returns this node's id in the log.
-    pub fn node(&self) -> NodeId {
-        self.history.node_id()
+    pub fn node_id(&self) -> NodeId {
+        self.event_log.node_id()
     }
 
     /// Returns the log.
-    pub fn history(&self) -> &History {
-        &self.history
+    pub fn event_log(&self) -> &History {
+        &self.event_log
     }
 
     /// Returns the rate-limit allowance for reconnecting clients.
-    pub fn reconnect_allowance(&self) -> &ReconnectAllowance {
-        &self.reconnect_allowance
+    pub fn reconnect_limit_exemptions(&self) -> &ReconnectLimitExemptions {
+        &self.reconnect_limit_exemptions
     }
 
     /// Returns whether recovery is enabled.
     pub fn is_enabled(&self) -> bool {
-        !self.window.is_zero()
+        !self.recovery_window.is_zero()
     }
 
     /// Returns the maximum time for which a disconnected client can recover.
-    pub fn window(&self) -> Duration {
-        self.window
+    pub fn recovery_window(&self) -> Duration {
+        self.recovery_window
     }
 
     /// Returns the memory limit in bytes for the history of all rooms.
-    pub fn memory_limit(&self) -> usize {
-        self.memory_limit
+    pub fn history_memory_limit_bytes(&self) -> usize {
+        self.history_memory_limit_bytes
     }
 
     /// Appends an event to the log of each room, in call order, and returns one commit future per
@@ -140,16 +143,16 @@ impl RecoveryService {
     /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
     /// before its own. With many rooms those lists would dwarf the event, so the entries are
     /// identical copies instead, which shards deduplicate.
-    pub(crate) async fn submit(
+    pub(crate) async fn append_to_room_logs(
         &self,
         request: &EmitRequest,
         rooms: &[Arc<str>],
         id: &str,
     ) -> Vec<CommitFuture> {
-        let mut except: Vec<&str> = request.except.iter().map(String::as_str).collect();
+        let mut except: Vec<&str> = request.excluded_rooms.iter().map(String::as_str).collect();
         let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
-        let copy = (rooms.len() > MAX_ROOMS_WITH_EXCLUSIONS).then(|| {
-            let id = format!("{id}{MULTI_ROOM_SUFFIX}");
+        let copy = (rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION).then(|| {
+            let id = format!("{id}{MULTI_ROOM_ID_SUFFIX}");
             (Bytes::from(id), encode(&except))
         });
         let mut submitted = Vec::with_capacity(rooms.len());
@@ -161,12 +164,12 @@ impl RecoveryService {
                 };
                 (id.into(), encode(&except))
             });
-            let key = room::key(&request.namespace, room);
-            let response = self.history.submit(key, id, payload).await;
-            let history = self.history.clone();
+            let key = room::room_log_key(&request.namespace, room);
+            let response = self.event_log.submit_append(key, id, payload).await;
+            let history = self.event_log.clone();
             let committed = async move {
-                let done = response.await.unwrap_or(Err(HistoryError::Closed))?;
-                history.wait_delivered().await;
+                let done = response.await.unwrap_or(Err(HistoryError::ShuttingDown))?;
+                history.wait_until_entries_delivered().await;
                 Ok(done)
             };
             submitted.push(committed.boxed().shared());
@@ -176,319 +179,393 @@ impl RecoveryService {
     }
 
     /// Takes over the record of the `pid` that a client presents, or else starts a new record.
-    pub(crate) async fn open(
+    pub(crate) async fn take_over_or_create_record(
         &self,
         namespace: &str,
-        admission: &Admission,
+        admission: &AdmittedClient,
         pid: Option<String>,
         offset: Option<String>,
-    ) -> Result<SocketStart, ConnectError> {
-        if let Some(pid) = pid.filter(|pid| ids::is_pid(pid))
-            && !self.ended().contains(&*pid)
+    ) -> Result<RecoveryStartMode, ConnectError> {
+        if let Some(pid) = pid.filter(|pid| ids::is_private_session_id(pid))
+            && !self.ended_private_session_ids().contains(&*pid)
             && let Some(returning) = self
-                .take_over_record(namespace, admission, pid.into(), offset.clone())
+                .take_over_recovery_record(namespace, admission, pid.into(), offset.clone())
                 .await?
         {
-            return Ok(SocketStart::Returning(Box::new(returning)));
+            return Ok(RecoveryStartMode::ResumeFromRecord(Box::new(returning)));
         }
-        Ok(self.new_record(offset))
+        Ok(self.start_new_recovery_record(offset))
     }
 
     /// Starts a new record for a client without a usable `pid`.
-    pub(crate) fn new_record(&self, offset: Option<String>) -> SocketStart {
-        let stale_offset = offset.filter(|offset| offset.len() <= MAX_STALE_OFFSET_BYTES);
-        let (pid, owner) = (ids::pid(), self.new_record_owner());
-        SocketStart::Fresh {
-            pid,
-            owner,
-            stale_offset,
+    pub(crate) fn start_new_recovery_record(&self, offset: Option<String>) -> RecoveryStartMode {
+        let previous_session_offset =
+            offset.filter(|offset| offset.len() <= MAX_STALE_OFFSET_BYTES);
+        let (private_session_id, owning_connection) =
+            (ids::new_private_session_id(), self.new_record_owner());
+        RecoveryStartMode::NewRecord {
+            private_session_id,
+            owning_connection,
+            previous_session_offset,
         }
     }
 
-    fn new_record_owner(&self) -> RecordOwner {
-        RecordOwner {
-            node: self.node(),
-            boot: self.boot,
-            connection: self.connections.fetch_add(1, Relaxed) + 1,
+    fn new_record_owner(&self) -> RecoveryRecordOwner {
+        RecoveryRecordOwner {
+            node: self.node_id(),
+            boot_number: self.boot_number,
+            connection_id: self.connection_counter.fetch_add(1, Relaxed) + 1,
         }
     }
 
     /// Takes a record over for a new connection. Returns `None` if there is none for this user and
     /// namespace.
-    async fn take_over_record(
+    async fn take_over_recovery_record(
         &self,
         namespace: &str,
-        admission: &Admission,
-        pid: Arc<str>,
-        offset: Option<String>,
+        admission: &AdmittedClient,
+        private_session_id: Arc<str>,
+        client_reported_offset: Option<String>,
     ) -> Result<Option<ReturningClient>, ConnectError> {
         let user = admission.user.as_deref();
-        let (slot, owner) = (record_slot(user, &pid), self.new_record_owner());
-        let written = offset.as_deref().and_then(|text| {
+        let (slot, owner) = (
+            recovery_record_slot(user, &private_session_id),
+            self.new_record_owner(),
+        );
+        let written = client_reported_offset.as_deref().and_then(|text| {
             let cursor = Cursor::decode(text).ok()?;
-            Some((text.to_owned().into(), cursor.record_position(slot)?))
+            Some((
+                text.to_owned().into(),
+                cursor.recovery_record_position(slot)?,
+            ))
         });
         let taken = self
-            .history
-            .take_over_record(slot, name(&pid), owner, written)
+            .event_log
+            .take_over_recovery_record(
+                slot,
+                private_session_id_to_bytes(&private_session_id),
+                owner,
+                written,
+            )
             .await;
         let taken = match taken {
             Ok(taken) => taken,
             // The log will not recover soon, so admit the client without recovery.
-            Err(HistoryError::Unavailable) if self.history.storage_failure().is_some() => {
+            Err(HistoryError::SlotUnavailable) if self.event_log.storage_failure().is_some() => {
                 return Ok(None);
             }
-            Err(HistoryError::Unavailable) => {
+            Err(HistoryError::SlotUnavailable) => {
                 return Err(ConnectError::Transient(Reason::Unavailable));
             }
-            Err(HistoryError::Closed) => return Err(ConnectError::Transient(Reason::ShuttingDown)),
+            Err(HistoryError::ShuttingDown) => {
+                return Err(ConnectError::Transient(Reason::ShuttingDown));
+            }
             Err(_) => return Ok(None),
         };
-        let saved = SavedSocket::decode(&taken.record.data).ok();
+        let saved = SavedSocket::decode(&taken.recovery_record.opaque_session_data).ok();
         let is_theirs = |saved: &SavedSocket| {
             saved.namespace == namespace && saved.user == user.unwrap_or_default()
         };
         let Some(saved) = saved.filter(is_theirs) else {
             // Release the record, because its rightful client may still reconnect.
-            let owner = (slot, owner);
-            self.release_record(RecordRelease {
-                pid,
-                owner,
-                recoverable: true,
+            let slot_and_owner = (slot, owner);
+            self.release_recovery_record(RecoveryRecordRelease {
+                private_session_id,
+                slot_and_owner,
+                keep_for_recovery: true,
             })
             .await;
             return Ok(None);
         };
         Ok(Some(ReturningClient {
-            pid,
-            sid: saved.sid,
+            private_session_id,
+            socket_id: saved.socket_id,
             rooms: saved.rooms,
-            record: taken.record,
-            takeover: RecordCommit {
-                position: taken.position,
+            recovery_record: taken.recovery_record,
+            record_takeover_receipt: RecordWriteReceipt {
+                log_position: taken.log_position,
                 quorum_committed: taken.quorum_committed,
             },
-            offset,
-            admission: admission.clone(),
+            client_reported_offset,
+            identity_if_recovery_fails: admission.clone(),
         }))
     }
 
     /// Subscribes this node to a room's feed. The request is sent immediately, so if this node owns
     /// the room, it misses nothing submitted here afterwards.
-    pub(crate) fn listen(&self, namespace: &str, name: &str) -> PendingSubscription {
-        self.history.subscribe(room::key(namespace, name))
+    pub(crate) fn subscribe_to_room(&self, namespace: &str, name: &str) -> PendingSubscription {
+        self.event_log
+            .subscribe(room::room_log_key(namespace, name))
     }
 
     /// Waits for the feeds of a socket's newly joined rooms, then commits its record, if it has
     /// one.
-    pub(crate) async fn commit_record(
+    pub(crate) async fn commit_recovery_record(
         &self,
-        draft: Option<RecordDraft>,
+        draft: Option<RecoveryRecordDraft>,
         pending_rooms: Vec<(String, PendingSubscription)>,
-    ) -> WriteOutcome {
+    ) -> RecordWriteOutcome {
         let joined = pending_rooms.into_iter().map(async |(name, joining)| {
-            let listening = joining.wait().await?;
-            let start_position = listening.start();
+            let subscription = joining.wait().await?;
+            let start_position = subscription.start_position();
             Ok((
                 name,
-                RoomFeed {
+                RoomLogSubscription {
                     start_position,
-                    listening,
+                    subscription,
                 },
             ))
         });
         let joined = join_all(joined).await.into_iter();
-        let feeds: Vec<(String, RoomFeed)> = match joined.collect() {
+        let room_subscriptions: Vec<(String, RoomLogSubscription)> = match joined.collect() {
             Ok(starts) => starts,
-            Err(HistoryError::Closed) => return WriteOutcome::Failed(Reason::ShuttingDown),
-            Err(_) => return WriteOutcome::Failed(Reason::Unavailable),
+            Err(HistoryError::ShuttingDown) => {
+                return RecordWriteOutcome::TransientFailure(Reason::ShuttingDown);
+            }
+            Err(_) => return RecordWriteOutcome::TransientFailure(Reason::Unavailable),
         };
         let Some(draft) = draft else {
-            let written = None;
-            return WriteOutcome::Committed { feeds, written };
+            let write_receipt = None;
+            return RecordWriteOutcome::Committed {
+                room_subscriptions,
+                write_receipt,
+            };
         };
-        let OwnedRecord {
+        let OwnedRecoveryRecord {
             slot,
             taken_over,
-            last_written,
+            last_write_position,
             ..
         } = draft.record;
-        let pid = name(&draft.record.pid);
-        let record = record(draft, &feeds);
+        let pid = private_session_id_to_bytes(&draft.record.private_session_id);
+        let record = build_recovery_record(draft, &room_subscriptions);
         match self
-            .history
-            .put_record(slot, pid, record, taken_over, last_written)
+            .event_log
+            .write_recovery_record(slot, pid, record, taken_over, last_write_position)
             .await
         {
-            Ok(written) => WriteOutcome::Committed {
-                feeds,
-                written: Some(written),
+            Ok(written) => RecordWriteOutcome::Committed {
+                room_subscriptions,
+                write_receipt: Some(written),
             },
-            Err(HistoryError::RecordLost) => WriteOutcome::Lost,
-            Err(HistoryError::Closed) => WriteOutcome::Failed(Reason::ShuttingDown),
+            Err(HistoryError::RecoveryRecordLost) => RecordWriteOutcome::OwnershipLost,
+            Err(HistoryError::ShuttingDown) => {
+                RecordWriteOutcome::TransientFailure(Reason::ShuttingDown)
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to write a recovery record");
-                WriteOutcome::NotCommitted { feeds }
+                RecordWriteOutcome::NotCommitted { room_subscriptions }
             }
         }
     }
 
     /// Reads the events that a returning client missed. Its socket must already be in all its rooms
     /// and buffering new events.
-    pub(crate) async fn read_missed(&self, returning: Box<ReturningClient>) -> ReadOutcome {
-        let ReturningClient { record, offset, .. } = &*returning;
-        let text = offset
+    pub(crate) async fn read_missed_events(
+        &self,
+        returning: Box<ReturningClient>,
+    ) -> MissedEventsOutcome {
+        let ReturningClient {
+            recovery_record,
+            client_reported_offset,
+            ..
+        } = &*returning;
+        let text = client_reported_offset
             .as_ref()
             .map(|text| Bytes::copy_from_slice(text.as_bytes()));
-        let cursor = offset.as_deref().map(Cursor::decode);
-        let positions: Positions = match &cursor {
+        let cursor = client_reported_offset.as_deref().map(Cursor::decode);
+        let positions: SlotPositions = match &cursor {
             Some(Ok(cursor)) => cursor.iter().collect(),
-            _ => Positions::new(),
+            _ => SlotPositions::new(),
         };
         let presented = match (&text, &cursor) {
-            (Some(text), Some(Ok(_))) => PresentedOffset::Valid(text, &positions),
-            (Some(text), Some(Err(_))) => PresentedOffset::Unreadable(text),
-            _ => PresentedOffset::Absent,
+            (Some(text), Some(Ok(_))) => ReconnectOffset::Valid(text, &positions),
+            (Some(text), Some(Err(_))) => ReconnectOffset::Unreadable(text),
+            _ => ReconnectOffset::Absent,
         };
-        match self.history.recover(record, presented).await {
-            RecoveryOutcome::Recovered(recovered) => match build_replay(&returning, *recovered) {
-                Ok(replay) => ReadOutcome::Recovered(Box::new(replay)),
-                Err(error) => {
-                    tracing::error!(%error, "failed to recover a client; it starts as a new one");
-                    self.start_fresh(returning).await
+        match self
+            .event_log
+            .recover_client(recovery_record, presented)
+            .await
+        {
+            RecoveryOutcome::Recovered(recovered) => {
+                match build_missed_events_replay(&returning, *recovered) {
+                    Ok(replay) => MissedEventsOutcome::Recovered(Box::new(replay)),
+                    Err(error) => {
+                        tracing::error!(%error, "failed to recover a client; it starts as a new one");
+                        self.replace_unrecoverable_record(returning).await
+                    }
                 }
-            },
-            RecoveryOutcome::Unrecoverable => self.start_fresh(returning).await,
-            RecoveryOutcome::RetryLater => ReadOutcome::Failed(Reason::Unavailable),
+            }
+            RecoveryOutcome::Unrecoverable => self.replace_unrecoverable_record(returning).await,
+            RecoveryOutcome::RetryLater => {
+                MissedEventsOutcome::TransientFailure(Reason::Unavailable)
+            }
         }
     }
 
     /// Deletes a record that cannot be recovered from, and starts a new one for the client.
-    async fn start_fresh(&self, returning: Box<ReturningClient>) -> ReadOutcome {
+    async fn replace_unrecoverable_record(
+        &self,
+        returning: Box<ReturningClient>,
+    ) -> MissedEventsOutcome {
         let ReturningClient {
-            pid,
-            record,
-            offset,
-            admission,
+            private_session_id,
+            recovery_record,
+            client_reported_offset,
+            identity_if_recovery_fails,
             ..
         } = *returning;
-        let slot = record_slot(admission.user.as_deref(), &pid);
-        self.release_record(RecordRelease {
-            pid,
-            owner: (slot, record.record_owner),
-            recoverable: false,
+        let slot = recovery_record_slot(
+            identity_if_recovery_fails.user.as_deref(),
+            &private_session_id,
+        );
+        self.release_recovery_record(RecoveryRecordRelease {
+            private_session_id,
+            slot_and_owner: (slot, recovery_record.owning_connection),
+            keep_for_recovery: false,
         })
         .await;
-        let opened = self.new_record(offset);
-        ReadOutcome::Unrecoverable(Box::new((admission, opened)))
+        let opened = self.start_new_recovery_record(client_reported_offset);
+        MissedEventsOutcome::Unrecoverable(Box::new((identity_if_recovery_fails, opened)))
     }
 
     /// Marks a record as permanently ended. Synchronous, because the client may reconnect before
     /// `release_record` has deleted it.
-    pub(crate) fn mark_ended(&self, pid: &Arc<str>) {
-        self.ended().insert(pid.clone());
+    pub(crate) fn mark_private_session_ended(&self, pid: &Arc<str>) {
+        self.ended_private_session_ids().insert(pid.clone());
     }
 
-    fn ended(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
-        lock(&self.ended)
+    fn ended_private_session_ids(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
+        lock(&self.ended_private_session_ids)
     }
 
     /// Releases a record: keeps it for the recovery window, or deletes it.
-    pub(crate) async fn release_record(&self, release: RecordRelease) {
-        let RecordRelease {
-            ref pid,
-            owner: (slot, owner),
-            recoverable,
+    pub(crate) async fn release_recovery_record(&self, release: RecoveryRecordRelease) {
+        let RecoveryRecordRelease {
+            ref private_session_id,
+            slot_and_owner: (slot, owner),
+            keep_for_recovery,
         } = release;
-        let done = match recoverable {
-            true => self.history.release_record(slot, name(pid), owner).await,
-            false => self.history.delete_record(slot, name(pid), owner).await,
+        let done = match keep_for_recovery {
+            true => {
+                self.event_log
+                    .mark_client_disconnected(
+                        slot,
+                        private_session_id_to_bytes(private_session_id),
+                        owner,
+                    )
+                    .await
+            }
+            false => {
+                self.event_log
+                    .delete_recovery_record(
+                        slot,
+                        private_session_id_to_bytes(private_session_id),
+                        owner,
+                    )
+                    .await
+            }
         };
-        if let Err(HistoryError::Unavailable) = done {
-            return lock(&self.pending_releases).push(release);
+        if let Err(HistoryError::SlotUnavailable) = done {
+            return lock(&self.record_releases_to_retry).push(release);
         }
         // Any other result is final: done, taken over by another connection, or never written.
-        if !recoverable {
-            self.ended().remove(pid);
+        if !keep_for_recovery {
+            self.ended_private_session_ids().remove(private_session_id);
         }
     }
 
     /// Retries the releases that failed. Called every few seconds.
-    pub async fn retry_releases(&self) {
-        let pending_releases = std::mem::take(&mut *lock(&self.pending_releases));
-        self.release_records(pending_releases).await;
+    pub async fn retry_record_releases(&self) {
+        let pending_releases = std::mem::take(&mut *lock(&self.record_releases_to_retry));
+        self.release_recovery_records(pending_releases).await;
     }
 
     /// Releases records concurrently, so that they share disk writes.
-    pub(crate) async fn release_records(&self, releases: Vec<RecordRelease>) {
+    pub(crate) async fn release_recovery_records(&self, releases: Vec<RecoveryRecordRelease>) {
         join_all(
             releases
                 .into_iter()
-                .map(|release| self.release_record(release)),
+                .map(|release| self.release_recovery_record(release)),
         )
         .await;
     }
 }
 
-fn name(pid: &str) -> Pid {
+fn private_session_id_to_bytes(pid: &str) -> PrivateSessionId {
     Bytes::copy_from_slice(pid.as_bytes())
 }
 
 /// Builds a record from a draft and the feeds that have started since.
-fn record(draft: RecordDraft, starts: &[(String, RoomFeed)]) -> RecoveryRecord {
-    let mut rooms = draft.rooms;
-    rooms.extend(starts.iter().map(|(_, start)| start.record_entry()));
+fn build_recovery_record(
+    draft: RecoveryRecordDraft,
+    starts: &[(String, RoomLogSubscription)],
+) -> RecoveryRecord {
+    let mut room_positions = draft.start_position_by_room;
+    room_positions.extend(
+        starts
+            .iter()
+            .map(|(_, start)| start.to_recovery_record_entry()),
+    );
     RecoveryRecord {
-        record_owner: draft.record.owner,
+        owning_connection: draft.record.owning_connection,
         version: draft.record.version,
-        rooms,
-        stale_offset: draft.record.stale_offset.map(Bytes::from),
-        released_at_ms: None,
-        data: draft.data.into(),
+        room_positions,
+        previous_session_offset: draft.record.previous_session_offset.map(Bytes::from),
+        disconnected_at_ms: None,
+        opaque_session_data: draft.encoded_socket.into(),
     }
 }
 
 /// Builds the replay for a recovered socket.
-fn build_replay(
+fn build_missed_events_replay(
     returning: &ReturningClient,
     recovered: RecoveredState,
-) -> Result<Replay, EventDecodeError> {
-    let mut entries = Vec::with_capacity(recovered.missed.len());
-    for entry in &recovered.missed {
-        if let Some(missed) = missed(entry, returning)? {
+) -> Result<MissedEventsReplay, EventDecodeError> {
+    let mut entries = Vec::with_capacity(recovered.missed_entries.len());
+    for entry in &recovered.missed_entries {
+        if let Some(missed) = decode_missed_event(entry, returning)? {
             entries.push((entry.appended_at_ms, missed));
         }
     }
-    let starts = recovered.subscriptions.into_iter().filter_map(|listening| {
-        let start_position = recovered.rooms.get(listening.room())?.1;
-        let name = room::parse(listening.room())?.1.to_owned();
-        Some((
-            name,
-            RoomFeed {
-                start_position,
-                listening,
-            },
-        ))
-    });
-    let had = recovered.received_copies.iter().filter_map(|entry| {
-        let (key, id) = entry.multi_room_copy()?;
-        let room = room::parse(key)?.1.into();
-        Some((id.clone(), (room, entry.position)))
-    });
+    let starts = recovered
+        .subscriptions
+        .into_iter()
+        .filter_map(|subscription| {
+            let start_position = recovered.room_positions.get(subscription.room())?.1;
+            let name = room::split_room_log_key(subscription.room())?.1.to_owned();
+            Some((
+                name,
+                RoomLogSubscription {
+                    start_position,
+                    subscription,
+                },
+            ))
+        });
+    let had = recovered
+        .received_multi_room_events
+        .iter()
+        .filter_map(|entry| {
+            let (key, id) = entry.as_multi_room_event()?;
+            let room = room::split_room_log_key(key)?.1.into();
+            Some((id.clone(), (room, entry.position)))
+        });
     let seen = recovered.replayed_up_to.iter();
-    let seen = seen.filter_map(|(key, at)| Some((room::parse(key)?.1.to_owned(), *at)));
-    Ok(Replay {
-        cursor_before: recovered.cursor_before.into_iter().collect(),
-        entries: merge_by_time(entries),
-        cursor_after: recovered.cursor_after.into_iter().collect(),
-        received_copies: had.collect(),
-        replayed_upto: seen.collect(),
-        feeds: starts.collect(),
+    let seen =
+        seen.filter_map(|(key, at)| Some((room::split_room_log_key(key)?.1.to_owned(), *at)));
+    Ok(MissedEventsReplay {
+        cursor_before_replay: recovered.cursor_before_replay.into_iter().collect(),
+        missed_events: merge_events_by_timestamp(entries),
+        cursor_after_replay: recovered.cursor_after_replay.into_iter().collect(),
+        received_multi_room_emits: had.collect(),
+        replay_end_by_room: seen.collect(),
+        room_subscriptions: starts.collect(),
     })
 }
 
 /// Decodes a log entry for replay. Returns `None` if it is not an event for this socket.
-fn missed(
+fn decode_missed_event(
     entry: &Entry,
     returning: &ReturningClient,
 ) -> Result<Option<MissedEvent>, EventDecodeError> {
@@ -500,15 +577,18 @@ fn missed(
     else {
         return Ok(None);
     };
-    let Some((slot, _)) = returning.record.rooms.get(room) else {
+    let Some((slot, _)) = returning.recovery_record.room_positions.get(room) else {
         return Ok(None);
     };
-    let LoggedEvent { except, event } = LoggedEvent::decode(payload)?;
-    let is_excluded = except
+    let LoggedEvent {
+        excluded_rooms,
+        event,
+    } = LoggedEvent::decode(payload)?;
+    let is_excluded = excluded_rooms
         .iter()
-        .any(|out| *out == returning.sid || returning.rooms.contains(out));
+        .any(|out| *out == returning.socket_id || returning.rooms.contains(out));
     Ok((!is_excluded).then(|| MissedEvent {
-        offset: Offset {
+        offset: LogOffset {
             slot: *slot,
             position: entry.position,
         },
@@ -518,7 +598,7 @@ fn missed(
 
 /// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of
 /// owner made its clock go back.
-fn merge_by_time(missed: Vec<(u64, MissedEvent)>) -> Vec<MissedEvent> {
+fn merge_events_by_timestamp(missed: Vec<(u64, MissedEvent)>) -> Vec<MissedEvent> {
     let mut latest = BTreeMap::<SlotNo, u64>::new();
     let mut timed: Vec<_> = missed
         .into_iter()
@@ -540,24 +620,24 @@ mod tests {
         event::Event,
     };
 
-    fn at(slot: SlotNo, seq: u64, at_ms: u64) -> (u64, MissedEvent) {
+    fn missed_event_at(slot: SlotNo, seq: u64, at_ms: u64) -> (u64, MissedEvent) {
         let event = Event::for_test(&format!("{slot} {seq}"), &[]);
         let epoch = EpochId::default();
         let position = Position { epoch, seq };
-        let offset = Offset { slot, position };
+        let offset = LogOffset { slot, position };
         (at_ms, MissedEvent { offset, event })
     }
 
     #[test]
-    fn slots_are_merged_by_timestamp() {
+    fn missed_events_of_all_slots_are_merged_by_timestamp() {
         let missed = vec![
-            at(1, 1, 10),
-            at(1, 2, 5),
-            at(1, 3, 30),
-            at(2, 1, 8),
-            at(2, 2, 20),
+            missed_event_at(1, 1, 10),
+            missed_event_at(1, 2, 5),
+            missed_event_at(1, 3, 30),
+            missed_event_at(2, 1, 8),
+            missed_event_at(2, 2, 20),
         ];
-        let names: Vec<_> = merge_by_time(missed)
+        let names: Vec<_> = merge_events_by_timestamp(missed)
             .into_iter()
             .map(|missed| missed.event.name)
             .collect();

@@ -6,171 +6,171 @@ use std::{
 };
 
 use tidings_history::{
-    PendingSubscription, RecordCommit, RoomSubscription,
-    slots::{RecordOwner, RecoveryRecord, Room},
+    PendingSubscription, RecordWriteReceipt, RoomSubscription,
+    slots::{RecoveryRecord, RecoveryRecordOwner, Room},
 };
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::copies::ReceivedEmits;
+use super::copies::ReceivedEmitBitset;
 use crate::{
     cursor::{
         Cursor,
-        slot::{Offset, Position, SlotNo, slot_of_tag},
+        slot::{LogOffset, Position, SlotNo, slot_of_hash_tag},
     },
     event::Event,
-    handler::Admission,
+    handler::AdmittedClient,
     protocol::{frame::Frame, reason::Reason},
 };
 
 /// How an admitted socket starts with respect to recovery.
 #[derive(Debug)]
-pub(crate) enum SocketStart {
+pub(crate) enum RecoveryStartMode {
     /// The namespace has no recovery, or the client opted out.
     NoRecovery,
     /// The socket gets a new record.
-    Fresh {
+    NewRecord {
         /// Secret id with which the client can recover.
-        pid: Arc<str>,
+        private_session_id: Arc<str>,
         /// The connection that owns the record.
-        owner: RecordOwner,
+        owning_connection: RecoveryRecordOwner,
         /// An offset that the client presented from an earlier `pid`.
-        stale_offset: Option<String>,
+        previous_session_offset: Option<String>,
     },
     /// The socket resumes from a record that this connection has taken over.
-    Returning(Box<ReturningClient>),
+    ResumeFromRecord(Box<ReturningClient>),
 }
 
 /// A reconnecting client and the record that its connection has taken over.
 #[derive(Debug)]
 pub(crate) struct ReturningClient {
-    pub(crate) pid: Arc<str>,
-    /// The public id and rooms to restore.
-    pub(crate) sid: String,
+    pub(crate) private_session_id: Arc<str>,
+    /// The public socket id to restore.
+    pub(crate) socket_id: String,
     pub(crate) rooms: Vec<String>,
-    /// The current record, and the log write that took it over.
-    pub(crate) record: RecoveryRecord,
-    pub(crate) takeover: RecordCommit,
+    /// The recovery record as of the takeover.
+    pub(crate) recovery_record: RecoveryRecord,
+    pub(crate) record_takeover_receipt: RecordWriteReceipt,
     /// The offset that the client presented.
-    pub(crate) offset: Option<String>,
+    pub(crate) client_reported_offset: Option<String>,
     /// The admission to use if recovery fails.
-    pub(crate) admission: Admission,
+    pub(crate) identity_if_recovery_fails: AdmittedClient,
 }
 
 /// A socket's subscription to a recoverable room. The socket is owed all events after
 /// `start_position`.
 #[derive(Debug)]
-pub(crate) struct RoomFeed {
+pub(crate) struct RoomLogSubscription {
     pub(crate) start_position: Position,
-    pub(crate) listening: RoomSubscription,
+    pub(crate) subscription: RoomSubscription,
 }
 
-impl RoomFeed {
+impl RoomLogSubscription {
     /// Returns this room's entry in the recovery record.
-    pub(crate) fn record_entry(&self) -> (Room, (SlotNo, Position)) {
-        let room = self.listening.room().clone();
-        (room, (self.listening.slot(), self.start_position))
+    pub(crate) fn to_recovery_record_entry(&self) -> (Room, (SlotNo, Position)) {
+        let room = self.subscription.room().clone();
+        (room, (self.subscription.slot(), self.start_position))
     }
 }
 
 /// A recovery record that is about to be written.
 #[derive(Clone, Debug)]
-pub(crate) struct RecordDraft {
-    pub(crate) record: OwnedRecord,
+pub(crate) struct RecoveryRecordDraft {
+    pub(crate) record: OwnedRecoveryRecord,
     /// The rooms whose feeds have started, with their start positions.
-    pub(crate) rooms: BTreeMap<Room, (SlotNo, Position)>,
-    pub(crate) data: Vec<u8>,
+    pub(crate) start_position_by_room: BTreeMap<Room, (SlotNo, Position)>,
+    pub(crate) encoded_socket: Vec<u8>,
 }
 
 /// A connection's release of its recovery record.
 #[derive(Debug)]
-pub(crate) struct RecordRelease {
-    pub(crate) pid: Arc<str>,
+pub(crate) struct RecoveryRecordRelease {
+    pub(crate) private_session_id: Arc<str>,
     /// The record's slot, and the connection that owned it.
-    pub(crate) owner: (SlotNo, RecordOwner),
+    pub(crate) slot_and_owner: (SlotNo, RecoveryRecordOwner),
     /// Whether to keep the record so that the client can recover.
-    pub(crate) recoverable: bool,
+    pub(crate) keep_for_recovery: bool,
 }
 
 /// The result of starting a socket's feeds and writing its record.
 #[derive(Debug)]
-pub(crate) enum WriteOutcome {
+pub(crate) enum RecordWriteOutcome {
     /// The feeds have started, and the record, if any, is committed.
     Committed {
         /// The newly started feeds.
-        feeds: Vec<(String, RoomFeed)>,
+        room_subscriptions: Vec<(String, RoomLogSubscription)>,
         /// The record's position in the log.
-        written: Option<RecordCommit>,
+        write_receipt: Option<RecordWriteReceipt>,
     },
     /// The feeds have started, but the write failed. A client that already has a `pid` must
     /// reconnect; a new one can continue without recovery.
     NotCommitted {
         /// The newly started feeds.
-        feeds: Vec<(String, RoomFeed)>,
+        room_subscriptions: Vec<(String, RoomLogSubscription)>,
     },
     /// Another connection owns the record, or it was lost with a dropped branch.
-    Lost,
+    OwnershipLost,
     /// A transient failure: the transport closes and the client retries.
-    Failed(Reason),
+    TransientFailure(Reason),
 }
 
 /// The result of reading a returning client's missed events.
 #[derive(Debug)]
-pub(crate) enum ReadOutcome {
+pub(crate) enum MissedEventsOutcome {
     /// The missed events can be replayed.
-    Recovered(Box<Replay>),
+    Recovered(Box<MissedEventsReplay>),
     /// The log cannot prove what the client missed, so it is admitted as a new client.
-    Unrecoverable(Box<(Admission, SocketStart)>),
+    Unrecoverable(Box<(AdmittedClient, RecoveryStartMode)>),
     /// A transient failure: the transport closes and the client retries.
-    Failed(Reason),
+    TransientFailure(Reason),
 }
 
 /// The events to replay to a recovered client, and the state to continue from.
 #[derive(Debug)]
-pub(crate) struct Replay {
+pub(crate) struct MissedEventsReplay {
     /// The cursor before the first entry.
-    pub(crate) cursor_before: Cursor,
+    pub(crate) cursor_before_replay: Cursor,
     /// Missed events in order.
-    pub(crate) entries: Vec<MissedEvent>,
+    pub(crate) missed_events: Vec<MissedEvent>,
     /// The cursor after the last entry.
-    pub(crate) cursor_after: Cursor,
-    /// Copied emits that the client has after the replay: each id, with the room and position of
-    /// one copy.
-    pub(crate) received_copies: Vec<(Bytes, (Arc<str>, Position))>,
-    /// For each room, the position up to which fed entries are duplicates of the replay or of
-    /// earlier deliveries.
-    pub(crate) replayed_upto: BTreeMap<String, Position>,
+    pub(crate) cursor_after_replay: Cursor,
+    /// Multi-room emits that the client has after the replay: each emit id, with the room and
+    /// position of one copy.
+    pub(crate) received_multi_room_emits: Vec<(Bytes, (Arc<str>, Position))>,
+    /// For each room, the position up to which live entries from the room's feed duplicate the
+    /// replay or earlier deliveries.
+    pub(crate) replay_end_by_room: BTreeMap<String, Position>,
     /// The feeds of the socket's recoverable rooms.
-    pub(crate) feeds: Vec<(String, RoomFeed)>,
+    pub(crate) room_subscriptions: Vec<(String, RoomLogSubscription)>,
 }
 
 /// An event that a client missed.
 #[derive(Debug)]
 pub(crate) struct MissedEvent {
     /// The event's location in the log.
-    pub(crate) offset: Offset,
+    pub(crate) offset: LogOffset,
     pub(crate) event: Event,
 }
 
 /// Identifies a record by its `pid`, its slot and the connection that owns it.
-pub(crate) type RecordKey = (Arc<str>, (SlotNo, RecordOwner));
+pub(crate) type RecoveryRecordKey = (Arc<str>, (SlotNo, RecoveryRecordOwner));
 
 /// A recovery record, as tracked by the connection that owns it.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnedRecord {
+pub(crate) struct OwnedRecoveryRecord {
     /// Secret id with which the client can recover.
-    pub(crate) pid: Arc<str>,
+    pub(crate) private_session_id: Arc<str>,
     /// The slot that stores the record.
     pub(crate) slot: SlotNo,
-    pub(crate) owner: RecordOwner,
+    pub(crate) owning_connection: RecoveryRecordOwner,
     /// Incremented with each write.
     pub(crate) version: u64,
     /// An offset from an earlier `pid`, to be ignored if the client presents it.
-    pub(crate) stale_offset: Option<String>,
-    /// Position of this connection's takeover or first write; `last_written` is its latest write.
+    pub(crate) previous_session_offset: Option<String>,
+    /// Log position at which this connection took over the record or first wrote it.
     pub(crate) taken_over: Option<Position>,
-    pub(crate) last_written: Option<Position>,
+    pub(crate) last_write_position: Option<Position>,
     /// Whether the last write is in an epoch that a quorum has stored.
     is_quorum_committed: bool,
 }
@@ -179,38 +179,42 @@ pub(crate) struct OwnedRecord {
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryState {
     /// The client's record; `None` if it has no `pid`.
-    pub(crate) record: Option<OwnedRecord>,
+    pub(crate) recovery_record: Option<OwnedRecoveryRecord>,
     /// Positions up to which all events have been queued to this socket.
     cursor: Cursor,
     /// Recoverable rooms whose feeds have started.
-    pub(crate) feeds: BTreeMap<String, RoomFeed>,
+    pub(crate) room_subscriptions: BTreeMap<String, RoomLogSubscription>,
     /// Joined rooms whose feeds have not started, with the subscription request if it was already
     /// sent.
-    pending_rooms: BTreeMap<Arc<str>, Option<PendingSubscription>>,
+    rooms_awaiting_subscription: BTreeMap<Arc<str>, Option<PendingSubscription>>,
     /// Rooms that the client has left. It stays a member until a record without them is committed.
-    leaving: BTreeSet<String>,
-    /// The subset of `leaving` that the write in flight omits.
-    leaving_in_write: BTreeSet<String>,
-    /// Copied emits that the socket has received.
-    pub(crate) received_copies: ReceivedEmits,
+    rooms_being_left: BTreeSet<String>,
+    /// The rooms being left that the record write in flight no longer contains.
+    rooms_left_in_pending_write: BTreeSet<String>,
+    /// Emits to many rooms of which the socket has already received a copy.
+    pub(crate) received_multi_room_emits: ReceivedEmitBitset,
     /// For each room, the position up to which the replay covered events.
-    replayed_upto: BTreeMap<String, Position>,
+    replay_end_by_room: BTreeMap<String, Position>,
     /// Frames to send once the record is committed.
-    pub(crate) deferred_frames: Vec<Frame>,
-    /// Dropped, to wake their receivers, once no write is in flight or the socket is gone.
-    pub(crate) write_waiters: Vec<oneshot::Sender<()>>,
-    writing: bool,
-    needs_rewrite: bool,
+    pub(crate) frames_awaiting_commit: Vec<Frame>,
+    /// Senders that are dropped, which wakes their receivers, once no record write is in flight or
+    /// the socket is gone.
+    pub(crate) record_write_waiters: Vec<oneshot::Sender<()>>,
+    is_record_io_in_flight: bool,
+    needs_record_rewrite: bool,
 }
 
 /// Returns the slot of a client's record, from its user id or else its `pid`.
-pub(crate) fn record_slot(user: Option<&str>, pid: &str) -> SlotNo {
-    slot_of_tag(user.unwrap_or(pid))
+pub(crate) fn recovery_record_slot(user: Option<&str>, pid: &str) -> SlotNo {
+    slot_of_hash_tag(user.unwrap_or(pid))
 }
 
-impl OwnedRecord {
-    pub(crate) fn key(&self) -> RecordKey {
-        (self.pid.clone(), (self.slot, self.owner))
+impl OwnedRecoveryRecord {
+    pub(crate) fn key(&self) -> RecoveryRecordKey {
+        (
+            self.private_session_id.clone(),
+            (self.slot, self.owning_connection),
+        )
     }
 
     /// Returns an event name that invalidates the client's offset, or `None` if the last write was
@@ -220,25 +224,25 @@ impl OwnedRecord {
     /// that knows it is outdated, so the client's offset must prove nothing. Clients store any
     /// trailing string of an event as their offset, including the name of an event without
     /// arguments. The name is unique, because an offset known to be stale would be ignored.
-    pub(crate) fn void_offset(&self) -> Option<String> {
-        (!self.is_quorum_committed).then(|| format!("void {}", self.pid))
+    pub(crate) fn offset_reset_event_name(&self) -> Option<String> {
+        (!self.is_quorum_committed).then(|| format!("void {}", self.private_session_id))
     }
 
     /// Creates a record that has not been written yet.
-    pub(crate) fn fresh(
-        pid: Arc<str>,
-        owner: RecordOwner,
+    pub(crate) fn new_unwritten(
+        private_session_id: Arc<str>,
+        owning_connection: RecoveryRecordOwner,
         user: Option<&str>,
-        stale_offset: Option<String>,
+        previous_session_offset: Option<String>,
     ) -> Self {
         Self {
-            slot: record_slot(user, &pid),
-            pid,
-            owner,
+            slot: recovery_record_slot(user, &private_session_id),
+            private_session_id,
+            owning_connection,
             version: 0,
-            stale_offset,
+            previous_session_offset,
             taken_over: None,
-            last_written: None,
+            last_write_position: None,
             is_quorum_committed: true,
         }
     }
@@ -246,20 +250,23 @@ impl OwnedRecord {
     /// Creates the state for a record that was taken over.
     pub(crate) fn taken_over(returning: &ReturningClient, user: Option<&str>) -> Self {
         let ReturningClient {
-            pid,
-            record,
-            takeover: taken_over,
+            private_session_id,
+            recovery_record,
+            record_takeover_receipt: taken_over,
             ..
         } = returning;
-        let stale_offset = record.stale_offset.as_deref().map(String::from_utf8_lossy);
+        let stale_offset = recovery_record
+            .previous_session_offset
+            .as_deref()
+            .map(String::from_utf8_lossy);
         Self {
-            slot: record_slot(user, pid),
-            pid: pid.clone(),
-            owner: record.record_owner,
-            version: record.version,
-            stale_offset: stale_offset.map(Into::into),
-            taken_over: Some(taken_over.position),
-            last_written: Some(taken_over.position),
+            slot: recovery_record_slot(user, private_session_id),
+            private_session_id: private_session_id.clone(),
+            owning_connection: recovery_record.owning_connection,
+            version: recovery_record.version,
+            previous_session_offset: stale_offset.map(Into::into),
+            taken_over: Some(taken_over.log_position),
+            last_write_position: Some(taken_over.log_position),
             is_quorum_committed: taken_over.quorum_committed,
         }
     }
@@ -267,34 +274,35 @@ impl OwnedRecord {
 
 impl RecoveryState {
     /// Creates the state of a socket that has a `pid`.
-    pub(crate) fn with_record(record: OwnedRecord) -> Self {
+    pub(crate) fn with_recovery_record(record: OwnedRecoveryRecord) -> Self {
         Self {
-            record: Some(record),
+            recovery_record: Some(record),
             ..Self::default()
         }
     }
 
     /// Returns whether the socket has a record, so that its events carry a cursor.
-    pub(crate) fn has_record(&self) -> bool {
-        self.record.is_some()
+    pub(crate) fn has_recovery_record(&self) -> bool {
+        self.recovery_record.is_some()
     }
 
-    /// Advances the cursor to a fed event. Returns `false` if the replay already covered the event.
-    pub(crate) fn advance(&mut self, room: &str, offset: Offset) -> bool {
-        if let Some(replayed_upto) = self.replayed_upto.get(room) {
+    /// Advances the cursor to a live event from a room's feed. Returns `false` if the replay
+    /// already covered the event.
+    pub(crate) fn try_advance_cursor(&mut self, room: &str, offset: LogOffset) -> bool {
+        if let Some(replayed_upto) = self.replay_end_by_room.get(room) {
             if offset.position <= *replayed_upto {
                 return false;
             }
-            self.replayed_upto.remove(room);
+            self.replay_end_by_room.remove(room);
         }
-        self.set_position(offset);
+        self.set_cursor_position(offset);
         true
     }
 
     /// Advances the cursor to `offset`.
-    pub(crate) fn set_position(&mut self, offset: Offset) {
-        self.cursor.set(offset.slot, offset.position);
-        self.sync_record_position();
+    pub(crate) fn set_cursor_position(&mut self, offset: LogOffset) {
+        self.cursor.set_slot_position(offset.slot, offset.position);
+        self.copy_record_position_to_cursor();
     }
 
     /// Returns the cursor to send with the next event.
@@ -305,7 +313,7 @@ impl RecoveryState {
     /// Replaces the cursor, as at the start of a replay.
     pub(crate) fn reset_cursor(&mut self, cursor_before: Cursor) {
         self.cursor = cursor_before;
-        self.sync_record_position();
+        self.copy_record_position_to_cursor();
     }
 
     /// Sets the state after the whole replay has been queued.
@@ -315,121 +323,134 @@ impl RecoveryState {
         replayed_upto: BTreeMap<String, Position>,
     ) {
         self.reset_cursor(cursor_after);
-        self.replayed_upto = replayed_upto;
+        self.replay_end_by_room = replayed_upto;
     }
 
-    fn sync_record_position(&mut self) {
-        if let Some(record) = &self.record {
+    fn copy_record_position_to_cursor(&mut self) {
+        if let Some(record) = &self.recovery_record {
             self.cursor
-                .set_record_position(record.slot, record.last_written);
+                .set_recovery_record_position(record.slot, record.last_write_position);
         }
     }
 
     /// Adds a recoverable room whose feed has yet to start.
-    pub(crate) fn join(&mut self, room: &Arc<str>, joining: Option<PendingSubscription>) {
-        self.pending_rooms.insert(room.clone(), joining);
+    pub(crate) fn join_room(&mut self, room: &Arc<str>, joining: Option<PendingSubscription>) {
+        self.rooms_awaiting_subscription
+            .insert(room.clone(), joining);
     }
 
     /// Takes the rooms whose feeds must be started.
-    pub(crate) fn take_pending_rooms(&mut self) -> BTreeMap<Arc<str>, Option<PendingSubscription>> {
-        std::mem::take(&mut self.pending_rooms)
+    pub(crate) fn take_rooms_awaiting_subscription(
+        &mut self,
+    ) -> BTreeMap<Arc<str>, Option<PendingSubscription>> {
+        std::mem::take(&mut self.rooms_awaiting_subscription)
     }
 
     /// Records that the feeds of these rooms have started.
-    pub(crate) fn start(&mut self, feeds: impl Iterator<Item = (String, RoomFeed)>) {
+    pub(crate) fn add_room_subscriptions(
+        &mut self,
+        feeds: impl Iterator<Item = (String, RoomLogSubscription)>,
+    ) {
         for (room, start) in feeds {
-            self.pending_rooms.remove(&*room);
-            self.feeds.insert(room, start);
+            self.rooms_awaiting_subscription.remove(&*room);
+            self.room_subscriptions.insert(room, start);
         }
     }
 
     /// Leaves a room. Returns `true` if the socket must stay a member until the record is
     /// committed.
-    pub(crate) fn leave(&mut self, room: &str) -> bool {
-        if self.pending_rooms.remove(room).is_some() || self.record.is_none() {
-            self.feeds.remove(room);
+    pub(crate) fn leave_room(&mut self, room: &str) -> bool {
+        if self.rooms_awaiting_subscription.remove(room).is_some() || self.recovery_record.is_none()
+        {
+            self.room_subscriptions.remove(room);
             return false;
         }
-        self.leaving.insert(room.to_owned());
+        self.rooms_being_left.insert(room.to_owned());
         true
     }
 
     /// Cancels a pending leave. Returns `true` if there was one.
-    pub(crate) fn rejoin(&mut self, room: &str) -> bool {
-        self.leaving.remove(room)
+    pub(crate) fn cancel_room_leave(&mut self, room: &str) -> bool {
+        self.rooms_being_left.remove(room)
     }
 
     /// Returns whether a leave of `room` awaits the record's commit.
-    pub(crate) fn is_leaving(&self, room: &str) -> bool {
-        self.leaving.contains(room)
+    pub(crate) fn is_leaving_room(&self, room: &str) -> bool {
+        self.rooms_being_left.contains(room)
     }
 
     /// Returns whether any of the socket's feeds is in `slot`.
     pub(crate) fn has_room_in_slot(&self, slot: SlotNo) -> bool {
-        let mut feeds = self.feeds.values();
-        feeds.any(|feed| feed.listening.slot() == slot)
+        let mut feeds = self.room_subscriptions.values();
+        feeds.any(|feed| feed.subscription.slot() == slot)
     }
 
     /// Returns whether there is no feed to start and no record to write.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.record.is_none() && self.pending_rooms.is_empty()
+    pub(crate) fn has_nothing_to_commit(&self) -> bool {
+        self.recovery_record.is_none() && self.rooms_awaiting_subscription.is_empty()
     }
 
     /// Returns whether a write or a replay read is in flight.
-    pub(crate) fn is_writing(&self) -> bool {
-        self.writing
+    pub(crate) fn is_record_io_in_flight(&self) -> bool {
+        self.is_record_io_in_flight
     }
 
     /// Starts a write and returns `true`, or, if one is in flight, schedules another and returns
     /// `false`.
-    pub(crate) fn begin_write(&mut self) -> bool {
-        if self.writing {
-            self.needs_rewrite = true;
+    pub(crate) fn try_begin_record_write(&mut self) -> bool {
+        if self.is_record_io_in_flight {
+            self.needs_record_rewrite = true;
             return false;
         }
-        self.writing = true;
-        if let Some(record) = &mut self.record {
+        self.is_record_io_in_flight = true;
+        if let Some(record) = &mut self.recovery_record {
             record.version += 1;
         }
-        self.leaving_in_write.clone_from(&self.leaving);
+        self.rooms_left_in_pending_write
+            .clone_from(&self.rooms_being_left);
         true
     }
 
     /// Blocks writes while missed events are being read.
-    pub(crate) fn begin_reading(&mut self) {
-        self.writing = true;
+    pub(crate) fn begin_reading_missed_events(&mut self) {
+        self.is_record_io_in_flight = true;
     }
 
-    /// Builds the record to write from `data` and the started feeds, omitting rooms that are being
-    /// left.
-    pub(crate) fn draft(&self, data: Vec<u8>) -> Option<RecordDraft> {
-        let feeds = self.feeds.iter();
-        let feeds = feeds.filter(|(room, _)| !self.leaving.contains(*room));
-        Some(RecordDraft {
-            record: self.record.clone()?,
-            rooms: feeds.map(|(_, feed)| feed.record_entry()).collect(),
-            data,
+    /// Builds the record to write from `encoded_socket` and the started feeds, omitting rooms that
+    /// are being left.
+    pub(crate) fn build_record_draft(
+        &self,
+        encoded_socket: Vec<u8>,
+    ) -> Option<RecoveryRecordDraft> {
+        let feeds = self.room_subscriptions.iter();
+        let feeds = feeds.filter(|(room, _)| !self.rooms_being_left.contains(*room));
+        Some(RecoveryRecordDraft {
+            record: self.recovery_record.clone()?,
+            start_position_by_room: feeds
+                .map(|(_, feed)| feed.to_recovery_record_entry())
+                .collect(),
+            encoded_socket,
         })
     }
 
     /// Finishes a write. Returns whether another must follow, and the omitted rooms that were not
     /// rejoined and can now be left.
-    pub(crate) fn end_write(&mut self) -> (bool, Vec<String>) {
-        self.writing = false;
-        let leaving_in_write = std::mem::take(&mut self.leaving_in_write).into_iter();
+    pub(crate) fn end_record_write(&mut self) -> (bool, Vec<String>) {
+        self.is_record_io_in_flight = false;
+        let leaving_in_write = std::mem::take(&mut self.rooms_left_in_pending_write).into_iter();
         let left = leaving_in_write
-            .filter(|room| self.leaving.remove(room))
+            .filter(|room| self.rooms_being_left.remove(room))
             .collect();
-        (std::mem::take(&mut self.needs_rewrite), left)
+        (std::mem::take(&mut self.needs_record_rewrite), left)
     }
 
     /// Records the position of a committed write.
-    pub(crate) fn record_write(&mut self, written: RecordCommit) {
-        if let Some(record) = &mut self.record {
-            record.taken_over.get_or_insert(written.position);
-            record.last_written = Some(written.position);
+    pub(crate) fn on_record_committed(&mut self, written: RecordWriteReceipt) {
+        if let Some(record) = &mut self.recovery_record {
+            record.taken_over.get_or_insert(written.log_position);
+            record.last_write_position = Some(written.log_position);
             record.is_quorum_committed = written.quorum_committed;
         }
-        self.sync_record_position();
+        self.copy_record_position_to_cursor();
     }
 }

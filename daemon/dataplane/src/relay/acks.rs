@@ -19,45 +19,46 @@ use tidings_cluster::Peer;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{
-    Relay,
+    ClusterRelay,
     rpc::{PeerRequest, request_peers},
 };
 use crate::{
     event::{ClientAck, EmitRequest},
-    hub::{AckResponses, EmitError, LocalNode, order::EmitOrder, publish::AckProgress},
+    hub::{AckResponses, EmitError, LocalNode, order::EmitOrderTracker, publish::AckProgress},
     locks::lock,
     peers::frame::RemoteAckRequest,
 };
 
 /// Time that a peer is allowed beyond the emit's own timeout.
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
+const PEER_ACK_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The acknowledgements that this node is collecting for peers.
 #[derive(Default)]
-pub(super) struct AckCollections(Arc<Mutex<RendezvousMap>>);
+pub(super) struct PeerAckCollector(Arc<Mutex<PendingAckCollections>>);
 
-/// Keyed by the requesting peer and its collection id.
-type RendezvousMap = HashMap<(Arc<str>, u64), Rendezvous>;
+/// Acknowledgement collections in progress, keyed by the requesting peer and its collection id.
+type PendingAckCollections = HashMap<(Arc<str>, u64), PendingAckCollection>;
 
 /// Pairs a forwarded emit with the request for its acknowledgements, whichever arrives first.
-enum Rendezvous {
+enum PendingAckCollection {
     /// The emit arrived first; the receiver yields its acknowledgements.
-    EmitArrived(oneshot::Receiver<CollectedAcks>),
+    EmitArrivedFirst(oneshot::Receiver<CollectedAcks>),
     /// The request arrived first and is waiting.
-    RequestArrived(oneshot::Sender<CollectedAcks>),
+    AwaitingEmit(oneshot::Sender<CollectedAcks>),
 }
 
 /// Wire format of the acknowledgements that one node collected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CollectedAcks {
     responses: Vec<(String, String, Vec<Vec<u8>>)>,
-    missing: Vec<String>,
+    #[serde(rename = "missing")]
+    unacked_socket_ids: Vec<String>,
 }
 
-impl AckCollections {
+impl PeerAckCollector {
     /// Delivers a peer's emit to this node's clients, and collects their acknowledgements in the
     /// background.
-    pub(super) async fn emit_and_collect(
+    pub(super) async fn emit_and_collect_acks(
         &self,
         local: &Arc<LocalNode>,
         from: &Peer,
@@ -71,14 +72,17 @@ impl AckCollections {
         else {
             return;
         };
-        let key = (from.name.clone(), call.id);
+        let key = (from.name.clone(), call.ack_collection_id);
         let sender = {
             let mut calls = lock(&self.0);
             match calls.remove(&key) {
-                Some(Rendezvous::RequestArrived(waiting)) => waiting,
+                Some(PendingAckCollection::AwaitingEmit(waiting)) => waiting,
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    calls.insert(key.clone(), Rendezvous::EmitArrived(receiver));
+                    calls.insert(
+                        key.clone(),
+                        PendingAckCollection::EmitArrivedFirst(receiver),
+                    );
                     sender
                 }
             }
@@ -86,13 +90,13 @@ impl AckCollections {
         let calls = self.0.clone();
         tokio::spawn(async move {
             let _ = sender.send(pending.collect().await.into());
-            tokio::time::sleep(GRACE_PERIOD).await;
+            tokio::time::sleep(PEER_ACK_GRACE_PERIOD).await;
             lock(&calls).remove(&key);
         });
     }
 
     /// Waits for the acknowledgements that a peer requests. Returns an empty set on timeout.
-    pub(super) async fn collected_acks(
+    pub(super) async fn wait_for_collected_acks(
         &self,
         from: &str,
         id: u64,
@@ -102,15 +106,15 @@ impl AckCollections {
         let receiver = {
             let mut calls = lock(&self.0);
             match calls.remove(&key) {
-                Some(Rendezvous::EmitArrived(receiver)) => receiver,
+                Some(PendingAckCollection::EmitArrivedFirst(receiver)) => receiver,
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    calls.insert(key.clone(), Rendezvous::RequestArrived(sender));
+                    calls.insert(key.clone(), PendingAckCollection::AwaitingEmit(sender));
                     receiver
                 }
             }
         };
-        let collected = tokio::time::timeout(ack_timeout + GRACE_PERIOD, receiver).await;
+        let collected = tokio::time::timeout(ack_timeout + PEER_ACK_GRACE_PERIOD, receiver).await;
         lock(&self.0).remove(&key);
         collected.ok().and_then(Result::ok).unwrap_or_default()
     }
@@ -124,19 +128,23 @@ impl From<AckResponses> for CollectedAcks {
         };
         Self {
             responses: responses.responses.into_iter().map(owned).collect(),
-            missing: responses.missing.iter().map(ToString::to_string).collect(),
+            unacked_socket_ids: responses
+                .unacked_socket_ids
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 }
 
 impl CollectedAcks {
-    fn add_to(self, responses: &mut AckResponses) {
+    fn merge_into(self, responses: &mut AckResponses) {
         for (socket, data, attachments) in self.responses {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
             responses.responses.push((socket.into(), data, attachments));
         }
-        let missing = self.missing.into_iter().map(Arc::from);
-        responses.missing.extend(missing);
+        let missing = self.unacked_socket_ids.into_iter().map(Arc::from);
+        responses.unacked_socket_ids.extend(missing);
     }
 }
 
@@ -150,13 +158,13 @@ pub struct PendingClusterAcks {
     peer_acks: Option<JoinHandle<PeerAcks>>,
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Emits to the whole cluster and requests acknowledgements. The emit follows earlier ones in
     /// `order` and precedes later ones.
     pub async fn emit_with_ack(
         &self,
         local: &LocalNode,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         request: EmitRequest,
         ack_timeout: Duration,
     ) -> Result<PendingClusterAcks, EmitError> {
@@ -164,19 +172,22 @@ impl Relay {
             .await
     }
 
-    /// Like `emit_with_ack`, but does not forward to `skip_nodes`, and gives peers their own
-    /// timeout.
+    /// Emits to the cluster except `skip_nodes`, and requests acknowledgements. Peers wait
+    /// `peer_timeout` for their clients, and this node waits `ack_timeout`.
     pub async fn emit_with_ack_skipping_nodes(
         &self,
         local: &LocalNode,
-        order: &mut EmitOrder,
+        order: &mut EmitOrderTracker,
         request: EmitRequest,
         ack_timeout: Duration,
         peer_timeout: Duration,
         skip_nodes: &[String],
     ) -> Result<PendingClusterAcks, EmitError> {
-        let after = local.hub.wait_for_earlier(local, order, &request).await;
-        let Some(cluster) = self.cluster().filter(|_| !request.local) else {
+        let after = local
+            .hub
+            .wait_for_earlier_emits(local, order, &request)
+            .await;
+        let Some(cluster) = self.cluster().filter(|_| !request.local_only) else {
             let local_acks = local
                 .hub
                 .publish_with_ack(local, request, ack_timeout)
@@ -191,22 +202,22 @@ impl Relay {
             .publish_with_ack(local, request.clone(), ack_timeout)
             .await?;
         let call = RemoteAckRequest {
-            id: u64::from_ne_bytes(crate::random::bytes()),
+            ack_collection_id: u64::from_ne_bytes(crate::random::bytes()),
             timeout: peer_timeout,
         };
         let peers = self
             .peers
-            .forward_with_ack(cluster, &request, call, skip_nodes, &after);
-        let names = cluster.peer_names(peers);
+            .forward_emit_with_ack(cluster, &request, call, skip_nodes, &after);
+        let names = cluster.peer_names_in_mask(peers);
         if names.is_empty() {
             return Ok(PendingClusterAcks {
                 local_acks,
                 peer_acks: None,
             });
         }
-        let collect_request = PeerRequest::Collect {
-            from: local.name().to_owned(),
-            call: call.id,
+        let collect_request = PeerRequest::CollectAcks {
+            from: local.node_name().to_owned(),
+            collection_id: call.ack_collection_id,
             timeout_ms: peer_timeout.as_millis() as u64,
         };
         let cluster = cluster.clone();
@@ -215,7 +226,7 @@ impl Relay {
                 &cluster,
                 &names,
                 &collect_request,
-                ack_timeout + 2 * GRACE_PERIOD,
+                ack_timeout + 2 * PEER_ACK_GRACE_PERIOD,
             )
             .await
         });
@@ -236,24 +247,27 @@ impl PendingClusterAcks {
         };
         let recipient_count = AtomicUsize::new(0);
         let own = self.local_acks.for_each_ack(|progress| match progress {
-            AckProgress::Sent(count) => drop(recipient_count.fetch_add(count, Relaxed)),
+            AckProgress::RecipientCount(count) => drop(recipient_count.fetch_add(count, Relaxed)),
             progress => on_progress(progress),
         });
         let of_peers = async {
             let (collected, _) = peer_acks.await.unwrap_or_default();
             for collected in collected {
                 let mut responses = AckResponses::default();
-                collected.add_to(&mut responses);
-                let count = responses.responses.len() + responses.missing.len();
+                collected.merge_into(&mut responses);
+                let count = responses.responses.len() + responses.unacked_socket_ids.len();
                 recipient_count.fetch_add(count, Relaxed);
-                let acks = responses.responses.into_iter().map(AckProgress::Ack);
+                let acks = responses
+                    .responses
+                    .into_iter()
+                    .map(AckProgress::ClientAcked);
                 acks.for_each(&on_progress);
             }
         };
         // Run both concurrently, so that a slow local client does not delay the peers'
         // acknowledgements.
         tokio::join!(own, of_peers);
-        on_progress(AckProgress::Sent(recipient_count.into_inner()));
+        on_progress(AckProgress::RecipientCount(recipient_count.into_inner()));
     }
 
     /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
@@ -265,7 +279,7 @@ impl PendingClusterAcks {
         };
         let (collected, unresponsive) = peer_acks.await.unwrap_or_default();
         for collected in collected {
-            collected.add_to(&mut responses);
+            collected.merge_into(&mut responses);
         }
         (responses, unresponsive)
     }
@@ -273,12 +287,12 @@ impl PendingClusterAcks {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "acks").assert_round_trip::<CollectedAcks>();
+        GoldenSamples::load("cluster", "acks").assert_round_trip::<CollectedAcks>();
     }
 }

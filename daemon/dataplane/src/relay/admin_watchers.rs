@@ -4,48 +4,51 @@ use std::sync::Arc;
 
 use serde_json::value::RawValue;
 
-use super::{Relay, rpc::PeerRequest};
+use super::{ClusterRelay, rpc::PeerRequest};
 use crate::{
     handler::BoxFuture,
     hub::LocalNode,
-    shard::target::{SocketAction, Target},
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// The Admin UI's view of this node's sockets.
-pub trait AdminView: Send + Sync {
+pub trait AdminUiView: Send + Sync {
     /// Returns this node's sockets and starts reporting changes to them.
-    fn start_watching(self: Arc<Self>) -> BoxFuture<Vec<Box<RawValue>>>;
+    fn start_watching_sockets(self: Arc<Self>) -> BoxFuture<Vec<Box<RawValue>>>;
 
     /// Resends the full state to the admins connected to this node.
-    fn refresh(self: Arc<Self>) -> BoxFuture<()>;
+    fn resend_full_state(self: Arc<Self>) -> BoxFuture<()>;
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Registers the Admin UI. Call before accepting clients.
-    pub fn set_admin_view<S: AdminView + 'static>(&self, admin_view: &Arc<S>) {
-        let admin_view: Arc<dyn AdminView> = admin_view.clone();
+    pub fn set_admin_view<S: AdminUiView + 'static>(&self, admin_view: &Arc<S>) {
+        let admin_view: Arc<dyn AdminUiView> = admin_view.clone();
         let _ = self.admin_view.set(Arc::downgrade(&admin_view));
     }
 
-    fn admin_view(&self) -> Option<Arc<dyn AdminView>> {
+    fn admin_view(&self) -> Option<Arc<dyn AdminUiView>> {
         self.admin_view.get()?.upgrade()
     }
 
     /// Returns the sockets of all nodes, and makes each node start reporting changes.
-    pub async fn watch_cluster(&self) -> Vec<Box<RawValue>> {
+    pub async fn watch_cluster_sockets(&self) -> Vec<Box<RawValue>> {
         let Some(admin_view) = self.admin_view() else {
             return Vec::new();
         };
         let (mut sockets, (theirs, _)) = self
-            .query_cluster(admin_view.start_watching(), &PeerRequest::Watch)
+            .query_cluster(
+                admin_view.start_watching_sockets(),
+                &PeerRequest::WatchSockets,
+            )
             .await;
         sockets.extend(theirs.into_iter().flatten());
         sockets
     }
 
     /// Serves a peer's `Watch` request. Returns `None` if this node has no Admin UI.
-    pub(super) async fn watch_local(&self) -> Option<Vec<Box<RawValue>>> {
-        Some(self.admin_view()?.start_watching().await)
+    pub(super) async fn watch_local_sockets(&self) -> Option<Vec<Box<RawValue>>> {
+        Some(self.admin_view()?.start_watching_sockets().await)
     }
 
     /// Resends the full state to the admins on all nodes.
@@ -58,32 +61,33 @@ impl Relay {
     /// Resends the full state to the admins connected to this node.
     pub(super) async fn refresh_local_admin_view(&self) {
         if let Some(admin_view) = self.admin_view() {
-            admin_view.refresh().await;
+            admin_view.resend_full_state().await;
         }
     }
 
     /// Refreshes the Admin UI after a peer went down, because nothing reports that peer's sockets
     /// as disconnected.
-    pub(super) fn refresh_after_peer_loss(&self) {
+    pub(super) fn refresh_admin_view_after_peer_loss(&self) {
         if let Some(admin_view) = self.admin_view() {
-            tokio::spawn(admin_view.refresh());
+            tokio::spawn(admin_view.resend_full_state());
         }
     }
 
     /// Applies an action on all nodes for a caller that needs no result. Logs unresponsive peers.
-    pub async fn apply_action_and_log(&self, target: Target, action: SocketAction) {
-        if let Some(local) = self.local() {
-            let done = self.socket_action(&local, target, action).await;
-            if !done.unresponsive.is_empty() {
-                tracing::warn!(silent = ?done.unresponsive, "some nodes did not confirm a socket action");
+    pub async fn apply_socket_action_and_log(&self, target: SocketSelector, action: SocketAction) {
+        if let Some(local) = self.local_node() {
+            let done = self.apply_socket_action(&local, target, action).await;
+            if !done.unresponsive_peers.is_empty() {
+                tracing::warn!(silent = ?done.unresponsive_peers, "some nodes did not confirm a socket action");
             }
         }
     }
 
     /// Returns whether a room has members on this node or on a peer.
-    pub fn has_members(&self, local: &LocalNode, namespace: &str, room: &str) -> bool {
-        let number = local.room_index.namespaces.find(namespace);
-        let here = number.is_some_and(|number| local.room_index.registry.shards(number, room) != 0);
-        here || self.peers.has_remote_members(namespace, room)
+    pub fn room_has_members(&self, local: &LocalNode, namespace: &str, room: &str) -> bool {
+        let number = local.room_index.namespaces.id_of(namespace);
+        let here = number
+            .is_some_and(|number| local.room_index.shards_by_room.shard_mask(number, room) != 0);
+        here || self.peers.room_has_remote_members(namespace, room)
     }
 }

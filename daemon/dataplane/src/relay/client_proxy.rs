@@ -22,18 +22,18 @@ use tokio::{
 };
 
 use super::{
-    Relay,
+    ClusterRelay,
     proxied_request::{ProxiedRequest, decode_response, encode_response},
 };
 use crate::{
     hub::LocalNode,
-    ids::BootTag,
+    ids::NodeBootHash,
     protocol::poll_response::{PollResponse, PostResponse, Rejection},
     shard::{
         command::{Command, ShardHandle},
         metrics::OpenStreamGuard,
     },
-    transport::websocket::{DetachedWebSocket, Stream, pair},
+    transport::websocket::{DetachedWebSocket, MovableTcpStream, create_socket_pair},
 };
 
 /// Time allowed for a peer to accept or reject a tunnel.
@@ -55,16 +55,17 @@ pub struct ProxyStats {
     pub requests_sent: u64,
     /// Polls and POSTs that peers proxied to this node.
     pub requests_received: u64,
-    /// Open WebSockets on this node whose connections peers hold.
+    /// Open WebSockets on this node that are tunnelled to the peer that holds their Engine.IO
+    /// connection.
     pub outbound_tunnels: usize,
-    /// Connections on this node whose WebSockets are open on peers.
+    /// Engine.IO connections on this node whose WebSockets are tunnelled in from peers.
     pub inbound_tunnels: usize,
 }
 
 /// An open tunnel to the node that holds a WebSocket's connection.
-pub struct Tunnel {
+pub struct WebSocketTunnel {
     peer_stream: ClientTunnel,
-    relay: Arc<Relay>,
+    relay: Arc<ClusterRelay>,
 }
 
 /// Increments a gauge, and decrements it on drop.
@@ -83,19 +84,19 @@ impl Drop for GaugeGuard<'_> {
     }
 }
 
-impl Tunnel {
+impl WebSocketTunnel {
     /// Copies bytes between the tunnel and the client's stream until both end or either fails.
-    pub async fn splice<S>(self, stream: S)
+    pub async fn copy_bidirectional<S>(self, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let _open = GaugeGuard::new(&self.relay.proxy_counters.outbound_tunnels);
         // Both ends observe any failure, so there is nothing to report.
-        let _ = self.peer_stream.splice(stream).await;
+        let _ = self.peer_stream.copy_bidirectional(stream).await;
     }
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Returns the current proxy statistics.
     pub fn proxy_stats(&self) -> ProxyStats {
         let counters = &self.proxy_counters;
@@ -107,8 +108,9 @@ impl Relay {
         }
     }
 
-    /// Proxies a poll. Drop the future when the client disconnects, which notifies the holder.
-    pub async fn proxy_poll(&self, boot: BootTag, sid: &str) -> PollResponse {
+    /// Proxies a long-poll request to the node that holds the connection. Drop the future when the
+    /// client disconnects, which notifies that node.
+    pub async fn proxy_poll(&self, boot: NodeBootHash, sid: &str) -> PollResponse {
         match self.proxy_request(boot, sid, None).await {
             Ok(body) => PollResponse::Packets(body, None),
             Err(rejection) => PollResponse::Rejected(rejection),
@@ -116,58 +118,63 @@ impl Relay {
     }
 
     /// Proxies a POST.
-    pub async fn proxy_post(&self, boot: BootTag, sid: &str, body: Bytes) -> PostResponse {
+    pub async fn proxy_post(&self, boot: NodeBootHash, sid: &str, body: Bytes) -> PostResponse {
         match self.proxy_request(boot, sid, Some(body)).await {
-            Ok(_) => PostResponse::ok().0,
+            Ok(_) => PostResponse::ok_with_written_signal().0,
             Err(rejection) => PostResponse::Rejected(rejection),
         }
     }
 
     async fn proxy_request(
         &self,
-        boot: BootTag,
+        boot: NodeBootHash,
         sid: &str,
-        body: Option<Bytes>,
+        post_body: Option<Bytes>,
     ) -> Result<Bytes, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_tag(boot))
+        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_hash(boot))
         else {
             return Err(Rejection::UnknownSid);
         };
         self.proxy_counters.requests_sent.fetch_add(1, Relaxed);
         let sid = sid.to_owned();
-        let request = ProxiedRequest { sid, body }.encode();
-        let response = cluster.proxy_request(&holder, request).await.ok();
+        let request = ProxiedRequest { sid, post_body }.encode();
+        let response = cluster.proxy_client_request(&holder, request).await.ok();
         let response = response.and_then(|response| decode_response(&response));
-        response.unwrap_or_else(|| Err(self.unreachable_rejection(boot)))
+        response.unwrap_or_else(|| Err(self.rejection_for_unreachable_peer(boot)))
     }
 
-    /// Opens a tunnel for a WebSocket. Fails if the holder is unreachable or lacks the connection.
+    /// Opens a tunnel for a WebSocket to the node that holds its connection. Fails if that node is
+    /// unreachable or lacks the connection.
     pub async fn open_tunnel(
         self: &Arc<Self>,
-        boot: BootTag,
+        boot: NodeBootHash,
         sid: &str,
-    ) -> Result<Tunnel, Rejection> {
-        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_tag(boot))
+    ) -> Result<WebSocketTunnel, Rejection> {
+        let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_hash(boot))
         else {
             return Err(Rejection::UnknownSid);
         };
         let opening = async {
-            let mut peer_stream = cluster.open_tunnel(&holder, sid.as_bytes()).await.ok()?;
-            let verdict = peer_stream.recv_head().await.ok()?;
+            let mut peer_stream = cluster
+                .open_client_tunnel(&holder, sid.as_bytes())
+                .await
+                .ok()?;
+            let verdict = peer_stream.recv_header().await.ok()?;
             Some((peer_stream, decode_response(&verdict)?))
         };
         let opened = timeout(TUNNEL_OPEN_TIMEOUT, opening).await.ok().flatten();
-        let (peer_stream, verdict) = opened.ok_or_else(|| self.unreachable_rejection(boot))?;
-        verdict.map(|_| Tunnel {
+        let (peer_stream, verdict) =
+            opened.ok_or_else(|| self.rejection_for_unreachable_peer(boot))?;
+        verdict.map(|_| WebSocketTunnel {
             peer_stream,
             relay: self.clone(),
         })
     }
 
-    /// Returns the rejection for an unreachable holder: transient if it is still a live peer,
-    /// otherwise permanent.
-    fn unreachable_rejection(&self, boot: BootTag) -> Rejection {
-        match self.peers.peer_by_boot_tag(boot) {
+    /// Returns the rejection for a client whose connection is on an unreachable node: transient if
+    /// that node is still a live peer, otherwise permanent.
+    fn rejection_for_unreachable_peer(&self, boot: NodeBootHash) -> Rejection {
+        match self.peers.peer_by_boot_hash(boot) {
             Some(_) => Rejection::Unavailable,
             None => Rejection::UnknownSid,
         }
@@ -176,8 +183,8 @@ impl Relay {
     /// Serves a poll or POST that a peer proxied. The future is dropped if the client disconnects.
     pub(super) async fn handle_proxied_request(&self, request: Bytes) -> Bytes {
         self.proxy_counters.requests_received.fetch_add(1, Relaxed);
-        let response = match (self.local(), ProxiedRequest::decode(&request)) {
-            (Some(local), Some(request)) => serve_locally(&local, request).await,
+        let response = match (self.local_node(), ProxiedRequest::decode(&request)) {
+            (Some(local), Some(request)) => serve_proxied_request(&local, request).await,
             _ => Err(Rejection::UnknownSid),
         };
         encode_response(response)
@@ -190,24 +197,31 @@ impl Relay {
             Ok(_) => Ok(Bytes::new()),
             Err(rejection) => Err(*rejection),
         };
-        let sent = peer_stream.send_response(&encode_response(verdict)).await;
+        let sent = peer_stream
+            .send_header_response(&encode_response(verdict))
+            .await;
         let (
             Ok(()),
             Ok(PreparedTunnel {
-                holder,
-                adopt,
-                local_end,
+                connection_shard,
+                attach_socket_command,
+                socket_pair_end,
             }),
         ) = (sent, prepared)
         else {
             return;
         };
         // The shard counts one file descriptor for the connection; this end of the pair is another.
-        let _file = OpenStreamGuard::new(holder.metrics.clone());
+        let _file = OpenStreamGuard::new(connection_shard.metrics.clone());
         let _open = GaugeGuard::new(&self.proxy_counters.inbound_tunnels);
-        if holder.mailbox.send(adopt).await.is_ok() {
+        if connection_shard
+            .mailbox
+            .send(attach_socket_command)
+            .await
+            .is_ok()
+        {
             // Both ends observe any failure, so there is nothing to report.
-            let _ = peer_stream.splice(local_end).await;
+            let _ = peer_stream.copy_bidirectional(socket_pair_end).await;
         }
     }
 
@@ -216,36 +230,36 @@ impl Relay {
         let sid: Arc<str> = std::str::from_utf8(sid)
             .map_err(|_| Rejection::UnknownSid)?
             .into();
-        let local = self.local().ok_or(Rejection::UnknownSid)?;
-        let shard = local.shard_of(&sid)?;
+        let local = self.local_node().ok_or(Rejection::UnknownSid)?;
+        let shard = local.local_shard_of_sid(&sid)?;
         let holder = &local.shards[shard];
         let (reply, exists) = oneshot::channel();
         let lookup_sid = sid.clone();
-        let lookup = Command::run(move |state| {
+        let lookup = Command::from_closure(move |state| {
             let _ = reply.send(state.has_connection(&lookup_sid));
         });
         let _ = holder.mailbox.send(lookup).await;
         if !exists.await.unwrap_or(false) {
             return Err(Rejection::UnknownSid);
         }
-        let (local_end, stream) = pair().map_err(|error| {
+        let (socket_pair_end, stream) = create_socket_pair().map_err(|error| {
             tracing::warn!(%error, "failed to create a socket pair for a proxied WebSocket");
             Rejection::Unavailable
         })?;
         let websocket = DetachedWebSocket {
-            stream: Stream::Unregistered(stream),
+            stream: MovableTcpStream::Unregistered(stream),
             tls: None,
-            read_ahead: Vec::new(),
+            read_ahead_bytes: Vec::new(),
         };
-        let adopt = Command::Adopt {
+        let attach_socket_command = Command::AttachUpgradeWebSocket {
             sid,
             websocket: Box::new(websocket),
         };
-        let holder = holder.clone();
+        let connection_shard = holder.clone();
         Ok(PreparedTunnel {
-            holder,
-            adopt,
-            local_end,
+            connection_shard,
+            attach_socket_command,
+            socket_pair_end,
         })
     }
 }
@@ -253,24 +267,29 @@ impl Relay {
 /// The resources for accepting a tunnel.
 struct PreparedTunnel {
     /// The shard that holds the connection.
-    holder: ShardHandle,
+    connection_shard: ShardHandle,
     /// The command that gives the shard its end of the socket pair.
-    adopt: Command,
+    attach_socket_command: Command,
     /// The tunnel's end of the socket pair.
-    local_end: UnixStream,
+    socket_pair_end: UnixStream,
 }
 
 /// Serves a poll or POST for a connection on this node.
-async fn serve_locally(local: &LocalNode, request: ProxiedRequest) -> Result<Bytes, Rejection> {
-    let shard = local.shard_of(&request.sid)?;
+async fn serve_proxied_request(
+    local: &LocalNode,
+    request: ProxiedRequest,
+) -> Result<Bytes, Rejection> {
+    let shard = local.local_shard_of_sid(&request.sid)?;
     let sid = Arc::from(request.sid);
-    match request.body {
-        None => match local.poll(shard, sid).await {
+    match request.post_body {
+        None => match local.route_long_poll_to_shard(shard, sid).await {
             PollResponse::Packets(body, _) => Ok(body),
             PollResponse::Rejected(rejection) => Err(rejection),
         },
-        Some(body) if body.len() > local.settings.max_payload_bytes => Err(Rejection::TooLarge),
-        Some(body) => match local.post(shard, sid, body).await {
+        Some(body) if body.len() > local.settings.max_payload_bytes => {
+            Err(Rejection::PayloadTooLarge)
+        }
+        Some(body) => match local.route_post_to_shard(shard, sid, body).await {
             PostResponse::Ok(_) => Ok(Bytes::new()),
             PostResponse::Rejected(rejection) => Err(rejection),
         },

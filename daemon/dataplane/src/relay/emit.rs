@@ -3,30 +3,33 @@
 use bytes::Bytes;
 use tidings_cluster::Peer;
 
-use super::{Relay, linked_servers::ServerMessage};
+use super::{ClusterRelay, linked_servers::InterServerMessage};
 use crate::peers::frame::{self, ForwardedEmit};
 
-impl Relay {
+impl ClusterRelay {
     /// Applies a peer's forwarded emits and server messages, in order.
-    pub(super) async fn apply_forwarded(&self, from: &Peer, frames: Vec<Bytes>) {
-        let Some(local) = self.local() else {
+    pub(super) async fn apply_forwarded_frames(&self, from: &Peer, frames: Vec<Bytes>) {
+        let Some(local) = self.local_node() else {
             return;
         };
         for bytes in frames {
-            if ServerMessage::has_tag(&bytes) {
+            if InterServerMessage::has_server_message_tag(&bytes) {
                 self.receive_server_message(&local, &bytes);
                 continue;
             }
             match frame::decode(bytes) {
                 Ok(ForwardedEmit {
                     request,
-                    call,
-                    after,
+                    ack_request,
+                    dependencies,
                 }) => {
-                    local.hub.wait_for_dependencies(&local, after).await;
-                    if let Some(call) = call {
-                        self.ack_collections
-                            .emit_and_collect(&local, from, request, call)
+                    local
+                        .hub
+                        .wait_for_emit_dependencies(&local, dependencies)
+                        .await;
+                    if let Some(call) = ack_request {
+                        self.ack_collector
+                            .emit_and_collect_acks(&local, from, request, call)
                             .await;
                     } else if let Err(error) = local.hub.publish(&local, request).await.map(drop) {
                         // Only log it: the peer has already responded to the emitter.

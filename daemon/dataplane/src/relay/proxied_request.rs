@@ -4,16 +4,16 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
-use super::rpc::encode;
+use super::rpc::encode_json;
 use crate::protocol::poll_response::Rejection;
 
 /// First byte of a request. RPC requests are JSON, which starts with neither tag.
-const POLL_TAG: u8 = 1;
-const POST_TAG: u8 = 2;
+const POLL_REQUEST_TAG: u8 = 1;
+const POST_REQUEST_TAG: u8 = 2;
 
 /// First byte of a response.
-const OK_TAG: u8 = 0;
-const REJECTED_TAG: u8 = 1;
+const OK_RESPONSE_TAG: u8 = 0;
+const REJECTED_RESPONSE_TAG: u8 = 1;
 
 /// A client's poll or POST, proxied between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,26 +21,30 @@ pub(super) struct ProxiedRequest {
     /// Engine.IO session id.
     pub(super) sid: String,
     /// The body of a POST; `None` for a poll.
-    pub(super) body: Option<Bytes>,
+    pub(super) post_body: Option<Bytes>,
 }
 
 impl ProxiedRequest {
     /// Encodes the request. Fields are length-prefixed, so that a truncated stream cannot pass for
     /// a shorter request.
     pub(super) fn encode(&self) -> Bytes {
-        let body = self.body.as_deref();
+        let body = self.post_body.as_deref();
         let len = 1 + 4 + self.sid.len() + body.map_or(0, |body| 4 + body.len());
         let mut bytes = BytesMut::with_capacity(len);
-        bytes.put_u8(if body.is_some() { POST_TAG } else { POLL_TAG });
+        bytes.put_u8(if body.is_some() {
+            POST_REQUEST_TAG
+        } else {
+            POLL_REQUEST_TAG
+        });
         for part in [Some(self.sid.as_bytes()), body].into_iter().flatten() {
-            bytes.put_prefixed::<u32>(part);
+            bytes.put_length_prefixed::<u32>(part);
         }
         bytes.freeze()
     }
 
     /// Returns whether `bytes` start with a request tag, without validating the rest.
-    pub(super) fn has_tag(bytes: &[u8]) -> bool {
-        matches!(bytes.first(), Some(&(POLL_TAG | POST_TAG)))
+    pub(super) fn has_request_tag(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(&(POLL_REQUEST_TAG | POST_REQUEST_TAG)))
     }
 
     /// Decodes a request. Returns `None` unless `bytes` are exactly one.
@@ -48,20 +52,20 @@ impl ProxiedRequest {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().ok()?;
         let sid = rest.take_string::<u32>()?;
-        let body = match kind {
-            POLL_TAG => None,
-            POST_TAG => Some(rest.take_prefixed::<u32>()?),
+        let post_body = match kind {
+            POLL_REQUEST_TAG => None,
+            POST_REQUEST_TAG => Some(rest.take_length_prefixed::<u32>()?),
             _ => return None,
         };
-        rest.is_empty().then_some(Self { sid, body })
+        rest.is_empty().then_some(Self { sid, post_body })
     }
 }
 
 /// Encodes a rejection, or the body of a response, which is empty for a POST.
 pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
     let (kind, rest) = match response {
-        Ok(body) => (OK_TAG, body),
-        Err(rejection) => (REJECTED_TAG, encode(&rejection)),
+        Ok(body) => (OK_RESPONSE_TAG, body),
+        Err(rejection) => (REJECTED_RESPONSE_TAG, encode_json(&rejection)),
     };
     [&[kind], &rest[..]].concat().into()
 }
@@ -69,8 +73,8 @@ pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
 /// Decodes the output of `encode_response`.
 pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<Bytes, Rejection>> {
     match *bytes.first()? {
-        OK_TAG => Some(Ok(bytes.slice(1..))),
-        REJECTED_TAG => serde_json::from_slice(&bytes[1..]).ok().map(Err),
+        OK_RESPONSE_TAG => Some(Ok(bytes.slice(1..))),
+        REJECTED_RESPONSE_TAG => serde_json::from_slice(&bytes[1..]).ok().map(Err),
         _ => None,
     }
 }
@@ -80,7 +84,7 @@ mod tests {
     use std::time::Duration;
 
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_test_support::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
     use super::*;
 
@@ -105,9 +109,9 @@ mod tests {
             body in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..100)),
             cut in 0_usize..200,
         ) {
-            let request = ProxiedRequest { sid, body: body.map(Bytes::from) };
+            let request = ProxiedRequest { sid, post_body: body.map(Bytes::from) };
             let encoded = request.encode();
-            assert!(ProxiedRequest::has_tag(&encoded));
+            assert!(ProxiedRequest::has_request_tag(&encoded));
             prop_assert_eq!(ProxiedRequest::decode(&encoded), Some(request));
             if cut < encoded.len() {
                 prop_assert_eq!(ProxiedRequest::decode(&encoded.slice(..cut)), None);
@@ -116,11 +120,11 @@ mod tests {
 
         #[test]
         fn decode_memory_is_bounded(
-            bytes in mutated(("[a-z]{0,9}", proptest::option::of("[a-z]{0,9}")).prop_map(
-                |(sid, body)| ProxiedRequest { sid, body: body.map(Bytes::from) }.encode().into())),
-            json in tidings_test_support::json(&["RateLimited", "secs", "nanos"]),
+            bytes in with_random_mutations(("[a-z]{0,9}", proptest::option::of("[a-z]{0,9}")).prop_map(
+                |(sid, body)| ProxiedRequest { sid, post_body: body.map(Bytes::from) }.encode().into())),
+            json in tidings_test_support::json_text_strategy(&["RateLimited", "secs", "nanos"]),
         ) {
-            let response = Bytes::from([&[REJECTED_TAG], json.as_bytes()].concat());
+            let response = Bytes::from([&[REJECTED_RESPONSE_TAG], json.as_bytes()].concat());
             assert_memory_bound(10, &bytes, || ProxiedRequest::decode(&Bytes::copy_from_slice(&bytes)).is_some());
             assert_memory_bound(10, &response, || decode_response(&response).is_some());
         }
@@ -134,9 +138,9 @@ mod tests {
 
     #[test]
     fn wire_format_is_unchanged() {
-        let request = |body| ProxiedRequest {
+        let request = |post_body| ProxiedRequest {
             sid: "s".into(),
-            body,
+            post_body,
         };
         assert_eq!(&request(None).encode()[..], b"\x01\0\0\0\x01s");
         let post = request(Some("xy".into()));

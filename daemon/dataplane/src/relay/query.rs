@@ -9,132 +9,133 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::{
-    Relay,
-    rpc::{PeerRequest, add_rooms, request_all},
+    ClusterRelay,
+    rpc::{PeerRequest, add_room_counts, request_all_peers},
 };
 use crate::{
     hub::LocalNode,
-    shard::target::{SocketAction, SocketInfo, Target},
+    shard::target::{SocketAction, SocketInfo, SocketSelector},
 };
 
 /// The merged result of a cluster-wide query.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterResult<T> {
+pub struct ClusterQueryResult<T> {
     /// The result from this node and the peers that responded.
-    pub value: T,
+    pub merged_value: T,
     /// Names of the peers that did not respond.
-    pub unresponsive: Vec<Arc<str>>,
+    pub unresponsive_peers: Vec<Arc<str>>,
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Returns the sockets that match `target`, sorted by id.
-    pub async fn sockets(
+    pub async fn list_sockets(
         &self,
         local: &LocalNode,
-        target: Target,
-    ) -> ClusterResult<Vec<SocketInfo>> {
-        let request = PeerRequest::Sockets(target.clone());
-        let (mut value, (theirs, unresponsive)) = self
-            .query_cluster(local.hub.sockets(target), &request)
+        target: SocketSelector,
+    ) -> ClusterQueryResult<Vec<SocketInfo>> {
+        let request = PeerRequest::ListSockets(target.clone());
+        let (mut merged_value, (theirs, unresponsive_peers)) = self
+            .query_cluster(local.hub.list_sockets(target), &request)
             .await;
-        value.extend(theirs.into_iter().flatten());
-        value.sort_by(|a, b| (&a.id, &a.namespace).cmp(&(&b.id, &b.namespace)));
-        ClusterResult {
-            value,
-            unresponsive,
+        merged_value.extend(theirs.into_iter().flatten());
+        merged_value.sort_by(|a, b| (&a.id, &a.namespace).cmp(&(&b.id, &b.namespace)));
+        ClusterQueryResult {
+            merged_value,
+            unresponsive_peers,
         }
     }
 
     /// Returns the number of matching sockets, and a sorted page with at least the first `limit`
     /// ids after `after`, or all of them if there are fewer.
-    pub async fn sockets_page(
+    pub async fn list_sockets_page(
         &self,
         local: &LocalNode,
-        target: Target,
+        target: SocketSelector,
         after: Option<String>,
         limit: usize,
-    ) -> ClusterResult<(usize, Vec<SocketInfo>)> {
-        let request = PeerRequest::Page {
+    ) -> ClusterQueryResult<(usize, Vec<SocketInfo>)> {
+        let request = PeerRequest::ListSocketsPage {
             target: target.clone(),
             after: after.clone(),
             limit,
         };
-        let here = local.hub.sockets_page(target, after, limit);
-        let ((mut count, mut sockets), (theirs, unresponsive)) =
+        let here = local.hub.list_sockets_page(target, after, limit);
+        let ((mut count, mut sockets), (theirs, unresponsive_peers)) =
             self.query_cluster(here, &request).await;
         for (more, page) in theirs {
             count += more;
             sockets.extend(page);
         }
         sockets.sort_by(|a, b| a.id.cmp(&b.id));
-        ClusterResult {
-            value: (count, sockets),
-            unresponsive,
+        ClusterQueryResult {
+            merged_value: (count, sockets),
+            unresponsive_peers,
         }
     }
 
     /// Returns the member count of each room in a namespace.
-    pub async fn rooms(
+    pub async fn room_member_counts(
         &self,
         local: &LocalNode,
         namespace: &str,
-    ) -> ClusterResult<BTreeMap<Arc<str>, usize>> {
-        let request = PeerRequest::Rooms {
+    ) -> ClusterQueryResult<BTreeMap<Arc<str>, usize>> {
+        let request = PeerRequest::ListRooms {
             namespace: namespace.to_owned(),
         };
-        let (mut value, (theirs, unresponsive)) = self
-            .query_cluster(local.hub.rooms(namespace), &request)
+        let (mut merged_value, (theirs, unresponsive_peers)) = self
+            .query_cluster(local.hub.room_member_counts(namespace), &request)
             .await;
         for rooms in theirs {
-            add_rooms(&mut value, rooms);
+            add_room_counts(&mut merged_value, rooms);
         }
-        ClusterResult {
-            value,
-            unresponsive,
+        ClusterQueryResult {
+            merged_value,
+            unresponsive_peers,
         }
     }
 
     /// Applies an action to the matching sockets and returns their number. After a join, later
     /// emits on any node reach the new members.
-    pub async fn socket_action(
+    pub async fn apply_socket_action(
         &self,
         local: &LocalNode,
-        target: Target,
+        target: SocketSelector,
         act: SocketAction,
-    ) -> ClusterResult<usize> {
-        let request = PeerRequest::Act {
+    ) -> ClusterQueryResult<usize> {
+        let request = PeerRequest::ApplySocketAction {
             target: target.clone(),
-            act: act.clone(),
+            action: act.clone(),
         };
         let here = async {
-            let count = local.hub.socket_action(target, act).await;
-            self.peers.wait_for_all_interest_acks().await;
+            let count = local.hub.apply_socket_action(target, act).await;
+            self.peers.wait_for_all_announcement_acks().await;
             count
         };
-        let (mut value, (theirs, unresponsive)) = self.query_cluster(here, &request).await;
-        value += theirs.into_iter().sum::<usize>();
-        ClusterResult {
-            value,
-            unresponsive,
+        let (mut merged_value, (theirs, unresponsive_peers)) =
+            self.query_cluster(here, &request).await;
+        merged_value += theirs.into_iter().sum::<usize>();
+        ClusterQueryResult {
+            merged_value,
+            unresponsive_peers,
         }
     }
 
     /// Sends an event to the handlers of all other nodes, and returns their replies.
-    pub async fn server_event(
+    pub async fn send_event_to_peer_handlers(
         &self,
         event: &str,
         args: Vec<Box<RawValue>>,
-    ) -> ClusterResult<Vec<Box<RawValue>>> {
+    ) -> ClusterQueryResult<Vec<Box<RawValue>>> {
         let request = PeerRequest::ServerEvent {
             event: event.to_owned(),
             args,
         };
         // A handler does not send to itself.
         let here = std::future::ready(None::<Box<RawValue>>);
-        let (_, (theirs, unresponsive)) = self.query_cluster(here, &request).await;
-        ClusterResult {
-            value: theirs.into_iter().flatten().collect(),
-            unresponsive,
+        let (_, (theirs, unresponsive_peers)) = self.query_cluster(here, &request).await;
+        ClusterQueryResult {
+            merged_value: theirs.into_iter().flatten().collect(),
+            unresponsive_peers,
         }
     }
 
@@ -147,7 +148,7 @@ impl Relay {
     ) -> (T, (Vec<T>, Vec<Arc<str>>)) {
         let there = async {
             match self.cluster() {
-                Some(cluster) => request_all(cluster, request).await,
+                Some(cluster) => request_all_peers(cluster, request).await,
                 None => (Vec::new(), Vec::new()),
             }
         };

@@ -31,153 +31,170 @@ use std::{
 };
 
 use tidings_cluster::{BoxFuture, Cluster};
-use tidings_storage::{AccountChange, SYNCHRONIZED_KEY, Store};
+use tidings_storage::{AccountChange, SYNC_STATE_METADATA_KEY, Store};
 use tokio::{
     sync::{Mutex, RwLock, watch},
     task::JoinSet,
     time::{sleep, sleep_until, timeout},
 };
 
-use super::Relay;
-use members::{Members, Signals};
+use super::ClusterRelay;
+use members::{PeerTaskSignals, ReplicationPeers};
 pub(super) use message::SyncRequest;
 use message::{SyncError, SyncResponse};
 
 /// Time without progress after which a previously synchronized node serves what it has stored.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The value of [`SYNCHRONIZED_KEY`] while the first copy is incomplete.
-const COPYING: &[u8] = b"copying";
+/// The value of [`SYNC_STATE_METADATA_KEY`] while the first copy is incomplete.
+const INITIAL_SYNC_IN_PROGRESS_MARKER: &[u8] = b"copying";
 
 /// Bounds of the exponential backoff between retries of a failed request.
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The application's part in replication.
+/// Callbacks through which the application learns of replicated changes to users, admins, keys and
+/// secrets.
 pub trait AccountObserver: Send + Sync {
     /// Applies the effects of a peer's change to a user, admin, key or secret, which is in the
     /// store by now.
-    fn changed(self: Arc<Self>, change: AccountChange) -> BoxFuture<'static, ()>;
+    fn on_account_changed(self: Arc<Self>, change: AccountChange) -> BoxFuture<'static, ()>;
 
     /// Runs once the store has caught up with the cluster, before clients are accepted.
-    fn synchronized(self: Arc<Self>) -> BoxFuture<'static, ()>;
+    fn on_store_synchronized(self: Arc<Self>) -> BoxFuture<'static, ()>;
 }
 
 /// Metrics of replication.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicationMetrics {
     /// Whether the node has caught up with its cluster since it started.
-    pub synchronized: bool,
+    pub is_synchronized: bool,
     /// Rows changed by peers' pushes.
-    pub pushed: u64,
+    pub rows_changed_by_push: u64,
     /// Rows changed by anti-entropy.
-    pub pulled: u64,
+    pub rows_changed_by_pull: u64,
     /// Pushes and pulls that failed.
-    pub errors: u64,
+    pub error_count: u64,
     /// Live peers of releases that do not replicate.
-    pub legacy_peers: usize,
+    pub legacy_peer_count: usize,
 }
 
 /// The replication state of a node.
 #[derive(Default)]
-pub(super) struct Replication {
-    members: watch::Sender<Members>,
-    observer: OnceLock<Weak<dyn AccountObserver>>,
+pub(super) struct ReplicationState {
+    peers: watch::Sender<ReplicationPeers>,
+    account_observer: OnceLock<Weak<dyn AccountObserver>>,
     /// Held while sessions are pulled, so that a new node fetches them from one peer and not from
     /// each.
-    pulling_sessions: Mutex<()>,
-    /// Held exclusively while accounts are merged and take effect. A changed password ends the
-    /// sessions that are here at that moment, and must not find those of the new password.
-    merging: RwLock<()>,
-    /// Pushes that no peer acknowledged, since a peer last had the same rows as this node.
-    unconfirmed: AtomicU64,
-    pushed: AtomicU64,
-    pulled: AtomicU64,
-    errors: AtomicU64,
+    session_pull_lock: Mutex<()>,
+    /// Lock that is held exclusively while account changes are merged and take effect, and shared
+    /// for other merges. A changed password ends the sessions that are here at that moment, and
+    /// must not find those of the new password.
+    merge_lock: RwLock<()>,
+    /// Number of pushes that no peer acknowledged, counted since a peer last had the same rows as
+    /// this node.
+    unacked_push_count: AtomicU64,
+    rows_changed_by_push: AtomicU64,
+    rows_changed_by_pull: AtomicU64,
+    error_count: AtomicU64,
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Sets the number of nodes that the cluster is meant to have.
-    pub fn expect_nodes(&self, size: usize) {
-        self.replication.members.send_modify(|it| it.size = size);
+    pub fn set_expected_cluster_size(&self, size: usize) {
+        self.replication
+            .peers
+            .send_modify(|it| it.configured_cluster_size = size);
     }
 
     /// Records that the node has started with an empty store.
-    pub fn mark_new(&self) {
-        self.replication.members.send_modify(|it| it.is_new = true);
+    pub fn mark_started_with_empty_store(&self) {
+        self.replication
+            .peers
+            .send_modify(|it| it.started_with_empty_store = true);
     }
 
     /// Registers the observer of accounts. To be called before the cluster starts.
-    pub fn observe_accounts(&self, observer: Weak<dyn AccountObserver>) {
-        let _ = self.replication.observer.set(observer);
+    pub fn set_account_observer(&self, observer: Weak<dyn AccountObserver>) {
+        let _ = self.replication.account_observer.set(observer);
     }
 
     /// Whether the store has caught up with the cluster since the start. True without a cluster.
-    pub fn is_synchronized(&self) -> bool {
-        self.cluster().is_none() || self.replication.members.borrow().is_synchronized
+    pub fn is_store_synchronized(&self) -> bool {
+        self.cluster().is_none() || self.replication.peers.borrow().is_synchronized
     }
 
     /// Waits up to `limit` for the store to catch up. Returns whether it still lacks rows that a
     /// live peer may have.
-    pub async fn is_still_copying(&self, limit: Duration) -> bool {
-        let mut members = self.replication.members.subscribe();
-        !self.is_synchronized()
+    pub async fn catch_up_wait_times_out(&self, limit: Duration) -> bool {
+        let mut members = self.replication.peers.subscribe();
+        !self.is_store_synchronized()
             && (timeout(limit, members.wait_for(|it| it.is_synchronized)).await).is_err()
-            && !members.borrow().names().is_empty()
+            && !members.borrow().live_peer_names().is_empty()
     }
 
     /// Whether a row that neither this node nor a live peer has can be taken not to exist.
-    pub fn is_authoritative(&self) -> bool {
-        let members = self.replication.members.borrow();
+    pub fn is_row_absence_conclusive(&self) -> bool {
+        let members = self.replication.peers.borrow();
         self.cluster().is_none() || members.is_synchronized && members.has_majority(Instant::now())
     }
 
     /// Whether no node is missing that could hold changes which this one has not seen.
-    pub fn sees_all_nodes(&self) -> bool {
-        let members = self.replication.members.borrow();
-        self.cluster().is_none() || members.is_synchronized && members.is_complete(Instant::now())
+    pub fn are_all_nodes_reachable(&self) -> bool {
+        let members = self.replication.peers.borrow();
+        self.cluster().is_none()
+            || members.is_synchronized && members.are_all_nodes_reachable(Instant::now())
     }
 
     /// Returns the metrics of replication.
     pub fn replication_metrics(&self) -> ReplicationMetrics {
         let replication = &self.replication;
-        let members = replication.members.borrow();
+        let members = replication.peers.borrow();
         ReplicationMetrics {
-            synchronized: members.is_synchronized,
-            pushed: replication.pushed.load(Relaxed),
-            pulled: replication.pulled.load(Relaxed),
-            errors: replication.errors.load(Relaxed),
-            legacy_peers: members.legacy_peers(),
+            is_synchronized: members.is_synchronized,
+            rows_changed_by_push: replication.rows_changed_by_push.load(Relaxed),
+            rows_changed_by_pull: replication.rows_changed_by_pull.load(Relaxed),
+            error_count: replication.error_count.load(Relaxed),
+            legacy_peer_count: members.legacy_peer_count(),
         }
     }
 
     /// Waits until the store has caught up with the cluster. To be called once the node has met its
     /// peers.
-    pub async fn synchronize(&self) {
+    pub async fn wait_until_synchronized(&self) {
         let (Some(store), Some(_)) = (self.store(), self.cluster()) else {
             return;
         };
         let started_at = Instant::now();
-        let stored = store.meta(SYNCHRONIZED_KEY).await.ok().flatten();
-        let is_returning = stored.as_deref().is_some_and(|it| it != COPYING);
-        let mut members = self.replication.members.subscribe();
+        let stored = store
+            .get_metadata(SYNC_STATE_METADATA_KEY)
+            .await
+            .ok()
+            .flatten();
+        let is_returning = stored
+            .as_deref()
+            .is_some_and(|it| it != INITIAL_SYNC_IN_PROGRESS_MARKER);
+        let mut members = self.replication.peers.subscribe();
         if stored.is_some() && !is_returning {
             // Only a source can complete the copy that the last run began.
-            (self.replication.members).send_modify(|it| it.has_met_source = true);
+            (self.replication.peers).send_modify(|it| it.has_met_synchronized_peer = true);
         }
         let (mut is_marked, mut rows_before) = (stored.is_some(), 0);
         loop {
-            let changed =
-                members.wait_for(|it| it.has_caught_up() || it.has_met_source && !is_marked);
+            let changed = members
+                .wait_for(|it| it.has_caught_up() || it.has_met_synchronized_peer && !is_marked);
             if timeout(CATCH_UP_TIMEOUT, changed).await.is_ok() {
                 if members.borrow().has_caught_up() {
                     break;
                 }
                 is_marked = true;
-                store_progress(store, COPYING).await;
+                persist_sync_status(store, INITIAL_SYNC_IN_PROGRESS_MARKER).await;
                 continue;
             }
-            let (peers, rows) = (members.borrow().names(), self.replication_metrics().pulled);
+            let (peers, rows) = (
+                members.borrow().live_peer_names(),
+                self.replication_metrics().rows_changed_by_pull,
+            );
             if std::mem::replace(&mut rows_before, rows) < rows {
                 tracing::info!(rows, "not ready: copying the shared state");
             } else if is_returning {
@@ -195,37 +212,42 @@ impl Relay {
                 );
             }
         }
-        if let Some(observer) = self.observer() {
-            observer.synchronized().await;
+        if let Some(observer) = self.account_observer() {
+            observer.on_store_synchronized().await;
         }
         if !is_returning {
-            store_progress(store, &[]).await;
+            persist_sync_status(store, &[]).await;
         }
-        self.replication.members.send_modify(|members| {
+        self.replication.peers.send_modify(|members| {
             members.is_synchronized = true;
             // Peers do not pull sessions from a node that is still catching up.
-            members.signals().for_each(|it| it.notify.notify_one());
+            members
+                .all_peer_signals()
+                .for_each(|it| it.peer_missed_changes.notify_one());
         });
-        let rows = self.replication_metrics().pulled;
+        let rows = self.replication_metrics().rows_changed_by_pull;
         tracing::info!(rows, took = ?started_at.elapsed(), "shared state synchronized");
     }
 
     /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers
     /// are leaving too or do not replicate, nor for vanished peers that have missed nothing.
     /// Returns false if `deadline` came first.
-    pub async fn hand_over_state(self: &Arc<Self>, deadline: tokio::time::Instant) -> bool {
+    pub async fn hand_over_replicated_state(
+        self: &Arc<Self>,
+        deadline: tokio::time::Instant,
+    ) -> bool {
         let Some(store) = self.cluster().and(self.store()) else {
             return true;
         };
         let retrying = async {
             let mut backoff = MIN_BACKOFF;
-            while !self.try_hand_over().await {
+            while !self.try_hand_over_replicated_state().await {
                 if backoff == MIN_BACKOFF {
                     tracing::info!(
                         "waiting for a peer to take this node's sessions, users and keys"
                     );
                 }
-                back_off(&mut backoff).await;
+                sleep_and_double_backoff(&mut backoff).await;
             }
         };
         tokio::select! {
@@ -243,29 +265,36 @@ impl Relay {
         }
     }
 
-    async fn try_hand_over(self: &Arc<Self>) -> bool {
-        let is_confirmed = self.replication.unconfirmed.load(Relaxed) == 0;
-        if is_confirmed && self.replication.members.borrow().has_only_partial_copy() {
+    async fn try_hand_over_replicated_state(self: &Arc<Self>) -> bool {
+        let is_confirmed = self.replication.unacked_push_count.load(Relaxed) == 0;
+        if is_confirmed && self.replication.peers.borrow().is_initial_sync_unfinished() {
             return true;
         }
-        let peers = self.replication.members.borrow().names();
+        let peers = self.replication.peers.borrow().live_peer_names();
         if peers.is_empty() {
-            return is_confirmed || self.replication.members.borrow().lost(Instant::now()) == 0;
+            return is_confirmed
+                || self
+                    .replication
+                    .peers
+                    .borrow()
+                    .lost_peer_count(Instant::now())
+                    == 0;
         }
         let mut requests = JoinSet::new();
         for peer in peers {
             let relay = self.clone();
-            requests.spawn(async move { relay.request(&peer, SyncRequest::HandOver).await });
+            requests
+                .spawn(async move { relay.send_sync_request(&peer, SyncRequest::HandOver).await });
         }
         let mut is_done = true;
         while let Some(Ok(response)) = requests.join_next().await {
             match response {
-                Ok(SyncResponse::TakenOver { is_leaving: false }) => {
+                Ok(SyncResponse::HandOverComplete { is_leaving: false }) => {
                     // The others are still to learn that this node leaves on purpose.
                     requests.detach_all();
                     return true;
                 }
-                Ok(_) | Err(SyncError::Unsupported) => {}
+                Ok(_) | Err(SyncError::UnsupportedByPeer) => {}
                 Err(_) => is_done = false,
             }
         }
@@ -273,55 +302,62 @@ impl Relay {
     }
 
     /// Begins to replicate with a peer that came up.
-    pub(super) fn replica_up(&self, peer: Arc<str>) {
+    pub(super) fn start_replicating_with(&self, peer: Arc<str>) {
         let Some(relay) = self.weak_self.upgrade() else {
             return;
         };
-        let signals = Arc::new(Signals::default());
-        let up = |members: &mut Members| members.up(peer.clone(), signals.clone(), Instant::now());
-        self.replication.members.send_modify(up);
+        let signals = Arc::new(PeerTaskSignals::default());
+        let up = |members: &mut ReplicationPeers| {
+            members.on_peer_up(peer.clone(), signals.clone(), Instant::now())
+        };
+        self.replication.peers.send_modify(up);
         tokio::spawn(async move {
             tokio::select! {
-                () = relay.keep_pulling(&peer, &signals) => {}
-                () = relay.keep_notifying(&peer, &signals) => {}
-                () = signals.gone.cancelled() => {}
+                () = relay.run_pull_loop(&peer, &signals) => {}
+                () = relay.run_missed_changes_notifier(&peer, &signals) => {}
+                () = signals.cancelled_when_down.cancelled() => {}
             }
         });
     }
 
     /// Stops replicating with a peer. Its last pushes may have reached only some nodes.
-    pub(super) fn replica_down(&self, peer: &str) {
-        self.replication.members.send_modify(|members| {
-            members.down(peer, Instant::now());
-            members.signals().for_each(|it| it.pull.notify_one());
+    pub(super) fn stop_replicating_with(&self, peer: &str) {
+        self.replication.peers.send_modify(|members| {
+            members.on_peer_down(peer, Instant::now());
+            members
+                .all_peer_signals()
+                .for_each(|it| it.pull_needed.notify_one());
         });
     }
 
-    fn observer(&self) -> Option<Arc<dyn AccountObserver>> {
-        self.replication.observer.get()?.upgrade()
+    fn account_observer(&self) -> Option<Arc<dyn AccountObserver>> {
+        self.replication.account_observer.get()?.upgrade()
     }
 
-    fn signals_of(&self, peer: &str) -> Option<Arc<Signals>> {
-        self.replication.members.borrow().signals_of(peer)
+    fn replication_task_signals(&self, peer: &str) -> Option<Arc<PeerTaskSignals>> {
+        self.replication.peers.borrow().peer_signals(peer)
     }
 
-    fn sync_store(&self) -> Result<&Store, SyncError> {
-        self.store().ok_or(SyncError::Starting)
+    fn require_store(&self) -> Result<&Store, SyncError> {
+        self.store().ok_or(SyncError::NodeNotRunning)
     }
 
-    fn sync_cluster(&self) -> Result<&Cluster, SyncError> {
-        self.cluster().ok_or(SyncError::Starting)
+    fn require_cluster(&self) -> Result<&Cluster, SyncError> {
+        self.cluster().ok_or(SyncError::NodeNotRunning)
     }
 }
 
-async fn store_progress(store: &Store, value: &[u8]) {
-    if let Err(error) = store.put_meta(SYNCHRONIZED_KEY, value.to_vec()).await {
+async fn persist_sync_status(store: &Store, value: &[u8]) {
+    if let Err(error) = store
+        .put_metadata(SYNC_STATE_METADATA_KEY, value.to_vec())
+        .await
+    {
         tracing::warn!(%error, "failed to record whether the store is synchronized");
     }
 }
 
 /// Sleeps for `backoff`, and doubles it.
-async fn back_off(backoff: &mut Duration) {
+async fn sleep_and_double_backoff(backoff: &mut Duration) {
     sleep(*backoff).await;
     *backoff = MAX_BACKOFF.min(*backoff * 2);
 }

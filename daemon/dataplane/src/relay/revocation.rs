@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tidings_storage::{ReplicatedRecord, Revocation, Session};
 
-use super::Relay;
+use super::ClusterRelay;
 use crate::{clock::now_ms, hub::LocalNode};
 
 /// Sessions that have been revoked in the local store.
@@ -17,7 +17,7 @@ pub struct EndedSessions {
     pub revocation: Revocation,
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Closes the sockets of ended sessions on this node and on peers. Returns the peers that did
     /// not acknowledge.
     pub async fn end_sessions(&self, local: &LocalNode, ended: EndedSessions) -> Vec<Arc<str>> {
@@ -25,7 +25,7 @@ impl Relay {
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
-        let replication = self.replicate(vec![ReplicatedRecord::Revocation(revocation)]);
+        let replication = self.replicate_records(vec![ReplicatedRecord::Revocation(revocation)]);
         tokio::join!(close_sockets(local, ended.sessions), replication).1
     }
 
@@ -39,7 +39,7 @@ impl Relay {
         let store = self.store()?;
         let mut count = 0;
         for revocation in revocations {
-            match store.revoke(revocation, now_ms()).await {
+            match store.revoke_sessions(revocation, now_ms()).await {
                 Ok(ended) => count += close_sockets(local, ended).await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to store a peer's session revocation");
@@ -57,5 +57,5 @@ async fn close_sockets(local: &LocalNode, ended: Vec<Session>) -> usize {
         return 0;
     };
     let ids = ended.into_iter().map(|session| session.id).collect();
-    local.hub.end_sessions(&user, ids).await
+    local.hub.disconnect_sessions(&user, ids).await
 }

@@ -10,11 +10,11 @@ use serde_json::value::RawValue;
 use tidings_cluster::{Cluster, Peer};
 use tidings_storage::{Revocation, Session};
 
-use super::{Relay, replication::SyncRequest};
+use super::{ClusterRelay, replication::SyncRequest};
 use crate::{
     hub::LocalNode,
-    room_index::PresencePage,
-    shard::target::{SocketAction, Target},
+    room_index::PresenceChangePage,
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// Timeout for all requests except acknowledgement collection.
@@ -24,30 +24,43 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PeerRequest {
     /// Lists the matching sockets.
-    Sockets(Target),
+    #[serde(rename = "Sockets")]
+    ListSockets(SocketSelector),
     /// Counts the matching sockets and returns one page of them.
-    Page {
-        target: Target,
+    #[serde(rename = "Page")]
+    ListSocketsPage {
+        target: SocketSelector,
         after: Option<String>,
         limit: usize,
     },
     /// Lists the rooms of a namespace with their member counts.
-    Rooms { namespace: String },
+    #[serde(rename = "Rooms")]
+    ListRooms { namespace: String },
     /// Applies an action to the matching sockets.
-    Act { target: Target, act: SocketAction },
+    #[serde(rename = "Act")]
+    ApplySocketAction {
+        target: SocketSelector,
+        #[serde(rename = "act")]
+        action: SocketAction,
+    },
     /// Returns the session with this id, if it is valid.
-    Session { id: String },
+    #[serde(rename = "Session")]
+    GetSession { id: String },
     /// A replication request.
-    Sync(SyncRequest),
+    #[serde(rename = "Sync")]
+    Replication(SyncRequest),
     /// A session was created or its expiry changed. Only for releases that do not replicate.
     #[serde(rename = "Made")]
     SessionCreated(Session),
     /// Sessions were revoked. Only for releases that do not replicate.
-    Revoked(Vec<Revocation>),
+    #[serde(rename = "Revoked")]
+    SessionsRevoked(Vec<Revocation>),
     /// Returns the latest values of conflated rooms, given as namespace and name.
-    Latest { rooms: Vec<(String, String)> },
+    #[serde(rename = "Latest")]
+    GetLatestValues { rooms: Vec<(String, String)> },
     /// Starts reporting to the Admin UI, and returns the current sockets.
-    Watch,
+    #[serde(rename = "Watch")]
+    WatchSockets,
     /// Tells connected Admin UIs to reload their state.
     #[serde(rename = "LookAgain")]
     RefreshAdminView,
@@ -57,26 +70,31 @@ pub(super) enum PeerRequest {
         args: Vec<Box<RawValue>>,
     },
     /// A page of presence changes. The response is the acknowledged sequence number.
-    Presence {
+    #[serde(rename = "Presence")]
+    PresenceChanges {
         node: String,
         boot: u64,
-        page: PresencePage,
+        page: PresenceChangePage,
     },
     /// Returns the acknowledgements of a forwarded emit.
-    Collect {
+    #[serde(rename = "Collect")]
+    CollectAcks {
         from: String,
-        call: u64,
+        #[serde(rename = "call")]
+        collection_id: u64,
         #[serde(rename = "patience_ms")]
         timeout_ms: u64,
     },
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Decodes and serves a peer's request.
     pub(super) async fn handle_rpc(&self, from: &Peer, request: Bytes) -> Bytes {
-        match (serde_json::from_slice(&request), self.local()) {
+        match (serde_json::from_slice(&request), self.local_node()) {
             // Replication needs only the store, which is ready before the rest of the node.
-            (Ok(PeerRequest::Sync(request)), _) => self.respond(&from.name, request).await,
+            (Ok(PeerRequest::Replication(request)), _) => {
+                self.respond_to_sync_request(&from.name, request).await
+            }
             (Ok(request), Some(local)) => self.dispatch_rpc(local, request).await,
             // An empty response makes the peer count this node as unresponsive.
             _ => Bytes::new(),
@@ -86,54 +104,61 @@ impl Relay {
     async fn dispatch_rpc(&self, local: Arc<LocalNode>, request: PeerRequest) -> Bytes {
         let hub = &local.hub;
         match request {
-            PeerRequest::Sync(_) => Bytes::new(),
-            PeerRequest::Sockets(target) => encode(&hub.sockets(target).await),
-            PeerRequest::Page {
+            PeerRequest::Replication(_) => Bytes::new(),
+            PeerRequest::ListSockets(target) => encode_json(&hub.list_sockets(target).await),
+            PeerRequest::ListSocketsPage {
                 target,
                 after,
                 limit,
-            } => encode(&hub.sockets_page(target, after, limit).await),
-            PeerRequest::Rooms { namespace } => encode(&hub.rooms(&namespace).await),
-            PeerRequest::Act { target, act } => {
-                let count = hub.socket_action(target, act).await;
-                self.peers.wait_for_all_interest_acks().await;
-                encode(&count)
+            } => encode_json(&hub.list_sockets_page(target, after, limit).await),
+            PeerRequest::ListRooms { namespace } => {
+                encode_json(&hub.room_member_counts(&namespace).await)
             }
-            PeerRequest::Session { id } => self.respond_with_session(&id).await,
-            PeerRequest::SessionCreated(session) => encode(&self.receive_session(session).await),
-            PeerRequest::Revoked(revocations) => {
+            PeerRequest::ApplySocketAction { target, action } => {
+                let count = hub.apply_socket_action(target, action).await;
+                self.peers.wait_for_all_announcement_acks().await;
+                encode_json(&count)
+            }
+            PeerRequest::GetSession { id } => self.respond_with_session(&id).await,
+            PeerRequest::SessionCreated(session) => {
+                encode_json(&self.receive_legacy_session(session).await)
+            }
+            PeerRequest::SessionsRevoked(revocations) => {
                 match self.apply_legacy_revocations(&local, revocations).await {
-                    Some(count) => encode(&count),
+                    Some(count) => encode_json(&count),
                     None => Bytes::new(),
                 }
             }
-            PeerRequest::Latest { rooms } => {
-                encode(&super::latest_values::local_values(&local, rooms))
+            PeerRequest::GetLatestValues { rooms } => {
+                encode_json(&super::latest_values::local_latest_values(&local, rooms))
             }
-            PeerRequest::Watch => match self.watch_local().await {
-                Some(sockets) => encode(&sockets),
+            PeerRequest::WatchSockets => match self.watch_local_sockets().await {
+                Some(sockets) => encode_json(&sockets),
                 None => Bytes::new(),
             },
             PeerRequest::RefreshAdminView => {
                 self.refresh_local_admin_view().await;
-                encode(&())
+                encode_json(&())
             }
             PeerRequest::ServerEvent { event, args } => {
-                encode(&local.handler.server_event(&event, &args))
+                encode_json(&local.client_handler.on_event_from_peer(&event, &args))
             }
-            PeerRequest::Presence { node, boot, page } => {
-                encode(&local.room_index.presence.apply_page(&node, boot, page))
-            }
-            PeerRequest::Collect {
+            PeerRequest::PresenceChanges { node, boot, page } => encode_json(
+                &local
+                    .room_index
+                    .presence
+                    .apply_peer_changes(&node, boot, page),
+            ),
+            PeerRequest::CollectAcks {
                 from,
-                call,
+                collection_id,
                 timeout_ms,
             } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                encode(
+                encode_json(
                     &self
-                        .ack_collections
-                        .collected_acks(&from, call, timeout)
+                        .ack_collector
+                        .wait_for_collected_acks(&from, collection_id, timeout)
                         .await,
                 )
             }
@@ -143,11 +168,17 @@ impl Relay {
 
 /// Sends a request to all live peers. Returns the decoded responses and the names of the peers that
 /// gave none.
-pub(super) async fn request_all<T: DeserializeOwned>(
+pub(super) async fn request_all_peers<T: DeserializeOwned>(
     cluster: &Cluster,
     request: &PeerRequest,
 ) -> (Vec<T>, Vec<Arc<str>>) {
-    request_peers(cluster, &cluster.peers(), request, REQUEST_TIMEOUT).await
+    request_peers(
+        cluster,
+        &cluster.live_peer_names(),
+        request,
+        REQUEST_TIMEOUT,
+    )
+    .await
 }
 
 /// Sends a request to `peers`. Returns the decoded responses and the names of the peers that gave
@@ -158,9 +189,11 @@ pub(super) async fn request_peers<T: DeserializeOwned>(
     request: &PeerRequest,
     timeout: Duration,
 ) -> (Vec<T>, Vec<Arc<str>>) {
-    let responses = cluster.request_all(peers, encode(request), timeout).await;
+    let responses = cluster
+        .request_peers(peers, encode_json(request), timeout)
+        .await;
     let mut unresponsive: Vec<Arc<str>> = responses
-        .missing
+        .failed_peers
         .into_iter()
         .map(|(name, _)| name)
         .collect();
@@ -176,7 +209,7 @@ pub(super) async fn request_peers<T: DeserializeOwned>(
 }
 
 /// Encodes a request or response as JSON.
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+pub(super) fn encode_json(value: &impl Serialize) -> Bytes {
     // Cannot fail: JSON can represent all keys and values of these types.
     serde_json::to_vec(value)
         .map(Bytes::from)
@@ -184,7 +217,10 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 /// Adds the member counts in `more` to `into`.
-pub(super) fn add_rooms(into: &mut BTreeMap<Arc<str>, usize>, more: BTreeMap<Arc<str>, usize>) {
+pub(super) fn add_room_counts(
+    into: &mut BTreeMap<Arc<str>, usize>,
+    more: BTreeMap<Arc<str>, usize>,
+) {
     for (room, members) in more {
         *into.entry(room).or_default() += members;
     }
@@ -193,14 +229,14 @@ pub(super) fn add_rooms(into: &mut BTreeMap<Arc<str>, usize>, more: BTreeMap<Arc
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, proptest};
-    use tidings_test_support::{assert_memory_bound, json};
+    use tidings_test_support::{assert_memory_bound, json_text_strategy};
 
     use super::*;
 
     proptest! {
         #[test]
         fn decode_memory_is_bounded(
-            fields in json(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
+            fields in json_text_strategy(&["target", "act", "rooms", "limit", "namespace", "id", "page", "args", "event", "Push", "records", "Records", "windows"]),
             kind in "(Sockets|Page|Rooms|Act|Session|Made|Revoked|Latest|ServerEvent|Presence|Sync)"
                 .prop_map(|kind| format!("{{\"{kind}\":")),
         ) {
@@ -214,16 +250,16 @@ mod tests {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "request")
+        GoldenSamples::load("cluster", "request")
             .assert_round_trip::<PeerRequest>()
-            .assert_covers::<SocketAction>()
-            .assert_covers::<Target>()
-            .assert_covers::<SyncRequest>();
+            .assert_covers_fields_and_variants::<SocketAction>()
+            .assert_covers_fields_and_variants::<SocketSelector>()
+            .assert_covers_fields_and_variants::<SyncRequest>();
     }
 }

@@ -14,15 +14,16 @@ use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    Relay,
-    rpc::{PeerRequest, encode},
+    ClusterRelay,
+    rpc::{PeerRequest, encode_json},
 };
 use crate::{clock::now_ms, hub::LocalNode, locks::lock};
 
 /// Timeout for a peer to respond to a session lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of distinct sessions being looked up at once. Further lookups fail with `Busy`.
+/// Maximum number of distinct sessions being looked up at once. Further lookups fail with
+/// `TooManyLookups`.
 const MAX_LOOKUPS_IN_FLIGHT: usize = 1024;
 
 /// How long a miss is cached. A session that is created meanwhile is pushed to this node anyway.
@@ -39,88 +40,88 @@ pub enum SessionLookupError {
     Store(#[from] StoreError),
     /// Peers that may have the session did not respond.
     #[error("not every node answered: {}", .0.join(", "))]
-    Unresponsive(Vec<Arc<str>>),
+    UnresponsivePeers(Vec<Arc<str>>),
     /// The session may exist on nodes that this one has not met or cannot reach.
     #[error("this node has not synchronized yet, or is cut off from most of its cluster")]
-    Isolated,
+    NodeIsolated,
     /// An application's sessions cannot be read from MongoDB.
     #[error("MongoDB: {0}")]
     Mongo(String),
     /// Too many lookups are in flight.
     #[error("too many session lookups are in flight")]
-    Busy,
+    TooManyLookups,
 }
 
 type LookupResult = Result<Option<Session>, SessionLookupError>;
 
 /// State for session lookups.
 #[derive(Default)]
-pub(super) struct Sessions {
+pub(super) struct SessionLookups {
     store: OnceLock<Store>,
     /// Lookups in flight, by session id.
     in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Option<LookupResult>>>>,
-    misses: Mutex<NegativeCache>,
+    negative_cache: Mutex<NegativeCache>,
 }
 
 /// Ids of sessions that no node had, with the time of the lookup.
 #[derive(Default)]
 struct NegativeCache {
-    missed_at: HashMap<Arc<str>, Instant>,
+    miss_time_by_session_id: HashMap<Arc<str>, Instant>,
     /// The entries of `missed_at`, oldest first.
-    order: VecDeque<(Instant, Arc<str>)>,
+    expiry_queue: VecDeque<(Instant, Arc<str>)>,
 }
 
 impl NegativeCache {
     fn contains(&self, id: &str, now: Instant) -> bool {
-        let missed_at = self.missed_at.get(id);
+        let missed_at = self.miss_time_by_session_id.get(id);
         missed_at.is_some_and(|missed_at| now < *missed_at + NEGATIVE_CACHE_TTL)
     }
 
     fn add(&mut self, id: Arc<str>, now: Instant) {
-        while let Some((missed_at, first)) = self.order.front()
-            && (self.order.len() >= NEGATIVE_CACHE_CAPACITY
+        while let Some((missed_at, first)) = self.expiry_queue.front()
+            && (self.expiry_queue.len() >= NEGATIVE_CACHE_CAPACITY
                 || now >= *missed_at + NEGATIVE_CACHE_TTL)
         {
-            if self.missed_at.get(first) == Some(missed_at) {
-                self.missed_at.remove(first);
+            if self.miss_time_by_session_id.get(first) == Some(missed_at) {
+                self.miss_time_by_session_id.remove(first);
             }
-            self.order.pop_front();
+            self.expiry_queue.pop_front();
         }
-        self.missed_at.insert(id.clone(), now);
-        self.order.push_back((now, id));
+        self.miss_time_by_session_id.insert(id.clone(), now);
+        self.expiry_queue.push_back((now, id));
     }
 
     fn remove(&mut self, id: &str) {
-        self.missed_at.remove(id);
+        self.miss_time_by_session_id.remove(id);
     }
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Sets the store that holds sessions. Call before accepting clients.
     pub fn set_session_store(&self, store: Store) {
-        let _ = self.sessions.store.set(store);
+        let _ = self.session_lookups.store.set(store);
     }
 
     /// Returns the session store, if one is set.
     pub(super) fn store(&self) -> Option<&Store> {
-        self.sessions.store.get()
+        self.session_lookups.store.get()
     }
 
     /// Looks up a session locally, then on peers. Returns an expired session if no valid one is
     /// found, so the caller must check the expiry.
-    pub async fn session(self: &Arc<Self>, id: &str) -> LookupResult {
+    pub async fn look_up_session(self: &Arc<Self>, id: &str) -> LookupResult {
         let Some(store) = self.store() else {
             return Ok(None);
         };
-        let own = store.session(id).await?;
+        let own = store.get_session(id).await?;
         let is_valid = own.as_ref().is_some_and(|own| own.expires_ms > now_ms());
         if is_valid || self.cluster().is_none() {
             return Ok(own);
         }
-        match self.look_up_on_peers(id).await {
+        match self.look_up_session_on_peers(id).await {
             Ok(None) => Ok(own),
             Err(_) if own.is_some() => Ok(own),
-            Err(_) if store.is_revoked(id).await? => Ok(None),
+            Err(_) if store.is_session_revoked(id).await? => Ok(None),
             lookup => lookup,
         }
     }
@@ -138,11 +139,11 @@ impl Relay {
         // The session goes first, so that the revocation closes no socket.
         let mut records = vec![ReplicatedRecord::Session(session.clone())];
         records.extend(superseded.map(ReplicatedRecord::Revocation));
-        tokio::join!(here, self.replicate(records));
+        tokio::join!(here, self.replicate_records(records));
     }
 
     /// Stores a session pushed by a peer whose release does not replicate.
-    pub(super) async fn receive_session(&self, session: Session) {
+    pub(super) async fn receive_legacy_session(&self, session: Session) {
         if let Err(error) = self.store_peer_session(session).await {
             tracing::warn!(%error, "failed to store a peer's session");
         }
@@ -150,12 +151,12 @@ impl Relay {
 
     /// Stores a peer's session, and returns whether the store accepted it.
     async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
-        let (Some(store), Some(local)) = (self.store(), self.local()) else {
+        let (Some(store), Some(local)) = (self.store(), self.local_node()) else {
             return Ok(false);
         };
-        let is_accepted = store.merge_session(session.clone()).await?;
+        let is_accepted = store.merge_peer_session(session.clone()).await?;
         if is_accepted {
-            lock(&self.sessions.misses).remove(&session.id);
+            lock(&self.session_lookups.negative_cache).remove(&session.id);
             // This also clears a recent end of a session with the same id.
             let hub = &local.hub;
             hub.renew_session(&session.user, &session.id, session.expires_ms)
@@ -167,36 +168,36 @@ impl Relay {
     /// Serves a peer's session lookup. The response is empty if the store fails.
     pub(super) async fn respond_with_session(&self, id: &str) -> bytes::Bytes {
         let Some(store) = self.store() else {
-            return encode(&None::<Session>);
+            return encode_json(&None::<Session>);
         };
-        match store.session(id).await {
-            Ok(session) => encode(&session.filter(|session| session.expires_ms > now_ms())),
+        match store.get_session(id).await {
+            Ok(session) => encode_json(&session.filter(|session| session.expires_ms > now_ms())),
             Err(_) => bytes::Bytes::new(),
         }
     }
 
     /// Looks up a session on peers, through the negative cache and any lookup in flight.
-    async fn look_up_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
-        if lock(&self.sessions.misses).contains(id, Instant::now()) {
+    async fn look_up_session_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
+        if lock(&self.session_lookups.negative_cache).contains(id, Instant::now()) {
             return Ok(None);
         }
-        let mut lookup = self.join_or_start_lookup(id)?;
+        let mut lookup = self.join_or_start_session_lookup(id)?;
         let lookup = lookup.wait_for(Option::is_some).await;
         // The lookup task always sends a result, unless it panicked.
         let lookup = lookup.ok().and_then(|lookup| lookup.clone());
-        lookup.unwrap_or(Err(SessionLookupError::Busy))
+        lookup.unwrap_or(Err(SessionLookupError::TooManyLookups))
     }
 
-    fn join_or_start_lookup(
+    fn join_or_start_session_lookup(
         self: &Arc<Self>,
         id: &str,
     ) -> Result<watch::Receiver<Option<LookupResult>>, SessionLookupError> {
-        let mut in_flight = lock(&self.sessions.in_flight);
+        let mut in_flight = lock(&self.session_lookups.in_flight);
         if let Some(lookup) = in_flight.get(id) {
             return Ok(lookup.clone());
         }
         if in_flight.len() >= MAX_LOOKUPS_IN_FLIGHT {
-            return Err(SessionLookupError::Busy);
+            return Err(SessionLookupError::TooManyLookups);
         }
         let (tx, lookup) = watch::channel(None);
         let id: Arc<str> = id.into();
@@ -207,9 +208,9 @@ impl Relay {
             let result = relay.query_peers_for_session(&id).await;
             // Cache the miss before removing the lookup, so that no new one starts in between.
             if result == Ok(None) {
-                lock(&relay.sessions.misses).add(id.clone(), Instant::now());
+                lock(&relay.session_lookups.negative_cache).add(id.clone(), Instant::now());
             }
-            lock(&relay.sessions.in_flight).remove(&id);
+            lock(&relay.session_lookups.in_flight).remove(&id);
             let _ = tx.send(Some(result));
         });
         Ok(lookup)
@@ -220,13 +221,13 @@ impl Relay {
         let Some(cluster) = self.cluster() else {
             return Ok(None);
         };
-        let was_authoritative = self.is_authoritative();
-        let request = encode(&PeerRequest::Session { id: id.to_owned() });
+        let was_authoritative = self.is_row_absence_conclusive();
+        let request = encode_json(&PeerRequest::GetSession { id: id.to_owned() });
         let mut requests = JoinSet::new();
-        for peer in cluster.peers() {
+        for peer in cluster.live_peer_names() {
             let (cluster, request) = (cluster.clone(), request.clone());
             requests.spawn(async move {
-                let response = cluster.request(&peer, request, LOOKUP_TIMEOUT).await;
+                let response = cluster.request_peer(&peer, request, LOOKUP_TIMEOUT).await;
                 let response = response.ok();
                 let found = response.map(|found| serde_json::from_slice::<Option<Session>>(&found));
                 (peer, found)
@@ -248,9 +249,9 @@ impl Relay {
         }
         unresponsive.sort();
         match unresponsive.is_empty() {
-            true if was_authoritative && self.is_authoritative() => Ok(None),
-            true => Err(SessionLookupError::Isolated),
-            false => Err(SessionLookupError::Unresponsive(unresponsive)),
+            true if was_authoritative && self.is_row_absence_conclusive() => Ok(None),
+            true => Err(SessionLookupError::NodeIsolated),
+            false => Err(SessionLookupError::UnresponsivePeers(unresponsive)),
         }
     }
 }
@@ -271,11 +272,20 @@ mod tests {
             misses.add(number.to_string().into(), now);
         }
         assert_eq!(
-            (misses.missed_at.len(), misses.order.len()),
+            (
+                misses.miss_time_by_session_id.len(),
+                misses.expiry_queue.len()
+            ),
             (NEGATIVE_CACHE_CAPACITY, NEGATIVE_CACHE_CAPACITY)
         );
         assert!(misses.contains(&(2 * NEGATIVE_CACHE_CAPACITY - 1).to_string(), now));
         misses.add("b".into(), now + NEGATIVE_CACHE_TTL);
-        assert_eq!((misses.missed_at.len(), misses.order.len()), (1, 1));
+        assert_eq!(
+            (
+                misses.miss_time_by_session_id.len(),
+                misses.expiry_queue.len()
+            ),
+            (1, 1)
+        );
     }
 }

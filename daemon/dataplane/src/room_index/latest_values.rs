@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    event::{Emit, Event, NamespaceId},
+    event::{EncodedEmit, Event, NamespaceId},
     locks::{StripedLocks, lock},
 };
 
@@ -20,36 +20,37 @@ use crate::{
 const MAX_ROOMS_PER_STRIPE: usize = 2048;
 
 #[derive(Debug, Default)]
-struct Stripe {
-    /// The last stamp assigned. Stamps increase per stripe, and so per room, even across an
-    /// eviction.
-    stamp: u64,
-    rooms: HashMap<(NamespaceId, Arc<str>), LatestValue>,
+struct LatestValueStripe {
+    /// The last sequence number assigned to a value. The numbers increase per stripe, and so per
+    /// room, even across an eviction.
+    last_value_seq: u64,
+    latest_value_by_room: HashMap<(NamespaceId, Arc<str>), LatestValue>,
 }
 
 /// A room's latest value.
 #[derive(Clone, Debug)]
 pub(crate) struct LatestValue {
     /// Orders the room's values on this node.
-    stamp: u64,
+    value_seq: u64,
     /// When this node or a peer accepted the value.
     pub(crate) accepted_at: Instant,
-    pub(crate) emit: Arc<Emit>,
+    pub(crate) encoded_emit: Arc<EncodedEmit>,
 }
 
 /// The latest value of each conflated room, behind striped locks.
 #[derive(Debug, Default)]
-pub(crate) struct LatestValues(StripedLocks<Mutex<Stripe>, 64>);
+pub(crate) struct LatestValues(StripedLocks<Mutex<LatestValueStripe>, 64>);
 
 impl LatestValues {
-    /// Stamps and stores a room's next value.
+    /// Stores a room's next value, which `make` builds from the value's sequence number.
     pub(crate) fn put(
         &self,
         namespace: NamespaceId,
         room: &Arc<str>,
-        make: impl FnOnce(u64) -> Emit,
-    ) -> Arc<Emit> {
-        self.stripe(room).put(namespace, room, Instant::now(), make)
+        make: impl FnOnce(u64) -> EncodedEmit,
+    ) -> Arc<EncodedEmit> {
+        self.lock_stripe(room)
+            .put(namespace, room, Instant::now(), make)
     }
 
     /// Stores a value that a peer accepted at `accepted_at`, unless the cached value is newer or
@@ -63,14 +64,17 @@ impl LatestValues {
         room: &Arc<str>,
         event: &Event,
         accepted_at: Instant,
-        make: impl FnOnce(u64) -> Emit,
-    ) -> Option<Arc<Emit>> {
-        let mut stripe = self.stripe(room);
-        if let Some(known) = stripe.rooms.get_mut(&(namespace, room.clone())) {
+        make: impl FnOnce(u64) -> EncodedEmit,
+    ) -> Option<Arc<EncodedEmit>> {
+        let mut stripe = self.lock_stripe(room);
+        if let Some(known) = stripe
+            .latest_value_by_room
+            .get_mut(&(namespace, room.clone()))
+        {
             if known.accepted_at >= accepted_at {
                 return None;
             }
-            if known.emit.body.encodes(event) {
+            if known.encoded_emit.encoded_event.is_encoding_of(event) {
                 known.accepted_at = accepted_at;
                 return None;
             }
@@ -80,33 +84,37 @@ impl LatestValues {
 
     /// Returns a room's latest value.
     pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Option<LatestValue> {
-        let stripe = self.stripe(room);
-        stripe.rooms.get(&(namespace, room.clone())).cloned()
+        let stripe = self.lock_stripe(room);
+        stripe
+            .latest_value_by_room
+            .get(&(namespace, room.clone()))
+            .cloned()
     }
 
-    fn stripe(&self, room: &str) -> MutexGuard<'_, Stripe> {
-        lock(self.0.for_key(room))
+    fn lock_stripe(&self, room: &str) -> MutexGuard<'_, LatestValueStripe> {
+        lock(self.0.stripe_for_key(room))
     }
 }
 
-impl Stripe {
+impl LatestValueStripe {
     fn put(
         &mut self,
         namespace: NamespaceId,
         room: &Arc<str>,
         accepted_at: Instant,
-        make: impl FnOnce(u64) -> Emit,
-    ) -> Arc<Emit> {
-        self.stamp += 1;
-        let stamp = self.stamp;
-        let emit = Arc::new(make(stamp));
+        make: impl FnOnce(u64) -> EncodedEmit,
+    ) -> Arc<EncodedEmit> {
+        self.last_value_seq += 1;
+        let value_seq = self.last_value_seq;
+        let emit = Arc::new(make(value_seq));
         let value = LatestValue {
-            stamp,
+            value_seq,
             accepted_at,
-            emit: emit.clone(),
+            encoded_emit: emit.clone(),
         };
-        self.rooms.insert((namespace, room.clone()), value);
-        if self.rooms.len() > MAX_ROOMS_PER_STRIPE {
+        self.latest_value_by_room
+            .insert((namespace, room.clone()), value);
+        if self.latest_value_by_room.len() > MAX_ROOMS_PER_STRIPE {
             self.evict_oldest();
         }
         emit
@@ -114,10 +122,15 @@ impl Stripe {
 
     /// Evicts the oldest 1/32 of the rooms, which amortizes the scan over many insertions.
     fn evict_oldest(&mut self) {
-        let mut stamps: Vec<u64> = self.rooms.values().map(|value| value.stamp).collect();
+        let mut stamps: Vec<u64> = self
+            .latest_value_by_room
+            .values()
+            .map(|value| value.value_seq)
+            .collect();
         let (_, bound, _) = stamps.select_nth_unstable(MAX_ROOMS_PER_STRIPE / 32);
         let bound = *bound;
-        self.rooms.retain(|_, value| value.stamp > bound);
+        self.latest_value_by_room
+            .retain(|_, value| value.value_seq > bound);
     }
 }
 
@@ -126,17 +139,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::event::Delivery;
+    use crate::event::DeliveryMode;
 
-    fn emit(event: &Event) -> impl FnOnce(u64) -> Emit {
-        let (interval, key) = (Duration::from_millis(250), 1);
-        move |stamp| {
-            let delivery = Delivery::Conflated {
-                stamp,
+    fn test_emit_factory(event: &Event) -> impl FnOnce(u64) -> EncodedEmit {
+        let (interval, conflation_key) = (Duration::from_millis(250), 1);
+        move |value_seq| {
+            let delivery = DeliveryMode::Conflated {
+                value_seq,
                 interval,
-                key,
+                conflation_key,
             };
-            Emit::for_test(event, "x", delivery)
+            EncodedEmit::for_test(event, "x", delivery)
         }
     }
 
@@ -150,10 +163,10 @@ mod tests {
         );
         let late = |event, accepted_at| {
             latest
-                .put_if_newer(0, &room, event, accepted_at, emit(event))
+                .put_if_newer(0, &room, event, accepted_at, test_emit_factory(event))
                 .is_some()
         };
-        latest.put(0, &room, emit(&one));
+        latest.put(0, &room, test_emit_factory(&one));
         let now = Instant::now();
         let later = |ms| now + Duration::from_millis(ms);
         assert!(!late(&one, later(2)), "the same value, measured at a peer");

@@ -21,13 +21,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use local_users::LocalUsers;
-pub(crate) use local_users::{PeerProgress, PresencePage};
+pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 pub(crate) use view::PresenceEvent;
 use view::PresenceView;
 
 /// A user in a room.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct RoomUser {
+pub(crate) struct UserInRoom {
     pub(crate) namespace: Arc<str>,
     pub(crate) room: Arc<str>,
     pub(crate) user: Arc<str>,
@@ -36,84 +36,94 @@ pub(crate) struct RoomUser {
 /// Presence state of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
-    state: Mutex<State>,
+    state: Mutex<PresenceState>,
     /// Notified when there may be events for room members.
-    pub(crate) view_changed: Notify,
+    pub(crate) cluster_view_changed: Notify,
     /// Notified when there may be changes for peers.
-    pub(crate) local_changed: Notify,
+    pub(crate) local_users_changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    local: LocalUsers,
-    view: PresenceView,
+struct PresenceState {
+    local_users: LocalUsers,
+    cluster_view: PresenceView,
 }
 
 impl Presence {
     /// Records that one of a user's sockets joined a room.
-    pub(crate) fn enter(&self, room_user: RoomUser, socket: &Arc<str>) {
+    pub(crate) fn on_socket_joined(&self, room_user: UserInRoom, socket: &Arc<str>) {
         let mut state = self.state();
-        if state.local.enter(&room_user) {
-            state.view.add_user(&room_user);
-            self.local_changed.notify_one();
+        if state.local_users.add_socket(&room_user) {
+            state.cluster_view.add_user(&room_user);
+            self.local_users_changed.notify_one();
         }
-        state.view.queue_user_list(&room_user, socket);
+        state.cluster_view.queue_user_list(&room_user, socket);
         drop(state);
-        self.view_changed.notify_one();
+        self.cluster_view_changed.notify_one();
     }
 
     /// Records that one of a user's sockets left a room.
-    pub(crate) fn leave(&self, room_user: &RoomUser) {
+    pub(crate) fn on_socket_left(&self, room_user: &UserInRoom) {
         let mut state = self.state();
-        if !state.local.leave(room_user) {
+        if !state.local_users.remove_socket(room_user) {
             return;
         }
-        state.view.remove_user(room_user, Instant::now());
+        state.cluster_view.remove_user(room_user, Instant::now());
         drop(state);
-        self.local_changed.notify_one();
-        self.view_changed.notify_one();
+        self.local_users_changed.notify_one();
+        self.cluster_view_changed.notify_one();
     }
 
-    /// Queues the user list for a socket that rejoined before its leave took effect, and may have
-    /// discarded its list.
-    pub(crate) fn resend_user_list(&self, room_user: &RoomUser, socket: &Arc<str>) {
-        self.state().view.queue_user_list(room_user, socket);
-        self.view_changed.notify_one();
+    /// Queues a room's user list for a socket that rejoined the room before it had fully left, and
+    /// so may have discarded its list.
+    pub(crate) fn resend_user_list(&self, room_user: &UserInRoom, socket: &Arc<str>) {
+        self.state().cluster_view.queue_user_list(room_user, socket);
+        self.cluster_view_changed.notify_one();
     }
 
     /// Returns the next event that is due, or else the time at which to check again.
     pub(crate) fn next_event(&self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
-        self.state().view.next_event(now)
+        self.state().cluster_view.next_event(now)
     }
 
     /// Returns the next page of changes for a peer, and the progress that the page starts from.
-    pub(crate) fn next_page(&self, progress: PeerProgress) -> (PresencePage, PeerProgress) {
-        self.state().local.next_page(progress)
+    pub(crate) fn next_changes_page_for_peer(
+        &self,
+        progress: PeerSyncProgress,
+    ) -> (PresenceChangePage, PeerSyncProgress) {
+        self.state().local_users.next_changes_page(progress)
     }
 
     /// Prunes the leaves up to sequence `number`, which all peers have acknowledged.
-    pub(crate) fn prune_acked(&self, number: u64) {
-        self.state().local.prune(number);
+    pub(crate) fn prune_acked_departures(&self, number: u64) {
+        self.state().local_users.prune_acked_departures(number);
     }
 
     /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
     /// now known.
-    pub(crate) fn apply_page(&self, node: &str, boot: u64, page: PresencePage) -> u64 {
+    pub(crate) fn apply_peer_changes(
+        &self,
+        node: &str,
+        boot: u64,
+        page: PresenceChangePage,
+    ) -> u64 {
         let known = self
             .state()
-            .view
-            .apply_page(node, boot, page, Instant::now());
-        self.view_changed.notify_one();
+            .cluster_view
+            .apply_peer_changes(node, boot, page, Instant::now());
+        self.cluster_view_changed.notify_one();
         known
     }
 
     /// Removes the users of all peers other than `nodes`.
     pub(crate) fn retain_peers(&self, nodes: &[Arc<str>]) {
-        self.state().view.retain_peers(nodes, Instant::now());
-        self.view_changed.notify_one();
+        self.state()
+            .cluster_view
+            .retain_peers(nodes, Instant::now());
+        self.cluster_view_changed.notify_one();
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PresenceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -129,8 +139,8 @@ mod tests {
 
     use super::*;
 
-    fn room_user(user: u8) -> RoomUser {
-        RoomUser {
+    fn user_in_room(user: u8) -> UserInRoom {
+        UserInRoom {
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{}", user % 16).into(),
@@ -138,14 +148,14 @@ mod tests {
     }
 
     /// Syncs all of `from`'s changes to `to`, as the relay does.
-    fn sync_pages(from: &Presence, to: &Presence, progress: &mut PeerProgress) {
+    fn sync_all_presence_changes(from: &Presence, to: &Presence, progress: &mut PeerSyncProgress) {
         for _ in 0..1000 {
-            let (page, before) = from.next_page(*progress);
-            let upto = page.upto;
+            let (page, before) = from.next_changes_page_for_peer(*progress);
+            let upto = page.up_to_seq;
             let is_last = page.changes.is_empty();
             *progress = before;
-            progress.upto = to.apply_page("other", 1, page);
-            if is_last && progress.upto == upto {
+            progress.acked_seq = to.apply_peer_changes("other", 1, page);
+            if is_last && progress.acked_seq == upto {
                 return;
             }
         }
@@ -161,15 +171,15 @@ mod tests {
         {
             let (here, there) = (Presence::default(), Presence::default());
             let socket: Arc<str> = "s".into();
-            let mut counts: BTreeMap<RoomUser, (u32, u32)> = BTreeMap::new();
+            let mut counts: BTreeMap<UserInRoom, (u32, u32)> = BTreeMap::new();
             let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
-            let (mut acked, mut now) = (PeerProgress::default(), Instant::now());
+            let (mut acked, mut now) = (PeerSyncProgress::default(), Instant::now());
             let mut listen = |now: Instant| {
                 while let Ok(event) = here.next_event(now) {
                     match event {
-                        PresenceEvent::Joined(who) => prop_assert!(known.insert(who.user)),
-                        PresenceEvent::Left(who) => prop_assert!(known.remove(&who.user)),
-                        PresenceEvent::UserList { users, .. } => {
+                        PresenceEvent::UserJoined(who) => prop_assert!(known.insert(who.user)),
+                        PresenceEvent::UserLeft(who) => prop_assert!(known.remove(&who.user)),
+                        PresenceEvent::CurrentUsers { users, .. } => {
                             let users: BTreeSet<_> = users.into_iter().collect();
                             prop_assert_eq!(&users, &known);
                         }
@@ -178,23 +188,23 @@ mod tests {
                 Ok(())
             };
             for (op, user) in steps {
-                let who = room_user(user);
+                let who = user_in_room(user);
                 let count = counts.entry(who.clone()).or_default();
                 match op {
-                    0 => { here.enter(who, &socket); count.0 += 1; }
-                    1 if count.0 > 0 => { here.leave(&who); count.0 -= 1; }
-                    2 => { there.enter(who, &socket); count.1 += 1; }
-                    3 if count.1 > 0 => { there.leave(&who); count.1 -= 1; }
-                    4 => sync_pages(&there, &here, &mut acked),
+                    0 => { here.on_socket_joined(who, &socket); count.0 += 1; }
+                    1 if count.0 > 0 => { here.on_socket_left(&who); count.0 -= 1; }
+                    2 => { there.on_socket_joined(who, &socket); count.1 += 1; }
+                    3 if count.1 > 0 => { there.on_socket_left(&who); count.1 -= 1; }
+                    4 => sync_all_presence_changes(&there, &here, &mut acked),
                     5 if user < 40 => { here.retain_peers(&[]); now += Duration::from_secs(1); }
                     // Simulate a lost response.
-                    5 if user < 80 => { here.apply_page("other", 1, there.next_page(acked).0); }
-                    5 if user < 120 => there.prune_acked(acked.upto),
+                    5 if user < 80 => { here.apply_peer_changes("other", 1, there.next_changes_page_for_peer(acked).0); }
+                    5 if user < 120 => there.prune_acked_departures(acked.acked_seq),
                     _ => now += Duration::from_millis(u64::from(user) * 20),
                 }
                 listen(now)?;
             }
-            sync_pages(&there, &here, &mut acked);
+            sync_all_presence_changes(&there, &here, &mut acked);
             listen(Instant::now() + Duration::from_secs(3600))?;
             let there: BTreeSet<_> = counts
                 .into_iter()

@@ -13,57 +13,57 @@ use crate::{
     locks::{StripedLocks, read, write},
 };
 
-type Rooms = HashMap<NamespaceId, HashMap<Arc<str>, RoomEntry>>;
+type RoomsByNamespace = HashMap<NamespaceId, HashMap<Arc<str>, RoomEntry>>;
 
 /// The shards with members in one room.
 #[derive(Clone, Copy, Debug, Default)]
 struct RoomEntry {
     /// Bitmask of shards.
-    shards: u64,
+    shard_mask: u64,
     /// Sequence number of the interest announcement; 0 without a cluster.
-    interest_seq: u64,
+    peer_announcement_seq: u64,
 }
 
 /// Node-wide registry of non-empty rooms. Striped, so that emits to different rooms rarely contend.
 #[derive(Debug, Default)]
-pub struct RoomRegistry(StripedLocks<RwLock<Rooms>, 64>);
+pub struct RoomRegistry(StripedLocks<RwLock<RoomsByNamespace>, 64>);
 
 impl RoomRegistry {
     /// Registers a shard for a room; must precede the join's acknowledgement.
     ///
     /// Calls `announce` for the node's first member, under the room's lock, so that peers see
     /// announcements and withdrawals in order.
-    pub(crate) fn add(
+    pub(crate) fn add_shard_to_room(
         &self,
         namespace: NamespaceId,
         room: &Arc<str>,
         shard: usize,
         announce: impl FnOnce() -> u64,
     ) {
-        let mut rooms = write(self.0.for_key(&**room));
+        let mut rooms = write(self.0.stripe_for_key(&**room));
         let names = rooms.entry(namespace).or_default();
         let members = names.entry(room.clone()).or_default();
-        if members.shards == 0 {
-            members.interest_seq = announce();
+        if members.shard_mask == 0 {
+            members.peer_announcement_seq = announce();
         }
-        members.shards |= 1 << shard;
+        members.shard_mask |= 1 << shard;
     }
 
     /// Unregisters a shard from a room, and calls `withdraw` if it was the last.
-    pub(crate) fn remove(
+    pub(crate) fn remove_shard_from_room(
         &self,
         namespace: NamespaceId,
         room: &str,
         shard: usize,
         withdraw: impl FnOnce(),
     ) {
-        let mut rooms = write(self.0.for_key(room));
+        let mut rooms = write(self.0.stripe_for_key(room));
         let Some(names) = rooms.get_mut(&namespace) else {
             return;
         };
         if let Some(members) = names.get_mut(room) {
-            members.shards &= !(1 << shard);
-            if members.shards == 0 {
+            members.shard_mask &= !(1 << shard);
+            if members.shard_mask == 0 {
                 names.remove(room);
                 withdraw();
             }
@@ -71,17 +71,17 @@ impl RoomRegistry {
     }
 
     /// Returns the bitmask of shards with members in a room.
-    pub(crate) fn shards(&self, namespace: NamespaceId, room: &str) -> u64 {
-        self.find(namespace, room).shards
+    pub(crate) fn shard_mask(&self, namespace: NamespaceId, room: &str) -> u64 {
+        self.room_entry(namespace, room).shard_mask
     }
 
     /// Returns the sequence number under which a room was announced to peers.
-    pub(crate) fn interest_seq(&self, namespace: NamespaceId, room: &str) -> u64 {
-        self.find(namespace, room).interest_seq
+    pub(crate) fn peer_announcement_seq(&self, namespace: NamespaceId, room: &str) -> u64 {
+        self.room_entry(namespace, room).peer_announcement_seq
     }
 
-    fn find(&self, namespace: NamespaceId, room: &str) -> RoomEntry {
-        let rooms = read(self.0.for_key(room));
+    fn room_entry(&self, namespace: NamespaceId, room: &str) -> RoomEntry {
+        let rooms = read(self.0.stripe_for_key(room));
         let members = rooms.get(&namespace).and_then(|names| names.get(room));
         members.copied().unwrap_or_default()
     }
@@ -103,17 +103,17 @@ mod tests {
     fn room_is_registered_while_a_shard_has_members() {
         let registry = RoomRegistry::default();
         let room: Arc<str> = "a".into();
-        registry.add(0, &room, 1, || 7);
-        registry.add(0, &room, 3, || panic!("the room had members"));
-        assert_eq!(registry.shards(0, "a"), 0b1010);
-        assert_eq!(registry.interest_seq(0, "a"), 7);
-        assert_eq!(registry.shards(1, "a"), 0);
-        registry.remove(0, "a", 3, || panic!("the room has members"));
-        assert_eq!((registry.shards(0, "a"), registry.len()), (0b10, 1));
+        registry.add_shard_to_room(0, &room, 1, || 7);
+        registry.add_shard_to_room(0, &room, 3, || panic!("the room had members"));
+        assert_eq!(registry.shard_mask(0, "a"), 0b1010);
+        assert_eq!(registry.peer_announcement_seq(0, "a"), 7);
+        assert_eq!(registry.shard_mask(1, "a"), 0);
+        registry.remove_shard_from_room(0, "a", 3, || panic!("the room has members"));
+        assert_eq!((registry.shard_mask(0, "a"), registry.len()), (0b10, 1));
         let mut withdrawn = 0;
-        registry.remove(0, "a", 1, || withdrawn += 1);
-        registry.remove(0, "a", 1, || withdrawn += 1);
-        assert_eq!((registry.shards(0, "a"), registry.len()), (0, 0));
+        registry.remove_shard_from_room(0, "a", 1, || withdrawn += 1);
+        registry.remove_shard_from_room(0, "a", 1, || withdrawn += 1);
+        assert_eq!((registry.shard_mask(0, "a"), registry.len()), (0, 0));
         assert_eq!(withdrawn, 1);
     }
 }

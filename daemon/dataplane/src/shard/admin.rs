@@ -8,11 +8,11 @@ use std::{sync::Arc, time::Instant};
 
 use crate::{
     admin_events::{
-        AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, SocketName, TokenBucket,
-        truncated_data, truncated_event,
+        AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, NamespacedSocketId,
+        TokenBucket, truncated_client_event_json, truncated_event_json,
     },
     clock::now_ms,
-    event::{Emit, Event, NamespaceId},
+    event::{EncodedEmit, Event, NamespaceId},
     protocol::reason::Reason,
     room_index::RoomIndex,
     shard::{
@@ -23,63 +23,73 @@ use crate::{
 };
 
 /// Maximum client events, inbound and outbound, that a shard reports per second.
-const EVENTS_PER_SECOND: u32 = 100;
+const MAX_REPORTED_EVENTS_PER_SECOND: u32 = 100;
 
 /// Sustained rate at which a shard reports socket and room changes.
-const CHANGES_PER_SECOND: u32 = 250;
+const MAX_REPORTED_CHANGES_PER_SECOND: u32 = 250;
 
 /// Maximum socket and room changes that a shard reports in one burst.
-const MAX_CHANGE_BURST: u32 = 1000;
+const MAX_REPORTED_CHANGES_PER_BURST: u32 = 1000;
 
 /// Reports one shard's activity while an Admin UI is connected.
 #[derive(Default)]
 pub(crate) struct AdminReporter {
-    /// Present while an Admin UI is connected.
-    watch: Option<Box<AdminWatch>>,
+    /// Reporting state; present only while an Admin UI is connected.
+    active_session: Option<Box<ReportingSession>>,
     /// Events that were not reported because of the rate limit, since startup.
-    dropped_events: u64,
+    dropped_event_count: u64,
 }
 
 /// A shard's reporting state while an Admin UI is connected.
-struct AdminWatch {
+struct ReportingSession {
     queue: Arc<AdminEventQueue>,
     /// The Admin UI's own namespace. Its events are not reported, because each report would cause
     /// another.
     admin_namespace: Option<NamespaceId>,
-    event_limiter: TokenBucket,
-    change_limiter: TokenBucket,
+    client_event_rate_limiter: TokenBucket,
+    state_change_rate_limiter: TokenBucket,
 }
 
 impl AdminReporter {
     /// Starts reporting to `queue`, unless already started.
     pub(crate) fn start(&mut self, queue: &Arc<AdminEventQueue>, room_index: &RoomIndex) {
-        if self.watch.is_none() {
+        if self.active_session.is_none() {
             let now = Instant::now();
-            self.watch = Some(Box::new(AdminWatch {
+            self.active_session = Some(Box::new(ReportingSession {
                 queue: queue.clone(),
-                admin_namespace: room_index.namespaces.intern(&queue.namespace),
-                event_limiter: TokenBucket::new(EVENTS_PER_SECOND, EVENTS_PER_SECOND, now),
-                change_limiter: TokenBucket::new(CHANGES_PER_SECOND, MAX_CHANGE_BURST, now),
+                admin_namespace: room_index
+                    .namespaces
+                    .get_or_create_id(&queue.admin_namespace),
+                client_event_rate_limiter: TokenBucket::new(
+                    MAX_REPORTED_EVENTS_PER_SECOND,
+                    MAX_REPORTED_EVENTS_PER_SECOND,
+                    now,
+                ),
+                state_change_rate_limiter: TokenBucket::new(
+                    MAX_REPORTED_CHANGES_PER_SECOND,
+                    MAX_REPORTED_CHANGES_PER_BURST,
+                    now,
+                ),
             }));
         }
     }
 
     /// Stops reporting.
     pub(crate) fn stop(&mut self) {
-        self.watch = None;
+        self.active_session = None;
     }
 
     /// Returns the number of events that were not reported because of the rate limit.
-    pub(crate) fn dropped_events(&self) -> u64 {
-        self.dropped_events
+    pub(crate) fn dropped_event_count(&self) -> u64 {
+        self.dropped_event_count
     }
 
     /// Reports a new socket. Calls `describe` only if an Admin UI is connected.
     pub(crate) fn report_connected(&mut self, describe: impl FnOnce() -> Option<AdminSocketView>) {
-        if self.watch.is_some()
+        if self.active_session.is_some()
             && let Some(view) = describe()
         {
-            self.push_change(AdminEventKind::Connected(Box::new(view)));
+            self.queue_state_change(AdminEventKind::SocketConnected(Box::new(view)));
         }
     }
 
@@ -90,112 +100,144 @@ impl AdminReporter {
         reason: Reason,
         rooms: impl FnOnce() -> Vec<Arc<str>>,
     ) {
-        if self.watch.is_some() {
-            self.push_change(AdminEventKind::Disconnected(name(socket), rooms(), reason));
+        if self.active_session.is_some() {
+            self.queue_state_change(AdminEventKind::SocketDisconnected(
+                namespaced_socket_id(socket),
+                rooms(),
+                reason,
+            ));
         }
     }
 
-    pub(crate) fn report_joined(&mut self, socket: &Socket, room: &Arc<str>) {
-        if self.watch.is_some() {
-            self.push_change(AdminEventKind::Joined(name(socket), room.clone()));
+    pub(crate) fn report_room_joined(&mut self, socket: &Socket, room: &Arc<str>) {
+        if self.active_session.is_some() {
+            self.queue_state_change(AdminEventKind::RoomJoined(
+                namespaced_socket_id(socket),
+                room.clone(),
+            ));
         }
     }
 
-    pub(crate) fn report_left(&mut self, socket: &Socket, room: &str) {
-        if self.watch.is_some() {
-            self.push_change(AdminEventKind::Left(name(socket), room.into()));
+    pub(crate) fn report_room_left(&mut self, socket: &Socket, room: &str) {
+        if self.active_session.is_some() {
+            self.queue_state_change(AdminEventKind::RoomLeft(
+                namespaced_socket_id(socket),
+                room.into(),
+            ));
         }
     }
 
     /// Reports the new transport for each of a connection's sockets.
-    pub(crate) fn report_upgraded(&mut self, connection: &Connection, sockets: &SocketTable) {
-        if self.watch.is_some() {
-            let transport = connection.machine.transport();
-            for socket in sockets.of(connection) {
-                self.push_change(AdminEventKind::Upgraded(name(socket), transport));
+    pub(crate) fn report_transport_upgraded(
+        &mut self,
+        connection: &Connection,
+        sockets: &SocketTable,
+    ) {
+        if self.active_session.is_some() {
+            let transport = connection.state_machine.transport();
+            for socket in sockets.sockets_of_connection(connection) {
+                self.queue_state_change(AdminEventKind::TransportUpgraded(
+                    namespaced_socket_id(socket),
+                    transport,
+                ));
             }
         }
     }
 
     /// Reports an event received from a client.
-    pub(crate) fn report_received(&mut self, socket: &Socket, data: &str) {
+    pub(crate) fn report_received_event(&mut self, socket: &Socket, data: &str) {
         if self.take_event_budget(socket.namespace, 1) > 0 {
-            self.push_event(AdminEventKind::Received(name(socket), truncated_data(data)));
+            self.queue_client_event(AdminEventKind::EventReceived(
+                namespaced_socket_id(socket),
+                truncated_client_event_json(data),
+            ));
         }
     }
 
     /// Reports an event that a handler sent directly to a socket.
     pub(crate) fn report_handler_emit(&mut self, socket: &Socket, event: &Event) {
         if self.take_event_budget(socket.namespace, 1) > 0 {
-            let event = truncated_event(event);
-            self.push_event(AdminEventKind::SentByHandler(name(socket), event));
+            let event = truncated_event_json(event);
+            self.queue_client_event(AdminEventKind::EventSentByHandler(
+                namespaced_socket_id(socket),
+                event,
+            ));
         }
     }
 
     /// Reports the delivery of `emits` to `targets`, which are all in one namespace.
-    pub(crate) fn report_sent(
+    pub(crate) fn report_sent_emits(
         &mut self,
         targets: &[SocketIndex],
-        emits: &[Arc<Emit>],
+        emits: &[Arc<EncodedEmit>],
         sockets: &SocketTable,
         room_index: &RoomIndex,
     ) {
-        if self.watch.is_none() || targets.is_empty() {
+        if self.active_session.is_none() || targets.is_empty() {
             return;
         }
         for emit in emits {
-            let allowed = self.take_event_budget(emit.namespace, targets.len());
+            let allowed = self.take_event_budget(emit.namespace_id, targets.len());
             let allowed = targets[..allowed].iter();
-            let allowed = allowed.filter_map(|index| sockets.at(*index));
+            let allowed = allowed.filter_map(|index| sockets.get_by_index(*index));
             let ids: Vec<Arc<str>> = allowed.map(|socket| socket.id.clone()).collect();
-            let namespace = room_index.namespaces.name(emit.namespace);
+            let namespace = room_index.namespaces.name_of(emit.namespace_id);
             if let Some(namespace) = namespace.filter(|_| !ids.is_empty()) {
-                self.push_event(AdminEventKind::Sent(namespace, ids, emit.clone()));
+                self.queue_client_event(AdminEventKind::EmitDelivered(
+                    namespace,
+                    ids,
+                    emit.clone(),
+                ));
             }
         }
     }
 
     /// Returns how many of `requested` events may be reported, and counts the rest as dropped.
     fn take_event_budget(&mut self, namespace: NamespaceId, requested: usize) -> usize {
-        let Some(watch) = &mut self.watch else {
+        let Some(watch) = &mut self.active_session else {
             return 0;
         };
         if watch.admin_namespace == Some(namespace) {
             return 0;
         }
         let allowed = match watch.queue.has_spare_capacity() {
-            true => watch.event_limiter.take(requested, Instant::now()),
+            true => watch
+                .client_event_rate_limiter
+                .take_up_to(requested, Instant::now()),
             false => 0,
         };
-        self.dropped_events += (requested - allowed) as u64;
+        self.dropped_event_count += (requested - allowed) as u64;
         allowed
     }
 
-    fn push_event(&mut self, kind: AdminEventKind) {
-        if let Some(watch) = &self.watch
-            && !watch.queue.try_send(timestamped(kind))
+    fn queue_client_event(&mut self, kind: AdminEventKind) {
+        if let Some(watch) = &self.active_session
+            && !watch.queue.try_send(event_with_current_time(kind))
         {
-            self.dropped_events += 1;
+            self.dropped_event_count += 1;
         }
     }
 
-    fn push_change(&mut self, kind: AdminEventKind) {
-        let Some(watch) = &mut self.watch else {
+    fn queue_state_change(&mut self, kind: AdminEventKind) {
+        let Some(watch) = &mut self.active_session else {
             return;
         };
-        let is_allowed = watch.change_limiter.take(1, Instant::now()) > 0;
-        if !is_allowed || !watch.queue.try_send(timestamped(kind)) {
+        let is_allowed = watch
+            .state_change_rate_limiter
+            .take_up_to(1, Instant::now())
+            > 0;
+        if !is_allowed || !watch.queue.try_send(event_with_current_time(kind)) {
             watch.queue.mark_overflowed();
         }
     }
 }
 
 /// Returns the namespace name and id of a socket.
-fn name(socket: &Socket) -> SocketName {
+fn namespaced_socket_id(socket: &Socket) -> NamespacedSocketId {
     (socket.namespace_name.clone(), socket.id.clone())
 }
 
-fn timestamped(kind: AdminEventKind) -> AdminEvent {
-    let at_ms = now_ms();
-    AdminEvent { at_ms, kind }
+fn event_with_current_time(kind: AdminEventKind) -> AdminEvent {
+    let timestamp_ms = now_ms();
+    AdminEvent { timestamp_ms, kind }
 }

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{
-    event::Emit,
+    event::EncodedEmit,
     handler::Effect,
     linked_servers::message::{ClientCommand, ClientNumber},
     protocol::poll_response::{PollResponse, PostResponse},
     shard::{
         keys::SocketKey,
         metrics::ShardMetrics,
-        state::{ParkedState, ShardState},
+        state::{ParkedShardState, ShardState},
     },
     transport::websocket::DetachedWebSocket,
 };
@@ -27,7 +27,7 @@ pub const MAILBOX_CAPACITY: usize = 1024;
 
 /// The listener on which a client's stream arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ingress {
+pub enum ListenerKind {
     /// The public TCP listener.
     Tcp,
     /// QUIC, which is already encrypted. The shard gets one end of a local socket pair.
@@ -37,20 +37,20 @@ pub enum Ingress {
 /// A message in a shard's mailbox.
 pub enum Command {
     /// Serves a newly accepted stream from the given client address.
-    Accept(std::net::TcpStream, SocketAddr, Ingress),
+    ServeAcceptedStream(std::net::TcpStream, SocketAddr, ListenerKind),
     /// Attaches a WebSocket to a polling connection on this shard.
-    Adopt {
+    AttachUpgradeWebSocket {
         /// Engine.IO session id.
         sid: Arc<str>,
         /// The WebSocket, not yet registered with a runtime.
         websocket: Box<DetachedWebSocket>,
     },
     /// A long poll for a connection on this shard.
-    Poll {
+    HandleLongPoll {
         /// Engine.IO session id.
         sid: Arc<str>,
         /// Receives the response once there are packets to send.
-        reply: oneshot::Sender<PollResponse>,
+        response_tx: oneshot::Sender<PollResponse>,
     },
     /// The client aborted its pending poll.
     PollAborted {
@@ -58,48 +58,48 @@ pub enum Command {
         sid: Arc<str>,
     },
     /// A POST for a connection on this shard.
-    Post {
+    HandleHttpPost {
         /// Engine.IO session id.
         sid: Arc<str>,
         /// The encoded packets.
         body: Bytes,
         /// Receives the response.
-        reply: oneshot::Sender<PostResponse>,
+        response_tx: oneshot::Sender<PostResponse>,
     },
     /// An emit with recipients on this shard.
-    Emit(Arc<Emit>),
+    DeliverEmit(Arc<EncodedEmit>),
     /// Effects from a handler's asynchronous work.
-    Effects {
+    ApplyHandlerEffects {
         /// The socket to apply them to.
         socket: SocketKey,
         /// The effects, in order.
         effects: Vec<Effect>,
-        /// Id of the snapshot that they complete, if any.
+        /// Id of the subscription snapshot that these effects complete, if any.
         snapshot_id: Option<u64>,
     },
     /// A linked server's commands for clients on this shard.
-    ClientCommands {
-        /// The server's number.
-        server: u64,
+    ApplyClientCommands {
+        /// Number of the linked server that sent the commands.
+        linked_server_id: u64,
         /// The commands, in order.
         commands: Vec<(ClientNumber, ClientCommand)>,
     },
     /// Runs a closure on the shard's state: a query, an operator action, or the completion of a
     /// job.
-    Run(Box<dyn FnOnce(&mut ShardState) + Send>),
+    RunClosure(Box<dyn FnOnce(&mut ShardState) + Send>),
     /// Closes all connections gradually, so that clients move to other nodes.
-    Drain {
+    DrainConnections {
         /// Period over which the closes are spread.
-        spread: std::time::Duration,
+        spread_duration: std::time::Duration,
         /// Signalled when all connections are closed.
-        done: oneshot::Sender<()>,
+        done_tx: oneshot::Sender<()>,
     },
 }
 
 impl Command {
     /// Creates a command that runs `act` on the shard's state.
-    pub(crate) fn run(act: impl FnOnce(&mut ShardState) + Send + 'static) -> Self {
-        Self::Run(Box::new(act))
+    pub(crate) fn from_closure(act: impl FnOnce(&mut ShardState) + Send + 'static) -> Self {
+        Self::RunClosure(Box::new(act))
     }
 }
 
@@ -109,16 +109,16 @@ pub struct ShardHandle {
     /// The shard's command queue.
     pub mailbox: mpsc::Sender<Command>,
     /// Wakes the shard's loop for work other than commands.
-    pub wake: Arc<Notify>,
+    pub loop_waker: Arc<Notify>,
     /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
     /// The shard's state while its thread is parked.
-    pub parked_state: Arc<ParkedState>,
+    pub state_while_parked: Arc<ParkedShardState>,
 }
 
 impl ShardHandle {
     /// Returns the number of connections and streams, including those still in the mailbox.
-    pub fn open_streams(&self) -> usize {
-        self.metrics.streams.load(Relaxed) + self.metrics.connections.load(Relaxed)
+    pub fn open_stream_count(&self) -> usize {
+        self.metrics.open_stream_count.load(Relaxed) + self.metrics.connection_count.load(Relaxed)
     }
 }

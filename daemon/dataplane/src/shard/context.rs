@@ -13,25 +13,25 @@ use tokio::sync::mpsc;
 
 use crate::{
     event::EmitRequest,
-    handler::Handler,
+    handler::ApplicationHandler,
     ids::IdGenerator,
-    limits::Limits,
+    limits::RateLimiter,
     linked_servers::LinkedServers,
     peers::Peers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
-    shard::{command::ShardHandle, connections::state_machine::Timing, jobs::Job},
+    shard::{command::ShardHandle, connections::state_machine::ConnectionTimeouts, jobs::Job},
 };
 
 /// The part of the configuration that shards use.
 #[derive(Clone, Debug)]
 pub struct ShardSettings {
     /// Node name.
-    pub name: String,
+    pub node_name: String,
     /// Intervals and timeouts of connections.
-    pub timing: Timing,
+    pub timeouts: ConnectionTimeouts,
     /// Transports that polling clients may upgrade to.
-    pub upgrades: Vec<&'static str>,
+    pub upgrade_transports: Vec<&'static str>,
     /// Maximum size of a packet from a client.
     pub max_payload_bytes: usize,
     /// Soft limit on the bytes queued for one client.
@@ -41,7 +41,7 @@ pub struct ShardSettings {
 /// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Phase {
+pub enum NodePhase {
     /// The node is starting up.
     Starting,
     /// The node is serving clients.
@@ -57,7 +57,7 @@ pub struct DataPlane {
     /// The part of the configuration that shards use.
     pub settings: ShardSettings,
     /// Application logic for clients.
-    pub handler: Arc<dyn Handler>,
+    pub client_handler: Arc<dyn ApplicationHandler>,
     /// Handles to all shards.
     pub shards: Arc<[ShardHandle]>,
     /// Node-wide room state.
@@ -65,17 +65,17 @@ pub struct DataPlane {
     /// The servers linked to this node.
     pub linked_servers: LinkedServers,
     /// Rate and subscription limits.
-    pub limits: Limits,
+    pub limits: RateLimiter,
     /// The recovery API.
-    pub recovery: RecoveryService,
+    pub recovery_service: RecoveryService,
     /// The other nodes.
     pub peers: Arc<Peers>,
     /// Bounded queue of jobs for the control plane. Overflow waits in each shard's backlog.
-    pub jobs: mpsc::Sender<Job>,
+    pub control_plane_job_tx: mpsc::Sender<Job>,
     /// Bounded queue of emits from handlers, in order. Overflow is dropped.
-    pub emits: mpsc::Sender<EmitRequest>,
+    pub handler_emit_tx: mpsc::Sender<EmitRequest>,
     /// Generates connection and socket ids.
-    pub ids: IdGenerator,
+    pub id_generator: IdGenerator,
     /// Lifecycle phase and health.
     pub status: NodeStatus,
 }
@@ -86,23 +86,23 @@ pub struct NodeStatus {
     started_at: Instant,
     phase: AtomicU8,
     /// Whether a shard or the control plane is unresponsive.
-    stuck: AtomicBool,
+    is_unresponsive: AtomicBool,
 }
 
 impl Default for NodeStatus {
     fn default() -> Self {
         Self {
             started_at: Instant::now(),
-            phase: AtomicU8::new(Phase::Starting as u8),
-            stuck: AtomicBool::new(false),
+            phase: AtomicU8::new(NodePhase::Starting as u8),
+            is_unresponsive: AtomicBool::new(false),
         }
     }
 }
 
 impl DataPlane {
     /// Returns the node's name.
-    pub fn name(&self) -> &str {
-        &self.settings.name
+    pub fn node_name(&self) -> &str {
+        &self.settings.node_name
     }
 
     /// Returns the time since the node started.
@@ -111,43 +111,43 @@ impl DataPlane {
     }
 
     /// Returns the current lifecycle phase.
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> NodePhase {
         match self.status.phase.load(Ordering::Acquire) {
-            0 => Phase::Starting,
-            1 => Phase::Ready,
-            2 => Phase::Draining,
-            _ => Phase::Closed,
+            0 => NodePhase::Starting,
+            1 => NodePhase::Ready,
+            2 => NodePhase::Draining,
+            _ => NodePhase::Closed,
         }
     }
 
     /// Advances to `phase`. Never moves back to an earlier one.
-    pub fn advance_phase(&self, phase: Phase) {
+    pub fn advance_phase(&self, phase: NodePhase) {
         self.status.phase.fetch_max(phase as u8, Ordering::AcqRel);
     }
 
     /// Returns whether new clients are rejected.
     pub fn is_draining(&self) -> bool {
-        self.phase() >= Phase::Draining
+        self.phase() >= NodePhase::Draining
     }
 
     /// Returns whether emits are rejected.
     pub(crate) fn is_closed(&self) -> bool {
-        self.phase() >= Phase::Closed
+        self.phase() >= NodePhase::Closed
     }
 
     /// Returns whether a shard or the control plane is unresponsive.
-    pub fn is_stuck(&self) -> bool {
-        self.status.stuck.load(Ordering::Relaxed)
+    pub fn is_unresponsive(&self) -> bool {
+        self.status.is_unresponsive.load(Ordering::Relaxed)
     }
 
-    /// Sets or clears the flag that `is_stuck` returns.
-    pub fn set_stuck(&self, stuck: bool) {
-        self.status.stuck.store(stuck, Ordering::Relaxed);
+    /// Sets or clears the flag that `is_unresponsive` returns.
+    pub fn set_unresponsive(&self, stuck: bool) {
+        self.status.is_unresponsive.store(stuck, Ordering::Relaxed);
     }
 
     /// Returns the number of Engine.IO connections on this node.
-    pub fn connections(&self) -> usize {
-        let count = |shard: &ShardHandle| shard.metrics.connections.load(Ordering::Relaxed);
+    pub fn connection_count(&self) -> usize {
+        let count = |shard: &ShardHandle| shard.metrics.connection_count.load(Ordering::Relaxed);
         self.shards.iter().map(count).sum()
     }
 }

@@ -10,19 +10,20 @@ use crate::{
 };
 
 /// Capacity of the control plane's job queue. When it is full, jobs wait in their shard's backlog.
-pub const JOB_CAPACITY: usize = 4096;
+pub const JOB_QUEUE_CAPACITY: usize = 4096;
 
 /// Maximum number of jobs in one shard's backlog.
-const MAX_BACKLOG: usize = 64 << 10;
+const MAX_BACKLOG_JOBS: usize = 64 << 10;
 
 /// Work that a shard runs on the control plane.
 pub type Job = BoxFuture<()>;
 
 /// A job that waits for space in the control plane's queue.
 struct QueuedJob {
-    work: Job,
-    /// If set, the job is dropped when this connection closes first.
-    connection: Option<ConnectionKey>,
+    future: Job,
+    /// The connection that the job is for, if any. The job is dropped if that connection closes
+    /// first.
+    owning_connection: Option<ConnectionKey>,
 }
 
 /// Jobs that wait for space in the control plane's queue, oldest first. A backlog is needed because
@@ -34,12 +35,15 @@ pub(super) struct JobBacklog {
 
 impl JobBacklog {
     /// Appends a job. Returns `false` if the backlog is full.
-    pub(super) fn push(&mut self, work: Job, connection: Option<ConnectionKey>) -> bool {
-        if self.jobs.len() >= MAX_BACKLOG {
+    pub(super) fn push(&mut self, future: Job, owning_connection: Option<ConnectionKey>) -> bool {
+        if self.jobs.len() >= MAX_BACKLOG_JOBS {
             tracing::warn!("the control plane is overloaded; a client's request was dropped");
             return false;
         }
-        self.jobs.push_back(QueuedJob { work, connection });
+        self.jobs.push_back(QueuedJob {
+            future,
+            owning_connection,
+        });
         true
     }
 
@@ -47,13 +51,13 @@ impl JobBacklog {
     pub(super) fn drain_into(&mut self, queue: &mpsc::Sender<Job>, connections: &ConnectionTable) {
         while let Some(next) = self.jobs.pop_front() {
             if next
-                .connection
+                .owning_connection
                 .is_some_and(|key| !connections.contains(key))
             {
                 continue;
             }
             match queue.try_reserve() {
-                Ok(permit) => permit.send(next.work),
+                Ok(permit) => permit.send(next.future),
                 Err(_) => return self.jobs.push_front(next),
             }
         }

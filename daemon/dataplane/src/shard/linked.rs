@@ -14,47 +14,52 @@ use crate::{
     },
 };
 
-pub(super) use self::failover::{Reassignment, UnackedMessages, replay_closed_client};
+pub(super) use self::failover::{FailoverBatch, UnackedMessages, replay_closed_client_messages};
 
 /// The connections of one shard that have or await a linked server.
 ///
-/// **Invariant:** `by_number` lists exactly the connections that have a `ServerBinding`.
+/// **Invariant:** `connections_by_client_number` lists exactly the connections that have a
+/// `ServerBinding`.
 #[derive(Default)]
-pub(super) struct LinkedClients {
+pub(super) struct LinkedServerClients {
     /// Connections by their number on the link.
-    by_number: HashMap<ClientNumber, ConnectionKey>,
+    connections_by_client_number: HashMap<ClientNumber, ConnectionKey>,
 }
 
-impl LinkedClients {
+impl LinkedServerClients {
     /// Assigns a server to a connection of shard `shard`, unless it has one.
-    pub(super) fn bind(
+    pub(super) fn bind_to_server(
         &mut self,
         key: ConnectionKey,
         connection: &mut Connection,
         servers: &LinkedServers,
         shard: usize,
     ) {
-        if connection.server_binding.is_some() {
+        if connection.linked_server_binding.is_some() {
             return;
         }
         let info = connection.info();
-        let server = servers.find_or_placeholder(ServerSelector::from_handshake(&info.handshake));
+        let server =
+            servers.select_server_or_placeholder(ServerSelector::from_handshake(&info.handshake));
         server.add_client();
         let client = servers.allocate_client_number(shard);
-        connection.server_binding = Some(Box::new(ServerBinding::open(server, client, info)));
-        self.by_number.insert(client, key);
+        connection.linked_server_binding = Some(Box::new(ServerBinding::bind_and_announce(
+            server, client, info,
+        )));
+        self.connections_by_client_number.insert(client, key);
     }
 
     /// Releases a closed connection from its server, if it has one.
-    pub(super) fn unbind(&mut self, connection: &mut Connection, reason: Reason) {
-        if let Some(binding) = connection.server_binding.take() {
-            self.by_number.remove(&binding.client());
-            binding.close(connection.info(), reason);
+    pub(super) fn unbind_from_server(&mut self, connection: &mut Connection, reason: Reason) {
+        if let Some(binding) = connection.linked_server_binding.take() {
+            self.connections_by_client_number
+                .remove(&binding.client_number());
+            binding.unbind_and_notify(connection.info(), reason);
         }
     }
 
     /// Looks up a connection by its number on the link.
-    pub(super) fn find(&self, client: ClientNumber) -> Option<ConnectionKey> {
-        self.by_number.get(&client).copied()
+    pub(super) fn find_connection(&self, client: ClientNumber) -> Option<ConnectionKey> {
+        self.connections_by_client_number.get(&client).copied()
     }
 }

@@ -10,42 +10,42 @@ use std::sync::{
 
 use crate::{histogram::Histogram, protocol::reason::Reason};
 
-/// A shard's metrics and the flags that other threads share with it. Except for `streams`, the
-/// metrics are written by the thread that holds the shard's state.
+/// A shard's metrics and the flags that other threads share with it. Except for
+/// `open_stream_count`, the metrics are written by the thread that holds the shard's state.
 #[derive(Debug, Default)]
 pub struct ShardMetrics {
     /// Open client file descriptors other than Engine.IO connections: accepted TCP streams and
     /// tunnel ends.
-    pub streams: AtomicUsize,
+    pub open_stream_count: AtomicUsize,
     /// Engine.IO connections.
-    pub connections: AtomicUsize,
+    pub connection_count: AtomicUsize,
     /// Links to linked servers that this thread serves.
-    pub links: AtomicUsize,
+    pub server_link_count: AtomicUsize,
     /// Sockets, one per connection and namespace.
-    pub sockets: AtomicUsize,
+    pub socket_count: AtomicUsize,
     /// Bytes queued in outboxes.
     pub outbox_bytes: AtomicUsize,
-    /// Like `outbox_bytes`, but counting at most `MAX_LAG_PER_CONNECTION` per connection.
-    pub(crate) lag_bytes: AtomicUsize,
+    /// Bytes queued in outboxes, counting at most `MAX_LAG_BYTES_PER_CONNECTION` per connection.
+    pub(crate) client_lag_bytes: AtomicUsize,
     /// Event frames queued to clients.
-    pub deliveries: AtomicU64,
+    pub delivery_count: AtomicU64,
     /// Bytes written to clients, before TLS and HTTP.
     pub written_bytes: AtomicU64,
     /// Events received from clients.
-    pub events: AtomicU64,
+    pub events_received: AtomicU64,
     /// Volatile frames dropped.
-    pub dropped: AtomicU64,
+    pub volatile_frames_dropped: AtomicU64,
     /// Conflated values replaced by newer ones before they were sent.
-    pub conflated: AtomicU64,
+    pub conflated_values_replaced: AtomicU64,
     /// Connections closed as slow readers.
-    pub slow_readers: AtomicU64,
+    pub slow_readers_closed: AtomicU64,
     /// Handlers that panicked.
-    pub panics: AtomicU64,
+    pub handler_panic_count: AtomicU64,
     /// Time from the start of an event's delivery until it is written to this shard's writable
     /// clients. Excludes conflated values that wait for their interval.
     pub write_latency: Histogram,
     /// Connections that use long polling.
-    pub polling: AtomicUsize,
+    pub polling_connection_count: AtomicUsize,
     /// Engine.IO packets received from clients.
     pub packets_in: AtomicU64,
     /// Frames queued to clients.
@@ -55,13 +55,13 @@ pub struct ShardMetrics {
     /// Events that were not reported to the Admin UI because of its rate limit.
     pub admin_events_dropped: AtomicU64,
     /// Unprocessed command batches from linked servers that may join sockets to rooms.
-    pending_joins: AtomicUsize,
+    pending_room_join_batches: AtomicUsize,
     /// Whether the shard must skip its cooldown and run commands at once.
-    urgent: AtomicBool,
+    should_skip_flush_cooldown: AtomicBool,
     /// Closed connections, indexed like [`Reason::ALL`].
-    closes: [AtomicU64; Reason::ALL.len()],
+    closes_by_reason: [AtomicU64; Reason::ALL.len()],
     /// CONNECT outcomes, indexed like `ConnectOutcome::ALL`.
-    connects: [AtomicU64; ConnectOutcome::ALL.len()],
+    connects_by_outcome: [AtomicU64; ConnectOutcome::ALL.len()],
 }
 
 tidings_common::named! {
@@ -83,16 +83,16 @@ tidings_common::named! {
 #[derive(Debug, Default)]
 pub(super) struct LocalCounters {
     pub(super) outbox_bytes: usize,
-    /// Like `outbox_bytes`, but counting at most `MAX_LAG_PER_CONNECTION` per connection.
-    pub(super) lag_bytes: usize,
-    pub(super) deliveries: u64,
+    /// Bytes queued in outboxes, counting at most `MAX_LAG_BYTES_PER_CONNECTION` per connection.
+    pub(super) client_lag_bytes: usize,
+    pub(super) delivery_count: u64,
     pub(super) written_bytes: u64,
-    pub(super) events: u64,
-    pub(super) dropped: u64,
-    pub(super) conflated: u64,
-    pub(super) slow_readers: u64,
-    pub(super) panics: u64,
-    pub(super) polling: usize,
+    pub(super) events_received: u64,
+    pub(super) volatile_frames_dropped: u64,
+    pub(super) conflated_values_replaced: u64,
+    pub(super) slow_readers_closed: u64,
+    pub(super) handler_panic_count: u64,
+    pub(super) polling_connection_count: usize,
     pub(super) packets_in: u64,
     pub(super) packets_out: u64,
     pub(super) bytes_in: u64,
@@ -102,67 +102,77 @@ impl LocalCounters {
     /// Accounts for an outbox whose size changed from `before` to `after` bytes.
     pub(super) fn update_outbox_bytes(&mut self, before: usize, after: usize) {
         self.outbox_bytes = (self.outbox_bytes + after).saturating_sub(before);
-        let lag_bytes = |bytes: usize| bytes.min(ShardMetrics::MAX_LAG_PER_CONNECTION);
-        self.lag_bytes = (self.lag_bytes + lag_bytes(after)).saturating_sub(lag_bytes(before));
+        let lag_bytes = |bytes: usize| bytes.min(ShardMetrics::MAX_LAG_BYTES_PER_CONNECTION);
+        self.client_lag_bytes =
+            (self.client_lag_bytes + lag_bytes(after)).saturating_sub(lag_bytes(before));
     }
 }
 
 impl ShardMetrics {
-    pub(super) fn record_close(&self, reason: Reason) {
-        self.closes[reason as usize].fetch_add(1, Relaxed);
+    pub(super) fn record_connection_close(&self, reason: Reason) {
+        self.closes_by_reason[reason as usize].fetch_add(1, Relaxed);
     }
 
     /// Returns the number of connections closed for `reason`.
-    pub fn closes(&self, reason: Reason) -> u64 {
-        self.closes[reason as usize].load(Relaxed)
+    pub fn closes_by_reason(&self, reason: Reason) -> u64 {
+        self.closes_by_reason[reason as usize].load(Relaxed)
     }
 
-    pub(super) fn record_connect(&self, outcome: ConnectOutcome) {
-        self.connects[outcome as usize].fetch_add(1, Relaxed);
+    pub(super) fn record_connect_outcome(&self, outcome: ConnectOutcome) {
+        self.connects_by_outcome[outcome as usize].fetch_add(1, Relaxed);
     }
 
     /// Returns the number of CONNECTs with this outcome.
-    pub fn connects(&self, outcome: ConnectOutcome) -> u64 {
-        self.connects[outcome as usize].load(Relaxed)
+    pub fn connects_by_outcome(&self, outcome: ConnectOutcome) -> u64 {
+        self.connects_by_outcome[outcome as usize].load(Relaxed)
     }
 
-    /// Counts a batch of joins that is about to enter the mailbox.
-    pub(crate) fn begin_join(&self) {
-        self.pending_joins.fetch_add(1, AcqRel);
+    /// Counts a linked server's command batch that may join rooms, just before it enters the
+    /// mailbox.
+    pub(crate) fn increment_pending_join_batches(&self) {
+        self.pending_room_join_batches.fetch_add(1, AcqRel);
     }
 
     /// Makes the shard skip its cooldown, because clients are waiting for a command in the mailbox.
-    pub(crate) fn mark_urgent(&self) {
-        self.urgent.store(true, Relaxed);
+    pub(crate) fn request_flush_cooldown_skip(&self) {
+        self.should_skip_flush_cooldown.store(true, Relaxed);
     }
 
-    /// Counts a batch of joins as applied.
-    pub(super) fn end_join(&self) {
-        self.pending_joins.fetch_sub(1, AcqRel);
+    /// Removes a command batch from the pending count, once its joins are applied.
+    pub(super) fn decrement_pending_join_batches(&self) {
+        self.pending_room_join_batches.fetch_sub(1, AcqRel);
     }
 
     /// Returns whether the room registry may lack joins that are still in this shard's mailbox.
-    pub(crate) fn has_pending_joins(&self) -> bool {
-        self.pending_joins.load(Acquire) > 0
+    pub(crate) fn has_pending_room_joins(&self) -> bool {
+        self.pending_room_join_batches.load(Acquire) > 0
     }
 
-    /// Returns and clears the `urgent` flag.
-    pub(super) fn take_urgent(&self) -> bool {
-        self.urgent.load(Relaxed) && self.urgent.swap(false, Relaxed)
+    /// Returns whether the shard was asked to skip its flush cooldown, and clears the request.
+    pub(super) fn take_cooldown_skip_request(&self) -> bool {
+        self.should_skip_flush_cooldown.load(Relaxed)
+            && self.should_skip_flush_cooldown.swap(false, Relaxed)
     }
 
     /// Publishes the shard's local counters to the rest of the node.
-    pub(super) fn publish(&self, counters: &LocalCounters, admin_events_dropped: u64) {
+    pub(super) fn publish_counters(&self, counters: &LocalCounters, admin_events_dropped: u64) {
         self.outbox_bytes.store(counters.outbox_bytes, Relaxed);
-        self.lag_bytes.store(counters.lag_bytes, Relaxed);
-        self.deliveries.store(counters.deliveries, Relaxed);
+        self.client_lag_bytes
+            .store(counters.client_lag_bytes, Relaxed);
+        self.delivery_count.store(counters.delivery_count, Relaxed);
         self.written_bytes.store(counters.written_bytes, Relaxed);
-        self.events.store(counters.events, Relaxed);
-        self.dropped.store(counters.dropped, Relaxed);
-        self.conflated.store(counters.conflated, Relaxed);
-        self.slow_readers.store(counters.slow_readers, Relaxed);
-        self.panics.store(counters.panics, Relaxed);
-        self.polling.store(counters.polling, Relaxed);
+        self.events_received
+            .store(counters.events_received, Relaxed);
+        self.volatile_frames_dropped
+            .store(counters.volatile_frames_dropped, Relaxed);
+        self.conflated_values_replaced
+            .store(counters.conflated_values_replaced, Relaxed);
+        self.slow_readers_closed
+            .store(counters.slow_readers_closed, Relaxed);
+        self.handler_panic_count
+            .store(counters.handler_panic_count, Relaxed);
+        self.polling_connection_count
+            .store(counters.polling_connection_count, Relaxed);
         self.packets_in.store(counters.packets_in, Relaxed);
         self.packets_out.store(counters.packets_out, Relaxed);
         self.bytes_in.store(counters.bytes_in, Relaxed);
@@ -171,36 +181,36 @@ impl ShardMetrics {
     }
 
     /// Queued bytes at which a connection counts as fully lagging.
-    const MAX_LAG_PER_CONNECTION: usize = 64 << 10;
+    const MAX_LAG_BYTES_PER_CONNECTION: usize = 64 << 10;
 
     /// Returns whether most of the shard's clients are lagging. Each connection's lag is capped, so
     /// that a few slow readers cause no backpressure for the rest.
-    pub(crate) fn is_lagging(&self) -> bool {
+    pub(crate) fn are_most_clients_lagging(&self) -> bool {
         /// Lag that is always tolerated: the equivalent of 100 fully lagging connections.
-        const MIN_LAG_THRESHOLD: usize = 100 * ShardMetrics::MAX_LAG_PER_CONNECTION;
-        let bound = self.connections.load(Relaxed) * Self::MAX_LAG_PER_CONNECTION / 2;
-        self.lag_bytes.load(Relaxed) > bound.max(MIN_LAG_THRESHOLD)
+        const MIN_LAG_THRESHOLD_BYTES: usize = 100 * ShardMetrics::MAX_LAG_BYTES_PER_CONNECTION;
+        let bound = self.connection_count.load(Relaxed) * Self::MAX_LAG_BYTES_PER_CONNECTION / 2;
+        self.client_lag_bytes.load(Relaxed) > bound.max(MIN_LAG_THRESHOLD_BYTES)
     }
 }
 
-/// Counts one stream in `ShardMetrics::streams` until dropped.
+/// Counts one stream in `ShardMetrics::open_stream_count` until dropped.
 pub struct OpenStreamGuard(Arc<ShardMetrics>);
 
 impl OpenStreamGuard {
-    /// Increments the count.
+    /// Creates a guard and increments the shard's open stream count.
     pub fn new(metrics: Arc<ShardMetrics>) -> Self {
-        metrics.streams.fetch_add(1, Relaxed);
+        metrics.open_stream_count.fetch_add(1, Relaxed);
         Self(metrics)
     }
 
     /// Takes over a count that the acceptor has already incremented.
-    pub fn already_counted(metrics: Arc<ShardMetrics>) -> Self {
+    pub fn from_already_counted(metrics: Arc<ShardMetrics>) -> Self {
         Self(metrics)
     }
 }
 
 impl Drop for OpenStreamGuard {
     fn drop(&mut self) {
-        self.0.streams.fetch_sub(1, Relaxed);
+        self.0.open_stream_count.fetch_sub(1, Relaxed);
     }
 }

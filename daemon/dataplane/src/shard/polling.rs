@@ -13,14 +13,14 @@ use crate::{
 
 impl DataPlane {
     /// Decodes a connection's location from its id.
-    pub fn location(&self, sid: &str) -> Result<ConnectionLocation, Rejection> {
-        let location = self.ids.locate(sid, self.shards.len());
+    pub fn locate_connection(&self, sid: &str) -> Result<ConnectionLocation, Rejection> {
+        let location = self.id_generator.locate_connection(sid, self.shards.len());
         location.ok_or(Rejection::UnknownSid)
     }
 
     /// Returns the local shard that a connection id points to.
-    pub(crate) fn shard_of(&self, sid: &str) -> Result<usize, Rejection> {
-        match self.location(sid)? {
+    pub(crate) fn local_shard_of_sid(&self, sid: &str) -> Result<usize, Rejection> {
+        match self.locate_connection(sid)? {
             ConnectionLocation::Local(shard) => Ok(shard),
             ConnectionLocation::Remote(_) => Err(Rejection::UnknownSid),
         }
@@ -28,11 +28,11 @@ impl DataPlane {
 
     /// Sends a long poll to shard `owner` and waits for the response. Drop the future when the
     /// client disconnects.
-    pub async fn poll(&self, owner: usize, sid: Arc<str>) -> PollResponse {
-        let (reply, response) = oneshot::channel();
-        let poll = Command::Poll {
+    pub async fn route_long_poll_to_shard(&self, owner: usize, sid: Arc<str>) -> PollResponse {
+        let (response_tx, response) = oneshot::channel();
+        let poll = Command::HandleLongPoll {
             sid: sid.clone(),
-            reply,
+            response_tx,
         };
         let _ = self.shards[owner].mailbox.send(poll).await;
         self.wait_for_poll_response(owner, sid, response).await
@@ -41,18 +41,18 @@ impl DataPlane {
     /// Waits for the response to a poll that a shard already has.
     pub async fn wait_for_poll_response(
         &self,
-        owner: usize,
+        shard_index: usize,
         sid: Arc<str>,
         response: oneshot::Receiver<PollResponse>,
     ) -> PollResponse {
         let mut guard = PollAbortGuard {
-            plane: self,
-            owner,
+            data_plane: self,
+            shard_index,
             sid,
-            completed: false,
+            is_completed: false,
         };
         let mut response = response.await;
-        guard.completed = true;
+        guard.is_completed = true;
         if let Ok(PollResponse::Packets(_, Some(post))) = &mut response {
             // Wait until the preceding POST response is written, which closes this channel.
             let _ = post.await;
@@ -61,9 +61,18 @@ impl DataPlane {
     }
 
     /// Sends a POST to shard `owner` and waits for the response.
-    pub async fn post(&self, owner: usize, sid: Arc<str>, body: Bytes) -> PostResponse {
-        let (reply, response) = oneshot::channel();
-        let post = Command::Post { sid, body, reply };
+    pub async fn route_post_to_shard(
+        &self,
+        owner: usize,
+        sid: Arc<str>,
+        body: Bytes,
+    ) -> PostResponse {
+        let (response_tx, response) = oneshot::channel();
+        let post = Command::HandleHttpPost {
+            sid,
+            body,
+            response_tx,
+        };
         let _ = self.shards[owner].mailbox.send(post).await;
         wait_for_post_response(response).await
     }
@@ -77,20 +86,22 @@ pub async fn wait_for_post_response(response: oneshot::Receiver<PostResponse>) -
 
 /// Notifies the shard if the request's future is dropped before the poll completes.
 struct PollAbortGuard<'a> {
-    plane: &'a DataPlane,
-    owner: usize,
+    data_plane: &'a DataPlane,
+    shard_index: usize,
     sid: Arc<str>,
-    completed: bool,
+    is_completed: bool,
 }
 
 impl Drop for PollAbortGuard<'_> {
     fn drop(&mut self) {
-        if !self.completed {
+        if !self.is_completed {
             let gone = Command::PollAborted {
                 sid: self.sid.clone(),
             };
             // If the mailbox is full, the next ping detects the loss.
-            let _ = self.plane.shards[self.owner].mailbox.try_send(gone);
+            let _ = self.data_plane.shards[self.shard_index]
+                .mailbox
+                .try_send(gone);
         }
     }
 }

@@ -4,15 +4,15 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use tidings_history::slots::RecordOwner;
+use tidings_history::slots::RecoveryRecordOwner;
 
 use crate::{
     cursor::slot::Position,
     protocol::reason::Reason,
     recovery::{
-        copies::CopyTracker,
+        copies::MultiRoomEmitTracker,
         service::RecoveryService,
-        socket_state::{RecordKey, RecordRelease, RecoveryState},
+        socket_state::{RecoveryRecordKey, RecoveryRecordRelease, RecoveryState},
     },
     shard::{
         keys::SocketIndex,
@@ -24,76 +24,85 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct RecoveryTracker {
     /// Sockets that own a record, by the owner's connection number.
-    by_owner: HashMap<u64, SocketIndex>,
+    sockets_by_record_owner: HashMap<u64, SocketIndex>,
     /// Records of closed sockets, to be released by the control plane.
-    releases: Vec<RecordRelease>,
-    copies: CopyTracker,
+    pending_record_releases: Vec<RecoveryRecordRelease>,
+    multi_room_emit_tracker: MultiRoomEmitTracker,
 }
 
 impl RecoveryTracker {
     /// Registers a socket as the owner of a record.
-    pub(crate) fn add_owner(&mut self, owner: RecordOwner, index: SocketIndex) {
-        self.by_owner.insert(owner.connection, index);
+    pub(crate) fn add_record_owner(&mut self, owner: RecoveryRecordOwner, index: SocketIndex) {
+        self.sockets_by_record_owner
+            .insert(owner.connection_id, index);
     }
 
     /// Unregisters the owner of a record. Call before its socket's index is reused.
-    pub(crate) fn remove_owner(&mut self, owner: RecordOwner) {
-        self.by_owner.remove(&owner.connection);
+    pub(crate) fn remove_record_owner(&mut self, owner: RecoveryRecordOwner) {
+        self.sockets_by_record_owner.remove(&owner.connection_id);
     }
 
     /// Returns the socket that holds a record as `owner`.
-    pub(crate) fn find_owner<'a>(
+    pub(crate) fn find_socket_owning_record<'a>(
         &self,
-        owner: RecordOwner,
+        owner: RecoveryRecordOwner,
         sockets: &'a SocketTable,
     ) -> Option<&'a Socket> {
-        let socket = &sockets[*self.by_owner.get(&owner.connection)?];
-        (socket.record()?.owner == owner).then_some(socket)
+        let socket = &sockets[*self.sockets_by_record_owner.get(&owner.connection_id)?];
+        (socket.recovery_record()?.owning_connection == owner).then_some(socket)
     }
 
-    /// Queues the release of a closed socket's record, unless another connection has taken it
-    /// over. `reason` determines whether the client can still recover. Returns whether it queued.
-    pub(crate) fn queue_release(
+    /// Queues the release of a closed socket's recovery record, unless another connection has taken
+    /// it over. `reason` determines whether the client can still recover. Returns whether a release
+    /// was queued.
+    pub(crate) fn queue_record_release(
         &mut self,
-        (pid, owner): RecordKey,
+        (private_session_id, slot_and_owner): RecoveryRecordKey,
         reason: Reason,
         service: &RecoveryService,
     ) -> bool {
         if reason == Reason::Replaced {
             return false;
         }
-        let recoverable = reason.is_recoverable();
-        if !recoverable {
-            service.mark_ended(&pid);
+        let keep_for_recovery = reason.is_recoverable();
+        if !keep_for_recovery {
+            service.mark_private_session_ended(&private_session_id);
         }
-        self.releases.push(RecordRelease {
-            pid,
-            owner,
-            recoverable,
+        self.pending_record_releases.push(RecoveryRecordRelease {
+            private_session_id,
+            slot_and_owner,
+            keep_for_recovery,
         });
         true
     }
 
     /// Returns whether any record awaits release.
-    pub(crate) fn has_releases(&self) -> bool {
-        !self.releases.is_empty()
+    pub(crate) fn has_pending_record_releases(&self) -> bool {
+        !self.pending_record_releases.is_empty()
     }
 
     /// Takes the queued releases, in order.
-    pub(crate) fn take_releases(&mut self) -> Vec<RecordRelease> {
-        std::mem::take(&mut self.releases)
+    pub(crate) fn take_record_releases(&mut self) -> Vec<RecoveryRecordRelease> {
+        std::mem::take(&mut self.pending_record_releases)
     }
 
     /// Records that a socket receives the copy of emit `id` at `position` in `room`. Returns
     /// `false` if it already got that emit through another room.
-    pub(crate) fn receive_copy(
+    pub(crate) fn mark_multi_room_emit_received(
         &mut self,
         socket: &mut RecoveryState,
         id: &Bytes,
         room: &Arc<str>,
         position: Position,
     ) -> bool {
-        let number = self.copies.emit_number(id, room, position, Instant::now());
-        socket.received_copies.insert(number, self.copies.oldest())
+        let number = self.multi_room_emit_tracker.get_or_assign_emit_number(
+            id,
+            room,
+            position,
+            Instant::now(),
+        );
+        socket
+            .received_multi_room_emits
+            .insert(number, self.multi_room_emit_tracker.oldest_emit_number())
     }
 }

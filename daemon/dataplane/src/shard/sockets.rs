@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) use self::{
-    connect_buffer::{BufferedItem, ConnectBuffer, MAX_BUFFERED_BYTES},
+    connect_buffer::{BufferedItem, MAX_BUFFERED_BYTES, PreConnectBuffer},
     linked_socket::LinkedSocket,
     socket::{ConnectPhase, Socket},
 };
@@ -39,14 +39,14 @@ pub(super) use self::{
 /// Indexing with a `SocketIndex` panics if there is no such socket. Code that may have closed a
 /// connection since it got the index uses a `SocketKey` instead.
 ///
-/// **Invariant:** every entry of `by_id` refers to a socket with that id. While a recovered socket
-/// and its predecessor share an id, the entry refers to the newer one.
+/// **Invariant:** every entry of `index_by_id` refers to a socket with that id. While a recovered
+/// socket and its predecessor share an id, the entry refers to the newer one.
 #[derive(Default)]
 pub(super) struct SocketTable {
     slab: Slab<Socket>,
-    by_id: HashMap<Arc<str>, SocketIndex>,
+    index_by_id: HashMap<Arc<str>, SocketIndex>,
     /// The last generation assigned to a socket or, as its id, to a snapshot.
-    generation: u32,
+    last_generation: u32,
     /// Recently ended sessions, each with its end time and new user, if any. A client whose
     /// admission was in flight may use one only if it is that user.
     ended_sessions: HashMap<String, (Instant, Option<String>)>,
@@ -58,33 +58,33 @@ impl SocketTable {
         socket.generation = self.next_generation();
         let id = socket.id.clone();
         let index = self.slab.insert(socket) as SocketIndex;
-        self.by_id.insert(id, index);
+        self.index_by_id.insert(id, index);
         index
     }
 
     /// Removes an existing socket.
     pub(super) fn remove(&mut self, index: SocketIndex) -> Socket {
         let socket = self.slab.remove(index as usize);
-        self.remove_id(&socket.id, index);
+        self.remove_from_id_index(&socket.id, index);
         socket
     }
 
     /// Changes a socket's id to the one under which its linked server recovered it.
-    pub(super) fn change_id(&mut self, index: SocketIndex, id: Arc<str>) {
+    pub(super) fn change_socket_id(&mut self, index: SocketIndex, id: Arc<str>) {
         let old = std::mem::replace(&mut self[index].id, id.clone());
-        self.remove_id(&old, index);
-        self.by_id.insert(id, index);
+        self.remove_from_id_index(&old, index);
+        self.index_by_id.insert(id, index);
     }
 
     /// Returns the socket for `key`, unless it has been removed.
     pub(super) fn get(&self, key: SocketKey) -> Option<&Socket> {
-        self.at(key.index)
+        self.get_by_index(key.index)
             .filter(|it| it.generation == key.generation)
     }
 
-    /// Like `get`, but mutable.
+    /// Returns the socket for `key` mutably, unless it has been removed.
     pub(super) fn get_mut(&mut self, key: SocketKey) -> Option<&mut Socket> {
-        self.at_mut(key.index)
+        self.get_by_index_mut(key.index)
             .filter(|it| it.generation == key.generation)
     }
 
@@ -93,35 +93,39 @@ impl SocketTable {
     }
 
     /// Returns the socket that is now at `index`, if any.
-    pub(super) fn at(&self, index: SocketIndex) -> Option<&Socket> {
+    pub(super) fn get_by_index(&self, index: SocketIndex) -> Option<&Socket> {
         self.slab.get(index as usize)
     }
 
-    /// Like `at`, but mutable.
-    pub(super) fn at_mut(&mut self, index: SocketIndex) -> Option<&mut Socket> {
+    /// Returns the socket that is now at `index` mutably, if any.
+    pub(super) fn get_by_index_mut(&mut self, index: SocketIndex) -> Option<&mut Socket> {
         self.slab.get_mut(index as usize)
     }
 
     /// Returns a socket's recovery state, if the socket exists and has any.
-    pub(super) fn recovery_mut(&mut self, key: SocketKey) -> Option<&mut RecoveryState> {
-        self.get_mut(key)?.recovery.as_deref_mut()
+    pub(super) fn recovery_state_mut(&mut self, key: SocketKey) -> Option<&mut RecoveryState> {
+        self.get_mut(key)?.recovery_state.as_deref_mut()
     }
 
-    /// Returns a receiver that closes when the write in flight is done or the socket is gone. The
-    /// inner `None` means that there is no write, and the outer one that there is no socket.
-    pub(super) fn write_waiter(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
-        let recovery = self.get_mut(key)?.recovery.as_mut();
-        let writing = recovery.filter(|recovery| recovery.is_writing());
+    /// Returns a receiver that closes when the socket's in-flight recovery record write is done or
+    /// the socket is gone. The inner `None` means that there is no write, and the outer one that
+    /// there is no socket.
+    pub(super) fn watch_recovery_record_write(
+        &mut self,
+        key: SocketKey,
+    ) -> Option<Option<oneshot::Receiver<()>>> {
+        let recovery = self.get_mut(key)?.recovery_state.as_mut();
+        let writing = recovery.filter(|recovery| recovery.is_record_io_in_flight());
         Some(writing.map(|recovery| {
             let (tx, rx) = oneshot::channel();
-            recovery.write_waiters.push(tx);
+            recovery.record_write_waiters.push(tx);
             rx
         }))
     }
 
     /// Looks up a socket by its id, which also serves as a room name.
-    pub(super) fn find(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
-        let index = *self.by_id.get(id)?;
+    pub(super) fn find_by_id(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
+        let index = *self.index_by_id.get(id)?;
         (self[index].namespace == namespace).then_some(index)
     }
 
@@ -132,7 +136,7 @@ impl SocketTable {
     }
 
     /// Returns the keys of the sockets that match `predicate`.
-    pub(super) fn keys_where(
+    pub(super) fn keys_matching(
         &self,
         predicate: impl Fn(SocketIndex, &Socket) -> bool,
     ) -> Vec<SocketKey> {
@@ -146,13 +150,16 @@ impl SocketTable {
     }
 
     /// Iterates over the sockets of a connection.
-    pub(super) fn of(&self, connection: &Connection) -> impl Iterator<Item = &Socket> {
+    pub(super) fn sockets_of_connection(
+        &self,
+        connection: &Connection,
+    ) -> impl Iterator<Item = &Socket> {
         let indexes = connection.sockets.iter();
-        indexes.filter_map(|(_, index)| self.at(*index))
+        indexes.filter_map(|(_, index)| self.get_by_index(*index))
     }
 
     /// Returns a number that is greater than every socket's index.
-    pub(super) fn index_bound(&self) -> usize {
+    pub(super) fn index_upper_bound(&self) -> usize {
         self.slab.capacity()
     }
 
@@ -164,19 +171,21 @@ impl SocketTable {
     /// Forgets the requests for acknowledgements that nobody waits for any more.
     pub(super) fn drop_abandoned_acks(&mut self) {
         for (_, socket) in &mut self.slab {
-            socket.acks.retain(|_, call| !call.reports.is_closed());
+            socket
+                .pending_acks
+                .retain(|_, call| !call.report_tx.is_closed());
         }
     }
 
-    fn remove_id(&mut self, id: &str, index: SocketIndex) {
-        if self.by_id.get(id) == Some(&index) {
-            self.by_id.remove(id);
+    fn remove_from_id_index(&mut self, id: &str, index: SocketIndex) {
+        if self.index_by_id.get(id) == Some(&index) {
+            self.index_by_id.remove(id);
         }
     }
 
     fn next_generation(&mut self) -> u32 {
-        self.generation = self.generation.wrapping_add(1);
-        self.generation
+        self.last_generation = self.last_generation.wrapping_add(1);
+        self.last_generation
     }
 }
 

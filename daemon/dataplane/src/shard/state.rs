@@ -21,7 +21,7 @@
 //! | `control_plane` | jobs that must not block the shard |
 //! | `cell` | access to the state from the shard's tasks |
 //!
-//! **Invariant:** only `ShardState::close` removes a connection, and only `ShardState::end_socket`
+//! **Invariant:** only `ShardState::close_connection` removes a connection, and only `ShardState::tear_down_socket`
 //! removes a socket.
 
 mod cell;
@@ -52,21 +52,21 @@ use crate::{
         context::DataPlane,
         delivery::DeliveryState,
         jobs::JobBacklog,
-        linked::LinkedClients,
-        loop_status::LoopStatus,
+        linked::LinkedServerClients,
+        loop_status::EventLoopStatus,
         metrics::{LocalCounters, ShardMetrics},
         recovery::RecoveryTracker,
-        rooms::{InterestBarrier, Rooms},
+        rooms::{PeerAckBarrier, Rooms},
         sockets::{Socket, SocketTable},
         timers::{TimerKey, Timers},
     },
 };
 
-pub use self::{cell::StateCell, inline_delivery::ParkedState};
+pub use self::{cell::ShardStateCell, inline_delivery::ParkedShardState};
 
 /// Everything a shard owns.
 pub struct ShardState {
-    pub(crate) plane: Arc<DataPlane>,
+    pub(crate) data_plane: Arc<DataPlane>,
     /// This shard's index.
     pub(crate) index: usize,
     /// Metrics that the rest of the node can read.
@@ -76,116 +76,122 @@ pub struct ShardState {
     pub(super) connections: ConnectionTable,
     sockets: SocketTable,
     rooms: Rooms,
-    barrier: InterestBarrier,
+    peer_ack_barrier: PeerAckBarrier,
     pub(super) delivery: DeliveryState,
-    recovery: RecoveryTracker,
-    linked: LinkedClients,
-    admin: AdminReporter,
-    pub(super) jobs: JobBacklog,
+    recovery_tracker: RecoveryTracker,
+    linked_clients: LinkedServerClients,
+    admin_reporter: AdminReporter,
+    pub(super) job_backlog: JobBacklog,
     timers: Timers,
-    pub(super) event_loop: LoopStatus,
+    pub(super) loop_status: EventLoopStatus,
 }
 
 impl ShardState {
     /// Creates the state. Must be called on the shard's thread, inside its runtime.
     pub(super) fn new(
-        plane: Arc<DataPlane>,
+        data_plane: Arc<DataPlane>,
         index: usize,
         metrics: Arc<ShardMetrics>,
         wake: Arc<Notify>,
     ) -> Self {
         Self {
-            connections: ConnectionTable::new(plane.settings.max_payload_bytes),
-            plane,
+            connections: ConnectionTable::new(data_plane.settings.max_payload_bytes),
+            data_plane,
             index,
             metrics,
             counters: LocalCounters::default(),
             sockets: SocketTable::default(),
             rooms: Rooms::default(),
-            barrier: InterestBarrier::default(),
+            peer_ack_barrier: PeerAckBarrier::default(),
             delivery: DeliveryState::new(Instant::now()),
-            recovery: RecoveryTracker::default(),
-            linked: LinkedClients::default(),
-            admin: AdminReporter::default(),
-            jobs: JobBacklog::default(),
+            recovery_tracker: RecoveryTracker::default(),
+            linked_clients: LinkedServerClients::default(),
+            admin_reporter: AdminReporter::default(),
+            job_backlog: JobBacklog::default(),
             timers: Timers::default(),
-            event_loop: LoopStatus::new(wake),
+            loop_status: EventLoopStatus::new(wake),
         }
     }
 
     /// Returns whether earlier commands are still waiting to run.
-    pub(crate) fn has_commands(&self) -> bool {
-        let mailbox = &self.plane.shards[self.index].mailbox;
-        self.event_loop.holds_commands() || mailbox.capacity() < mailbox.max_capacity()
+    pub(crate) fn has_pending_commands(&self) -> bool {
+        let mailbox = &self.data_plane.shards[self.index].mailbox;
+        self.loop_status.has_dequeued_commands() || mailbox.capacity() < mailbox.max_capacity()
     }
 
     /// Runs `act` outside the loop and flushes its output at once. Wakes the loop only if work
     /// remains.
-    pub fn step<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
-        self.event_loop.set_in_step(true);
+    pub fn run_step_and_flush<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
+        self.loop_status.set_running_step(true);
         let done = act(self);
         self.flush_replies();
-        self.event_loop.set_in_step(false);
-        let is_due = |at| self.event_loop.sleeps_past(at);
-        if self.delivery.is_dirty()
-            || self.recovery.has_releases()
-            || self.timers.next().is_some_and(is_due)
+        self.loop_status.set_running_step(false);
+        let is_due = |at| self.loop_status.would_sleep_past(at);
+        if self.delivery.has_unflushed_output()
+            || self.recovery_tracker.has_pending_record_releases()
+            || self.timers.next_deadline().is_some_and(is_due)
         {
-            self.event_loop.wake();
+            self.loop_status.wake();
         }
         self.publish_metrics();
         done
     }
 
     /// Handles all expired timers, and returns the next deadline.
-    pub(super) fn tick(&mut self, now: Instant) -> Option<Instant> {
-        while let Some(due) = self.timers.pop(now) {
+    pub(super) fn handle_expired_timers(&mut self, now: Instant) -> Option<Instant> {
+        while let Some(due) = self.timers.pop_expired(now) {
             match due {
-                TimerKey::Connection(key) => {
+                TimerKey::ConnectionDeadline(key) => {
                     if let Some(connection) = self.connections.get_mut(key) {
-                        connection.timer_at = None;
+                        connection.timer_deadline = None;
                     }
-                    self.tick_connection(key, now);
+                    self.handle_connection_timers(key, now);
                 }
-                TimerKey::ResumeReading(key) => self.try_resume(key, now),
-                TimerKey::Room(room) => self.deliver_due_value(room, now),
+                TimerKey::ResumeReading(key) => self.try_resume_reading(key, now),
+                TimerKey::ConflationIntervalEnd(room) => {
+                    self.deliver_due_conflated_value(room, now)
+                }
             }
         }
-        self.timers.next()
+        self.timers.next_deadline()
     }
 
     /// Returns whether `sweep` could have work. If not, the loop sleeps until it is woken.
-    pub(super) fn needs_sweep(&self) -> bool {
+    pub(super) fn needs_expiry_sweep(&self) -> bool {
         !self.connections.is_empty()
             || self.sockets.has_ended_sessions()
-            || self.recovery.has_releases()
+            || self.recovery_tracker.has_pending_record_releases()
     }
 
     /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and
     /// closes slow readers.
-    pub(super) fn sweep(&mut self, now: Instant, now_ms: u64) {
-        self.connections.expire_final_responses(now);
+    pub(super) fn sweep_expired(&mut self, now: Instant, now_ms: u64) {
+        self.connections.expire_final_poll_responses(now);
         self.sockets.expire_ended_sessions(now);
-        let servers = &self.plane.linked_servers;
-        let late = self
-            .linked
-            .expired_waiters(now, &self.connections, &self.sockets, servers);
+        let servers = &self.data_plane.linked_servers;
+        let late = self.linked_clients.connections_past_wait_timeout(
+            now,
+            &self.connections,
+            &self.sockets,
+            servers,
+        );
         for key in late {
-            self.close(key, Reason::Unavailable);
+            self.close_connection(key, Reason::Unavailable);
         }
         for key in self.connections.slow_readers(now) {
-            self.after_enqueue(key, Some(Reason::SlowReader));
+            self.schedule_flush_or_close(key, Some(Reason::SlowReader));
         }
         self.sockets.drop_abandoned_acks();
-        let has_expired = |_, socket: &Socket| socket.expires_ms.is_some_and(|at| at <= now_ms);
-        for key in self.sockets.keys_where(has_expired) {
-            self.disconnect(key, false);
+        let has_expired =
+            |_, socket: &Socket| socket.session_expires_at_ms.is_some_and(|at| at <= now_ms);
+        for key in self.sockets.keys_matching(has_expired) {
+            self.disconnect_socket(key, false);
         }
     }
 
     /// Publishes the shard's counters to the rest of the node.
     pub(super) fn publish_metrics(&self) {
         self.metrics
-            .publish(&self.counters, self.admin.dropped_events());
+            .publish_counters(&self.counters, self.admin_reporter.dropped_event_count());
     }
 }

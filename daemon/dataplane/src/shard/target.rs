@@ -8,7 +8,7 @@ use crate::{handler::Handshake, protocol::reason::Transport};
 
 /// Ended session ids, each with its new user, if any. An application can reassign a session to
 /// another user.
-pub type EndedSessionOwners = HashMap<String, Option<String>>;
+pub type NewUserByEndedSession = HashMap<String, Option<String>>;
 
 /// Details of a socket, as returned to operators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct SocketInfo {
 
 /// Selects sockets for a query or an action.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Target {
+pub struct SocketSelector {
     /// Restricts the selection to this namespace.
     pub namespace: Option<String>,
     /// Selects the members of these rooms. A socket id also counts as a room.
@@ -56,9 +56,9 @@ pub struct Target {
     pub everybody: bool,
 }
 
-impl Target {
+impl SocketSelector {
     /// Selects one socket.
-    pub fn socket(id: &str) -> Self {
+    pub fn for_socket(id: &str) -> Self {
         Self {
             rooms: vec![id.to_owned()],
             ..Self::default()
@@ -66,7 +66,7 @@ impl Target {
     }
 
     /// Selects all sockets of a user.
-    pub fn user(user: &str) -> Self {
+    pub fn for_user(user: &str) -> Self {
         Self {
             users: vec![user.to_owned()],
             ..Self::default()
@@ -100,14 +100,14 @@ pub enum SocketAction {
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "socket")
+        GoldenSamples::load("cluster", "socket")
             .assert_round_trip::<SocketInfo>()
-            .assert_covers::<Handshake>();
+            .assert_covers_fields_and_variants::<Handshake>();
     }
 }

@@ -1,9 +1,9 @@
 //! A shard's event loop, which runs commands, timers and flushes in turns.
 //!
 //! A turn runs up to `MAX_COMMANDS_PER_TURN` commands, then flushes the dirty connections. A
-//! cooldown follows, as long as the flush took, between `MIN_COOLDOWN` and `MAX_COOLDOWN`; commands
-//! that arrive meanwhile run together. A single emit thus leaves without delay, and a burst needs
-//! fewer system calls.
+//! cooldown follows, as long as the flush took, between `MIN_FLUSH_COOLDOWN` and
+//! `MAX_FLUSH_COOLDOWN`; commands that arrive meanwhile run together. A single emit thus leaves
+//! without delay, and a burst needs fewer system calls.
 //!
 //! Replies to clients wait for neither, since batching would gain nothing. A flush yields between
 //! slices so that packets can be read, and their replies are written before the next slice or
@@ -31,108 +31,110 @@ use crate::{
     protocol::reason::Reason,
     random,
     shard::{
-        command::{Command, Ingress, MAILBOX_CAPACITY},
+        command::{Command, ListenerKind, MAILBOX_CAPACITY},
         context::DataPlane,
         keys::ConnectionKey,
         metrics::ShardMetrics,
-        state::{ParkedState, ShardState, StateCell},
+        state::{ParkedShardState, ShardState, ShardStateCell},
     },
     transport::websocket::DetachedWebSocket,
 };
 
-/// Commands per turn: a full mailbox.
+/// Maximum commands run in one turn of the event loop: a full mailbox.
 const MAX_COMMANDS_PER_TURN: usize = MAILBOX_CAPACITY;
 
 /// Connections flushed between two yields.
-const FLUSH_SLICE_SIZE: usize = 32;
+const CONNECTIONS_FLUSHED_PER_YIELD: usize = 32;
 
 /// Minimum cooldown after a flush.
-const MIN_COOLDOWN: Duration = Duration::from_millis(1);
+const MIN_FLUSH_COOLDOWN: Duration = Duration::from_millis(1);
 
 /// Maximum cooldown after a flush.
-const MAX_COOLDOWN: Duration = Duration::from_millis(5);
+const MAX_FLUSH_COOLDOWN: Duration = Duration::from_millis(5);
 
 /// Maximum time that a drain waits for clients to read their final packets.
-const DRAIN_LINGER: Duration = Duration::from_secs(1);
+const DRAIN_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time that a drain waits for WebSocket upgrades in progress.
 const DRAIN_UPGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before retrying jobs that did not fit the control plane's queue.
-const BACKLOG_RETRY_DELAY: Duration = Duration::from_millis(2);
+const JOB_BACKLOG_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Interval of `ShardState::sweep`.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of `ShardState::sweep_expired`.
+const EXPIRY_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Exit code for an internal error, from `sysexits.h`.
-const EX_SOFTWARE: i32 = 70;
+const INTERNAL_ERROR_EXIT_CODE: i32 = 70;
 
 /// Size of the read buffer that a shard's connections share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Delays commands after a flush by the flush's own duration, between `MIN_COOLDOWN` and
-/// `MAX_COOLDOWN`.
+/// Delays commands after a flush by the flush's own duration, between `MIN_FLUSH_COOLDOWN` and
+/// `MAX_FLUSH_COOLDOWN`.
 struct FlushCooldown {
-    until: Instant,
+    ends_at: Instant,
 }
 
 impl FlushCooldown {
     fn new(now: Instant) -> Self {
-        Self { until: now }
+        Self { ends_at: now }
     }
 
     /// Returns the end of the cooldown, or `None` if it is over.
     fn active_until(&self, now: Instant) -> Option<Instant> {
-        (now < self.until).then_some(self.until)
+        (now < self.ends_at).then_some(self.ends_at)
     }
 
     /// Starts a cooldown after a flush that commands caused.
     fn record_flush(&mut self, began: Instant, ended: Instant) {
-        self.until = ended + (ended - began).clamp(MIN_COOLDOWN, MAX_COOLDOWN);
+        self.ends_at = ended + (ended - began).clamp(MIN_FLUSH_COOLDOWN, MAX_FLUSH_COOLDOWN);
     }
 }
 
 /// Serves an accepted stream's HTTP phase on its shard, until it closes or becomes a WebSocket.
-pub type ServeFn = Arc<dyn Fn(&Rc<Shard>, std::net::TcpStream, SocketAddr, Ingress) + Send + Sync>;
+pub type ServeStreamFn =
+    Arc<dyn Fn(&Rc<Shard>, std::net::TcpStream, SocketAddr, ListenerKind) + Send + Sync>;
 
 /// A shard, as its own thread sees it. Local tasks hold it in an `Rc`, and never hold a borrow
 /// across an await.
 pub struct Shard {
     /// State shared with the other shards.
-    pub plane: Arc<DataPlane>,
-    serve: ServeFn,
+    pub data_plane: Arc<DataPlane>,
+    serve_stream_fn: ServeStreamFn,
     /// This shard's index.
     pub index: usize,
     /// The state that this shard owns.
-    pub state: StateCell,
+    pub state: ShardStateCell,
     /// Number of HTTP requests in flight.
-    pub requests: Cell<usize>,
+    pub in_flight_request_count: Cell<usize>,
     /// Number of WebSockets tunnelled to peers.
-    tunnels: Cell<usize>,
+    peer_tunnel_count: Cell<usize>,
     /// Set when the drain starts, to the period over which proxied clients are closed.
-    drain_spread: watch::Sender<Option<Duration>>,
-    buffer: RefCell<Box<[u8]>>,
-    wake: Arc<Notify>,
+    drain_period_tx: watch::Sender<Option<Duration>>,
+    read_buffer: RefCell<Box<[u8]>>,
+    loop_waker: Arc<Notify>,
 }
 
 /// Spawns a shard's thread.
 pub fn spawn(
     plane: Arc<DataPlane>,
-    serve: ServeFn,
+    serve: ServeStreamFn,
     index: usize,
     mailbox: mpsc::Receiver<Command>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let metrics = plane.shards[index].metrics.clone();
-    let parked_state = plane.shards[index].parked_state.clone();
+    let parked_state = plane.shards[index].state_while_parked.clone();
     std::thread::Builder::new()
         .name(format!("shard-{index}"))
         .spawn(move || {
-            let runtime = runtime(index, parked_state).expect("failed to build a shard's runtime");
+            let runtime =
+                build_runtime(index, parked_state).expect("failed to build a shard's runtime");
             // Run the loop as a task: the `block_on` future is woken through the kernel, even from
             // its own thread.
             let ended = runtime.block_on(async move {
                 let shard = Rc::new(Shard::new(plane, serve, index, metrics));
-                tokio::task::spawn_local(shard.run(mailbox)).await
+                tokio::task::spawn_local(shard.run_event_loop(mailbox)).await
             });
             if ended.is_err() {
                 exit_after_panic(index);
@@ -141,17 +143,20 @@ pub fn spawn(
 }
 
 /// Builds a runtime that moves the shard's state into `parked_state` whenever its thread parks.
-fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<LocalRuntime> {
+fn build_runtime(
+    index: usize,
+    parked_state: Arc<ParkedShardState>,
+) -> std::io::Result<LocalRuntime> {
     let parked = parked_state.clone();
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .on_thread_park(move || {
-            if let Some(state) = StateCell::current().and_then(|own| own.replace(None)) {
+            if let Some(state) = ShardStateCell::current().and_then(|own| own.replace(None)) {
                 parked_state.park(state);
             }
         })
         .on_thread_unpark(move || {
-            if let Some(own) = StateCell::current() {
+            if let Some(own) = ShardStateCell::current() {
                 let state = parked.unpark().unwrap_or_else(|| exit_after_panic(index));
                 own.replace(Some(state));
             }
@@ -162,36 +167,41 @@ fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<Loca
 /// Exits the process for a quick restart, because the shard's clients would otherwise hang.
 fn exit_after_panic(index: usize) -> ! {
     tracing::error!(index, "a shard panicked; exiting");
-    std::process::exit(EX_SOFTWARE)
+    std::process::exit(INTERNAL_ERROR_EXIT_CODE)
 }
 
 impl Shard {
     fn new(
-        plane: Arc<DataPlane>,
-        serve: ServeFn,
+        data_plane: Arc<DataPlane>,
+        serve_stream_fn: ServeStreamFn,
         index: usize,
         metrics: Arc<ShardMetrics>,
     ) -> Self {
-        let wake = plane.shards[index].wake.clone();
-        let state = StateCell::new(ShardState::new(plane.clone(), index, metrics, wake.clone()));
+        let loop_waker = data_plane.shards[index].loop_waker.clone();
+        let state = ShardStateCell::new(ShardState::new(
+            data_plane.clone(),
+            index,
+            metrics,
+            loop_waker.clone(),
+        ));
         Self {
-            plane,
-            serve,
+            data_plane,
+            serve_stream_fn,
             index,
             state,
-            requests: Cell::new(0),
-            tunnels: Cell::new(0),
-            drain_spread: watch::Sender::new(None),
-            buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
-            wake,
+            in_flight_request_count: Cell::new(0),
+            peer_tunnel_count: Cell::new(0),
+            drain_period_tx: watch::Sender::new(None),
+            read_buffer: RefCell::new(vec![0; READ_BUFFER_BYTES].into_boxed_slice()),
+            loop_waker,
         }
     }
 
-    async fn run(self: Rc<Self>, mut mailbox: mpsc::Receiver<Command>) {
+    async fn run_event_loop(self: Rc<Self>, mut mailbox: mpsc::Receiver<Command>) {
         let mut commands = Vec::with_capacity(MAX_COMMANDS_PER_TURN);
         let mut cooldown = FlushCooldown::new(Instant::now());
-        let mut sweep = Instant::now() + SWEEP_INTERVAL;
-        let metrics = self.plane.shards[self.index].metrics.clone();
+        let mut sweep = Instant::now() + EXPIRY_SWEEP_INTERVAL;
+        let metrics = self.data_plane.shards[self.index].metrics.clone();
         // Use two long-lived timers: resetting the earliest one wakes the thread through the
         // kernel, even from that thread.
         let mut next_sweep = pin!(tokio::time::sleep_until(sweep.into()));
@@ -201,23 +211,28 @@ impl Shard {
             let (due, barrier_deadline, sweeps) = {
                 let mut state = self.state.borrow_mut();
                 (
-                    state.tick(now),
-                    state.poll_barrier(now),
-                    state.needs_sweep(),
+                    state.handle_expired_timers(now),
+                    state.poll_peer_ack_barrier(now),
+                    state.needs_expiry_sweep(),
                 )
             };
             // Commands received during a cooldown wait for its end. Without any, the end needs no
             // wakeup.
             let has_deferred = !commands.is_empty();
             let resume_at = has_deferred.then(|| cooldown.active_until(now).unwrap_or(now));
-            let retry_at = self.is_backlogged().then(|| now + BACKLOG_RETRY_DELAY);
-            let flush = self.is_dirty().then_some(now);
+            let retry_at = self
+                .has_job_backlog()
+                .then(|| now + JOB_BACKLOG_RETRY_DELAY);
+            let flush = self.has_unflushed_output().then_some(now);
             let until = [due, barrier_deadline, resume_at, retry_at, flush]
                 .into_iter()
                 .flatten();
             let until = until.min().filter(|until| !sweeps || *until < sweep);
             let wakes_at = until.unwrap_or(sweep);
-            self.state.borrow_mut().event_loop.begin_sleep(wakes_at);
+            self.state
+                .borrow_mut()
+                .loop_status
+                .record_sleep_until(wakes_at);
             if let Some(until) = until
                 && (alarm.is_elapsed() || alarm.deadline() > until.into())
             {
@@ -231,37 +246,37 @@ impl Shard {
                         return;
                     }
                 }
-                () = self.wake.notified() => {}
+                () = self.loop_waker.notified() => {}
                 () = &mut alarm, if until.is_some() => {}
                 () = &mut next_sweep, if sweeps => {}
             }
-            self.set_holds_commands(!commands.is_empty());
+            self.set_has_dequeued_commands(!commands.is_empty());
             let is_cooling_down =
-                |now| cooldown.active_until(now).is_some() && !metrics.take_urgent();
+                |now| cooldown.active_until(now).is_some() && !metrics.take_cooldown_skip_request();
             let runs_commands = !commands.is_empty() && !is_cooling_down(Instant::now());
             if runs_commands {
                 self.run_commands(&mut commands, &mut mailbox).await;
-                self.set_holds_commands(false);
+                self.set_has_dequeued_commands(false);
             }
-            self.state.borrow_mut().deliver_batch();
+            self.state.borrow_mut().deliver_emit_batch();
             let now = Instant::now();
             if sweeps && now >= sweep {
-                self.state.borrow_mut().sweep(now, now_ms());
-                sweep = now + SWEEP_INTERVAL;
+                self.state.borrow_mut().sweep_expired(now, now_ms());
+                sweep = now + EXPIRY_SWEEP_INTERVAL;
                 next_sweep.as_mut().reset(sweep.into());
             }
-            if self.is_dirty() {
+            if self.has_unflushed_output() {
                 self.flush().await;
                 if runs_commands {
                     cooldown.record_flush(now, Instant::now());
                 }
             } else {
                 // The recipients were closed, so there is no write to measure.
-                self.state.borrow_mut().delivery.discard_unflushed();
+                self.state.borrow_mut().delivery.discard_emit_start_times();
             }
             {
                 let mut state = self.state.borrow_mut();
-                state.submit_record_releases();
+                state.submit_recovery_record_releases();
                 state.drain_job_backlog();
                 state.publish_metrics();
             }
@@ -284,21 +299,21 @@ impl Shard {
             commands.push(command);
         }
         for command in commands.drain(..) {
-            self.handle(command);
+            self.handle_command(command);
             if self.needs_early_flush() {
                 // Other tasks run during a flush, so no batch may be pending.
-                self.state.borrow_mut().deliver_batch();
+                self.state.borrow_mut().deliver_emit_batch();
                 self.flush().await;
             }
         }
     }
 
-    fn is_backlogged(&self) -> bool {
-        !self.state.borrow().jobs.is_empty()
+    fn has_job_backlog(&self) -> bool {
+        !self.state.borrow().job_backlog.is_empty()
     }
 
-    fn is_dirty(&self) -> bool {
-        self.state.borrow().delivery.is_dirty()
+    fn has_unflushed_output(&self) -> bool {
+        self.state.borrow().delivery.has_unflushed_output()
     }
 
     fn needs_early_flush(&self) -> bool {
@@ -306,9 +321,9 @@ impl Shard {
         state.delivery.needs_early_flush(&state.counters)
     }
 
-    fn set_holds_commands(&self, holds_commands: bool) {
+    fn set_has_dequeued_commands(&self, holds_commands: bool) {
         let mut state = self.state.borrow_mut();
-        state.event_loop.set_holds_commands(holds_commands);
+        state.loop_status.set_has_dequeued_commands(holds_commands);
     }
 
     async fn flush(&self) {
@@ -316,9 +331,9 @@ impl Shard {
             let state = &mut *self.state.borrow_mut();
             state.delivery.begin_flush(&state.counters)
         };
-        for slice in dirty.chunks(FLUSH_SLICE_SIZE) {
-            self.state.borrow_mut().flush_slice(slice);
-            if dirty.len() > FLUSH_SLICE_SIZE {
+        for slice in dirty.chunks(CONNECTIONS_FLUSHED_PER_YIELD) {
+            self.state.borrow_mut().flush_connections(slice);
+            if dirty.len() > CONNECTIONS_FLUSHED_PER_YIELD {
                 tokio::task::yield_now().await;
                 self.state.borrow_mut().flush_replies();
             }
@@ -327,25 +342,31 @@ impl Shard {
         state.delivery.end_flush(dirty, &state.metrics);
     }
 
-    fn handle(self: &Rc<Self>, command: Command) {
+    fn handle_command(self: &Rc<Self>, command: Command) {
         let mut state = self.state.borrow_mut();
-        if !matches!(command, Command::Emit(_)) {
-            state.deliver_batch();
+        if !matches!(command, Command::DeliverEmit(_)) {
+            state.deliver_emit_batch();
         }
         match command {
-            Command::Accept(stream, peer, ingress) => {
+            Command::ServeAcceptedStream(stream, peer, ingress) => {
                 drop(state);
-                (self.serve)(self, stream, peer, ingress);
+                (self.serve_stream_fn)(self, stream, peer, ingress);
             }
-            Command::Adopt { sid, websocket } => {
+            Command::AttachUpgradeWebSocket { sid, websocket } => {
                 drop(state);
-                self.adopt(&sid, *websocket);
+                self.attach_upgrade_websocket(&sid, *websocket);
             }
-            Command::Poll { sid, reply } => state.poll(&sid, reply),
+            Command::HandleLongPoll { sid, response_tx } => {
+                state.handle_long_poll(&sid, response_tx)
+            }
             Command::PollAborted { sid } => state.handle_poll_aborted(&sid),
-            Command::Post { sid, body, reply } => state.post(&sid, body, reply),
-            Command::Emit(emit) => state.batch_emit(&emit),
-            Command::Effects {
+            Command::HandleHttpPost {
+                sid,
+                body,
+                response_tx,
+            } => state.handle_post_request(&sid, body, response_tx),
+            Command::DeliverEmit(emit) => state.batch_or_deliver_emit(&emit),
+            Command::ApplyHandlerEffects {
                 socket,
                 effects,
                 snapshot_id,
@@ -353,46 +374,52 @@ impl Shard {
                 None => state.apply_effects(socket, effects),
                 Some(number) => state.finish_snapshot(socket, number, effects),
             },
-            Command::ClientCommands { server, commands } => {
+            Command::ApplyClientCommands {
+                linked_server_id,
+                commands,
+            } => {
                 let joins = commands
                     .iter()
                     .any(|(_, client_command)| client_command.may_join_rooms());
-                state.apply_client_commands(server, commands);
+                state.apply_linked_server_commands(linked_server_id, commands);
                 if joins {
-                    state.metrics.end_join();
+                    state.metrics.decrement_pending_join_batches();
                 }
             }
-            Command::Run(callback) => callback(&mut state),
-            Command::Drain { spread, done } => {
+            Command::RunClosure(callback) => callback(&mut state),
+            Command::DrainConnections {
+                spread_duration,
+                done_tx,
+            } => {
                 drop(state);
-                tokio::task::spawn_local(self.clone().drain(spread, done));
+                tokio::task::spawn_local(self.clone().drain_connections(spread_duration, done_tx));
             }
         }
     }
 
     /// Attaches a WebSocket to a polling connection on this shard, and starts reading it.
-    pub fn adopt(self: &Rc<Self>, sid: &str, websocket: DetachedWebSocket) {
-        let adopted = self.state.borrow_mut().adopt(sid, websocket);
+    pub fn attach_upgrade_websocket(self: &Rc<Self>, sid: &str, websocket: DetachedWebSocket) {
+        let adopted = self.state.borrow_mut().attach_upgrade_probe(sid, websocket);
         if let Some((key, id)) = adopted {
-            self.spawn_reader(key, id);
+            self.spawn_websocket_reader(key, id);
         }
     }
 
     /// Spawns the task that reads a WebSocket.
-    pub fn spawn_reader(self: &Rc<Self>, key: ConnectionKey, id: u64) {
+    pub fn spawn_websocket_reader(self: &Rc<Self>, key: ConnectionKey, id: u64) {
         let shard = self.clone();
         tokio::task::spawn_local(std::future::poll_fn(move |cx| shard.poll_read(key, id, cx)));
     }
 
     /// Reads once into the shared buffer and passes the bytes to `inspect`. Returns `None` on end
     /// of stream or error.
-    pub async fn read_once<T>(
+    pub async fn read_and_inspect_bytes<T>(
         &self,
         stream: &mut TcpStream,
         inspect: impl Fn(&[u8]) -> T,
     ) -> Option<T> {
         let read = std::future::poll_fn(|cx| {
-            let mut buffer = self.buffer.borrow_mut();
+            let mut buffer = self.read_buffer.borrow_mut();
             let mut buffer = ReadBuf::new(&mut buffer);
             let read = Pin::new(&mut *stream).poll_read(cx, &mut buffer);
             read.map(|read| {
@@ -403,32 +430,36 @@ impl Shard {
     }
 
     fn poll_read(&self, key: ConnectionKey, id: u64, cx: &mut Context<'_>) -> Poll<()> {
-        let mut buffer = self.buffer.borrow_mut();
+        let mut buffer = self.read_buffer.borrow_mut();
         let mut state = self.state.borrow_mut();
-        state.step(|state| state.poll_websocket(key, id, cx, &mut buffer))
+        state.run_step_and_flush(|state| state.poll_websocket(key, id, cx, &mut buffer))
     }
 
     /// Runs `work` for a client whose connection is on a peer. Returns `None` if a drain cancels it
     /// first.
-    pub async fn run_proxied<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run_until_cancelled_by_drain<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
-            () = self.wait_for_drain_turn() => None,
+            () = self.wait_for_jittered_drain() => None,
         }
     }
 
-    /// Like `run_proxied`, for a WebSocket tunnel, whose end a drain waits for. A tunnel may be
-    /// mid-frame, so it is simply dropped; the client sees a lost connection and reconnects
-    /// elsewhere.
-    pub async fn run_tunnel(&self, work: impl Future<Output = ()>) {
-        self.tunnels.set(self.tunnels.get() + 1);
-        self.run_proxied(work).await;
-        self.tunnels.set(self.tunnels.get() - 1);
+    /// Runs a WebSocket tunnel to a peer until it ends or a drain cancels it; the drain waits for
+    /// that. A tunnel may be mid-frame, so it is simply dropped; the client sees a lost connection
+    /// and reconnects elsewhere.
+    pub async fn run_peer_tunnel(&self, work: impl Future<Output = ()>) {
+        self.peer_tunnel_count.set(self.peer_tunnel_count.get() + 1);
+        self.run_until_cancelled_by_drain(work).await;
+        self.peer_tunnel_count.set(self.peer_tunnel_count.get() - 1);
     }
 
-    /// Waits for a drain to start, then for a random part of its spread.
-    async fn wait_for_drain_turn(&self) {
-        let mut drain_spread = self.drain_spread.subscribe();
+    /// Waits for a drain to start, then for a random fraction of the period over which it closes
+    /// connections.
+    async fn wait_for_jittered_drain(&self) {
+        let mut drain_spread = self.drain_period_tx.subscribe();
         let spread = match drain_spread.wait_for(Option::is_some).await {
             Ok(spread) => spread.unwrap_or_default(),
             Err(_) => return std::future::pending().await,
@@ -438,8 +469,12 @@ impl Shard {
     }
 
     /// Closes all connections evenly over `spread`, then signals `done`.
-    async fn drain(self: Rc<Self>, spread: Duration, done: tokio::sync::oneshot::Sender<()>) {
-        self.drain_spread.send_replace(Some(spread));
+    async fn drain_connections(
+        self: Rc<Self>,
+        spread: Duration,
+        done: tokio::sync::oneshot::Sender<()>,
+    ) {
+        self.drain_period_tx.send_replace(Some(spread));
         let keys = self.state.borrow().connections.shuffled_keys();
         let pause = spread.checked_div(keys.len() as u32).unwrap_or_default();
         let started = tokio::time::Instant::now();
@@ -451,30 +486,32 @@ impl Shard {
             }
             // A client that is closed mid-upgrade would notice only at its heartbeat timeout.
             if !self.state.borrow().connections.is_upgrading(key) {
-                self.state.borrow_mut().close(key, Reason::ShuttingDown);
+                self.state
+                    .borrow_mut()
+                    .close_connection(key, Reason::ShuttingDown);
             }
         }
         let until = Instant::now() + DRAIN_UPGRADE_TIMEOUT;
-        while self.state.borrow().connections.has_upgrades() && Instant::now() < until {
+        while self.state.borrow().connections.has_upgrade_in_progress() && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let closing = {
             let mut state = self.state.borrow_mut();
             for key in state.connections.shuffled_keys() {
-                state.close(key, Reason::ShuttingDown);
+                state.close_connection(key, Reason::ShuttingDown);
             }
             state.connections.closing_websockets()
         };
-        while self.tunnels.get() > 0 {
+        while self.peer_tunnel_count.get() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let linger = async {
             closing.wait_until_closed().await;
-            while self.requests.get() > 0 {
+            while self.in_flight_request_count.get() > 0 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let _ = tokio::time::timeout(DRAIN_LINGER, linger).await;
+        let _ = tokio::time::timeout(DRAIN_CLOSE_TIMEOUT, linger).await;
         let _ = done.send(());
     }
 }

@@ -7,17 +7,17 @@ use std::{collections::BTreeSet, time::Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerKey {
     /// The next deadline of the connection with this key.
-    Connection(u64),
+    ConnectionDeadline(u64),
     /// The end of the read pause of the connection with this key.
     ResumeReading(u64),
     /// The end of a conflated room's interval, by its key in `Conflator`.
-    Room(u64),
+    ConflationIntervalEnd(u64),
 }
 
 /// Timers ordered by deadline.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    set: BTreeSet<(Instant, TimerKey)>,
+    by_deadline: BTreeSet<(Instant, TimerKey)>,
 }
 
 impl Timers {
@@ -27,25 +27,25 @@ impl Timers {
             return;
         }
         if let Some(at) = from {
-            self.set.remove(&(at, due));
+            self.by_deadline.remove(&(at, due));
         }
         if let Some(at) = to {
-            self.set.insert((at, due));
+            self.by_deadline.insert((at, due));
         }
     }
 
     /// Returns the earliest deadline.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.set.first().map(|(at, _)| *at)
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.by_deadline.first().map(|(at, _)| *at)
     }
 
     /// Removes and returns one timer that has expired at `now`.
-    pub(crate) fn pop(&mut self, now: Instant) -> Option<TimerKey> {
-        let (at, due) = *self.set.first()?;
+    pub(crate) fn pop_expired(&mut self, now: Instant) -> Option<TimerKey> {
+        let (at, due) = *self.by_deadline.first()?;
         if at > now {
             return None;
         }
-        self.set.pop_first();
+        self.by_deadline.pop_first();
         Some(due)
     }
 }
@@ -57,19 +57,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pops_in_order_and_only_what_is_due() {
+    fn pops_only_expired_timers_in_deadline_order() {
         let start = Instant::now();
         let at = |ms| Some(start + Duration::from_millis(ms));
         let mut timers = Timers::default();
-        timers.rearm(TimerKey::Connection(1), None, at(20));
-        timers.rearm(TimerKey::Connection(2), None, at(10));
-        timers.rearm(TimerKey::Room(1), None, at(30));
-        timers.rearm(TimerKey::Connection(1), at(20), at(5));
-        timers.rearm(TimerKey::Room(1), at(30), None);
-        assert_eq!(timers.next(), at(5));
+        timers.rearm(TimerKey::ConnectionDeadline(1), None, at(20));
+        timers.rearm(TimerKey::ConnectionDeadline(2), None, at(10));
+        timers.rearm(TimerKey::ConflationIntervalEnd(1), None, at(30));
+        timers.rearm(TimerKey::ConnectionDeadline(1), at(20), at(5));
+        timers.rearm(TimerKey::ConflationIntervalEnd(1), at(30), None);
+        assert_eq!(timers.next_deadline(), at(5));
         let now = start + Duration::from_millis(7);
-        assert_eq!(timers.pop(now), Some(TimerKey::Connection(1)));
-        assert_eq!(timers.pop(now), None);
-        assert_eq!(timers.next(), at(10));
+        assert_eq!(
+            timers.pop_expired(now),
+            Some(TimerKey::ConnectionDeadline(1))
+        );
+        assert_eq!(timers.pop_expired(now), None);
+        assert_eq!(timers.next_deadline(), at(10));
     }
 }

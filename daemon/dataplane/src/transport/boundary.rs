@@ -9,17 +9,17 @@ const MAX_HEADER_LEN: usize = 14;
 
 /// The position in a stream of frames. Starts between two messages.
 #[derive(Debug, Default)]
-pub(crate) struct FrameBoundary {
+pub(crate) struct MessageBoundaryTracker {
     /// A partly received frame header.
     header: [u8; MAX_HEADER_LEN],
     header_bytes_read: u8,
     /// Payload bytes still to come in the current frame.
     payload_remaining: u64,
     /// Whether the last data frame was a non-final fragment.
-    fragmented: bool,
+    is_in_fragmented_message: bool,
 }
 
-impl FrameBoundary {
+impl MessageBoundaryTracker {
     /// Advances over bytes that were read.
     pub(crate) fn advance(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
@@ -40,7 +40,7 @@ impl FrameBoundary {
 
     /// Returns whether the stream is between two messages.
     pub(crate) fn is_between_messages(&self) -> bool {
-        self.header_bytes_read == 0 && self.payload_remaining == 0 && !self.fragmented
+        self.header_bytes_read == 0 && self.payload_remaining == 0 && !self.is_in_fragmented_message
     }
 
     fn header_len(&self) -> usize {
@@ -71,7 +71,7 @@ impl FrameBoundary {
         let (is_final, opcode) = (self.header[0] & 0x80 != 0, self.header[0] & 0x0f);
         // Control frames may be interleaved with the fragments of a message.
         if opcode < 0x8 {
-            self.fragmented = !is_final;
+            self.is_in_fragmented_message = !is_final;
         }
         self.header_bytes_read = 0;
     }
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    fn frame(first: u8, len: usize, masked: bool) -> Vec<u8> {
+    fn encode_frame(first: u8, len: usize, masked: bool) -> Vec<u8> {
         let mask = if masked { 0x80 } else { 0 };
         let mut frame = vec![first];
         match len {
@@ -103,14 +103,14 @@ mod tests {
 
     #[test]
     fn control_frames_do_not_end_a_fragmented_message() {
-        let mut boundary = FrameBoundary::default();
-        boundary.advance(&frame(0x01, 3, true));
+        let mut boundary = MessageBoundaryTracker::default();
+        boundary.advance(&encode_frame(0x01, 3, true));
         assert!(!boundary.is_between_messages());
-        boundary.advance(&frame(0x8a, 0, true));
+        boundary.advance(&encode_frame(0x8a, 0, true));
         assert!(!boundary.is_between_messages());
-        boundary.advance(&frame(0x00, 3, true));
+        boundary.advance(&encode_frame(0x00, 3, true));
         assert!(!boundary.is_between_messages());
-        boundary.advance(&frame(0x80, 0, true));
+        boundary.advance(&encode_frame(0x80, 0, true));
         assert!(boundary.is_between_messages());
     }
 
@@ -123,10 +123,10 @@ mod tests {
             let mut ends = vec![0];
             let mut stream = Vec::new();
             for (len, masked) in lens {
-                stream.extend(frame(0x82, len, masked));
+                stream.extend(encode_frame(0x82, len, masked));
                 ends.push(stream.len());
             }
-            let mut boundary = FrameBoundary::default();
+            let mut boundary = MessageBoundaryTracker::default();
             let mut at = 0;
             for chunk in stream.chunks(step) {
                 boundary.advance(chunk);
@@ -137,7 +137,7 @@ mod tests {
 
         #[test]
         fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            FrameBoundary::default().advance(&bytes);
+            MessageBoundaryTracker::default().advance(&bytes);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::frame::Frame;
 
 /// Queue length above which conflated entries are indexed for replacement. For shorter queues, that
 /// would cost more than it saves.
-const CONFLATE_THRESHOLD: usize = 4;
+const MAX_UNINDEXED_QUEUE_LEN: usize = 4;
 
 /// Determines whether an entry may be dropped for a slow reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,9 +21,9 @@ pub enum DropPolicy {
     /// Never dropped; the connection is closed if the entry does not fit.
     Never,
     /// Dropped when the outbox is full.
-    Volatile,
+    WhenFull,
     /// Replaced in place by a newer entry with the same key.
-    Conflate(u64),
+    ReplaceByKey(u64),
 }
 
 /// The result of pushing an entry.
@@ -40,38 +40,38 @@ pub enum PushOutcome {
 }
 
 #[derive(Clone, Debug)]
-enum Item {
+enum OutboxItem {
     /// An Engine.IO packet.
     Packet(Frame),
     /// Encoded WebSocket bytes: a pong, a close frame or coalesced packets. Never sent by polling.
-    Raw(bytes::Bytes),
+    WebSocketBytes(bytes::Bytes),
 }
 
-impl Item {
+impl OutboxItem {
     fn bytes(&self) -> &bytes::Bytes {
         match self {
-            Item::Packet(frame) => frame.ws(),
-            Item::Raw(bytes) => bytes,
+            OutboxItem::Packet(frame) => frame.websocket_bytes(),
+            OutboxItem::WebSocketBytes(bytes) => bytes,
         }
     }
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
-    item: Item,
-    policy: DropPolicy,
+struct OutboxEntry {
+    item: OutboxItem,
+    drop_policy: DropPolicy,
 }
 
 /// A FIFO queue that stores its first entry inline. Nearly every flush finds just one entry, so
 /// most connections never allocate.
 #[derive(Clone, Debug, Default)]
-struct Queue {
-    first: Option<Entry>,
-    /// Empty whenever `first` is `None`.
-    rest: VecDeque<Entry>,
+struct InlineFirstQueue {
+    first: Option<OutboxEntry>,
+    /// The entries after the first. Empty whenever `first` is `None`.
+    rest: VecDeque<OutboxEntry>,
 }
 
-impl Queue {
+impl InlineFirstQueue {
     fn len(&self) -> usize {
         usize::from(self.first.is_some()) + self.rest.len()
     }
@@ -80,35 +80,35 @@ impl Queue {
         self.first.is_none()
     }
 
-    fn front(&self) -> Option<&Entry> {
+    fn front(&self) -> Option<&OutboxEntry> {
         self.first.as_ref()
     }
 
-    fn iter(&self) -> impl Iterator<Item = &Entry> {
+    fn iter(&self) -> impl Iterator<Item = &OutboxEntry> {
         self.first.iter().chain(&self.rest)
     }
 
-    fn get_mut(&mut self, at: usize) -> Option<&mut Entry> {
+    fn get_mut(&mut self, at: usize) -> Option<&mut OutboxEntry> {
         match at.checked_sub(1) {
             None => self.first.as_mut(),
             Some(at) => self.rest.get_mut(at),
         }
     }
 
-    fn push_back(&mut self, entry: Entry) {
+    fn push_back(&mut self, entry: OutboxEntry) {
         match self.first {
             None => self.first = Some(entry),
             Some(_) => self.rest.push_back(entry),
         }
     }
 
-    fn push_front(&mut self, entry: Entry) {
+    fn push_front(&mut self, entry: OutboxEntry) {
         if let Some(second) = self.first.replace(entry) {
             self.rest.push_front(second);
         }
     }
 
-    fn pop_front(&mut self) -> Option<Entry> {
+    fn pop_front(&mut self) -> Option<OutboxEntry> {
         let front = std::mem::replace(&mut self.first, self.rest.pop_front());
         if self.rest.is_empty() && self.rest.capacity() > 0 && self.first.is_none() {
             // Free the memory after a backlog.
@@ -125,7 +125,7 @@ impl Queue {
         }
     }
 
-    fn retain(&mut self, mut keep: impl FnMut(&Entry) -> bool) {
+    fn retain(&mut self, mut keep: impl FnMut(&OutboxEntry) -> bool) {
         let first = self.first.take().filter(&mut keep);
         self.rest.retain(keep);
         self.first = first.or_else(|| self.rest.pop_front());
@@ -135,17 +135,18 @@ impl Queue {
 /// The output queue of one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
-    entries: Queue,
+    entries: InlineFirstQueue,
     /// Bytes of the front entry that have been written.
-    offset: usize,
+    front_bytes_written: usize,
     /// Bytes queued, including the written part of the front entry.
-    bytes: usize,
+    queued_bytes: usize,
     /// Bytes of replayed frames, allowed on top of the cap until the outbox next empties.
-    replay_credit: usize,
-    /// Sequence number of the front entry, so that `conflation_index` stays valid across pops.
-    front_seq: u64,
+    replay_allowance_bytes: usize,
+    /// Sequence number of the front entry. Entries are numbered so that `conflation_index` stays
+    /// valid across pops.
+    front_entry_seq: u64,
     /// Sequence number of the queued entry for each conflation key. Built only during a backlog.
-    conflation_index: Option<HashMap<u64, u64>>,
+    seq_by_conflation_key: Option<HashMap<u64, u64>>,
 }
 
 impl Outbox {
@@ -155,68 +156,69 @@ impl Outbox {
     }
 
     /// Returns the number of bytes queued.
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
     }
 
     /// Queues a frame under a cap of `limit` bytes; 0 means no cap.
     pub fn push(&mut self, frame: Frame, policy: DropPolicy, limit: usize) -> PushOutcome {
-        if let DropPolicy::Conflate(key) = policy
-            && self.replace(key, &frame)
+        if let DropPolicy::ReplaceByKey(key) = policy
+            && self.replace_conflated_entry(key, &frame)
         {
             return PushOutcome::Replaced;
         }
-        self.append_within_limit(limit, Item::Packet(frame), policy)
+        self.append_within_limit(limit, OutboxItem::Packet(frame), policy)
     }
 
     /// Queues coalesced WebSocket frames under a cap of `limit` bytes; 0 means no cap.
-    pub fn push_coalesced(&mut self, frames: bytes::Bytes, limit: usize) -> PushOutcome {
-        self.append_within_limit(limit, Item::Raw(frames), DropPolicy::Never)
+    pub fn push_coalesced_frames(&mut self, frames: bytes::Bytes, limit: usize) -> PushOutcome {
+        self.append_within_limit(limit, OutboxItem::WebSocketBytes(frames), DropPolicy::Never)
     }
 
-    /// Queues a replayed frame, which the history's limits bound instead of the cap.
-    pub fn push_replay(&mut self, frame: Frame) -> PushOutcome {
-        self.replay_credit += frame.ws_len();
-        self.append(Item::Packet(frame), DropPolicy::Never);
+    /// Queues a frame that is replayed to a recovered client. It is exempt from the byte cap,
+    /// because the history's limits bound a replay.
+    pub fn push_replayed_frame(&mut self, frame: Frame) -> PushOutcome {
+        self.replay_allowance_bytes += frame.websocket_len();
+        self.append(OutboxItem::Packet(frame), DropPolicy::Never);
         PushOutcome::Queued
     }
 
     /// Queues a frame at the front. Only for polling, where no entry can be partly written.
-    pub fn push_first(&mut self, frame: Frame) {
-        self.bytes += frame.ws_len();
-        self.entries.push_front(Entry {
-            item: Item::Packet(frame),
-            policy: DropPolicy::Never,
+    pub fn push_front(&mut self, frame: Frame) {
+        self.queued_bytes += frame.websocket_len();
+        self.entries.push_front(OutboxEntry {
+            item: OutboxItem::Packet(frame),
+            drop_policy: DropPolicy::Never,
         });
-        self.conflation_index = self
-            .conflation_index
+        self.seq_by_conflation_key = self
+            .seq_by_conflation_key
             .is_some()
             .then(|| self.build_conflation_index());
     }
 
     /// Queues WebSocket-level bytes, regardless of the cap.
-    pub fn push_control(&mut self, bytes: bytes::Bytes) {
-        self.append(Item::Raw(bytes), DropPolicy::Never);
+    pub fn push_control_frame(&mut self, bytes: bytes::Bytes) {
+        self.append(OutboxItem::WebSocketBytes(bytes), DropPolicy::Never);
     }
 
     /// Appends all entries of `other`, none of which may be partly written.
     pub fn append_all(&mut self, mut other: Outbox) {
-        self.replay_credit += other.replay_credit;
+        self.replay_allowance_bytes += other.replay_allowance_bytes;
         while let Some(entry) = other.entries.pop_front() {
-            self.append(entry.item, entry.policy);
+            self.append(entry.item, entry.drop_policy);
         }
     }
 
     /// Returns the unwritten bytes if exactly one entry is queued.
-    pub fn single_slice(&self) -> Option<&[u8]> {
+    pub fn unwritten_bytes_if_single_entry(&self) -> Option<&[u8]> {
         let front = self.entries.front()?;
-        (self.entries.len() == 1).then(|| &front.item.bytes()[self.offset..])
+        (self.entries.len() == 1).then(|| &front.item.bytes()[self.front_bytes_written..])
     }
 
     /// Fills `into` with the unwritten bytes for a vectored write, and returns the number of
     /// slices.
-    pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
-        let mut offset = self.offset;
+    pub fn fill_io_slices<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
+        let mut offset = self.front_bytes_written;
         let mut filled = 0;
         for (slot, entry) in into.iter_mut().zip(self.entries.iter()) {
             *slot = IoSlice::new(&entry.item.bytes()[offset..]);
@@ -227,14 +229,14 @@ impl Outbox {
     }
 
     /// Consumes `written` bytes from the front.
-    pub fn advance(&mut self, mut written: usize) {
+    pub fn consume_written_bytes(&mut self, mut written: usize) {
         while written > 0 {
             let Some(front) = self.entries.front() else {
                 break;
             };
-            let left = front.item.bytes().len() - self.offset;
+            let left = front.item.bytes().len() - self.front_bytes_written;
             if written < left {
-                self.offset += written;
+                self.front_bytes_written += written;
                 return;
             }
             written -= left;
@@ -245,7 +247,7 @@ impl Outbox {
 
     /// Takes the packets for one poll response: at most `max_packets`, and at most `payload` bytes
     /// unless it is a single packet. A packet's attachments may fall into the next response.
-    pub fn take_poll(&mut self, payload: usize, max_packets: usize) -> Vec<Frame> {
+    pub fn take_poll_response_frames(&mut self, payload: usize, max_packets: usize) -> Vec<Frame> {
         let mut frames = Vec::new();
         let mut bytes = 0;
         while let Some(front) = self.entries.front() {
@@ -256,7 +258,7 @@ impl Outbox {
                 break;
             }
             bytes += len;
-            if let Some(Item::Packet(frame)) = self.pop() {
+            if let Some(OutboxItem::Packet(frame)) = self.pop() {
                 frames.push(frame);
             }
         }
@@ -265,24 +267,31 @@ impl Outbox {
     }
 
     /// Drops all entries except a partly written one, which the peer must receive in full.
-    pub fn discard_unstarted(&mut self) {
-        self.entries.truncate(usize::from(self.offset > 0));
-        self.bytes = self
+    pub fn discard_unstarted_entries(&mut self) {
+        self.entries
+            .truncate(usize::from(self.front_bytes_written > 0));
+        self.queued_bytes = self
             .entries
             .iter()
             .map(|entry| entry.item.bytes().len())
             .sum();
-        self.conflation_index = None;
+        self.seq_by_conflation_key = None;
     }
 
-    fn append_within_limit(&mut self, limit: usize, item: Item, policy: DropPolicy) -> PushOutcome {
+    fn append_within_limit(
+        &mut self,
+        limit: usize,
+        item: OutboxItem,
+        policy: DropPolicy,
+    ) -> PushOutcome {
         let len = item.bytes().len();
-        let is_over = |outbox: &Self| outbox.bytes + len > limit + outbox.replay_credit;
+        let is_over =
+            |outbox: &Self| outbox.queued_bytes + len > limit + outbox.replay_allowance_bytes;
         if limit > 0 && is_over(self) && !self.entries.is_empty() {
-            if policy == DropPolicy::Volatile {
+            if policy == DropPolicy::WhenFull {
                 return PushOutcome::Dropped;
             }
-            self.drop_volatile();
+            self.drop_volatile_entries();
             if is_over(self) {
                 return PushOutcome::Overflow;
             }
@@ -291,91 +300,91 @@ impl Outbox {
         PushOutcome::Queued
     }
 
-    fn append(&mut self, item: Item, policy: DropPolicy) {
-        let seq = self.front_seq + self.entries.len() as u64;
-        self.bytes += item.bytes().len();
-        self.entries.push_back(Entry { item, policy });
-        if let DropPolicy::Conflate(key) = policy {
-            if let Some(conflation_index) = &mut self.conflation_index {
+    fn append(&mut self, item: OutboxItem, drop_policy: DropPolicy) {
+        let seq = self.front_entry_seq + self.entries.len() as u64;
+        self.queued_bytes += item.bytes().len();
+        self.entries.push_back(OutboxEntry { item, drop_policy });
+        if let DropPolicy::ReplaceByKey(key) = drop_policy {
+            if let Some(conflation_index) = &mut self.seq_by_conflation_key {
                 conflation_index.insert(key, seq);
-            } else if self.entries.len() > CONFLATE_THRESHOLD {
-                self.conflation_index = Some(self.build_conflation_index());
+            } else if self.entries.len() > MAX_UNINDEXED_QUEUE_LEN {
+                self.seq_by_conflation_key = Some(self.build_conflation_index());
             }
         }
     }
 
     fn build_conflation_index(&self) -> HashMap<u64, u64> {
-        let keyed =
-            self.entries
-                .iter()
-                .zip(self.front_seq..)
-                .filter_map(|(entry, seq)| match entry.policy {
-                    DropPolicy::Conflate(key) => Some((key, seq)),
-                    DropPolicy::Never | DropPolicy::Volatile => None,
-                });
+        let keyed = self
+            .entries
+            .iter()
+            .zip(self.front_entry_seq..)
+            .filter_map(|(entry, seq)| match entry.drop_policy {
+                DropPolicy::ReplaceByKey(key) => Some((key, seq)),
+                DropPolicy::Never | DropPolicy::WhenFull => None,
+            });
         keyed.collect()
     }
 
     /// Replaces the queued entry for `key` with `frame`, unless it is partly written. Returns
     /// whether it did.
-    fn replace(&mut self, key: u64, frame: &Frame) -> bool {
+    fn replace_conflated_entry(&mut self, key: u64, frame: &Frame) -> bool {
         let Some(seq) = self
-            .conflation_index
+            .seq_by_conflation_key
             .as_ref()
             .and_then(|conflation_index| conflation_index.get(&key))
             .copied()
         else {
             return false;
         };
-        let Some(at) = seq.checked_sub(self.front_seq).map(|at| at as usize) else {
+        let Some(at) = seq.checked_sub(self.front_entry_seq).map(|at| at as usize) else {
             return false;
         };
-        let half_written = at == 0 && self.offset > 0;
+        let half_written = at == 0 && self.front_bytes_written > 0;
         let Some(entry) = self.entries.get_mut(at).filter(|_| !half_written) else {
             return false;
         };
-        if entry.policy != DropPolicy::Conflate(key) {
+        if entry.drop_policy != DropPolicy::ReplaceByKey(key) {
             return false;
         }
-        self.bytes = self.bytes - entry.item.bytes().len() + frame.ws_len();
-        entry.item = Item::Packet(frame.clone());
+        self.queued_bytes = self.queued_bytes - entry.item.bytes().len() + frame.websocket_len();
+        entry.item = OutboxItem::Packet(frame.clone());
         true
     }
 
-    fn drop_volatile(&mut self) {
-        let half_written = self.offset > 0;
+    fn drop_volatile_entries(&mut self) {
+        let half_written = self.front_bytes_written > 0;
         let mut index = 0;
         let mut freed = 0;
         self.entries.retain(|entry| {
             let first = index == 0;
             index += 1;
-            let keep = entry.policy != DropPolicy::Volatile || (first && half_written);
+            let keep = entry.drop_policy != DropPolicy::WhenFull || (first && half_written);
             if !keep {
                 freed += entry.item.bytes().len();
             }
             keep
         });
         if freed > 0 {
-            self.bytes -= freed;
-            self.conflation_index = self
-                .conflation_index
+            self.queued_bytes -= freed;
+            self.seq_by_conflation_key = self
+                .seq_by_conflation_key
                 .is_some()
                 .then(|| self.build_conflation_index());
         }
     }
 
-    fn pop(&mut self) -> Option<Item> {
+    fn pop(&mut self) -> Option<OutboxItem> {
         let entry = self.entries.pop_front()?;
-        self.bytes -= entry.item.bytes().len();
-        self.offset = 0;
-        self.front_seq += 1;
+        self.queued_bytes -= entry.item.bytes().len();
+        self.front_bytes_written = 0;
+        self.front_entry_seq += 1;
         Some(entry.item)
     }
 
     fn reset_if_empty(&mut self) {
         if self.entries.is_empty() {
-            self.replay_credit = 0;
-            self.conflation_index = None;
+            self.replay_allowance_bytes = 0;
+            self.seq_by_conflation_key = None;
         }
     }
 }

@@ -11,13 +11,13 @@ use tokio_tungstenite::tungstenite::{
     protocol::{Role, WebSocketConfig, WebSocketContext},
 };
 
-use super::{boundary::FrameBoundary, outbox::Outbox};
+use super::{boundary::MessageBoundaryTracker, outbox::Outbox};
 
 /// Initial size of tungstenite's buffer, which holds a partial frame between reads.
 const READ_BUFFER_BYTES: usize = 256;
 
 /// WebSocket close code for an oversized message.
-pub(crate) const CLOSE_MESSAGE_TOO_BIG: u16 = 1009;
+pub(crate) const MESSAGE_TOO_BIG_CLOSE_CODE: u16 = 1009;
 
 /// A decoded WebSocket message.
 pub(crate) enum WsMessage {
@@ -44,15 +44,15 @@ impl WsMessage {
 
 /// Tungstenite's state and the position in the frame stream.
 struct DecoderContext {
-    websocket: WebSocketContext,
-    boundary: FrameBoundary,
+    tungstenite_context: WebSocketContext,
+    boundary_tracker: MessageBoundaryTracker,
 }
 
 /// Pool of decoder contexts for the connections of one shard.
 pub(crate) struct DecoderPool {
     config: WebSocketConfig,
     /// An idle context with no partial message.
-    spare: Option<Box<DecoderContext>>,
+    spare_context: Option<Box<DecoderContext>>,
 }
 
 impl DecoderPool {
@@ -66,26 +66,26 @@ impl DecoderPool {
             .max_frame_size(Some(payload));
         Self {
             config,
-            spare: None,
+            spare_context: None,
         }
     }
 
-    fn acquire(&mut self) -> Box<DecoderContext> {
+    fn acquire_context(&mut self) -> Box<DecoderContext> {
         let fresh = || {
             Box::new(DecoderContext {
-                websocket: WebSocketContext::new(Role::Server, Some(self.config)),
-                boundary: FrameBoundary::default(),
+                tungstenite_context: WebSocketContext::new(Role::Server, Some(self.config)),
+                boundary_tracker: MessageBoundaryTracker::default(),
             })
         };
-        self.spare.take().unwrap_or_else(fresh)
+        self.spare_context.take().unwrap_or_else(fresh)
     }
 }
 
 /// A connection's decoder. Holds a context only during a partial message.
 #[derive(Default)]
-pub(crate) struct Reader(Option<Box<DecoderContext>>);
+pub(crate) struct MessageDecoder(Option<Box<DecoderContext>>);
 
-impl Reader {
+impl MessageDecoder {
     /// Decodes `bytes` into `out`, and queues any pong or close reply in `outbox`. Returns `false`
     /// if the stream closed or is invalid.
     pub(crate) fn decode(
@@ -95,14 +95,14 @@ impl Reader {
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) -> bool {
-        let mut context = self.0.take().unwrap_or_else(|| pool.acquire());
-        context.boundary.advance(bytes);
-        if !context.read(bytes, outbox, out) {
+        let mut context = self.0.take().unwrap_or_else(|| pool.acquire_context());
+        context.boundary_tracker.advance(bytes);
+        if !context.decode_messages(bytes, outbox, out) {
             // Drop the context, which cannot be reused.
             return false;
         }
-        if context.boundary.is_between_messages() {
-            pool.spare = Some(context);
+        if context.boundary_tracker.is_between_messages() {
+            pool.spare_context = Some(context);
         } else {
             self.0 = Some(context);
         }
@@ -112,22 +112,27 @@ impl Reader {
 
 impl DecoderContext {
     /// Decodes `bytes` into `out`. Returns `false` if the stream closed or is invalid.
-    fn read(&mut self, bytes: &[u8], outbox: &mut Outbox, out: &mut Vec<WsMessage>) -> bool {
+    fn decode_messages(
+        &mut self,
+        bytes: &[u8],
+        outbox: &mut Outbox,
+        out: &mut Vec<WsMessage>,
+    ) -> bool {
         let mut stream = MemoryStream {
             unread: bytes,
             written: Vec::new(),
         };
         let is_open = loop {
-            match self.websocket.read(&mut stream) {
+            match self.tungstenite_context.read(&mut stream) {
                 Ok(Message::Text(text)) => out.push(WsMessage::Text(text)),
                 Ok(Message::Binary(bytes)) => out.push(WsMessage::Binary(bytes)),
                 Ok(Message::Ping(_)) => {
                     // The flush writes the pong; a failure shows up at the next read.
-                    let _ = self.websocket.flush(&mut stream);
+                    let _ = self.tungstenite_context.flush(&mut stream);
                 }
                 Ok(Message::Pong(_) | Message::Frame(_)) => {}
                 Ok(Message::Close(_)) => {
-                    let _ = self.websocket.flush(&mut stream);
+                    let _ = self.tungstenite_context.flush(&mut stream);
                     out.push(WsMessage::Close);
                     break false;
                 }
@@ -135,13 +140,13 @@ impl DecoderContext {
                     break true;
                 }
                 Err(error) => {
-                    out.push(error_to_message(&error));
+                    out.push(ws_message_from_error(&error));
                     break false;
                 }
             }
         };
         if !stream.written.is_empty() {
-            outbox.push_control(stream.written.into());
+            outbox.push_control_frame(stream.written.into());
         }
         is_open
     }
@@ -173,10 +178,10 @@ impl Write for MemoryStream<'_> {
     }
 }
 
-fn error_to_message(error: &tungstenite::Error) -> WsMessage {
+fn ws_message_from_error(error: &tungstenite::Error) -> WsMessage {
     match error {
         tungstenite::Error::Capacity(_) => {
-            WsMessage::Invalid(CLOSE_MESSAGE_TOO_BIG, "message too big")
+            WsMessage::Invalid(MESSAGE_TOO_BIG_CLOSE_CODE, "message too big")
         }
         tungstenite::Error::Utf8(_) => WsMessage::Invalid(1007, "text is not UTF-8"),
         tungstenite::Error::Protocol(_) => WsMessage::Invalid(1002, "protocol error"),
@@ -191,7 +196,7 @@ mod tests {
     use super::*;
 
     /// Builds a masked client frame.
-    fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+    fn masked_client_frame(first: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = vec![first];
         match payload.len() {
             short @ 0..126 => frame.push(0x80 | short as u8),
@@ -206,7 +211,7 @@ mod tests {
         frame
     }
 
-    fn texts(received: Vec<WsMessage>) -> Vec<String> {
+    fn describe_messages(received: Vec<WsMessage>) -> Vec<String> {
         let text = |one| match one {
             WsMessage::Text(text) => text.to_string(),
             WsMessage::Binary(bytes) => format!("{bytes:?}"),
@@ -219,25 +224,48 @@ mod tests {
     #[test]
     fn context_is_held_only_during_a_partial_message() {
         let mut pool = DecoderPool::new(1000);
-        let (mut one, mut other) = (Reader::default(), Reader::default());
+        let (mut one, mut other) = (MessageDecoder::default(), MessageDecoder::default());
         let (mut outbox, mut out) = (Outbox::default(), Vec::new());
-        let hello = frame(0x81, b"hello");
+        let hello = masked_client_frame(0x81, b"hello");
         one.decode(&mut pool, &hello, &mut outbox, &mut out);
-        assert!(one.0.is_none() && pool.spare.is_some());
+        assert!(one.0.is_none() && pool.spare_context.is_some());
         one.decode(&mut pool, &hello[..4], &mut outbox, &mut out);
-        assert!(one.0.is_some() && pool.spare.is_none());
-        other.decode(&mut pool, &frame(0x81, b"other"), &mut outbox, &mut out);
+        assert!(one.0.is_some() && pool.spare_context.is_none());
+        other.decode(
+            &mut pool,
+            &masked_client_frame(0x81, b"other"),
+            &mut outbox,
+            &mut out,
+        );
         one.decode(&mut pool, &hello[4..], &mut outbox, &mut out);
         assert!(one.0.is_none() && other.0.is_none());
         // A message in two frames, a ping between them.
-        one.decode(&mut pool, &frame(0x01, b"in "), &mut outbox, &mut out);
+        one.decode(
+            &mut pool,
+            &masked_client_frame(0x01, b"in "),
+            &mut outbox,
+            &mut out,
+        );
         assert!(one.0.is_some());
-        one.decode(&mut pool, &frame(0x89, b"?"), &mut outbox, &mut out);
+        one.decode(
+            &mut pool,
+            &masked_client_frame(0x89, b"?"),
+            &mut outbox,
+            &mut out,
+        );
         assert!(one.0.is_some());
-        one.decode(&mut pool, &frame(0x80, b"two"), &mut outbox, &mut out);
+        one.decode(
+            &mut pool,
+            &masked_client_frame(0x80, b"two"),
+            &mut outbox,
+            &mut out,
+        );
         assert!(one.0.is_none());
-        assert_eq!(texts(out), ["hello", "other", "hello", "in two"]);
-        assert_eq!(outbox.bytes(), 3, "the pong");
+        assert_eq!(
+            describe_messages(out),
+            ["hello", "other", "hello", "in two"]
+        );
+        assert_eq!(outbox.queued_bytes(), 3, "the pong");
     }
 
     #[test]
@@ -245,15 +273,20 @@ mod tests {
         let mut pool = DecoderPool::new(10);
         let (mut outbox, mut out) = (Outbox::default(), Vec::new());
         for bad in [
-            frame(0x81, &[b'x'; 11]),
-            frame(0xc1, b"x"),
-            frame(0x81, &[0xff]),
-            frame(0x88, &[]),
+            masked_client_frame(0x81, &[b'x'; 11]),
+            masked_client_frame(0xc1, b"x"),
+            masked_client_frame(0x81, &[0xff]),
+            masked_client_frame(0x88, &[]),
         ] {
-            Reader::default().decode(&mut pool, &bad, &mut outbox, &mut out);
-            assert!(pool.spare.is_none());
+            MessageDecoder::default().decode(&mut pool, &bad, &mut outbox, &mut out);
+            assert!(pool.spare_context.is_none());
         }
-        Reader::default().decode(&mut pool, &frame(0x81, b"ok"), &mut outbox, &mut out);
+        MessageDecoder::default().decode(
+            &mut pool,
+            &masked_client_frame(0x81, b"ok"),
+            &mut outbox,
+            &mut out,
+        );
         let expected = [
             "1009 message too big",
             "1002 protocol error",
@@ -261,7 +294,7 @@ mod tests {
             "close",
             "ok",
         ];
-        assert_eq!(texts(out), expected);
+        assert_eq!(describe_messages(out), expected);
     }
 
     proptest! {
@@ -272,13 +305,13 @@ mod tests {
             cuts in proptest::collection::vec((any::<bool>(), 1usize..200), 1..60),
         ) {
             let stream_of = |letter: u8| {
-                let frames = sizes.iter().map(|size| frame(0x81, &vec![letter; *size]));
+                let frames = sizes.iter().map(|size| masked_client_frame(0x81, &vec![letter; *size]));
                 frames.collect::<Vec<_>>().concat()
             };
             let streams = [stream_of(b'a'), stream_of(b'b')];
             let mut rest = [&streams[0][..], &streams[1][..]];
             let mut pool = DecoderPool::new(1000);
-            let mut reader = [Reader::default(), Reader::default()];
+            let mut reader = [MessageDecoder::default(), MessageDecoder::default()];
             let mut out = [Vec::new(), Vec::new()];
             let mut outbox = Outbox::default();
             let cuts = cuts.into_iter().chain([(false, usize::MAX), (true, usize::MAX)]);
@@ -290,7 +323,7 @@ mod tests {
             }
             for (letter, out) in ["a", "b"].into_iter().zip(out) {
                 let expected: Vec<String> = sizes.iter().map(|size| letter.repeat(*size)).collect();
-                prop_assert_eq!(texts(out), expected);
+                prop_assert_eq!(describe_messages(out), expected);
             }
         }
     }

@@ -23,33 +23,33 @@ use tokio::{
 
 use super::{
     outbox::Outbox,
-    reader::{DecoderPool, Reader, WsMessage},
+    reader::{DecoderPool, MessageDecoder, WsMessage},
 };
-use crate::protocol::frame::close_frame;
+use crate::protocol::frame::encode_close_frame;
 
 /// Maximum number of frames in one vectored write.
 const MAX_IO_SLICES: usize = 64;
 
 /// A TCP stream that may or may not be registered with a runtime.
-pub enum Stream {
+pub enum MovableTcpStream {
     /// Registered with the current shard's runtime.
-    Registered(TcpStream),
+    RegisteredWithRuntime(TcpStream),
     /// Not registered, so that it can move between shards.
     Unregistered(std::net::TcpStream),
 }
 
-impl Stream {
-    fn attach(self) -> io::Result<TcpStream> {
+impl MovableTcpStream {
+    fn into_registered(self) -> io::Result<TcpStream> {
         match self {
-            Stream::Registered(stream) => Ok(stream),
-            Stream::Unregistered(stream) => TcpStream::from_std(stream),
+            MovableTcpStream::RegisteredWithRuntime(stream) => Ok(stream),
+            MovableTcpStream::Unregistered(stream) => TcpStream::from_std(stream),
         }
     }
 }
 
 /// Creates a Unix socket pair. The second end stands in for a client's TCP stream, which works
 /// because a shard uses only generic socket operations.
-pub fn pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
+pub fn create_socket_pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
     let (end, other) = std::os::unix::net::UnixStream::pair()?;
     for socket in [&end, &other] {
         socket.set_nonblocking(true)?;
@@ -60,11 +60,11 @@ pub fn pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
 /// A WebSocket that is not yet attached to a connection.
 pub struct DetachedWebSocket {
     /// The TCP stream; non-blocking.
-    pub stream: Stream,
+    pub stream: MovableTcpStream,
     /// TLS state.
     pub tls: Option<Box<ServerConnection>>,
     /// Bytes that were read along with the upgrade request.
-    pub read_ahead: Vec<u8>,
+    pub read_ahead_bytes: Vec<u8>,
 }
 
 /// A WebSocket that is attached to a connection on this shard.
@@ -73,25 +73,25 @@ pub(crate) struct WebSocket {
     pub(crate) id: u64,
     stream: TcpStream,
     tls: Option<Box<ServerConnection>>,
-    reader: Reader,
+    decoder: MessageDecoder,
     /// Waker of the reader task.
-    waker: Option<Waker>,
+    reader_task_waker: Option<Waker>,
     /// Whether the last write would have blocked.
-    blocked: bool,
+    write_blocked: bool,
     /// Whether a close frame was queued. Only one may be sent.
-    closing: bool,
+    close_frame_queued: bool,
     /// Plaintext that was read before the upgrade; `None` once decoded.
-    read_ahead: Option<Vec<u8>>,
+    read_ahead_bytes: Option<Vec<u8>>,
 }
 
 /// The result of one read attempt.
-pub(crate) enum ReadStep {
+pub(crate) enum StreamReadResult {
     /// This many bytes were read into the shared buffer.
-    Bytes(usize),
+    BytesRead(usize),
     /// Nothing was read; messages were decoded from the read-ahead bytes.
-    Buffered,
+    DecodedReadAhead,
     /// The stream ended or failed.
-    End,
+    EndOfStream,
 }
 
 /// The result of a write.
@@ -102,14 +102,16 @@ pub(crate) enum WriteStatus {
     /// The socket's send buffer is full.
     Blocked,
     /// The stream failed.
-    Broken,
+    StreamFailed,
 }
 
 impl DetachedWebSocket {
     /// Deregisters the stream from this shard's runtime, so that it can move to another shard.
-    pub fn deregister(self) -> io::Result<Self> {
+    pub fn deregister_from_runtime(self) -> io::Result<Self> {
         let stream = match self.stream {
-            Stream::Registered(stream) => Stream::Unregistered(stream.into_std()?),
+            MovableTcpStream::RegisteredWithRuntime(stream) => {
+                MovableTcpStream::Unregistered(stream.into_std()?)
+            }
             unregistered => unregistered,
         };
         Ok(Self { stream, ..self })
@@ -118,73 +120,77 @@ impl DetachedWebSocket {
 
 impl WebSocket {
     /// Registers a detached WebSocket with this shard's runtime.
-    pub(crate) fn attach(id: u64, detached: DetachedWebSocket) -> io::Result<Self> {
+    pub(crate) fn from_detached(id: u64, detached: DetachedWebSocket) -> io::Result<Self> {
         Ok(Self {
             id,
-            stream: detached.stream.attach()?,
+            stream: detached.stream.into_registered()?,
             tls: detached.tls,
-            reader: Reader::default(),
-            waker: None,
-            blocked: false,
-            closing: false,
-            read_ahead: Some(detached.read_ahead),
+            decoder: MessageDecoder::default(),
+            reader_task_waker: None,
+            write_blocked: false,
+            close_frame_queued: false,
+            read_ahead_bytes: Some(detached.read_ahead_bytes),
         })
     }
 
     /// Returns whether the socket's send buffer is full.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.write_blocked
     }
 
     /// Queues a close frame, unless one was already queued.
-    pub(crate) fn close(&mut self, outbox: &mut Outbox, code: u16, reason: &str) {
-        if !std::mem::replace(&mut self.closing, true) {
-            outbox.push_control(close_frame(code, reason));
+    pub(crate) fn queue_close_frame(&mut self, outbox: &mut Outbox, code: u16, reason: &str) {
+        if !std::mem::replace(&mut self.close_frame_queued, true) {
+            outbox.push_control_frame(encode_close_frame(code, reason));
         }
     }
 
     /// Returns whether a close frame was queued, after which nothing may be sent.
     pub(crate) fn is_closing(&self) -> bool {
-        self.closing
+        self.close_frame_queued
     }
 
     /// Records that the peer closed and tungstenite has queued its reply.
     pub(crate) fn mark_closed_by_peer(&mut self) {
-        self.closing = true;
+        self.close_frame_queued = true;
     }
 
     /// Wakes the reader task, so that it notices a state change.
-    pub(crate) fn wake(&mut self) {
-        if let Some(waker) = self.waker.take() {
+    pub(crate) fn wake_reader_task(&mut self) {
+        if let Some(waker) = self.reader_task_waker.take() {
             waker.wake();
         }
     }
 
     /// Registers the task's waker, and returns whether a blocked stream has become writable.
-    pub(crate) fn poll_unblocked(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn poll_write_unblocked(&mut self, cx: &mut Context<'_>) -> bool {
         if !self
-            .waker
+            .reader_task_waker
             .as_ref()
             .is_some_and(|waker| waker.will_wake(cx.waker()))
         {
-            self.waker = Some(cx.waker().clone());
+            self.reader_task_waker = Some(cx.waker().clone());
         }
-        if self.blocked && self.stream.poll_write_ready(cx).is_ready() {
-            self.blocked = false;
+        if self.write_blocked && self.stream.poll_write_ready(cx).is_ready() {
+            self.write_blocked = false;
             return true;
         }
         false
     }
 
     /// Reads into the shared buffer.
-    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<ReadStep> {
+    pub(crate) fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        into: &mut [u8],
+    ) -> Poll<StreamReadResult> {
         let mut buffer = ReadBuf::new(into);
         match Pin::new(&mut self.stream).poll_read(cx, &mut buffer) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
-                Poll::Ready(ReadStep::Bytes(buffer.filled().len()))
+                Poll::Ready(StreamReadResult::BytesRead(buffer.filled().len()))
             }
-            Poll::Ready(_) => Poll::Ready(ReadStep::End),
+            Poll::Ready(_) => Poll::Ready(StreamReadResult::EndOfStream),
         }
     }
 
@@ -196,7 +202,7 @@ impl WebSocket {
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) -> bool {
-        let Some(mut ahead) = self.read_ahead.take() else {
+        let Some(mut ahead) = self.read_ahead_bytes.take() else {
             return false;
         };
         if let Some(tls) = &mut self.tls {
@@ -204,8 +210,8 @@ impl WebSocket {
             let _ = tls.reader().read_to_end(&mut ahead);
         }
         if !ahead.is_empty() {
-            self.reader.decode(pool, &ahead, outbox, out);
-            self.closing |= out
+            self.decoder.decode(pool, &ahead, outbox, out);
+            self.close_frame_queued |= out
                 .iter()
                 .any(|message| matches!(message, WsMessage::Close));
         }
@@ -213,22 +219,22 @@ impl WebSocket {
     }
 
     /// Decrypts and decodes `bytes` into `out`, and queues any pong or close reply in `outbox`.
-    pub(crate) fn receive(
+    pub(crate) fn decode_received_bytes(
         &mut self,
         bytes: &[u8],
         pool: &mut DecoderPool,
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) {
-        self.decode(bytes, pool, outbox, out);
+        self.decrypt_and_decode(bytes, pool, outbox, out);
         // Tungstenite has already queued its close reply, so replies to the preceding packets can
         // no longer be sent.
-        self.closing |= out
+        self.close_frame_queued |= out
             .iter()
             .any(|message| matches!(message, WsMessage::Close));
     }
 
-    fn decode(
+    fn decrypt_and_decode(
         &mut self,
         bytes: &[u8],
         pool: &mut DecoderPool,
@@ -236,7 +242,7 @@ impl WebSocket {
         out: &mut Vec<WsMessage>,
     ) {
         let Some(tls) = &mut self.tls else {
-            self.reader.decode(pool, bytes, outbox, out);
+            self.decoder.decode(pool, bytes, outbox, out);
             return;
         };
         let mut cipher = bytes;
@@ -254,7 +260,7 @@ impl WebSocket {
                         return;
                     }
                     Ok(len) => {
-                        if !self.reader.decode(pool, &plain[..len], outbox, out) {
+                        if !self.decoder.decode(pool, &plain[..len], outbox, out) {
                             return;
                         }
                     }
@@ -265,37 +271,37 @@ impl WebSocket {
     }
 
     /// Writes the outbox until it is empty or the socket would block.
-    pub(crate) fn write(&mut self, outbox: &mut Outbox) -> WriteStatus {
+    pub(crate) fn write_outbox(&mut self, outbox: &mut Outbox) -> WriteStatus {
         let result = if self.tls.is_some() {
             self.write_encrypted(outbox)
         } else {
-            self.write_plain(outbox)
+            self.write_unencrypted(outbox)
         };
         match result {
             Ok(()) => WriteStatus::Complete,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.blocked = true;
-                self.wake();
+                self.write_blocked = true;
+                self.wake_reader_task();
                 WriteStatus::Blocked
             }
-            Err(_) => WriteStatus::Broken,
+            Err(_) => WriteStatus::StreamFailed,
         }
     }
 
-    fn write_plain(&mut self, outbox: &mut Outbox) -> io::Result<()> {
+    fn write_unencrypted(&mut self, outbox: &mut Outbox) -> io::Result<()> {
         while !outbox.is_empty() {
-            let written = match outbox.single_slice() {
-                Some(bytes) => DirectWriter(&self.stream).write(bytes)?,
+            let written = match outbox.unwritten_bytes_if_single_entry() {
+                Some(bytes) => DirectSyscallWriter(&self.stream).write(bytes)?,
                 None => {
                     let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
-                    let filled = outbox.slices(&mut slices);
-                    DirectWriter(&self.stream).write_vectored(&slices[..filled])?
+                    let filled = outbox.fill_io_slices(&mut slices);
+                    DirectSyscallWriter(&self.stream).write_vectored(&slices[..filled])?
                 }
             };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            outbox.advance(written);
+            outbox.consume_written_bytes(written);
         }
         Ok(())
     }
@@ -306,15 +312,15 @@ impl WebSocket {
         };
         loop {
             while tls.wants_write() {
-                tls.write_tls(&mut DirectWriter(&self.stream))?;
+                tls.write_tls(&mut DirectSyscallWriter(&self.stream))?;
             }
             if outbox.is_empty() {
                 return Ok(());
             }
             let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
-            let filled = outbox.slices(&mut slices);
+            let filled = outbox.fill_io_slices(&mut slices);
             let taken = tls.writer().write_vectored(&slices[..filled])?;
-            outbox.advance(taken);
+            outbox.consume_written_bytes(taken);
         }
     }
 
@@ -325,16 +331,16 @@ impl WebSocket {
 
     /// Writes the rest of the outbox, shuts down the write half, and reads until the peer closes.
     /// Closing with unread bytes would reset the stream and lose the final frames.
-    pub(crate) async fn finish(mut self, mut outbox: Outbox) {
-        while self.write(&mut outbox) == WriteStatus::Blocked {
-            self.blocked = false;
+    pub(crate) async fn flush_and_close(mut self, mut outbox: Outbox) {
+        while self.write_outbox(&mut outbox) == WriteStatus::Blocked {
+            self.write_blocked = false;
             if self.stream.writable().await.is_err() {
                 return;
             }
         }
         if let Some(tls) = &mut self.tls {
             tls.send_close_notify();
-            let _ = tls.write_tls(&mut DirectWriter(&self.stream));
+            let _ = tls.write_tls(&mut DirectSyscallWriter(&self.stream));
         }
         let shutdown = socket2::SockRef::from(&self.stream).shutdown(std::net::Shutdown::Write);
         if shutdown.is_err() {
@@ -357,9 +363,9 @@ impl WebSocket {
 
 /// Writes to a non-blocking stream with direct system calls. Tokio's readiness state would cost a
 /// cache miss, so it is consulted only when a write would block.
-struct DirectWriter<'a>(&'a TcpStream);
+struct DirectSyscallWriter<'a>(&'a TcpStream);
 
-impl DirectWriter<'_> {
+impl DirectSyscallWriter<'_> {
     /// Calls `send`, and on `EAGAIN` retries through `try_io`, so that tokio waits for writability.
     /// Only clearing the readiness would be a race: during an inline delivery, the shard's thread
     /// may already have seen the socket become writable.
@@ -371,7 +377,7 @@ impl DirectWriter<'_> {
     }
 }
 
-impl Write for DirectWriter<'_> {
+impl Write for DirectSyscallWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.send(|| rustix::net::send(self.0, bytes, SendFlags::NOSIGNAL))
     }

@@ -13,12 +13,12 @@ use super::super::json;
 
 /// Encodes a CONNECT reply with the socket id `sid`. `pid` is the secret with which the client can
 /// recover the connection, if recovery is enabled.
-pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
-    let (namespace, comma) = namespace_prefix(namespace);
+pub fn encode_connect_reply(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
+    let (namespace, comma) = namespace_and_separator(namespace);
     let sid = json::quote(sid);
     match pid.map(json::quote) {
-        None => Frame::from_parts(&["40", namespace, comma, "{\"sid\":", &sid, "}"]),
-        Some(pid) => Frame::from_parts(&[
+        None => Frame::from_text_parts(&["40", namespace, comma, "{\"sid\":", &sid, "}"]),
+        Some(pid) => Frame::from_text_parts(&[
             "40",
             namespace,
             comma,
@@ -32,11 +32,11 @@ pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
 }
 
 /// Encodes a CONNECT_ERROR. The client does not retry after it. `data` is raw JSON.
-pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Frame {
-    let (namespace, comma) = namespace_prefix(namespace);
+pub fn encode_connect_error(namespace: &str, message: &str, data: Option<&str>) -> Frame {
+    let (namespace, comma) = namespace_and_separator(namespace);
     let message = json::quote(message);
     let (key, data) = data.map_or(("", ""), |data| (",\"data\":", data));
-    Frame::from_parts(&[
+    Frame::from_text_parts(&[
         "44",
         namespace,
         comma,
@@ -49,15 +49,15 @@ pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Fram
 }
 
 /// Encodes a DISCONNECT from a namespace. The client does not reconnect after it.
-pub fn disconnect(namespace: &str) -> Frame {
-    let (namespace, comma) = namespace_prefix(namespace);
-    Frame::from_parts(&["41", namespace, comma])
+pub fn encode_disconnect(namespace: &str) -> Frame {
+    let (namespace, comma) = namespace_and_separator(namespace);
+    Frame::from_text_parts(&["41", namespace, comma])
 }
 
 /// Encodes the acknowledgement `id` as a text frame followed by one frame per attachment.
 pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]) -> Vec<Frame> {
-    let start = header(['3', '6'], namespace, Some(id), attachments.len(), 0);
-    let text = Frame::from_parts(&[&start, "[", &args.join(","), "]"]);
+    let start = encode_packet_header(['3', '6'], namespace, Some(id), attachments.len(), 0);
+    let text = Frame::from_text_parts(&[&start, "[", &args.join(","), "]"]);
     [text]
         .into_iter()
         .chain(attachment_frames(attachments))
@@ -66,23 +66,28 @@ pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]
 
 /// Returns the Socket.IO text of an event packet, without the Engine.IO type prefix. `data` is the
 /// JSON array of name and arguments, with placeholders for `attachments` attachments.
-pub fn event_text(namespace: &str, id: Option<u64>, attachments: usize, data: &str) -> String {
-    text(['2', '5'], namespace, id, attachments, data)
+pub fn encode_event_text(
+    namespace: &str,
+    id: Option<u64>,
+    attachments: usize,
+    data: &str,
+) -> String {
+    encode_packet_text(['2', '5'], namespace, id, attachments, data)
 }
 
-/// Returns the Socket.IO text of an acknowledgement packet, like `event_text`.
-pub fn ack_text(namespace: &str, id: u64, attachments: usize, data: &str) -> String {
-    text(['3', '6'], namespace, Some(id), attachments, data)
+/// Returns the Socket.IO text of an acknowledgement packet, like `encode_event_text`.
+pub fn encode_ack_text(namespace: &str, id: u64, attachments: usize, data: &str) -> String {
+    encode_packet_text(['3', '6'], namespace, Some(id), attachments, data)
 }
 
-fn text(
+fn encode_packet_text(
     kinds: [char; 2],
     namespace: &str,
     id: Option<u64>,
     attachments: usize,
     data: &str,
 ) -> String {
-    let mut text = header(kinds, namespace, id, attachments, data.len());
+    let mut text = encode_packet_header(kinds, namespace, id, attachments, data.len());
     text.remove(0);
     text + data
 }
@@ -90,27 +95,28 @@ fn text(
 /// A pre-encoded event to which a different last argument can be appended for each recipient.
 ///
 /// A recoverable event ends in each socket's own offset. Everything else is encoded once:
-/// [`EventTemplate::frames`] only concatenates strings, and attachments are shared. Clients reject
-/// more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS) attachments.
+/// [`EventTemplate::build_frames`] only concatenates strings, and attachments are shared. Clients
+/// reject more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS) attachments.
 #[derive(Clone, Debug)]
 pub struct EventTemplate {
-    /// The text packet without its trailer and closing bracket.
-    prefix: String,
+    /// The encoded text packet, without the optional per-recipient last argument and the closing
+    /// bracket.
+    encoded_prefix: String,
     /// Byte offset in `prefix` at which the JSON array starts.
-    json_offset: usize,
+    json_array_offset: usize,
     /// One binary frame per attachment.
     attachments: Vec<Frame>,
-    ends_in_string: bool,
+    last_arg_is_string: bool,
 }
 
 impl EventTemplate {
     /// Encodes an event that does not request an acknowledgement.
     pub fn new(namespace: &str, name: &str, args: &[&str], attachments: &[Bytes]) -> Self {
-        Self::with_id(namespace, None, name, args, attachments)
+        Self::with_ack_id(namespace, None, name, args, attachments)
     }
 
     /// Encodes an event that requests an acknowledgement if `id` is set.
-    pub fn with_id(
+    pub fn with_ack_id(
         namespace: &str,
         id: Option<u64>,
         name: &str,
@@ -119,36 +125,37 @@ impl EventTemplate {
     ) -> Self {
         let name = json::quote(name);
         let len = 1 + name.len() + args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
-        let mut prefix = header(['2', '5'], namespace, id, attachments.len(), len);
-        let json_offset = prefix.len();
-        prefix.push('[');
-        prefix.push_str(&name);
+        let mut encoded_prefix =
+            encode_packet_header(['2', '5'], namespace, id, attachments.len(), len);
+        let json_array_offset = encoded_prefix.len();
+        encoded_prefix.push('[');
+        encoded_prefix.push_str(&name);
         for arg in args {
-            prefix.push(',');
-            prefix.push_str(arg);
+            encoded_prefix.push(',');
+            encoded_prefix.push_str(arg);
         }
         Self {
-            prefix,
-            json_offset,
+            encoded_prefix,
+            json_array_offset,
             attachments: attachment_frames(attachments),
-            ends_in_string: args
+            last_arg_is_string: args
                 .last()
                 .is_none_or(|arg| json::trim(arg).starts_with('"')),
         }
     }
 
     /// Returns the event's frames, appending `trailer` (raw JSON) as the last argument if given.
-    pub fn frames(&self, trailer: Option<&str>) -> Vec<Frame> {
+    pub fn build_frames(&self, trailer: Option<&str>) -> Vec<Frame> {
         let (comma, trailer) = trailer.map_or(("", ""), |trailer| (",", trailer));
-        let text = Frame::from_parts(&[&self.prefix, comma, trailer, "]"]);
+        let text = Frame::from_text_parts(&[&self.encoded_prefix, comma, trailer, "]"]);
         let attachments = self.attachments.iter().cloned();
         [text].into_iter().chain(attachments).collect()
     }
 
     /// Decodes the name and arguments back from the template. The limits for client input do not
     /// apply.
-    pub fn event(&self) -> (String, Vec<Box<RawValue>>) {
-        let items = format!("{}]", &self.prefix[self.json_offset..]);
+    pub fn decode_name_and_args(&self) -> (String, Vec<Box<RawValue>>) {
+        let items = format!("{}]", &self.encoded_prefix[self.json_array_offset..]);
         let read = serde_json::from_str::<Vec<Box<RawValue>>>(&items);
         let mut items = read.expect("the template contains valid JSON").into_iter();
         let name = items
@@ -164,14 +171,15 @@ impl EventTemplate {
     }
 
     /// Returns whether the last argument, or the name if there are no arguments, is a string. A
-    /// client that has a `pid` would store that string as its recovery offset.
-    pub fn ends_in_string(&self) -> bool {
-        self.ends_in_string
+    /// client with connection state recovery enabled would mistake that string for its recovery
+    /// offset.
+    pub fn last_arg_is_string(&self) -> bool {
+        self.last_arg_is_string
     }
 }
 
 /// Returns the namespace and its trailing comma as written in a packet. Both are empty for `/`.
-fn namespace_prefix(namespace: &str) -> (&str, &str) {
+fn namespace_and_separator(namespace: &str) -> (&str, &str) {
     match namespace {
         "/" => ("", ""),
         other => (other, ","),
@@ -180,7 +188,7 @@ fn namespace_prefix(namespace: &str) -> (&str, &str) {
 
 /// Encodes the part of a packet before its JSON, reserving `extra_capacity` more bytes. `kinds`
 /// holds the packet types without and with attachments.
-fn header(
+fn encode_packet_header(
     kinds: [char; 2],
     namespace: &str,
     id: Option<u64>,
@@ -189,7 +197,7 @@ fn header(
 ) -> String {
     /// Typical space needed for the packet types, attachment count and id.
     const HEADER_OVERHEAD: usize = 12;
-    let (namespace, comma) = namespace_prefix(namespace);
+    let (namespace, comma) = namespace_and_separator(namespace);
     let mut header = String::with_capacity(HEADER_OVERHEAD + namespace.len() + extra_capacity);
     header.push('4');
     header.push(kinds[usize::from(attachments > 0)]);
@@ -217,11 +225,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::super::arbitrary;
-    use super::super::{Kind, Packet, args, decode, event};
+    use super::super::{Packet, PacketKind, decode, parse_ack_args, parse_event};
     use super::*;
 
-    const PLACEHOLDER_0: &str = r#"{"_placeholder":true,"num":0}"#;
-    const PLACEHOLDER_1: &str = r#"{"_placeholder":true,"num":1}"#;
+    const FIRST_PLACEHOLDER_JSON: &str = r#"{"_placeholder":true,"num":0}"#;
+    const SECOND_PLACEHOLDER_JSON: &str = r#"{"_placeholder":true,"num":1}"#;
 
     fn encode_event(
         namespace: &str,
@@ -231,7 +239,7 @@ mod tests {
         trailer: Option<&str>,
         attachments: &[Bytes],
     ) -> Vec<Frame> {
-        EventTemplate::with_id(namespace, id, name, args, attachments).frames(trailer)
+        EventTemplate::with_ack_id(namespace, id, name, args, attachments).build_frames(trailer)
     }
 
     fn two_attachments() -> [Bytes; 2] {
@@ -243,31 +251,34 @@ mod tests {
 
     #[test]
     fn encodes_connect() {
-        assert_eq!(connect("/", "abc", None), Frame::text(r#"40{"sid":"abc"}"#));
         assert_eq!(
-            connect("/custom", "abc", None),
+            encode_connect_reply("/", "abc", None),
+            Frame::text(r#"40{"sid":"abc"}"#)
+        );
+        assert_eq!(
+            encode_connect_reply("/custom", "abc", None),
             Frame::text(r#"40/custom,{"sid":"abc"}"#)
         );
-        let recoverable = connect("/", "abc", Some("def"));
+        let recoverable = encode_connect_reply("/", "abc", Some("def"));
         assert_eq!(recoverable, Frame::text(r#"40{"sid":"abc","pid":"def"}"#));
     }
 
     #[test]
     fn encodes_connect_error() {
         assert_eq!(
-            connect_error("/random", "Invalid namespace", None),
+            encode_connect_error("/random", "Invalid namespace", None),
             Frame::text(r#"44/random,{"message":"Invalid namespace"}"#)
         );
         assert_eq!(
-            connect_error("/", "say \"who\"", Some(r#"{"code":"unknown_session"}"#)),
+            encode_connect_error("/", "say \"who\"", Some(r#"{"code":"unknown_session"}"#)),
             Frame::text(r#"44{"message":"say \"who\"","data":{"code":"unknown_session"}}"#)
         );
     }
 
     #[test]
     fn encodes_disconnect() {
-        assert_eq!(disconnect("/"), Frame::text("41"));
-        assert_eq!(disconnect("/admin"), Frame::text("41/admin,"));
+        assert_eq!(encode_disconnect("/"), Frame::text("41"));
+        assert_eq!(encode_disconnect("/admin"), Frame::text("41/admin,"));
     }
 
     #[test]
@@ -294,13 +305,13 @@ mod tests {
                 "/",
                 None,
                 "message-back",
-                &[PLACEHOLDER_0, PLACEHOLDER_1],
+                &[FIRST_PLACEHOLDER_JSON, SECOND_PLACEHOLDER_JSON],
                 None,
                 &two_attachments()
             ),
             [
                 Frame::text(&format!(
-                    r#"452-["message-back",{PLACEHOLDER_0},{PLACEHOLDER_1}]"#
+                    r#"452-["message-back",{FIRST_PLACEHOLDER_JSON},{SECOND_PLACEHOLDER_JSON}]"#
                 )),
                 Frame::binary(&[1, 2, 3]),
                 Frame::binary(&[4, 5, 6]),
@@ -323,11 +334,13 @@ mod tests {
             encode_ack(
                 "/",
                 789,
-                &[PLACEHOLDER_0, PLACEHOLDER_1],
+                &[FIRST_PLACEHOLDER_JSON, SECOND_PLACEHOLDER_JSON],
                 &two_attachments()
             ),
             [
-                Frame::text(&format!("462-789[{PLACEHOLDER_0},{PLACEHOLDER_1}]")),
+                Frame::text(&format!(
+                    "462-789[{FIRST_PLACEHOLDER_JSON},{SECOND_PLACEHOLDER_JSON}]"
+                )),
                 Frame::binary(&[1, 2, 3]),
                 Frame::binary(&[4, 5, 6]),
             ]
@@ -335,32 +348,37 @@ mod tests {
     }
 
     #[test]
-    fn template_frames_differ_only_in_trailer() {
+    fn template_frames_differ_only_in_appended_argument() {
         let template = EventTemplate::new(
             "/",
             "trade",
-            &[PLACEHOLDER_0, PLACEHOLDER_1],
+            &[FIRST_PLACEHOLDER_JSON, SECOND_PLACEHOLDER_JSON],
             &two_attachments(),
         );
-        let bare = template.frames(None);
-        let trailed = template.frames(Some("\"7\""));
+        let bare = template.build_frames(None);
+        let trailed = template.build_frames(Some("\"7\""));
         assert_eq!(
             bare[0],
-            Frame::text(&format!(r#"452-["trade",{PLACEHOLDER_0},{PLACEHOLDER_1}]"#))
+            Frame::text(&format!(
+                r#"452-["trade",{FIRST_PLACEHOLDER_JSON},{SECOND_PLACEHOLDER_JSON}]"#
+            ))
         );
         assert_eq!(
             trailed[0],
             Frame::text(&format!(
-                r#"452-["trade",{PLACEHOLDER_0},{PLACEHOLDER_1},"7"]"#
+                r#"452-["trade",{FIRST_PLACEHOLDER_JSON},{SECOND_PLACEHOLDER_JSON},"7"]"#
             ))
         );
-        assert_eq!(bare[1].ws().as_ptr(), trailed[1].ws().as_ptr());
+        assert_eq!(
+            bare[1].websocket_bytes().as_ptr(),
+            trailed[1].websocket_bytes().as_ptr()
+        );
         assert_eq!(bare[1..], trailed[1..]);
     }
 
     #[test]
-    fn template_detects_trailing_string() {
-        let ends_in_string = |args| EventTemplate::new("/", "x", args, &[]).ends_in_string();
+    fn template_detects_string_as_last_argument() {
+        let ends_in_string = |args| EventTemplate::new("/", "x", args, &[]).last_arg_is_string();
         assert!(ends_in_string(&[]));
         assert!(ends_in_string(&["1", "\"s\""]));
         assert!(ends_in_string(&[" \n\"s\" "]));
@@ -368,20 +386,20 @@ mod tests {
         assert!(!ends_in_string(&["[\"s\"]"]));
     }
 
-    fn namespace() -> impl Strategy<Value = String> {
+    fn namespace_strategy() -> impl Strategy<Value = String> {
         prop_oneof![Just("/".to_owned()), "/[a-z0-9?:.€-]{1,8}"]
     }
 
-    fn texts(raw: &[&RawValue]) -> Vec<String> {
+    fn raw_values_to_strings(raw: &[&RawValue]) -> Vec<String> {
         raw.iter().map(|value| value.get().to_owned()).collect()
     }
 
-    fn payload(frame: &Frame) -> &str {
+    fn payload_as_str(frame: &Frame) -> &str {
         std::str::from_utf8(frame.payload()).unwrap()
     }
 
     prop_compose! {
-        fn raw_args()(values in prop::collection::vec(arbitrary::json(), 0..5)) -> Vec<String> {
+        fn raw_args()(values in prop::collection::vec(arbitrary::json_value_strategy(), 0..5)) -> Vec<String> {
             values.iter().map(ToString::to_string).collect()
         }
     }
@@ -389,42 +407,42 @@ mod tests {
     proptest! {
         #[test]
         fn events_round_trip(
-            namespace in namespace(),
-            id in prop::option::of(0..=super::super::MAX_ACK_ID),
+            namespace in namespace_strategy(),
+            ack_id in prop::option::of(0..=super::super::MAX_ACK_ID),
             name: String,
             raw in raw_args(),
-            trailer in prop::option::of(arbitrary::json()),
+            trailer in prop::option::of(arbitrary::json_value_strategy()),
             attachments in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..4),
         ) {
-            prop_assume!(!super::super::RESERVED_NAMES.contains(&name.as_str()));
+            prop_assume!(!super::super::RESERVED_EVENT_NAMES.contains(&name.as_str()));
             let attachments: Vec<Bytes> = attachments.into_iter().map(Bytes::from).collect();
             let trailer = trailer.map(|trailer| trailer.to_string());
             let args: Vec<&str> = raw.iter().map(String::as_str).collect();
             let frames =
-                encode_event(&namespace, id, &name, &args, trailer.as_deref(), &attachments);
+                encode_event(&namespace, ack_id, &name, &args, trailer.as_deref(), &attachments);
 
             prop_assert!(!frames[0].payload().contains(&0x1e));
-            let text = payload(&frames[0]);
+            let text = payload_as_str(&frames[0]);
             let packet = decode(&text[1..]).unwrap();
-            let again = event_text(&namespace, id, attachments.len(), packet.data.unwrap());
+            let again = encode_event_text(&namespace, ack_id, attachments.len(), packet.json_payload.unwrap());
             prop_assert_eq!(&again, &text[1..]);
-            let kind = if attachments.is_empty() { Kind::Event } else { Kind::BinaryEvent };
+            let kind = if attachments.is_empty() { PacketKind::Event } else { PacketKind::BinaryEvent };
             let count = attachments.len();
-            let Packet { data, .. } = packet;
+            let Packet { json_payload, .. } = packet;
             let namespace = namespace.as_str();
-            prop_assert_eq!(packet, Packet { kind, namespace, id, attachments: count, data });
+            prop_assert_eq!(packet, Packet { kind, namespace, ack_id, attachment_count: count, json_payload });
 
-            let event = event(data.unwrap()).unwrap();
+            let event = parse_event(json_payload.unwrap()).unwrap();
             prop_assert_eq!(event.name, name);
             let sent: Vec<String> = raw.iter().cloned().chain(trailer).collect();
-            prop_assert_eq!(texts(&event.args), sent);
+            prop_assert_eq!(raw_values_to_strings(&event.args), sent);
             let carried: Vec<&[u8]> = frames[1..].iter().map(Frame::payload).collect();
             prop_assert_eq!(carried, attachments);
         }
 
         #[test]
         fn acks_round_trip(
-            namespace in namespace(),
+            namespace in namespace_strategy(),
             id in 0..=super::super::MAX_ACK_ID,
             raw in raw_args(),
         ) {
@@ -432,21 +450,21 @@ mod tests {
             let frames = encode_ack(&namespace, id, &list, &[]);
             prop_assert_eq!(frames.len(), 1);
             prop_assert!(!frames[0].payload().contains(&0x1e));
-            let packet = decode(&payload(&frames[0])[1..]).unwrap();
-            prop_assert_eq!(packet.kind, Kind::Ack);
+            let packet = decode(&payload_as_str(&frames[0])[1..]).unwrap();
+            prop_assert_eq!(packet.kind, PacketKind::Ack);
             prop_assert_eq!(packet.namespace, namespace);
-            prop_assert_eq!(packet.id, Some(id));
-            prop_assert_eq!(texts(&args(packet.data.unwrap()).unwrap()), raw);
+            prop_assert_eq!(packet.ack_id, Some(id));
+            prop_assert_eq!(raw_values_to_strings(&parse_ack_args(packet.json_payload.unwrap()).unwrap()), raw);
         }
 
         #[test]
-        fn connect_replies_are_valid_json_without_separator(text: String, data in arbitrary::json()) {
+        fn connect_replies_are_valid_json_without_separator(text: String, data in arbitrary::json_value_strategy()) {
             let data = data.to_string();
             for frame in [
-                connect("/n", &text, Some(&text)),
-                connect_error("/n", &text, Some(&data)),
+                encode_connect_reply("/n", &text, Some(&text)),
+                encode_connect_error("/n", &text, Some(&data)),
             ] {
-                let (header, json) = payload(&frame).split_once(',').unwrap();
+                let (header, json) = payload_as_str(&frame).split_once(',').unwrap();
                 prop_assert!(header == "40/n" || header == "44/n");
                 prop_assert!(serde_json::from_str::<serde_json::Value>(json).is_ok());
                 prop_assert!(!json.contains('\x1e'));

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use serde_json::value::RawValue;
 
 use super::super::DecodeError;
-use super::super::json::{self, Token, Tokens};
-use super::RESERVED_NAMES;
+use super::super::json::{self, Token, Tokenizer};
+use super::RESERVED_EVENT_NAMES;
 
 /// An event's name and its unparsed arguments.
 #[derive(Clone, Debug)]
@@ -21,14 +21,14 @@ pub struct Event<'a> {
 ///
 /// # Errors
 ///
-/// [`DecodeError::Json`], [`DecodeError::Depth`], [`DecodeError::EventData`] or
-/// [`DecodeError::ReservedName`]. Never fails on data that [`decode`](super::decode()) accepted.
-pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
-    let mut args = json::array_items(data, DecodeError::EventData)?;
+/// [`DecodeError::InvalidJson`], [`DecodeError::NestingTooDeep`], [`DecodeError::InvalidEventPayload`] or
+/// [`DecodeError::ReservedEventName`]. Never fails on data that [`decode`](super::decode()) accepted.
+pub fn parse_event(data: &str) -> Result<Event<'_>, DecodeError> {
+    let mut args = json::split_array_items(data, DecodeError::InvalidEventPayload)?;
     if args.is_empty() {
-        return Err(DecodeError::EventData);
+        return Err(DecodeError::InvalidEventPayload);
     }
-    let name = event_name(Tokens::new(args.remove(0).get()).next())?;
+    let name = parse_event_name(Tokenizer::new(args.remove(0).get()).next())?;
     Ok(Event { name, args })
 }
 
@@ -36,26 +36,28 @@ pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
 ///
 /// # Errors
 ///
-/// [`DecodeError::Json`], [`DecodeError::Depth`] or [`DecodeError::AckData`]. Never fails on data
+/// [`DecodeError::InvalidJson`], [`DecodeError::NestingTooDeep`] or [`DecodeError::InvalidAckPayload`]. Never fails on data
 /// that [`decode`](super::decode()) accepted.
-pub fn args(data: &str) -> Result<Vec<&RawValue>, DecodeError> {
-    json::array_items(data, DecodeError::AckData)
+pub fn parse_ack_args(data: &str) -> Result<Vec<&RawValue>, DecodeError> {
+    json::split_array_items(data, DecodeError::InvalidAckPayload)
 }
 
 /// Validates the first item of an event and returns it as the event name.
-pub(super) fn event_name(item: Option<Token<'_>>) -> Result<Cow<'_, str>, DecodeError> {
+pub(super) fn parse_event_name(item: Option<Token<'_>>) -> Result<Cow<'_, str>, DecodeError> {
     let name = match item {
-        Some(Token::Text(quoted)) => json::unquote(quoted).ok_or(DecodeError::EventData)?,
-        Some(Token::Scalar(scalar)) if scalar.starts_with(is_numeric) => Cow::Borrowed(scalar),
-        _ => return Err(DecodeError::EventData),
+        Some(Token::StringLiteral(quoted)) => {
+            json::unquote(quoted).ok_or(DecodeError::InvalidEventPayload)?
+        }
+        Some(Token::Scalar(scalar)) if scalar.starts_with(is_number_start) => Cow::Borrowed(scalar),
+        _ => return Err(DecodeError::InvalidEventPayload),
     };
-    if RESERVED_NAMES.contains(&&*name) {
-        return Err(DecodeError::ReservedName);
+    if RESERVED_EVENT_NAMES.contains(&&*name) {
+        return Err(DecodeError::ReservedEventName);
     }
     Ok(name)
 }
 
-fn is_numeric(char: char) -> bool {
+fn is_number_start(char: char) -> bool {
     char == '-' || char.is_ascii_digit()
 }
 
@@ -66,7 +68,7 @@ mod tests {
     #[test]
     fn arguments_preserve_source_text() {
         let event =
-            event(r#"[ "a b", 1.0e+2,{"b":1 ,"a":"\ud800\u0041"},12345678901234567890123 ]"#);
+            parse_event(r#"[ "a b", 1.0e+2,{"b":1 ,"a":"\ud800\u0041"},12345678901234567890123 ]"#);
         let Event { name, args } = event.unwrap();
         let args: Vec<&str> = args.into_iter().map(RawValue::get).collect();
         assert_eq!(name, "a b");
@@ -81,15 +83,27 @@ mod tests {
     }
 
     #[test]
-    fn names_are_unescaped_strings_or_numbers_as_written() {
-        assert_eq!(event(r#"["sub\u003aquote"]"#).unwrap().name, "sub:quote");
-        assert_eq!(event("[42]").unwrap().name, "42");
-        assert_eq!(event("[]").err(), Some(DecodeError::EventData));
-        assert_eq!(event("{}").err(), Some(DecodeError::EventData));
+    fn event_name_is_unescaped_if_string_and_verbatim_if_number() {
         assert_eq!(
-            event(r#"["connect"]"#).err(),
-            Some(DecodeError::ReservedName)
+            parse_event(r#"["sub\u003aquote"]"#).unwrap().name,
+            "sub:quote"
         );
-        assert_eq!(args("{}").err(), Some(DecodeError::AckData));
+        assert_eq!(parse_event("[42]").unwrap().name, "42");
+        assert_eq!(
+            parse_event("[]").err(),
+            Some(DecodeError::InvalidEventPayload)
+        );
+        assert_eq!(
+            parse_event("{}").err(),
+            Some(DecodeError::InvalidEventPayload)
+        );
+        assert_eq!(
+            parse_event(r#"["connect"]"#).err(),
+            Some(DecodeError::ReservedEventName)
+        );
+        assert_eq!(
+            parse_ack_args("{}").err(),
+            Some(DecodeError::InvalidAckPayload)
+        );
     }
 }

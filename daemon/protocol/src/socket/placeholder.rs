@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::super::DecodeError;
-use super::super::json::{self, Container, Token, Tokens};
+use super::super::json::{self, ContainerKind, Token, Tokenizer};
 
 /// Checks that every placeholder in `data`, at any depth, refers to an attachment of the packet:
 /// `{"_placeholder":true,"num":n}` with an integer `0 ≤ n < attachments`.
@@ -18,17 +18,17 @@ use super::super::json::{self, Container, Token, Tokens};
 ///
 /// # Errors
 ///
-/// [`DecodeError::Placeholder`], or [`DecodeError::Json`] or [`DecodeError::Depth`] for data that
+/// [`DecodeError::InvalidAttachmentPlaceholder`], or [`DecodeError::InvalidJson`] or [`DecodeError::NestingTooDeep`] for data that
 /// [`decode`](super::decode()) would have rejected.
-pub fn check_placeholders(data: &str, attachments: usize) -> Result<(), DecodeError> {
+pub fn check_attachment_placeholders(data: &str, attachments: usize) -> Result<(), DecodeError> {
     json::validate(data)?;
     if attachments == 0 {
         return Ok(());
     }
     let mut scanner = PlaceholderScanner::new(attachments);
-    let mut closed = Tokens::new(data).filter_map(|token| scanner.step(token));
+    let mut closed = Tokenizer::new(data).filter_map(|token| scanner.consume_token(token));
     match closed.any(|level| level.is_invalid_placeholder()) {
-        true => Err(DecodeError::Placeholder),
+        true => Err(DecodeError::InvalidAttachmentPlaceholder),
         false => Ok(()),
     }
 }
@@ -45,15 +45,15 @@ pub fn replace_placeholders(
     // Offset in `filled` at which each open object or array starts.
     let mut open_offsets = Vec::new();
     let mut scanner = PlaceholderScanner::new(attachments.len());
-    let (mut tokens, mut copied) = (Tokens::new(data), 0);
+    let (mut tokens, mut copied) = (Tokenizer::new(data), 0);
     while let Some(token) = tokens.next() {
-        let end = data.len() - tokens.rest().len();
+        let end = data.len() - tokens.remaining_input().len();
         filled.push_str(&data[copied..end]);
         copied = end;
-        if let Token::Open(_) = token {
+        if let Token::ContainerStart(_) = token {
             open_offsets.push(filled.len() - 1);
         }
-        if let Some(closed) = scanner.step(token)
+        if let Some(closed) = scanner.consume_token(token)
             && let Some(start) = open_offsets.pop()
             && let Some(attachment) = closed
                 .attachment_index()
@@ -70,31 +70,41 @@ pub fn replace_placeholders(
 
 /// Tracks the open objects and arrays while the tokens of valid JSON are scanned for placeholders.
 struct PlaceholderScanner {
-    attachments: usize,
-    open: Vec<OpenContainer>,
+    attachment_count: usize,
+    open_containers: Vec<UnclosedJsonContainer>,
 }
 
 impl PlaceholderScanner {
-    fn new(attachments: usize) -> Self {
-        let open = Vec::new();
-        Self { attachments, open }
+    fn new(attachment_count: usize) -> Self {
+        let open_containers = Vec::new();
+        Self {
+            attachment_count,
+            open_containers,
+        }
     }
 
     /// Consumes one token, and returns the container that it closes, if any.
-    fn step(&mut self, token: Token<'_>) -> Option<OpenContainer> {
-        match (token, self.open.last_mut()) {
-            (Token::Open(container), parent) => {
+    fn consume_token(&mut self, token: Token<'_>) -> Option<UnclosedJsonContainer> {
+        match (token, self.open_containers.last_mut()) {
+            (Token::ContainerStart(container), parent) => {
                 if let Some(parent) = parent {
-                    parent.on_value(None, self.attachments);
+                    parent.on_value(None, self.attachment_count);
                 }
-                self.open.push(OpenContainer::new(container));
+                self.open_containers
+                    .push(UnclosedJsonContainer::new(container));
             }
-            (Token::Close, _) => return self.open.pop(),
-            (Token::Text(text), Some(level)) if level.next == Expected::Key => level.on_key(text),
-            (Token::Text(text) | Token::Scalar(text), Some(level)) => {
-                level.on_value(Some(text), self.attachments);
+            (Token::ContainerEnd, _) => return self.open_containers.pop(),
+            (Token::StringLiteral(text), Some(level))
+                if level.expected_token == ExpectedToken::Key =>
+            {
+                level.on_key(text)
             }
-            (Token::Comma, Some(level)) => level.next = Expected::after_comma(level.container),
+            (Token::StringLiteral(text) | Token::Scalar(text), Some(level)) => {
+                level.on_value(Some(text), self.attachment_count);
+            }
+            (Token::Comma, Some(level)) => {
+                level.expected_token = ExpectedToken::after_comma(level.kind)
+            }
             _ => {}
         }
         None
@@ -102,74 +112,78 @@ impl PlaceholderScanner {
 }
 
 /// An object or array whose end has not been reached yet.
-struct OpenContainer {
-    container: Container,
+struct UnclosedJsonContainer {
+    kind: ContainerKind,
     /// Role of the next string or value.
-    next: Expected,
+    expected_token: ExpectedToken,
     /// Whether `"_placeholder":true` was seen.
     is_placeholder: bool,
-    /// Whether every `num` so far refers to an attachment. `None` if there was no `num`.
-    nums_valid: Option<bool>,
-    /// The last `num`, which wins if the key is repeated, as in JavaScript.
-    num: Option<usize>,
+    /// Whether every `num` field of this object so far is a valid attachment index. `None` if it
+    /// has no `num` field.
+    are_attachment_indices_valid: Option<bool>,
+    /// Value of the object's last `num` field, which wins if the key is repeated, as in JavaScript.
+    last_attachment_index: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Expected {
+enum ExpectedToken {
     Key,
-    Flag,
-    Num,
-    Other,
+    PlaceholderFlag,
+    AttachmentIndex,
+    OtherValue,
 }
 
-impl Expected {
-    fn after_comma(container: Container) -> Self {
+impl ExpectedToken {
+    fn after_comma(container: ContainerKind) -> Self {
         match container {
-            Container::Object => Self::Key,
-            Container::Array => Self::Other,
+            ContainerKind::Object => Self::Key,
+            ContainerKind::Array => Self::OtherValue,
         }
     }
 }
 
-impl OpenContainer {
-    fn new(container: Container) -> Self {
+impl UnclosedJsonContainer {
+    fn new(kind: ContainerKind) -> Self {
         Self {
-            container,
-            next: Expected::after_comma(container),
+            kind,
+            expected_token: ExpectedToken::after_comma(kind),
             is_placeholder: false,
-            nums_valid: None,
-            num: None,
+            are_attachment_indices_valid: None,
+            last_attachment_index: None,
         }
     }
 
     fn on_key(&mut self, quoted: &str) {
-        self.next = match json::unquote(quoted).as_deref() {
-            Some("_placeholder") => Expected::Flag,
-            Some("num") => Expected::Num,
-            _ => Expected::Other,
+        self.expected_token = match json::unquote(quoted).as_deref() {
+            Some("_placeholder") => ExpectedToken::PlaceholderFlag,
+            Some("num") => ExpectedToken::AttachmentIndex,
+            _ => ExpectedToken::OtherValue,
         };
     }
 
     /// Records a value. `text` is `None` for an object or array.
     fn on_value(&mut self, text: Option<&str>, attachments: usize) {
-        match self.next {
-            Expected::Flag => self.is_placeholder |= text == Some("true"),
-            Expected::Num => {
-                self.num = text.and_then(|text| text.parse::<usize>().ok());
-                let nums_valid = self.num.is_some_and(|num| num < attachments);
-                self.nums_valid = Some(nums_valid && self.nums_valid.unwrap_or(true));
+        match self.expected_token {
+            ExpectedToken::PlaceholderFlag => self.is_placeholder |= text == Some("true"),
+            ExpectedToken::AttachmentIndex => {
+                self.last_attachment_index = text.and_then(|text| text.parse::<usize>().ok());
+                let nums_valid = self
+                    .last_attachment_index
+                    .is_some_and(|num| num < attachments);
+                self.are_attachment_indices_valid =
+                    Some(nums_valid && self.are_attachment_indices_valid.unwrap_or(true));
             }
-            Expected::Key | Expected::Other => {}
+            ExpectedToken::Key | ExpectedToken::OtherValue => {}
         }
     }
 
     fn is_invalid_placeholder(&self) -> bool {
-        self.is_placeholder && self.nums_valid != Some(true)
+        self.is_placeholder && self.are_attachment_indices_valid != Some(true)
     }
 
     /// Returns the index of the referenced attachment, if this object is a placeholder.
     fn attachment_index(&self) -> Option<usize> {
-        self.num.filter(|_| self.is_placeholder)
+        self.last_attachment_index.filter(|_| self.is_placeholder)
     }
 }
 
@@ -181,42 +195,53 @@ mod tests {
     use super::super::super::arbitrary;
     use super::*;
 
-    const INVALID: Result<(), DecodeError> = Err(DecodeError::Placeholder);
+    const INVALID_PLACEHOLDER_ERROR: Result<(), DecodeError> =
+        Err(DecodeError::InvalidAttachmentPlaceholder);
 
     #[test]
     fn accepts_indices_below_attachment_count() {
         let data = r#"["x",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
-        assert_eq!(check_placeholders(data, 2), Ok(()));
-        assert_eq!(check_placeholders(data, 1), INVALID);
+        assert_eq!(check_attachment_placeholders(data, 2), Ok(()));
+        assert_eq!(
+            check_attachment_placeholders(data, 1),
+            INVALID_PLACEHOLDER_ERROR
+        );
     }
 
     #[test]
     fn attachments_may_be_referenced_twice_or_never() {
         let twice = r#"["x",{"_placeholder":true,"num":0},[{"num":0,"_placeholder":true}]]"#;
-        assert_eq!(check_placeholders(twice, 2), Ok(()));
-        assert_eq!(check_placeholders(r#"["x"]"#, 1), Ok(()));
+        assert_eq!(check_attachment_placeholders(twice, 2), Ok(()));
+        assert_eq!(check_attachment_placeholders(r#"["x"]"#, 1), Ok(()));
     }
 
     #[test]
     fn ignores_placeholders_without_attachments() {
         assert_eq!(
-            check_placeholders(r#"["x",{"_placeholder":true,"num":7}]"#, 0),
+            check_attachment_placeholders(r#"["x",{"_placeholder":true,"num":7}]"#, 0),
             Ok(())
         );
-        assert_eq!(check_placeholders("[", 0), Err(DecodeError::Json));
+        assert_eq!(
+            check_attachment_placeholders("[", 0),
+            Err(DecodeError::InvalidJson)
+        );
     }
 
     #[test]
-    fn num_must_be_a_plain_integer() {
+    fn placeholder_index_must_be_a_plain_integer() {
         for num in [
             "-1", "0.5", "1.0", "1e0", "-0", "\"0\"", "null", "true", "{}", "[0]", "99",
         ] {
             let data = format!(r#"["x",{{"_placeholder":true,"num":{num}}}]"#);
-            assert_eq!(check_placeholders(&data, 2), INVALID, "{num}");
+            assert_eq!(
+                check_attachment_placeholders(&data, 2),
+                INVALID_PLACEHOLDER_ERROR,
+                "{num}"
+            );
         }
         assert_eq!(
-            check_placeholders(r#"["x",{"_placeholder":true}]"#, 2),
-            INVALID
+            check_attachment_placeholders(r#"["x",{"_placeholder":true}]"#, 2),
+            INVALID_PLACEHOLDER_ERROR
         );
     }
 
@@ -231,10 +256,10 @@ mod tests {
             r#"{"_placeholder":false}"#,
         ] {
             let data = format!(r#"["x",{{"_placeholder":{flag},"num":99}}]"#);
-            assert_eq!(check_placeholders(&data, 1), Ok(()), "{flag}");
+            assert_eq!(check_attachment_placeholders(&data, 1), Ok(()), "{flag}");
         }
         let text = r#"["x","{\"_placeholder\":true,\"num\":99}"]"#;
-        assert_eq!(check_placeholders(text, 1), Ok(()));
+        assert_eq!(check_attachment_placeholders(text, 1), Ok(()));
     }
 
     #[test]
@@ -251,8 +276,8 @@ mod tests {
             r#"{"_placeholder":true,"num":0,"a":[{"_placeholder":true,"num":9}]}"#,
         ] {
             assert_eq!(
-                check_placeholders(&format!("[\"x\",{object}]"), 1),
-                INVALID,
+                check_attachment_placeholders(&format!("[\"x\",{object}]"), 1),
+                INVALID_PLACEHOLDER_ERROR,
                 "{object}"
             );
         }
@@ -261,10 +286,13 @@ mod tests {
     #[test]
     fn rejects_deep_nesting() {
         let deep = "[".repeat(1_000_000) + &"]".repeat(1_000_000);
-        assert_eq!(check_placeholders(&deep, 1), Err(DecodeError::Depth));
+        assert_eq!(
+            check_attachment_placeholders(&deep, 1),
+            Err(DecodeError::NestingTooDeep)
+        );
     }
 
-    fn render_lengths(data: &str, attachments: &[&'static [u8]]) -> String {
+    fn replace_placeholders_with_lengths(data: &str, attachments: &[&'static [u8]]) -> String {
         let attachments: Vec<Bytes> = attachments
             .iter()
             .copied()
@@ -302,19 +330,27 @@ mod tests {
                 &format!("{}{{}}{}", deep.0, deep.1),
             ),
         ] {
-            assert_eq!(render_lengths(data, &[b"a", b"bc"]), expected, "{data}");
+            assert_eq!(
+                replace_placeholders_with_lengths(data, &[b"a", b"bc"]),
+                expected,
+                "{data}"
+            );
         }
     }
 
     /// Reference implementation of the placeholder check, on a parsed tree.
-    fn is_valid_tree(value: &Value, attachments: u64) -> bool {
+    fn has_only_valid_placeholders(value: &Value, attachments: u64) -> bool {
         match value {
-            Value::Array(items) => items.iter().all(|item| is_valid_tree(item, attachments)),
+            Value::Array(items) => items
+                .iter()
+                .all(|item| has_only_valid_placeholders(item, attachments)),
             Value::Object(map) => {
                 let is_placeholder = map.get("_placeholder") == Some(&Value::Bool(true));
                 let num = map.get("num").and_then(Value::as_u64);
                 (!is_placeholder || num.is_some_and(|num| num < attachments))
-                    && map.values().all(|item| is_valid_tree(item, attachments))
+                    && map
+                        .values()
+                        .all(|item| has_only_valid_placeholders(item, attachments))
             }
             _ => true,
         }
@@ -325,23 +361,23 @@ mod tests {
 
         #[test]
         fn agrees_with_tree_based_check(
-            value in arbitrary::placeholders(),
+            value in arbitrary::placeholder_json_strategy(),
             attachments in 1..4_usize,
         ) {
-            let found = check_placeholders(&value.to_string(), attachments);
-            prop_assert_eq!(found.is_ok(), is_valid_tree(&value, attachments as u64), "{}", value);
+            let found = check_attachment_placeholders(&value.to_string(), attachments);
+            prop_assert_eq!(found.is_ok(), has_only_valid_placeholders(&value, attachments as u64), "{}", value);
         }
 
         #[test]
-        fn json_without_placeholders_is_unchanged(value in arbitrary::json()) {
+        fn json_without_placeholders_is_unchanged(value in arbitrary::json_value_strategy()) {
             let text = format!(" {value:#} ");
-            prop_assert_eq!(render_lengths(&text, &[b"a"]), text);
+            prop_assert_eq!(replace_placeholders_with_lengths(&text, &[b"a"]), text);
         }
 
         #[test]
-        fn never_panics(text in arbitrary::packet_like_text(), attachments in 0..3_usize) {
-            let _ = check_placeholders(&text, attachments);
-            let _ = render_lengths(&text, &[&b"a"[..]; 3][..attachments]);
+        fn never_panics(text in arbitrary::packet_like_text_strategy(), attachments in 0..3_usize) {
+            let _ = check_attachment_placeholders(&text, attachments);
+            let _ = replace_placeholders_with_lengths(&text, &[&b"a"[..]; 3][..attachments]);
         }
     }
 }

@@ -12,16 +12,16 @@ use std::{sync::Arc, time::Duration};
 use tidings_storage::{Revocation, Session, StoreError};
 use tokio::task::JoinHandle;
 
-use super::{AccountError, Accounts, sessions::MAX_TTL};
+use super::{AccountError, Accounts, sessions::MAX_SESSION_TTL};
 use crate::{
     clock::now_ms,
     hub::LocalNode,
-    relay::{EndedSessions, Relay},
+    relay::{ClusterRelay, EndedSessions},
 };
 
-/// Time for which a tombstone is kept after its sessions expire. Allows for clock skew, and for a
-/// node that extended a session and was replaced before replicating that.
-const TOMBSTONE_GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Time for which a revocation record (tombstone) is kept after the revoked sessions expire. Allows
+/// for clock skew, and for a node that extended a session and was replaced before replicating that.
+const TOMBSTONE_GRACE_PERIOD: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Result of revoking sessions and disconnecting their sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Accounts {
             ),
             _ => None,
         };
-        let (node, announced) = (self.running_node(), stored.clone());
+        let (node, announced) = (self.relay_and_local_node(), stored.clone());
         let replication = tokio::spawn(async move {
             if let Some((relay, local)) = node {
                 relay
@@ -70,10 +70,10 @@ impl Accounts {
     ) -> Result<EndedSessions, StoreError> {
         revocation.expires_ms = self.tombstone_expiry(&revocation);
         let store = &self.0.store;
-        let sessions = match &revocation.session {
-            _ if self.0.is_clustered => store.revoke(revocation.clone(), now_ms()).await?,
+        let sessions = match &revocation.session_id {
+            _ if self.0.is_clustered => store.revoke_sessions(revocation.clone(), now_ms()).await?,
             Some(id) => store.delete_session(id).await?.into_iter().collect(),
-            None => store.delete_sessions_of(&revocation.user).await?,
+            None => store.delete_user_sessions(&revocation.user).await?,
         };
         Ok(EndedSessions {
             sessions,
@@ -87,20 +87,24 @@ impl Accounts {
     /// That time is known only for a single session while all nodes are reachable. Otherwise the
     /// maximum TTL is assumed.
     fn tombstone_expiry(&self, revocation: &Revocation) -> u64 {
-        let sees_all = self.0.relay.as_ref().is_some_and(|it| it.sees_all_nodes());
-        let last_expiry_ms = match revocation.session.is_some() && sees_all {
+        let sees_all = self
+            .0
+            .cluster_relay
+            .as_ref()
+            .is_some_and(|it| it.are_all_nodes_reachable());
+        let last_expiry_ms = match revocation.session_id.is_some() && sees_all {
             true => revocation.expires_ms,
             false => revocation
                 .revoked_ms
-                .saturating_add(MAX_TTL.as_millis() as u64),
+                .saturating_add(MAX_SESSION_TTL.as_millis() as u64),
         };
-        last_expiry_ms.saturating_add(TOMBSTONE_GRACE.as_millis() as u64)
+        last_expiry_ms.saturating_add(TOMBSTONE_GRACE_PERIOD.as_millis() as u64)
     }
 
     /// Disconnects the sockets of revoked sessions on all nodes.
     pub(super) async fn broadcast_revocation(&self, ended: EndedSessions) -> RevokedSessions {
         let sessions = ended.sessions.clone();
-        let unreachable_nodes = match self.running_node() {
+        let unreachable_nodes = match self.relay_and_local_node() {
             Some((relay, local)) => relay.end_sessions(&local, ended).await,
             None => Vec::new(),
         };
@@ -111,9 +115,9 @@ impl Accounts {
     }
 
     /// Returns the relay and the local node, or `None` if no node is running.
-    fn running_node(&self) -> Option<(Arc<Relay>, Arc<LocalNode>)> {
-        let relay = self.0.relay.clone()?;
-        let local = relay.local()?;
+    fn relay_and_local_node(&self) -> Option<(Arc<ClusterRelay>, Arc<LocalNode>)> {
+        let relay = self.0.cluster_relay.clone()?;
+        let local = relay.local_node()?;
         Some((relay, local))
     }
 }

@@ -10,16 +10,19 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use tidings_storage::{AccountTable, Store, StoreError};
 
-use crate::{app::cookie::Keyring, random, relay::Relay};
+use crate::{app::cookie::CookieKeyring, random, relay::ClusterRelay};
 
 /// Metadata key under which earlier releases stored their single secret.
-const LEGACY_SECRET_KEY: &str = "cookie-secret";
+const LEGACY_SECRET_METADATA_KEY: &str = "cookie-secret";
 
-/// Adds the secret of an earlier release to the set.
+/// Adds the single cookie secret that an earlier release stored, if any, to the stored set of
+/// secrets.
 pub(super) async fn migrate_legacy_secret(store: &Store) -> Result<(), StoreError> {
-    match store.meta(LEGACY_SECRET_KEY).await? {
-        Some(secret) if !store.secrets().await?.contains(&secret) => {
-            store.put_secret(&fingerprint(&secret), &secret).await
+    match store.get_metadata(LEGACY_SECRET_METADATA_KEY).await? {
+        Some(secret) if !store.list_cookie_secrets().await?.contains(&secret) => {
+            store
+                .put_cookie_secret(&secret_fingerprint(&secret), &secret)
+                .await
         }
         _ => Ok(()),
     }
@@ -27,14 +30,14 @@ pub(super) async fn migrate_legacy_secret(store: &Store) -> Result<(), StoreErro
 
 /// Returns a keyring of the stored secrets. If there are none, generates, stores and replicates
 /// one.
-pub(super) async fn load_or_generate(
+pub(super) async fn load_or_generate_keyring(
     store: &Store,
-    relay: Option<&Arc<Relay>>,
-) -> Result<Keyring, StoreError> {
-    if store.secrets().await?.is_empty() {
+    relay: Option<&Arc<ClusterRelay>>,
+) -> Result<CookieKeyring, StoreError> {
+    if store.list_cookie_secrets().await?.is_empty() {
         let secret = random::bytes::<32>();
-        let fingerprint = fingerprint(&secret);
-        store.put_secret(&fingerprint, &secret).await?;
+        let fingerprint = secret_fingerprint(&secret);
+        store.put_cookie_secret(&fingerprint, &secret).await?;
         if let Some(relay) = relay.cloned() {
             // Spawned, because the caller may hold a lock that a peer's push of its own secret is
             // waiting for.
@@ -48,14 +51,14 @@ pub(super) async fn load_or_generate(
 }
 
 /// Returns a keyring of the stored secrets, or of one temporary secret if there are none.
-pub(super) async fn load_keyring(store: &Store) -> Result<Keyring, StoreError> {
-    let mut secrets = store.secrets().await?;
+pub(super) async fn load_keyring(store: &Store) -> Result<CookieKeyring, StoreError> {
+    let mut secrets = store.list_cookie_secrets().await?;
     if secrets.is_empty() {
         secrets.push(random::bytes::<32>().to_vec());
     }
-    Ok(Keyring::generated(secrets).expect("there is at least one secret"))
+    Ok(CookieKeyring::from_generated_secrets(secrets).expect("there is at least one secret"))
 }
 
-fn fingerprint(secret: &[u8]) -> String {
+fn secret_fingerprint(secret: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(secret))
 }

@@ -1,8 +1,8 @@
 //! Creating, listing and revoking sessions.
 
 use super::{
-    AccountError, Accounts, RevokedSessions, changes::run_to_completion, invalid,
-    is_valid_session_id, rfc3339, validate_user_id,
+    AccountError, Accounts, RevokedSessions, changes::run_to_completion, format_rfc3339,
+    invalid_argument_error, is_valid_session_id, validate_user_id,
 };
 use crate::{
     random,
@@ -12,11 +12,11 @@ use serde::Serialize;
 use std::time::Duration;
 use tidings_storage::{Revocation, Session, StoreError};
 
-const MIN_TTL: Duration = Duration::from_secs(1);
-/// Ten years.
-pub(super) const MAX_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
+/// Longest allowed session lifetime: ten years.
+pub(super) const MAX_SESSION_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 /// Number of sessions read per store call while filling a page. Expired ones are skipped.
-const SCAN_BATCH_SIZE: usize = 256;
+const SESSION_SCAN_BATCH_SIZE: usize = 256;
 
 /// A session as returned by the HTTP API and the CLI.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,7 +36,7 @@ impl From<&Session> for SessionView {
         Self {
             session_id: session.id.clone(),
             user_id: session.user.clone(),
-            expires: rfc3339(session.expires_ms),
+            expires: format_rfc3339(session.expires_ms),
         }
     }
 }
@@ -57,7 +57,7 @@ impl Accounts {
         validate_user_id(user)?;
         let ttl = ttl.unwrap_or(self.0.session_ttl);
         let has_custom_id = id.is_some();
-        let session = self.new_session(user, ttl, id, now_ms)?;
+        let session = self.build_session(user, ttl, id, now_ms)?;
         if has_custom_id {
             // The id may exist on another node. If the lookup fails, trust the caller.
             let _ = self.find_session(&session.id).await;
@@ -65,12 +65,12 @@ impl Accounts {
         let (session, replication) = {
             let _changes = self.0.write_lock.lock().await;
             let replaced = match has_custom_id {
-                true => self.0.store.session(&session.id).await?,
+                true => self.0.store.get_session(&session.id).await?,
                 false => None,
             };
             let is_taken = |it: &Session| it.user != user && it.expires_ms > now_ms;
             if replaced.as_ref().is_some_and(is_taken) {
-                return Err(AccountError::Conflict("session"));
+                return Err(AccountError::AlreadyExists("session"));
             }
             self.store_session(session, replaced).await?
         };
@@ -80,7 +80,11 @@ impl Accounts {
     }
 
     /// Returns the session with this id, unless it has expired or been revoked.
-    pub async fn session(&self, id: &str, now_ms: u64) -> Result<Session, AccountError> {
+    pub async fn require_valid_session(
+        &self,
+        id: &str,
+        now_ms: u64,
+    ) -> Result<Session, AccountError> {
         let missing = AccountError::NotFound("session");
         if !is_valid_session_id(id) {
             return Err(missing);
@@ -92,9 +96,13 @@ impl Accounts {
     }
 
     /// Returns a user's unexpired sessions, ordered by id.
-    pub async fn sessions_of(&self, user: &str, now_ms: u64) -> Result<Vec<Session>, AccountError> {
+    pub async fn list_user_sessions(
+        &self,
+        user: &str,
+        now_ms: u64,
+    ) -> Result<Vec<Session>, AccountError> {
         validate_user_id(user)?;
-        let mut sessions = self.0.store.sessions_of(user).await?;
+        let mut sessions = self.0.store.list_user_sessions(user).await?;
         sessions.retain(|session| session.expires_ms > now_ms);
         Ok(sessions)
     }
@@ -102,7 +110,7 @@ impl Accounts {
     /// Returns up to `limit` unexpired sessions with ids after `after`, ordered by id.
     ///
     /// A page shorter than `limit` is the last one.
-    pub async fn sessions(
+    pub async fn list_sessions_page(
         &self,
         mut after: Option<String>,
         limit: usize,
@@ -110,7 +118,11 @@ impl Accounts {
     ) -> Result<Vec<Session>, AccountError> {
         let mut found = Vec::new();
         while found.len() < limit {
-            let page = self.0.store.sessions(after, SCAN_BATCH_SIZE).await?;
+            let page = self
+                .0
+                .store
+                .list_sessions(after, SESSION_SCAN_BATCH_SIZE)
+                .await?;
             let Some(last) = page.last() else { break };
             after = Some(last.id.clone());
             found.extend(
@@ -137,9 +149,9 @@ impl Accounts {
             this.find_session(&id).await?;
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
-                let session = this.0.store.session(&id).await?.ok_or_else(missing)?;
+                let session = this.0.store.get_session(&id).await?.ok_or_else(missing)?;
                 this.apply_revocation(Revocation {
-                    session: Some(session.id),
+                    session_id: Some(session.id),
                     user: session.user,
                     revoked_ms: now_ms.max(session.created_ms),
                     expires_ms: session.expires_ms,
@@ -158,7 +170,7 @@ impl Accounts {
         user: Option<&str>,
         now_ms: u64,
     ) -> Result<(), AccountError> {
-        let ended = match self.session(id, now_ms).await {
+        let ended = match self.require_valid_session(id, now_ms).await {
             Ok(found) if user.is_some_and(|user| user != found.user) => return Ok(()),
             Ok(_) => self.revoke_session(id, now_ms).await.map(drop),
             Err(error) => Err(error),
@@ -175,7 +187,7 @@ impl Accounts {
     }
 
     /// Revokes all sessions of a user.
-    pub async fn revoke_user(
+    pub async fn revoke_user_sessions(
         &self,
         user: &str,
         now_ms: u64,
@@ -185,22 +197,22 @@ impl Accounts {
         run_to_completion(async move {
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
-                this.revoke_all_sessions(&user, now_ms).await?
+                this.revoke_user_sessions_in_store(&user, now_ms).await?
             };
             Ok(this.broadcast_revocation(ended).await)
         })
         .await
     }
 
-    pub(super) async fn revoke_all_sessions(
+    pub(super) async fn revoke_user_sessions_in_store(
         &self,
         user: &str,
         now_ms: u64,
     ) -> Result<EndedSessions, StoreError> {
-        let sessions = self.0.store.sessions_of(user).await?;
+        let sessions = self.0.store.list_user_sessions(user).await?;
         let last_ms = sessions.iter().map(|session| session.created_ms).max();
         self.apply_revocation(Revocation {
-            session: None,
+            session_id: None,
             user: user.to_owned(),
             revoked_ms: now_ms.max(last_ms.unwrap_or_default()),
             expires_ms: now_ms,
@@ -210,28 +222,31 @@ impl Accounts {
 
     /// Looks up a session locally and then on other nodes, storing a copy if it is found there.
     async fn find_session(&self, id: &str) -> Result<Option<Session>, AccountError> {
-        match &self.0.relay {
-            Some(relay) => relay.session(id).await.map_err(|error| match error {
-                SessionLookupError::Store(error) => AccountError::Store(error),
-                error => AccountError::Lookup(error),
-            }),
-            None => Ok(self.0.store.session(id).await?),
+        match &self.0.cluster_relay {
+            Some(relay) => relay
+                .look_up_session(id)
+                .await
+                .map_err(|error| match error {
+                    SessionLookupError::Store(error) => AccountError::Store(error),
+                    error => AccountError::PeerSessionLookupFailed(error),
+                }),
+            None => Ok(self.0.store.get_session(id).await?),
         }
     }
 
-    pub(super) fn new_session(
+    pub(super) fn build_session(
         &self,
         user: &str,
         ttl: Duration,
         id: Option<String>,
         now_ms: u64,
     ) -> Result<Session, AccountError> {
-        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+        if !(MIN_SESSION_TTL..=MAX_SESSION_TTL).contains(&ttl) {
             let allowed = "between 1 second and 10 years (315360000 seconds)";
-            return invalid("the ttl of a session", allowed);
+            return invalid_argument_error("the ttl of a session", allowed);
         }
         if id.as_deref().is_some_and(|id| !is_valid_session_id(id)) {
-            return invalid("sessionID", "1 to 256 printable ASCII characters");
+            return invalid_argument_error("sessionID", "1 to 256 printable ASCII characters");
         }
         Ok(Session {
             id: id.unwrap_or_else(random::session_id),

@@ -29,26 +29,26 @@ pub(crate) enum AdminCall {
     ListSessions {
         /// Restricts the list to this user.
         user: Option<String>,
-        after: Option<String>,
+        after_session_id: Option<String>,
     },
     /// Create a session.
     CreateSession {
         user: String,
         /// Lifetime in seconds. Defaults to `auth.session_ttl`.
-        ttl: Option<u64>,
+        ttl_secs: Option<u64>,
     },
     /// Revoke a session.
     RevokeSession { id: String },
     /// List all API keys.
-    ListKeys,
+    ListApiKeys,
     /// Create an API key.
-    CreateKey {
+    CreateApiKey {
         /// Label that describes the key's purpose.
         name: String,
         scopes: Vec<String>,
     },
     /// Revoke an API key.
-    RevokeKey { id: String },
+    RevokeApiKey { id: String },
 }
 
 /// Kind of account that a call applies to.
@@ -79,10 +79,10 @@ impl AccountKind {
 
 /// Error from decoding an [`AdminCall`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum CallError {
+pub(crate) enum CallDecodeError {
     /// The route does not exist.
     #[error("no such route: {0}")]
-    NotFound(String),
+    UnknownRoute(String),
     /// The body does not have the expected shape.
     #[error("the body must be {0}")]
     InvalidBody(&'static str),
@@ -97,7 +97,7 @@ pub(crate) const URL_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
 
 impl AdminCall {
     /// Encodes the call as an HTTP method, a path with query, and an optional body.
-    pub(crate) fn to_http(&self) -> (&'static str, String, Option<Value>) {
+    pub(crate) fn to_http_request(&self) -> (&'static str, String, Option<Value>) {
         match self {
             Self::ListAccounts(kind) => ("GET", format!("/admin/{}", kind.name()), None),
             Self::AddAccount {
@@ -113,62 +113,76 @@ impl AdminCall {
                 name,
                 password,
             } => {
-                let path = format!("/admin/{}/{}/password", kind.name(), escape(name));
+                let path = format!("/admin/{}/{}/password", kind.name(), percent_escape(name));
                 ("PUT", path, Some(json!({"password": password})))
             }
             Self::RemoveAccount { kind, name } => {
-                let path = format!("/admin/{}/{}", kind.name(), escape(name));
+                let path = format!("/admin/{}/{}", kind.name(), percent_escape(name));
                 ("DELETE", path, None)
             }
-            Self::ListSessions { user, after } => {
-                let query = query(&[("user", user), ("after", after)]);
+            Self::ListSessions {
+                user,
+                after_session_id,
+            } => {
+                let query = build_query_string(&[("user", user), ("after", after_session_id)]);
                 ("GET", format!("/admin/sessions{query}"), None)
             }
-            Self::CreateSession { user, ttl } => {
+            Self::CreateSession { user, ttl_secs } => {
                 let mut body = Map::from_iter([("userId".to_owned(), json!(user))]);
-                body.extend(ttl.map(|ttl| ("ttl".to_owned(), json!(ttl))));
+                body.extend(ttl_secs.map(|ttl| ("ttl".to_owned(), json!(ttl))));
                 ("POST", "/admin/sessions".into(), Some(Value::Object(body)))
             }
-            Self::RevokeSession { id } => {
-                ("DELETE", format!("/admin/sessions/{}", escape(id)), None)
-            }
-            Self::ListKeys => ("GET", "/admin/keys".into(), None),
-            Self::CreateKey { name, scopes } => {
+            Self::RevokeSession { id } => (
+                "DELETE",
+                format!("/admin/sessions/{}", percent_escape(id)),
+                None,
+            ),
+            Self::ListApiKeys => ("GET", "/admin/keys".into(), None),
+            Self::CreateApiKey { name, scopes } => {
                 let body = json!({"name": name, "scopes": scopes});
                 ("POST", "/admin/keys".into(), Some(body))
             }
-            Self::RevokeKey { id } => ("DELETE", format!("/admin/keys/{}", escape(id)), None),
+            Self::RevokeApiKey { id } => (
+                "DELETE",
+                format!("/admin/keys/{}", percent_escape(id)),
+                None,
+            ),
         }
     }
 
     /// Returns whether the call changes users, admins or keys, which older releases do not
     /// replicate.
-    pub(super) fn changes_accounts_or_keys(&self) -> bool {
+    pub(super) fn modifies_accounts_or_keys(&self) -> bool {
         match self {
             Self::AddAccount { .. }
             | Self::SetPassword { .. }
             | Self::RemoveAccount { .. }
-            | Self::CreateKey { .. }
-            | Self::RevokeKey { .. } => true,
+            | Self::CreateApiKey { .. }
+            | Self::RevokeApiKey { .. } => true,
             Self::ListAccounts(_)
             | Self::ListSessions { .. }
             | Self::CreateSession { .. }
             | Self::RevokeSession { .. }
-            | Self::ListKeys => false,
+            | Self::ListApiKeys => false,
         }
     }
 
     /// Decodes a call from an HTTP request. `path` may include a query.
-    pub(crate) fn from_http(method: &str, path: &str, body: &[u8]) -> Result<Self, CallError> {
+    pub(crate) fn from_http_request(
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<Self, CallDecodeError> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let segments: Vec<_> = path.split('/').map(unescape).collect();
+        let segments: Vec<_> = path.split('/').map(percent_unescape).collect();
         let segments: Vec<_> = segments.iter().map(|segment| &**segment).collect();
         match (method, &segments[..]) {
             ("GET", ["", "admin", kind @ ("users" | "admins")]) => {
                 Ok(Self::ListAccounts(AccountKind::from_name(kind)))
             }
             ("POST", ["", "admin", kind @ ("users" | "admins")]) => {
-                let AccountBody { name, password } = parse_body(body, r#"{"name", "password"}"#)?;
+                let AddAccountBody { name, password } =
+                    parse_body(body, r#"{"name", "password"}"#)?;
                 let kind = AccountKind::from_name(kind);
                 Ok(Self::AddAccount {
                     kind,
@@ -177,7 +191,7 @@ impl AdminCall {
                 })
             }
             ("PUT", ["", "admin", kind @ ("users" | "admins"), name, "password"]) => {
-                let PasswordBody { password } = parse_body(body, r#"{"password"}"#)?;
+                let SetPasswordBody { password } = parse_body(body, r#"{"password"}"#)?;
                 let (kind, name) = (AccountKind::from_name(kind), (*name).to_owned());
                 Ok(Self::SetPassword {
                     kind,
@@ -193,42 +207,46 @@ impl AdminCall {
             }
             ("GET", ["", "admin", "sessions"]) => Ok(Self::ListSessions {
                 user: query_param(query, "user"),
-                after: query_param(query, "after"),
+                after_session_id: query_param(query, "after"),
             }),
             ("POST", ["", "admin", "sessions"]) => {
                 let expected_shape = r#"{"userId", "ttl"? in whole seconds}"#;
-                let SessionBody { user, ttl } = parse_body(body, expected_shape)?;
-                Ok(Self::CreateSession { user, ttl })
+                let CreateSessionBody {
+                    user,
+                    ttl: ttl_secs,
+                } = parse_body(body, expected_shape)?;
+                Ok(Self::CreateSession { user, ttl_secs })
             }
             ("DELETE", ["", "admin", "sessions", id]) => Ok(Self::RevokeSession {
                 id: (*id).to_owned(),
             }),
-            ("GET", ["", "admin", "keys"]) => Ok(Self::ListKeys),
+            ("GET", ["", "admin", "keys"]) => Ok(Self::ListApiKeys),
             ("POST", ["", "admin", "keys"]) => {
-                let KeyBody { name, scopes } = parse_body(body, r#"{"name", "scopes": [ … ]}"#)?;
-                Ok(Self::CreateKey { name, scopes })
+                let CreateKeyBody { name, scopes } =
+                    parse_body(body, r#"{"name", "scopes": [ … ]}"#)?;
+                Ok(Self::CreateApiKey { name, scopes })
             }
-            ("DELETE", ["", "admin", "keys", id]) => Ok(Self::RevokeKey {
+            ("DELETE", ["", "admin", "keys", id]) => Ok(Self::RevokeApiKey {
                 id: (*id).to_owned(),
             }),
-            _ => Err(CallError::NotFound(format!("{method} {path}"))),
+            _ => Err(CallDecodeError::UnknownRoute(format!("{method} {path}"))),
         }
     }
 }
 
 #[derive(Deserialize)]
-struct AccountBody {
+struct AddAccountBody {
     name: String,
     password: String,
 }
 
 #[derive(Deserialize)]
-struct PasswordBody {
+struct SetPasswordBody {
     password: String,
 }
 
 #[derive(Deserialize)]
-struct SessionBody {
+struct CreateSessionBody {
     #[serde(
         rename = "userId",
         deserialize_with = "tidings_common::id::deserialize"
@@ -238,7 +256,7 @@ struct SessionBody {
 }
 
 #[derive(Deserialize)]
-struct KeyBody {
+struct CreateKeyBody {
     name: String,
     scopes: Vec<String>,
 }
@@ -247,25 +265,25 @@ struct KeyBody {
 fn parse_body<T: DeserializeOwned>(
     body: &[u8],
     expected_shape: &'static str,
-) -> Result<T, CallError> {
+) -> Result<T, CallDecodeError> {
     let object: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
-    serde_json::from_value(object.into()).map_err(|_| CallError::InvalidBody(expected_shape))
+    serde_json::from_value(object.into()).map_err(|_| CallDecodeError::InvalidBody(expected_shape))
 }
 
-fn escape(segment: &str) -> impl std::fmt::Display {
+fn percent_escape(segment: &str) -> impl std::fmt::Display {
     utf8_percent_encode(segment, URL_ESCAPE_SET)
 }
 
-fn unescape(segment: &str) -> Cow<'_, str> {
+fn percent_unescape(segment: &str) -> Cow<'_, str> {
     percent_decode_str(segment).decode_utf8_lossy()
 }
 
-fn query(pairs: &[(&str, &Option<String>)]) -> String {
+fn build_query_string(pairs: &[(&str, &Option<String>)]) -> String {
     let pairs = pairs
         .iter()
         .filter_map(|(name, value)| Some((name, value.as_ref()?)));
     let pairs: Vec<_> = pairs
-        .map(|(name, value)| format!("{name}={}", escape(value)))
+        .map(|(name, value)| format!("{name}={}", percent_escape(value)))
         .collect();
     if pairs.is_empty() {
         String::new()
@@ -278,7 +296,7 @@ fn query_param(query: &str, name: &str) -> Option<String> {
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     pairs
         .find(|(key, _)| *key == name)
-        .map(|(_, value)| unescape(value).into_owned())
+        .map(|(_, value)| percent_unescape(value).into_owned())
 }
 
 #[cfg(test)]
@@ -286,13 +304,13 @@ mod tests {
     use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 
     use super::*;
-    use crate::test_table::cases;
+    use crate::test_table::parse_test_cases;
 
-    fn calls() -> impl Strategy<Value = AdminCall> {
+    fn arbitrary_admin_call() -> impl Strategy<Value = AdminCall> {
         let string = any::<String>;
         let kind = || prop_oneof![Just(AccountKind::Users), Just(AccountKind::Admins)];
         prop_oneof![
-            Just(AdminCall::ListKeys),
+            Just(AdminCall::ListApiKeys),
             kind().prop_map(AdminCall::ListAccounts),
             (kind(), string(), string()).prop_map(|(kind, name, password)| AdminCall::AddAccount {
                 kind,
@@ -307,34 +325,38 @@ mod tests {
                 }
             }),
             (kind(), string()).prop_map(|(kind, name)| AdminCall::RemoveAccount { kind, name }),
-            any::<(Option<String>, Option<String>)>()
-                .prop_map(|(user, after)| AdminCall::ListSessions { user, after }),
+            any::<(Option<String>, Option<String>)>().prop_map(|(user, after_session_id)| {
+                AdminCall::ListSessions {
+                    user,
+                    after_session_id,
+                }
+            }),
             any::<(String, Option<u64>)>()
-                .prop_map(|(user, ttl)| AdminCall::CreateSession { user, ttl }),
+                .prop_map(|(user, ttl_secs)| AdminCall::CreateSession { user, ttl_secs }),
             string().prop_map(|id| AdminCall::RevokeSession { id }),
             any::<(String, Vec<String>)>()
-                .prop_map(|(name, scopes)| AdminCall::CreateKey { name, scopes }),
-            string().prop_map(|id| AdminCall::RevokeKey { id }),
+                .prop_map(|(name, scopes)| AdminCall::CreateApiKey { name, scopes }),
+            string().prop_map(|id| AdminCall::RevokeApiKey { id }),
         ]
     }
 
     proptest! {
         #[test]
-        fn calls_round_trip_over_http(call in calls()) {
-            let (method, path, body) = call.to_http();
+        fn calls_round_trip_over_http(call in arbitrary_admin_call()) {
+            let (method, path, body) = call.to_http_request();
             let body = body.map(|body| body.to_string()).unwrap_or_default();
-            prop_assert_eq!(AdminCall::from_http(method, &path, body.as_bytes()), Ok(call));
+            prop_assert_eq!(AdminCall::from_http_request(method, &path, body.as_bytes()), Ok(call));
         }
 
         #[test]
         fn parsing_never_panics(method in ".*", path in ".*", body in any::<Vec<u8>>()) {
-            let _ = AdminCall::from_http(&method, &path, &body);
+            let _ = AdminCall::from_http_request(&method, &path, &body);
         }
     }
 
     #[test]
     fn invalid_body_error_states_expected_shape() {
-        for (request, expected_shape) in cases(
+        for (request, expected_shape) in parse_test_cases(
             r#"
             POST /admin/users {"name":"a"} => {"name", "password"}
             PUT /admin/users/a/password [] => {"password"}
@@ -346,10 +368,13 @@ mod tests {
             let &[method, path, body] = &parts[..] else {
                 panic!("{request}");
             };
-            let error = AdminCall::from_http(method, path, body.as_bytes());
-            assert_eq!(error, Err(CallError::InvalidBody(expected_shape)));
+            let error = AdminCall::from_http_request(method, path, body.as_bytes());
+            assert_eq!(error, Err(CallDecodeError::InvalidBody(expected_shape)));
         }
-        let error = AdminCall::from_http("PATCH", "/admin/users?x=1", b"");
-        assert_eq!(error, Err(CallError::NotFound("PATCH /admin/users".into())));
+        let error = AdminCall::from_http_request("PATCH", "/admin/users?x=1", b"");
+        assert_eq!(
+            error,
+            Err(CallDecodeError::UnknownRoute("PATCH /admin/users".into()))
+        );
     }
 }

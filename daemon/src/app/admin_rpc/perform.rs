@@ -8,40 +8,41 @@ use tidings_storage::Session;
 use super::call::{AccountKind, AdminCall};
 use crate::app::{
     accounts::{AccountError, Accounts, RevokedSessions, SessionView},
-    keys::{Scope, Scopes, invalid_scopes},
+    keys::{Scope, Scopes, invalid_scopes_error},
 };
 
 /// Response field that is set when peers on an older release did not receive the change.
-pub(crate) const THIS_NODE_ONLY_FIELD: &str = "thisNodeOnly";
+pub(crate) const NOT_REPLICATED_FIELD_NAME: &str = "thisNodeOnly";
 
 /// Maximum number of sessions per response.
 const SESSION_PAGE_SIZE: usize = 500;
 
 /// Performs a call and returns its JSON response.
-pub(crate) async fn perform(
+pub(crate) async fn perform_admin_call(
     accounts: &Accounts,
     call: AdminCall,
     now_ms: u64,
 ) -> Result<Value, AccountError> {
-    let is_partially_replicated = accounts.has_legacy_peers() && call.changes_accounts_or_keys();
-    let mut response = dispatch(accounts, call, now_ms).await?;
+    let is_partially_replicated =
+        accounts.has_peers_on_older_release() && call.modifies_accounts_or_keys();
+    let mut response = dispatch_admin_call(accounts, call, now_ms).await?;
     if is_partially_replicated {
-        response[THIS_NODE_ONLY_FIELD] = Value::Bool(true);
+        response[NOT_REPLICATED_FIELD_NAME] = Value::Bool(true);
     }
     Ok(response)
 }
 
-async fn dispatch(
+async fn dispatch_admin_call(
     accounts: &Accounts,
     call: AdminCall,
     now_ms: u64,
 ) -> Result<Value, AccountError> {
     use AccountKind::{Admins, Users};
-    let (keys, admins) = (accounts.keys(), accounts.admins());
+    let (keys, admins) = (accounts.api_keys(), accounts.admins());
     let response = match call {
         AdminCall::ListAccounts(of) => {
             let all = match of {
-                Users => accounts.users().await?,
+                Users => accounts.list_users().await?,
                 Admins => admins.list().await?,
             };
             json!({of.name(): all})
@@ -69,27 +70,32 @@ async fn dispatch(
         AdminCall::ListSessions {
             user: Some(user), ..
         } => {
-            json!({"sessions": session_views(&accounts.sessions_of(&user, now_ms).await?)})
+            json!({"sessions": to_session_views(&accounts.list_user_sessions(&user, now_ms).await?)})
         }
-        AdminCall::ListSessions { user: None, after } => {
-            session_page(&accounts.sessions(after, SESSION_PAGE_SIZE, now_ms).await?)
-        }
-        AdminCall::CreateSession { user, ttl } => {
-            let ttl = ttl.map(Duration::from_secs);
+        AdminCall::ListSessions {
+            user: None,
+            after_session_id,
+        } => session_page_response(
+            &accounts
+                .list_sessions_page(after_session_id, SESSION_PAGE_SIZE, now_ms)
+                .await?,
+        ),
+        AdminCall::CreateSession { user, ttl_secs } => {
+            let ttl = ttl_secs.map(Duration::from_secs);
             let session = accounts.create_session(&user, ttl, None, now_ms).await?;
             json!(SessionView::from(&session))
         }
         AdminCall::RevokeSession { id } => {
             revocation_response(&accounts.revoke_session(&id, now_ms).await?)
         }
-        AdminCall::ListKeys => json!({"keys": keys.list().await?}),
-        AdminCall::CreateKey { name, scopes } => {
+        AdminCall::ListApiKeys => json!({"keys": keys.list().await?}),
+        AdminCall::CreateApiKey { name, scopes } => {
             let key = keys.create(&name, parse_scopes(&scopes)?, now_ms).await?;
-            let mut response = json!(key.view);
+            let mut response = json!(key.metadata);
             response["key"] = Value::String(key.token);
             response
         }
-        AdminCall::RevokeKey { id } => {
+        AdminCall::RevokeApiKey { id } => {
             keys.revoke(&id).await?;
             json!({})
         }
@@ -105,8 +111,8 @@ fn revocation_response(revoked: &RevokedSessions) -> Value {
     response
 }
 
-fn session_page(sessions: &[Session]) -> Value {
-    let mut response = json!({"sessions": session_views(sessions)});
+fn session_page_response(sessions: &[Session]) -> Value {
+    let mut response = json!({"sessions": to_session_views(sessions)});
     if let Some(last) = sessions
         .last()
         .filter(|_| sessions.len() == SESSION_PAGE_SIZE)
@@ -116,7 +122,7 @@ fn session_page(sessions: &[Session]) -> Value {
     response
 }
 
-fn session_views(sessions: &[Session]) -> Vec<SessionView> {
+fn to_session_views(sessions: &[Session]) -> Vec<SessionView> {
     sessions.iter().map(SessionView::from).collect()
 }
 
@@ -124,5 +130,5 @@ fn session_views(sessions: &[Session]) -> Vec<SessionView> {
 /// key.
 fn parse_scopes(names: &[String]) -> Result<Scopes, AccountError> {
     let scopes: Option<Scopes> = names.iter().map(|name| Scope::from_name(name)).collect();
-    scopes.map_or_else(invalid_scopes, Ok)
+    scopes.map_or_else(invalid_scopes_error, Ok)
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use crate::limits::{IpPrefix, RetryAfter};
 
 /// Failed attempts per name before backoff starts.
-const FREE_ATTEMPTS_PER_NAME: u32 = 5;
+const NAME_ATTEMPTS_BEFORE_BACKOFF: u32 = 5;
 
-/// Failed attempts per address before backoff starts. Higher, as everyone behind a tunnel shares
-/// one.
-const FREE_ATTEMPTS_PER_NET: u32 = 20;
+/// Failed login attempts per network address before backoff starts. Higher than the limit per name,
+/// as everyone behind a tunnel shares one address.
+const NETWORK_ATTEMPTS_BEFORE_BACKOFF: u32 = 20;
 
 /// Initial backoff, which doubles with each further failure.
 const INITIAL_BACKOFF_MS: u64 = 1_000;
@@ -23,32 +23,32 @@ const INITIAL_BACKOFF_MS: u64 = 1_000;
 const MAX_BACKOFF_MS: u64 = 15 * 60_000;
 
 /// Time without attempts after which the failure count is reset.
-const FAILURE_TTL_MS: u64 = 60 * 60_000;
+const FAILURE_COUNT_TTL_MS: u64 = 60 * 60_000;
 
-/// Number of 16-byte buckets in each of the two tables.
-const BUCKET_COUNT: usize = 8192;
+/// Number of 16-byte buckets in each failure table (one for names, one for networks).
+const FAILURE_TABLE_BUCKET_COUNT: usize = 8192;
 
 /// Failed logins to this node's admin page, by name and by network.
 #[derive(Debug)]
-pub(super) struct Lockouts {
-    names: FailureTable,
-    nets: FailureTable,
+pub(super) struct LoginLockouts {
+    failures_by_name: LoginFailureTable,
+    failures_by_network: LoginFailureTable,
 }
 
 #[derive(Debug)]
-struct FailureTable {
-    free_attempts: u32,
+struct LoginFailureTable {
+    attempts_before_backoff: u32,
     hasher: RandomState,
-    buckets: Box<[Failures]>,
+    failure_buckets: Box<[LoginFailureRecord]>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Failures {
+struct LoginFailureRecord {
     count: u32,
     /// Time of the last attempt that was not locked out.
     last_attempt_ms: u64,
-    /// Whether an attempt has been rejected since then.
-    is_reported: bool,
+    /// Whether an attempt has been rejected, and so reported, since `last_attempt_ms`.
+    is_rejection_reported: bool,
 }
 
 /// Rejection of a login attempt because of earlier failures.
@@ -57,37 +57,42 @@ pub struct Lockout {
     /// Time until the next attempt is allowed.
     pub retry_after: RetryAfter,
     /// Whether this is the first rejection of this lockout. Later ones are not worth logging.
-    pub is_first: bool,
+    pub is_first_rejection: bool,
 }
 
-impl Default for Lockouts {
+impl Default for LoginLockouts {
     fn default() -> Self {
         Self {
-            names: FailureTable::new(FREE_ATTEMPTS_PER_NAME),
-            nets: FailureTable::new(FREE_ATTEMPTS_PER_NET),
+            failures_by_name: LoginFailureTable::new(NAME_ATTEMPTS_BEFORE_BACKOFF),
+            failures_by_network: LoginFailureTable::new(NETWORK_ATTEMPTS_BEFORE_BACKOFF),
         }
     }
 }
 
-impl Lockouts {
+impl LoginLockouts {
     /// Allows an attempt and counts it as failed, or returns the remaining lockout. Rejected
     /// attempts are not counted.
-    pub(super) fn try_attempt(
+    pub(super) fn try_begin_login_attempt(
         &mut self,
         name: &str,
         from: IpAddr,
         now_ms: u64,
     ) -> Result<(), Lockout> {
-        let net = net(from);
-        let (name, net) = (self.names.bucket(name), self.nets.bucket(&net));
-        let longer = name.wait_ms(now_ms).max(net.wait_ms(now_ms));
+        let net = network_prefix_of_ip(from);
+        let (name, net) = (
+            self.failures_by_name.bucket_for_key(name),
+            self.failures_by_network.bucket_for_key(&net),
+        );
+        let longer = name
+            .remaining_lockout_ms(now_ms)
+            .max(net.remaining_lockout_ms(now_ms));
         if longer > 0 {
             let retry_after = RetryAfter(Duration::from_millis(longer));
             let is_reported =
-                [name, net].map(|it| std::mem::replace(&mut it.failures.is_reported, true));
+                [name, net].map(|it| std::mem::replace(&mut it.record.is_rejection_reported, true));
             return Err(Lockout {
                 retry_after,
-                is_first: is_reported != [true, true],
+                is_first_rejection: is_reported != [true, true],
             });
         }
         name.record_attempt(now_ms);
@@ -98,25 +103,30 @@ impl Lockouts {
     /// Records a successful login. Resets the name's failures, but refunds only this attempt to the
     /// address, so that an attacker cannot hide guesses by logging in between them.
     pub(super) fn record_success(&mut self, name: &str, from: IpAddr) {
-        self.reset_name(name);
-        self.nets.bucket(&net(from)).refund();
+        self.clear_name_failures(name);
+        self.failures_by_network
+            .bucket_for_key(&network_prefix_of_ip(from))
+            .uncount_attempt();
     }
 
-    /// Refunds an attempt whose password was not checked.
-    pub(super) fn refund_attempt(&mut self, name: &str, from: IpAddr) {
-        self.names.bucket(name).refund();
-        self.nets.bucket(&net(from)).refund();
+    /// Removes an attempt from the failure counts of its name and address, because its password was
+    /// never checked.
+    pub(super) fn uncount_attempt(&mut self, name: &str, from: IpAddr) {
+        self.failures_by_name.bucket_for_key(name).uncount_attempt();
+        self.failures_by_network
+            .bucket_for_key(&network_prefix_of_ip(from))
+            .uncount_attempt();
     }
 
     /// Clears the failures of a name.
-    pub(super) fn reset_name(&mut self, name: &str) {
-        *self.names.bucket(name).failures = Failures::default();
+    pub(super) fn clear_name_failures(&mut self, name: &str) {
+        *self.failures_by_name.bucket_for_key(name).record = LoginFailureRecord::default();
     }
 }
 
 /// Returns the network that `from` counts towards. Loopback is one network, as a local user can
 /// choose among millions of addresses.
-fn net(from: IpAddr) -> IpPrefix {
+fn network_prefix_of_ip(from: IpAddr) -> IpPrefix {
     let is_loopback = from.to_canonical().is_loopback();
     IpPrefix::from(if is_loopback {
         Ipv4Addr::LOCALHOST.into()
@@ -126,60 +136,60 @@ fn net(from: IpAddr) -> IpPrefix {
 }
 
 /// A bucket's failures, together with its table's allowance of free attempts.
-struct Bucket<'t> {
-    failures: &'t mut Failures,
-    free_attempts: u32,
+struct LoginFailureBucket<'t> {
+    record: &'t mut LoginFailureRecord,
+    attempts_before_backoff: u32,
 }
 
-impl FailureTable {
-    fn new(free_attempts: u32) -> Self {
+impl LoginFailureTable {
+    fn new(attempts_before_backoff: u32) -> Self {
         Self {
-            free_attempts,
+            attempts_before_backoff,
             hasher: RandomState::new(),
-            buckets: vec![Failures::default(); BUCKET_COUNT].into(),
+            failure_buckets: vec![LoginFailureRecord::default(); FAILURE_TABLE_BUCKET_COUNT].into(),
         }
     }
 
-    fn bucket(&mut self, key: &(impl Hash + ?Sized)) -> Bucket<'_> {
-        let at = self.hasher.hash_one(key) as usize % BUCKET_COUNT;
-        Bucket {
-            failures: &mut self.buckets[at],
-            free_attempts: self.free_attempts,
+    fn bucket_for_key(&mut self, key: &(impl Hash + ?Sized)) -> LoginFailureBucket<'_> {
+        let at = self.hasher.hash_one(key) as usize % FAILURE_TABLE_BUCKET_COUNT;
+        LoginFailureBucket {
+            record: &mut self.failure_buckets[at],
+            attempts_before_backoff: self.attempts_before_backoff,
         }
     }
 }
 
-impl Bucket<'_> {
+impl LoginFailureBucket<'_> {
     /// Returns the remaining lockout in milliseconds.
-    fn wait_ms(&self, now_ms: u64) -> u64 {
-        if self.failures.is_expired(now_ms) {
+    fn remaining_lockout_ms(&self, now_ms: u64) -> u64 {
+        if self.record.is_expired(now_ms) {
             return 0;
         }
-        let Some(beyond) = self.failures.count.checked_sub(self.free_attempts) else {
+        let Some(beyond) = self.record.count.checked_sub(self.attempts_before_backoff) else {
             return 0;
         };
         let wait = INITIAL_BACKOFF_MS << beyond.min(20);
-        let until = self.failures.last_attempt_ms + wait.min(MAX_BACKOFF_MS);
+        let until = self.record.last_attempt_ms + wait.min(MAX_BACKOFF_MS);
         until.saturating_sub(now_ms)
     }
 
     fn record_attempt(self, now_ms: u64) {
-        if self.failures.is_expired(now_ms) {
-            self.failures.count = 0;
+        if self.record.is_expired(now_ms) {
+            self.record.count = 0;
         }
-        self.failures.count = self.failures.count.saturating_add(1);
-        self.failures.last_attempt_ms = now_ms;
-        self.failures.is_reported = false;
+        self.record.count = self.record.count.saturating_add(1);
+        self.record.last_attempt_ms = now_ms;
+        self.record.is_rejection_reported = false;
     }
 
-    fn refund(self) {
-        self.failures.count = self.failures.count.saturating_sub(1);
+    fn uncount_attempt(self) {
+        self.record.count = self.record.count.saturating_sub(1);
     }
 }
 
-impl Failures {
+impl LoginFailureRecord {
     fn is_expired(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.last_attempt_ms) >= FAILURE_TTL_MS
+        now_ms.saturating_sub(self.last_attempt_ms) >= FAILURE_COUNT_TTL_MS
     }
 }
 
@@ -189,123 +199,170 @@ mod tests {
 
     const LOCALHOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    fn seconds(result: Result<(), Lockout>) -> Option<u64> {
+    fn retry_after_secs(result: Result<(), Lockout>) -> Option<u64> {
         result.err().map(|locked| locked.retry_after.seconds())
     }
 
-    fn remote_ip(number: u32) -> IpAddr {
+    fn nth_remote_ip(number: u32) -> IpAddr {
         IpAddr::V4((0x0a00_0000 + number).into())
     }
 
     #[test]
     fn backoff_per_name_doubles_and_expires() {
-        let mut lockouts = Lockouts::default();
-        for number in 0..FREE_ATTEMPTS_PER_NAME {
+        let mut lockouts = LoginLockouts::default();
+        for number in 0..NAME_ATTEMPTS_BEFORE_BACKOFF {
             assert_eq!(
-                seconds(lockouts.try_attempt("root", remote_ip(number), 0)),
+                retry_after_secs(lockouts.try_begin_login_attempt(
+                    "root",
+                    nth_remote_ip(number),
+                    0
+                )),
                 None
             );
         }
         let mut now = 0;
         for wait in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900] {
-            let result = lockouts.try_attempt("root", remote_ip(now as u32 + 100), now);
-            assert_eq!(seconds(result), Some(wait));
+            let result =
+                lockouts.try_begin_login_attempt("root", nth_remote_ip(now as u32 + 100), now);
+            assert_eq!(retry_after_secs(result), Some(wait));
             assert_eq!(
-                lockouts.try_attempt("admin", remote_ip(now as u32 + 100), now),
+                lockouts.try_begin_login_attempt("admin", nth_remote_ip(now as u32 + 100), now),
                 Ok(())
             );
             now += wait * 1000;
-            let result = lockouts.try_attempt("root", remote_ip(now as u32 + 101), now - 1);
+            let result =
+                lockouts.try_begin_login_attempt("root", nth_remote_ip(now as u32 + 101), now - 1);
             assert_eq!(
-                seconds(result),
+                retry_after_secs(result),
                 Some(1),
                 "the lockout lasts for the full backoff"
             );
             assert_eq!(
-                lockouts.try_attempt("root", remote_ip(now as u32 + 102), now),
+                lockouts.try_begin_login_attempt("root", nth_remote_ip(now as u32 + 102), now),
                 Ok(())
             );
-            lockouts.reset_name("admin");
+            lockouts.clear_name_failures("admin");
         }
-        now += FAILURE_TTL_MS;
-        for _ in 0..FREE_ATTEMPTS_PER_NAME {
-            assert_eq!(lockouts.try_attempt("root", LOCALHOST, now), Ok(()));
+        now += FAILURE_COUNT_TTL_MS;
+        for _ in 0..NAME_ATTEMPTS_BEFORE_BACKOFF {
+            assert_eq!(
+                lockouts.try_begin_login_attempt("root", LOCALHOST, now),
+                Ok(())
+            );
         }
     }
 
     #[test]
     fn address_lockout_applies_to_all_names() {
-        let mut lockouts = Lockouts::default();
-        for number in 0..FREE_ATTEMPTS_PER_NET {
+        let mut lockouts = LoginLockouts::default();
+        for number in 0..NETWORK_ATTEMPTS_BEFORE_BACKOFF {
             assert_eq!(
-                lockouts.try_attempt(&number.to_string(), LOCALHOST, 0),
+                lockouts.try_begin_login_attempt(&number.to_string(), LOCALHOST, 0),
                 Ok(())
             );
         }
         assert_eq!(
-            seconds(lockouts.try_attempt("another", LOCALHOST, 0)),
+            retry_after_secs(lockouts.try_begin_login_attempt("another", LOCALHOST, 0)),
             Some(1)
         );
-        assert_eq!(lockouts.try_attempt("another", remote_ip(1), 0), Ok(()));
+        assert_eq!(
+            lockouts.try_begin_login_attempt("another", nth_remote_ip(1), 0),
+            Ok(())
+        );
         // An IPv6 /64 counts as one address.
         let six = |last: &str| format!("2001:db8::{last}").parse::<IpAddr>().unwrap();
-        for number in 0..FREE_ATTEMPTS_PER_NET {
+        for number in 0..NETWORK_ATTEMPTS_BEFORE_BACKOFF {
             let from = six(&format!("{number:x}"));
             assert_eq!(
-                lockouts.try_attempt(&format!("six-{number}"), from, 0),
+                lockouts.try_begin_login_attempt(&format!("six-{number}"), from, 0),
                 Ok(())
             );
         }
         assert_eq!(
-            seconds(lockouts.try_attempt("seven", six("ffff"), 0)),
+            retry_after_secs(lockouts.try_begin_login_attempt("seven", six("ffff"), 0)),
             Some(1)
         );
     }
 
     #[test]
-    fn success_resets_name_but_not_address() {
-        let mut lockouts = Lockouts::default();
-        for _ in 0..FREE_ATTEMPTS_PER_NAME - 1 {
-            assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
+    fn successful_login_resets_failures_of_name_but_not_address() {
+        let mut lockouts = LoginLockouts::default();
+        for _ in 0..NAME_ATTEMPTS_BEFORE_BACKOFF - 1 {
+            assert_eq!(
+                lockouts.try_begin_login_attempt("root", LOCALHOST, 0),
+                Ok(())
+            );
         }
-        assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
+        assert_eq!(
+            lockouts.try_begin_login_attempt("root", LOCALHOST, 0),
+            Ok(())
+        );
         lockouts.record_success("root", LOCALHOST);
         assert_eq!(
-            lockouts.nets.bucket(&net(LOCALHOST)).failures.count,
-            FREE_ATTEMPTS_PER_NAME - 1
+            lockouts
+                .failures_by_network
+                .bucket_for_key(&network_prefix_of_ip(LOCALHOST))
+                .record
+                .count,
+            NAME_ATTEMPTS_BEFORE_BACKOFF - 1
         );
-        for _ in 0..FREE_ATTEMPTS_PER_NAME {
-            assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
+        for _ in 0..NAME_ATTEMPTS_BEFORE_BACKOFF {
+            assert_eq!(
+                lockouts.try_begin_login_attempt("root", LOCALHOST, 0),
+                Ok(())
+            );
         }
-        assert!(lockouts.try_attempt("root", LOCALHOST, 0).is_err());
-        lockouts.refund_attempt("root", LOCALHOST);
-        assert_eq!(lockouts.try_attempt("root", LOCALHOST, 0), Ok(()));
+        assert!(
+            lockouts
+                .try_begin_login_attempt("root", LOCALHOST, 0)
+                .is_err()
+        );
+        lockouts.uncount_attempt("root", LOCALHOST);
+        assert_eq!(
+            lockouts.try_begin_login_attempt("root", LOCALHOST, 0),
+            Ok(())
+        );
     }
 
     #[test]
     fn flooding_other_names_does_not_evict_a_lockout() {
-        let mut lockouts = Lockouts::default();
-        for number in 0..=FREE_ATTEMPTS_PER_NAME + 10 {
-            let _ = lockouts.try_attempt("root", remote_ip(number), 0);
+        let mut lockouts = LoginLockouts::default();
+        for number in 0..=NAME_ATTEMPTS_BEFORE_BACKOFF + 10 {
+            let _ = lockouts.try_begin_login_attempt("root", nth_remote_ip(number), 0);
         }
-        for number in 0..3 * BUCKET_COUNT as u32 {
-            let _ = lockouts.try_attempt(&number.to_string(), remote_ip(number), 1);
+        for number in 0..3 * FAILURE_TABLE_BUCKET_COUNT as u32 {
+            let _ = lockouts.try_begin_login_attempt(&number.to_string(), nth_remote_ip(number), 1);
         }
-        assert!(lockouts.try_attempt("root", remote_ip(1 << 20), 1).is_err());
-        lockouts.reset_name("root");
-        assert_eq!(lockouts.names.bucket("root").wait_ms(1), 0);
+        assert!(
+            lockouts
+                .try_begin_login_attempt("root", nth_remote_ip(1 << 20), 1)
+                .is_err()
+        );
+        lockouts.clear_name_failures("root");
+        assert_eq!(
+            lockouts
+                .failures_by_name
+                .bucket_for_key("root")
+                .remaining_lockout_ms(1),
+            0
+        );
     }
 
     #[test]
     fn loopback_addresses_share_one_bucket() {
-        let mut lockouts = Lockouts::default();
-        for number in 0..FREE_ATTEMPTS_PER_NET {
+        let mut lockouts = LoginLockouts::default();
+        for number in 0..NETWORK_ATTEMPTS_BEFORE_BACKOFF {
             let from = IpAddr::V4((0x7f00_0001 + number * 300).into());
-            assert_eq!(lockouts.try_attempt(&number.to_string(), from, 0), Ok(()));
+            assert_eq!(
+                lockouts.try_begin_login_attempt(&number.to_string(), from, 0),
+                Ok(())
+            );
         }
         for from in ["127.9.9.9", "::1", "::ffff:127.0.0.1"] {
             assert!(
-                lockouts.try_attempt("x", from.parse().unwrap(), 0).is_err(),
+                lockouts
+                    .try_begin_login_attempt("x", from.parse().unwrap(), 0)
+                    .is_err(),
                 "{from}"
             );
         }

@@ -1,52 +1,56 @@
 use super::{AuthError, Authenticator, Credentials, Identity, RejectionCode};
-use crate::{app::cookie::Keyring, reloadable::Reloadable, test_table::cases};
+use crate::{app::cookie::CookieKeyring, reloadable::Reloadable, test_table::parse_test_cases};
 use proptest::prelude::{any, prop_assert, proptest};
 use tempfile::TempDir;
 use tidings_storage::{Session, Store, StoreConfig};
 
-const T0: u64 = 1_800_000_000_000;
+const NOW_MS: u64 = 1_800_000_000_000;
 
 /// Creates an authenticator with two sessions of user `ann`: `good` is valid and `old` has expired.
-async fn setup() -> (Authenticator, Store, TempDir) {
+async fn authenticator_with_test_sessions() -> (Authenticator, Store, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();
-    for (id, expires_ms) in [("good", T0 + 1), ("old", T0)] {
+    for (id, expires_ms) in [("good", NOW_MS + 1), ("old", NOW_MS)] {
         let (id, user) = (id.to_owned(), "ann".to_owned());
         let session = Session {
             id,
             user,
-            created_ms: T0 - 9,
+            created_ms: NOW_MS - 9,
             expires_ms,
         };
         store.put_session(session).await.unwrap();
     }
-    let authenticator = Authenticator::with_sessions(
+    let authenticator = Authenticator::requiring_sessions(
         store.clone(),
         "connect.sid",
-        Reloadable::new(keyring()),
+        Reloadable::new(test_keyring()),
         None,
         None,
     );
     (authenticator, store, dir)
 }
 
-fn keyring() -> Keyring {
-    Keyring::new(["new secret", "old secret"]).unwrap()
+fn test_keyring() -> CookieKeyring {
+    CookieKeyring::new(["new secret", "old secret"]).unwrap()
 }
 
-fn ann() -> Identity {
+fn expected_identity() -> Identity {
     Identity {
-        session: "good".into(),
-        user: "ann".into(),
-        expires_ms: T0 + 1,
+        session_id: "good".into(),
+        user_id: "ann".into(),
+        session_expires_at_ms: NOW_MS + 1,
     }
 }
 
-async fn code(authenticator: &Authenticator, auth: &str, cookie: Option<&str>) -> String {
+async fn describe_auth_outcome(
+    authenticator: &Authenticator,
+    auth: &str,
+    cookie: Option<&str>,
+) -> String {
     let cookie = cookie.map(|value| format!("theme=dark; connect.sid={value}"));
-    match authenticator.authenticate(Some(auth), cookie, T0).await {
+    match authenticator.authenticate(Some(auth), cookie, NOW_MS).await {
         Ok(login) => {
-            assert_eq!(login, ann());
+            assert_eq!(login, expected_identity());
             "ok".to_owned()
         }
         Err(AuthError::Rejected { code, message }) => format!("{}: {message}", code.as_str()),
@@ -55,22 +59,26 @@ async fn code(authenticator: &Authenticator, auth: &str, cookie: Option<&str>) -
 }
 
 #[tokio::test]
-async fn long_expired_session_skips_fast_path() {
-    let (authenticator, _store, _dir) = setup().await;
+async fn long_expired_session_is_not_answered_from_cache() {
+    let (authenticator, _store, _dir) = authenticator_with_test_sessions().await;
     let auth = Some(r#"{"sessionID":"old","userId":"ann"}"#);
-    let is_decided = |now_ms| authenticator.try_authenticate(auth, None, now_ms).is_some();
+    let is_decided = |now_ms| {
+        authenticator
+            .authenticate_from_cache(auth, None, now_ms)
+            .is_some()
+    };
     assert!(is_decided(
-        T0 + tidings_storage::EXPIRED_SESSION_RETENTION_MS - 1
+        NOW_MS + tidings_storage::EXPIRED_SESSION_RETENTION_MS - 1
     ));
     assert!(!is_decided(
-        T0 + tidings_storage::EXPIRED_SESSION_RETENTION_MS
+        NOW_MS + tidings_storage::EXPIRED_SESSION_RETENTION_MS
     ));
 }
 
 #[tokio::test]
 async fn auth_payload_requires_valid_session_of_user() {
-    let (authenticator, _store, _dir) = setup().await;
-    for (auth, outcome) in cases(
+    let (authenticator, _store, _dir) = authenticator_with_test_sessions().await;
+    for (auth, outcome) in parse_test_cases(
         r#"
         {"sessionID":"good","userId":"ann"} => ok
         {"sessionID":"go\u006fd","userId":"ann","x":[1]} => ok
@@ -89,11 +97,11 @@ async fn auth_payload_requires_valid_session_of_user() {
         7 => missing_credentials: auth must be an object
         "#,
     ) {
-        let actual = code(&authenticator, auth, None).await;
+        let actual = describe_auth_outcome(&authenticator, auth, None).await;
         assert!(actual.starts_with(outcome), "{auth}: {actual}");
     }
     let nothing = authenticator
-        .authenticate(None, None, T0)
+        .authenticate(None, None, NOW_MS)
         .await
         .unwrap_err();
     assert!(matches!(
@@ -105,7 +113,7 @@ async fn auth_payload_requires_valid_session_of_user() {
     ));
     let long = format!(r#"{{"sessionID":"{}","userId":"ann"}}"#, "x".repeat(5_000));
     assert!(
-        code(&authenticator, &long, None)
+        describe_auth_outcome(&authenticator, &long, None)
             .await
             .starts_with("invalid_session")
     );
@@ -113,23 +121,23 @@ async fn auth_payload_requires_valid_session_of_user() {
 
 #[tokio::test]
 async fn signed_cookie_authenticates() {
-    let (authenticator, _store, _dir) = setup().await;
-    let old_secret = Keyring::new(["old secret"]).unwrap();
-    let foreign = Keyring::new(["foreign"]).unwrap().sign("good");
-    let stale_first = format!("{foreign}; connect.sid={}", keyring().sign("good"));
+    let (authenticator, _store, _dir) = authenticator_with_test_sessions().await;
+    let old_secret = CookieKeyring::new(["old secret"]).unwrap();
+    let foreign = CookieKeyring::new(["foreign"]).unwrap().sign("good");
+    let stale_first = format!("{foreign}; connect.sid={}", test_keyring().sign("good"));
     for (auth, cookie, outcome) in [
-        ("{}", keyring().sign("good"), "ok"),
+        ("{}", test_keyring().sign("good"), "ok"),
         ("{}", old_secret.sign("good"), "ok"),
         ("{}", stale_first, "ok"),
-        (r#"{"userId":"ann"}"#, keyring().sign("good"), "ok"),
+        (r#"{"userId":"ann"}"#, test_keyring().sign("good"), "ok"),
         (
             r#"{"userId":"bob"}"#,
-            keyring().sign("good"),
+            test_keyring().sign("good"),
             "user_mismatch",
         ),
-        ("{}", keyring().sign("old"), "expired_session"),
-        ("{}", keyring().sign("none"), "invalid_session"),
-        ("{}", keyring().sign("go\nod"), "invalid_session"),
+        ("{}", test_keyring().sign("old"), "expired_session"),
+        ("{}", test_keyring().sign("none"), "invalid_session"),
+        ("{}", test_keyring().sign("go\nod"), "invalid_session"),
         (
             "{}",
             foreign,
@@ -142,34 +150,34 @@ async fn signed_cookie_authenticates() {
         ),
         (
             r#"{"sessionID":"none","userId":"ann"}"#,
-            keyring().sign("good"),
+            test_keyring().sign("good"),
             "invalid_session",
         ),
         (
             r#"{"sessionID":"good"}"#,
-            keyring().sign("good"),
+            test_keyring().sign("good"),
             "missing_credentials",
         ),
     ] {
-        let actual = code(&authenticator, auth, Some(&cookie)).await;
+        let actual = describe_auth_outcome(&authenticator, auth, Some(&cookie)).await;
         assert!(actual.starts_with(outcome), "{auth} {cookie}: {actual}");
     }
 }
 
 #[tokio::test]
-async fn store_failure_is_transient() {
-    let (authenticator, store, _dir) = setup().await;
+async fn store_failure_yields_retryable_auth_error() {
+    let (authenticator, store, _dir) = authenticator_with_test_sessions().await;
     store.close().await.unwrap();
     let auth = r#"{"sessionID":"good","userId":"ann"}"#;
     let error = authenticator
-        .authenticate(Some(auth), None, T0)
+        .authenticate(Some(auth), None, NOW_MS)
         .await
         .unwrap_err();
-    assert!(matches!(error, AuthError::Unavailable(_)));
+    assert!(matches!(error, AuthError::SessionLookupFailed(_)));
 }
 
 #[tokio::test]
-async fn open_mode_trusts_claimed_user_id() {
+async fn disabled_auth_trusts_claimed_user_id() {
     let long = format!(r#"{{"userId":"{}"}}"#, "x".repeat(129));
     for (auth, user) in [
         (Some(r#"{"userId":"ann"}"#), "ann"),
@@ -180,11 +188,15 @@ async fn open_mode_trusts_claimed_user_id() {
         (None, "anonymous"),
     ] {
         let login = Authenticator::allow_all()
-            .authenticate(auth, None, T0)
+            .authenticate(auth, None, NOW_MS)
             .await
             .unwrap();
         assert_eq!(
-            (&*login.user, &*login.session, login.expires_ms),
+            (
+                &*login.user_id,
+                &*login.session_id,
+                login.session_expires_at_ms
+            ),
             (user, "", u64::MAX)
         );
     }

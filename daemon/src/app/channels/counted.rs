@@ -7,12 +7,12 @@ use std::{
 
 use crate::locks::lock;
 
-/// The subscriptions counted for each socket.
+/// The subscriptions of each socket that count against the per-user subscription limit.
 ///
 /// Ensures that each is counted once and released once, even if other code moves the socket between
 /// rooms.
 #[derive(Clone, Debug, Default)]
-pub(super) struct CountedSubscriptions(Arc<Mutex<SubscriptionsBySocket>>);
+pub(super) struct QuotaSubscriptions(Arc<Mutex<SubscriptionsBySocket>>);
 
 type SubscriptionsBySocket = HashMap<Arc<str>, HashMap<Arc<str>, SubscriptionState>>;
 
@@ -21,14 +21,14 @@ type SubscriptionsBySocket = HashMap<Arc<str>, HashMap<Arc<str>, SubscriptionSta
 struct SubscriptionState {
     /// Whether any request for this subscription has succeeded.
     is_confirmed: bool,
-    /// Requests that still await their snapshot. If all fail, an unconfirmed subscription is
-    /// removed.
-    pending_claims: HashSet<u64>,
+    /// Ids of the subscribe requests that still await their snapshot. If all fail, an unconfirmed
+    /// subscription is removed.
+    pending_request_ids: HashSet<u64>,
 }
 
-impl CountedSubscriptions {
+impl QuotaSubscriptions {
     /// Records a confirmed subscription. Returns `true` if it was not counted before.
-    pub(super) fn add(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
+    pub(super) fn add_confirmed(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
@@ -36,34 +36,34 @@ impl CountedSubscriptions {
         is_new
     }
 
-    /// Records a tentative subscription for request `claim`. Returns `true` if it was not counted
-    /// before.
-    pub(super) fn claim(&self, socket: &Arc<str>, room: &Arc<str>, claim: u64) -> bool {
+    /// Records a subscription that stays tentative until the request with id `claim` gets its
+    /// snapshot. Returns `true` if the subscription was not counted before.
+    pub(super) fn add_tentative(&self, socket: &Arc<str>, room: &Arc<str>, claim: u64) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
         rooms
             .entry(room.clone())
             .or_default()
-            .pending_claims
+            .pending_request_ids
             .insert(claim);
         is_new
     }
 
     /// Confirms a tentative subscription after its request succeeded.
-    pub(super) fn confirm_claim(&self, socket: &str, room: &str, claim: u64) {
+    pub(super) fn confirm_tentative(&self, socket: &str, room: &str, claim: u64) {
         let mut sockets = lock(&self.0);
         let rooms = sockets.get_mut(socket);
         if let Some(counted) = rooms.and_then(|rooms| rooms.get_mut(room))
-            && counted.pending_claims.remove(&claim)
+            && counted.pending_request_ids.remove(&claim)
         {
             counted.is_confirmed = true;
         }
     }
 
-    /// Withdraws the claim of a failed request. Returns `true` if this removed the subscription,
-    /// because it was unconfirmed and had no other claims.
-    pub(super) fn cancel_claim(&self, socket: &str, room: &str, claim: u64) -> bool {
+    /// Withdraws the failed request with id `claim` from a subscription. Returns `true` if this
+    /// removed the subscription, because it was unconfirmed and no other request is pending.
+    pub(super) fn cancel_tentative(&self, socket: &str, room: &str, claim: u64) -> bool {
         let mut sockets = lock(&self.0);
         let Some(rooms) = sockets.get_mut(socket) else {
             return false;
@@ -71,8 +71,9 @@ impl CountedSubscriptions {
         let Some(counted) = rooms.get_mut(room) else {
             return false;
         };
-        let was_claimed = counted.pending_claims.remove(&claim);
-        let is_gone = was_claimed && !counted.is_confirmed && counted.pending_claims.is_empty();
+        let was_claimed = counted.pending_request_ids.remove(&claim);
+        let is_gone =
+            was_claimed && !counted.is_confirmed && counted.pending_request_ids.is_empty();
         if is_gone {
             rooms.remove(room);
         }
@@ -87,7 +88,7 @@ impl CountedSubscriptions {
     }
 
     /// Removes all subscriptions of a socket and returns their rooms.
-    pub(super) fn clear(&self, socket: &str) -> Vec<Arc<str>> {
+    pub(super) fn remove_socket(&self, socket: &str) -> Vec<Arc<str>> {
         let rooms = lock(&self.0).remove(socket).unwrap_or_default();
         rooms.into_keys().collect()
     }
@@ -98,31 +99,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subscription_is_released_when_last_claim_fails() {
-        let counted = CountedSubscriptions::default();
+    fn tentative_subscription_is_removed_when_last_request_fails() {
+        let counted = QuotaSubscriptions::default();
         let (socket, room): (Arc<str>, Arc<str>) = ("s".into(), "r".into());
-        assert!(counted.claim(&socket, &room, 1));
-        assert!(!counted.claim(&socket, &room, 2));
+        assert!(counted.add_tentative(&socket, &room, 1));
+        assert!(!counted.add_tentative(&socket, &room, 2));
         assert!(
-            !counted.cancel_claim(&socket, &room, 1),
+            !counted.cancel_tentative(&socket, &room, 1),
             "the second claim is still pending"
         );
-        assert!(counted.cancel_claim(&socket, &room, 2));
-        assert!(!counted.cancel_claim(&socket, &room, 2));
+        assert!(counted.cancel_tentative(&socket, &room, 2));
+        assert!(!counted.cancel_tentative(&socket, &room, 2));
 
-        assert!(counted.claim(&socket, &room, 3));
-        counted.confirm_claim(&socket, &room, 3);
-        assert!(!counted.claim(&socket, &room, 4));
+        assert!(counted.add_tentative(&socket, &room, 3));
+        counted.confirm_tentative(&socket, &room, 3);
+        assert!(!counted.add_tentative(&socket, &room, 4));
         assert!(
-            !counted.cancel_claim(&socket, &room, 4),
+            !counted.cancel_tentative(&socket, &room, 4),
             "already confirmed"
         );
         assert!(counted.remove(&socket, &room));
 
-        assert!(counted.claim(&socket, &room, 5));
+        assert!(counted.add_tentative(&socket, &room, 5));
         assert!(counted.remove(&socket, &room), "unsubscribed while pending");
-        counted.confirm_claim(&socket, &room, 5);
-        assert!(counted.add(&socket, &room));
-        assert_eq!(counted.clear(&socket), [room]);
+        counted.confirm_tentative(&socket, &room, 5);
+        assert!(counted.add_confirmed(&socket, &room));
+        assert_eq!(counted.remove_socket(&socket), [room]);
     }
 }

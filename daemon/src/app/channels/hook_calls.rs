@@ -5,12 +5,12 @@ use std::sync::Arc;
 use serde_json::{json, value::RawValue};
 
 use super::{
-    Channels,
-    params::{EventError, Params, Selection, Subscription},
+    ChannelHandler,
+    params::{EventError, RawParams, Subscription, ValidatedSubscriptions},
     reply::{error_event, error_reply, to_raw_json},
-    snapshot::{SnapshotField, SnapshotQueries},
-    stored::{ReplyMode, send_reply},
-    subscribe::{Outcome, channel_removed, user_of},
+    snapshot::{SnapshotQueries, SnapshotReplyField},
+    stored::{ReplyMode, send_subscription_reply},
+    subscribe::{EventOutcome, channel_removed_error, socket_user_id},
 };
 use crate::{
     config::Channel,
@@ -19,7 +19,7 @@ use crate::{
     hooks::{
         Hook, HookError, HookRejection, HookRequest, HookResponse, HookResult, Hooks, QueueFull,
     },
-    protocol::socket::RESERVED_NAMES,
+    protocol::socket::RESERVED_EVENT_NAMES,
 };
 
 /// Provider of a subscription's initial data.
@@ -31,33 +31,37 @@ pub(super) enum SnapshotSource {
 }
 
 impl SnapshotSource {
-    /// Returns a future that fetches the snapshot for `joined`. It is lazy, so the fetch starts
-    /// only once the client is in the rooms.
+    /// Returns a future that fetches the initial data for the subscribed values in `joined`. The
+    /// future is lazy, so the fetch starts only once the client is in the rooms.
     pub(super) fn fetch(
         self,
         context: &SocketContext<'_>,
         joined: &[String],
         rooms: &[Arc<str>],
-    ) -> BoxFuture<Result<SnapshotField, EventError>> {
+    ) -> BoxFuture<Result<SnapshotReplyField, EventError>> {
         match self {
             Self::Mongo(mut reads) => {
-                reads.retain_granted(joined);
+                reads.retain_granted_subscriptions(joined);
                 Box::pin(reads.execute())
             }
-            Self::Hook(hooks, hook, event) => {
+            Self::Hook(hooks, hook, event_name) => {
                 let request = HookRequest {
-                    event,
+                    event_name,
                     args: vec![to_raw_json(&joined)],
                     rooms: rooms.to_vec(),
-                    ack: true,
+                    expects_ack: true,
                 };
-                let response = hooks.snapshot(&hook, &context.socket, request);
+                let response = hooks.request_snapshot(&hook, &context.socket, request);
                 Box::pin(async move {
-                    let response = response.await.map_err(|error| hook_unavailable(&error))?;
+                    let response = response
+                        .await
+                        .map_err(|error| hook_unavailable_error(&error))?;
                     if let Some(refused) = response.rejection {
-                        return Err(hook_rejection(refused));
+                        return Err(hook_rejection_error(refused));
                     }
-                    let snapshot = response.snapshot.unwrap_or(RawValue::NULL.to_owned());
+                    let snapshot = response
+                        .subscriber_snapshot
+                        .unwrap_or(RawValue::NULL.to_owned());
                     Ok(("snapshot", snapshot))
                 })
             }
@@ -65,45 +69,48 @@ impl SnapshotSource {
     }
 }
 
-impl Channels {
+impl ChannelHandler {
     /// Forwards a client's event to the matching hook. Returns `false` if there is none.
     pub(super) fn forward_to_hook(
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
     ) -> Result<bool, EventError> {
-        let (name, ack) = (&*event.event.name, event.ack);
+        let (name, ack) = (&*event.event.name, event.ack_id);
         // Only the node may send these events to a hook.
-        if RESERVED_NAMES.contains(&name) || name.starts_with("snapshot:") {
+        if RESERVED_EVENT_NAMES.contains(&name) || name.starts_with("snapshot:") {
             return Ok(false);
         }
-        let Some(hook) = self.hooks.find_handler(context.socket.namespace, name) else {
+        let Some(hook) = self
+            .hooks
+            .find_hook_for_event(context.socket.namespace, name)
+        else {
             return Ok(false);
         };
         let args = event.event.args.iter().map(|arg| (*arg).to_owned());
         let request = HookRequest {
-            event: name.to_owned(),
+            event_name: name.to_owned(),
             args: inline_attachments(args, event.attachments),
             rooms: Vec::new(),
-            ack: ack.is_some(),
+            expects_ack: ack.is_some(),
         };
         let reply = move |response: HookResult| {
             let response = match response {
                 Ok(HookResponse {
                     rejection: Some(refused),
                     ..
-                }) => Err(hook_rejection(refused)),
-                Ok(response) => Ok(response.ack),
-                Err(error) => Err(hook_unavailable(&error)),
+                }) => Err(hook_rejection_error(refused)),
+                Ok(response) => Ok(response.ack_args),
+                Err(error) => Err(hook_unavailable_error(&error)),
             };
             match (response, ack) {
-                (Ok(args), Some(id)) => vec![acknowledge(id, args)],
+                (Ok(args), Some(id)) => vec![send_ack_effect(id, args)],
                 (Ok(_), None) => Vec::new(),
-                (Err(failure), ack) => vec![error_effect(&failure, ack)],
+                (Err(failure), ack) => vec![report_error_effect(&failure, ack)],
             }
         };
         hook.enqueue_event(context, request, reply)
-            .map_err(hook_queue_full)?;
+            .map_err(hook_queue_full_error)?;
         Ok(true)
     }
 
@@ -117,15 +124,18 @@ impl Channels {
         subscriptions: &[Subscription],
     ) -> Option<SnapshotSource> {
         let event = format!("snapshot:{channel_name}");
-        if let Some(hook) = self.hooks.find_handler(context.socket.namespace, &event) {
+        if let Some(hook) = self
+            .hooks
+            .find_hook_for_event(context.socket.namespace, &event)
+        {
             return Some(SnapshotSource::Hook(
                 self.hooks.clone(),
                 hook.clone(),
                 event,
             ));
         }
-        let snapshots = self.snapshots.as_ref()?;
-        let reads = snapshots.prepare_queries(channel, &user_of(context), subscriptions)?;
+        let snapshots = self.snapshot_reader.as_ref()?;
+        let reads = snapshots.prepare_queries(channel, &socket_user_id(context), subscriptions)?;
         Some(SnapshotSource::Mongo(reads))
     }
 
@@ -135,29 +145,37 @@ impl Channels {
         context: &mut SocketContext<'_>,
         channel_name: &str,
         channel: &Channel,
-        params: &Params,
-        selection: Selection,
+        params: &RawParams,
+        selection: ValidatedSubscriptions,
         reply_mode: ReplyMode,
-    ) -> Result<Outcome, EventError> {
-        let event = format!("subscribe:{channel_name}");
-        let hook = self.hooks.find_handler(context.socket.namespace, &event);
+    ) -> Result<EventOutcome, EventError> {
+        let event_name = format!("subscribe:{channel_name}");
+        let hook = self
+            .hooks
+            .find_hook_for_event(context.socket.namespace, &event_name);
         // A request without any valid value is rejected without calling the hook.
-        let Some(hook) =
-            hook.filter(|_| !selection.accepted.is_empty() || selection.rejected.is_empty())
-        else {
-            return self.subscribe(context, channel_name, channel, selection, reply_mode.ack());
+        let Some(hook) = hook.filter(|_| {
+            !selection.accepted_subscriptions.is_empty() || selection.rejected_values.is_empty()
+        }) else {
+            return self.subscribe(
+                context,
+                channel_name,
+                channel,
+                selection,
+                reply_mode.ack_id(),
+            );
         };
         let rooms = selection
-            .accepted
+            .accepted_subscriptions
             .iter()
             .flat_map(|subscriptions| &subscriptions.rooms);
         let request = HookRequest {
-            event,
+            event_name,
             args: vec![to_raw_json(params)],
             rooms: rooms.cloned().collect(),
-            ack: reply_mode.ack().is_some(),
+            expects_ack: reply_mode.ack_id().is_some(),
         };
-        let pending = self.pending.begin(context.socket.id);
+        let pending = self.pending_subscriptions.register(context.socket.id);
         let (channels, channel_name) = (self.clone(), channel_name.to_owned());
         let on_allowed = move |context: &mut SocketContext<'_>| {
             let mut selection = selection;
@@ -165,45 +183,57 @@ impl Channels {
                 subscriptions
                     .rooms
                     .iter()
-                    .any(|room| pending.was_left(room))
+                    .any(|room| pending.has_unsubscribed_from(room))
             };
             selection
-                .accepted
+                .accepted_subscriptions
                 .retain(|subscriptions| !was_left(subscriptions));
             let now = channels.channels.load();
             let channel = now
                 .get(&channel_name)
-                .ok_or_else(|| channel_removed(&channel_name));
+                .ok_or_else(|| channel_removed_error(&channel_name));
             let outcome = channel.and_then(|channel| {
-                channels.subscribe(context, &channel_name, channel, selection, reply_mode.ack())
+                channels.subscribe(
+                    context,
+                    &channel_name,
+                    channel,
+                    selection,
+                    reply_mode.ack_id(),
+                )
             });
-            send_reply(context, &channel_name, outcome, reply_mode);
+            send_subscription_reply(context, &channel_name, outcome, reply_mode);
         };
         let reply = move |response: HookResult| match response.map(|response| response.rejection) {
-            Ok(None) => vec![Effect::Callback(Box::new(on_allowed))],
-            Ok(Some(refused)) => vec![error_effect(&hook_rejection(refused), reply_mode.ack())],
-            Err(error) => vec![error_effect(&hook_unavailable(&error), reply_mode.ack())],
+            Ok(None) => vec![Effect::RunCallback(Box::new(on_allowed))],
+            Ok(Some(refused)) => vec![report_error_effect(
+                &hook_rejection_error(refused),
+                reply_mode.ack_id(),
+            )],
+            Err(error) => vec![report_error_effect(
+                &hook_unavailable_error(&error),
+                reply_mode.ack_id(),
+            )],
         };
         hook.enqueue_event(context, request, reply)
-            .map_err(hook_queue_full)?;
-        Ok(Outcome::Deferred)
+            .map_err(hook_queue_full_error)?;
+        Ok(EventOutcome::Deferred)
     }
 
     /// Converts a hook's rejection of a client into the effect that refuses the connection.
-    pub(super) fn reject_connection(refused: HookRejection) -> Effect {
+    pub(super) fn reject_connection_effect(refused: HookRejection) -> Effect {
         let HookRejection { code, message } = refused;
         let message = match &*message {
             "" => "refused".to_owned(),
             _ => message,
         };
-        Effect::Reject {
+        Effect::RejectClient {
             message,
             data: to_raw_json(&json!({ "code": code })),
         }
     }
 }
 
-fn acknowledge(id: u64, args: Vec<Box<RawValue>>) -> Effect {
+fn send_ack_effect(id: u64, args: Vec<Box<RawValue>>) -> Effect {
     Effect::Ack {
         id,
         args,
@@ -213,18 +243,18 @@ fn acknowledge(id: u64, args: Vec<Box<RawValue>>) -> Effect {
 
 /// Reports a failed event to the client: in its acknowledgement if it requested one, else as an
 /// event.
-fn error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
+fn report_error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
     match ack {
-        Some(id) => acknowledge(id, vec![error_reply(failure)]),
-        None => Effect::Emit(error_event(failure)),
+        Some(id) => send_ack_effect(id, vec![error_reply(failure)]),
+        None => Effect::EmitToSocket(error_event(failure)),
     }
 }
 
-fn hook_rejection(refused: HookRejection) -> EventError {
+fn hook_rejection_error(refused: HookRejection) -> EventError {
     EventError::new(refused.code, refused.message)
 }
 
-fn hook_unavailable(error: &HookError) -> EventError {
+fn hook_unavailable_error(error: &HookError) -> EventError {
     let message = match error {
         HookError::Timeout => {
             "the application did not respond in time; the event may or may not have been processed"
@@ -234,7 +264,7 @@ fn hook_unavailable(error: &HookError) -> EventError {
     EventError::new("unavailable", message)
 }
 
-fn hook_queue_full(_: QueueFull) -> EventError {
+fn hook_queue_full_error(_: QueueFull) -> EventError {
     EventError::new(
         "unavailable",
         "too many events are queued for the application; try again",

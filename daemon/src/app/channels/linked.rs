@@ -15,31 +15,33 @@ use std::{
 
 use tidings_storage::{Store, StoreError};
 
-use super::Channels;
+use super::ChannelHandler;
 use crate::{
     config::{Channel, Config, Namespace},
-    handler::{Admission, BoxFuture},
-    ids::anonymous_user,
+    handler::{AdmittedClient, BoxFuture},
+    ids::generate_anonymous_user,
 };
 
 /// Store metadata key that records that a server has been linked.
-const WAS_LINKED_META_KEY: &str = "met_backend";
+const SERVER_WAS_LINKED_METADATA_KEY: &str = "met_backend";
 
 /// The set of namespaces that linked servers handle.
 #[derive(Clone, Default)]
 pub struct LinkedNamespaces {
     /// All configured namespaces, linked or not.
-    configured: Arc<[Namespace]>,
+    configured_namespaces: Arc<[Namespace]>,
     /// Whether namespaces missing from the configuration are linked.
-    links_unconfigured: Arc<AtomicBool>,
-    /// Defaults to give up when a server links, if the configuration allows that.
-    yieldable: Option<Arc<YieldableDefaults>>,
+    are_unknown_namespaces_linked: Arc<AtomicBool>,
+    /// Built-in channels to withdraw when a Socket.IO server links. `None` if the configuration
+    /// does not allow such a takeover.
+    replaceable_builtin_channels: Option<Arc<ReplaceableBuiltinChannels>>,
     /// Whether the linked server alone authenticates clients.
-    server_authenticates: bool,
+    is_auth_delegated_to_server: bool,
 }
 
-/// The built-in channels of an unconfigured gateway, and the store that records giving them up.
-struct YieldableDefaults {
+/// The built-in channels of an unconfigured gateway, which a linked server replaces, and the store
+/// that records the takeover.
+struct ReplaceableBuiltinChannels {
     channels: BTreeMap<String, Channel>,
     store: Store,
 }
@@ -48,56 +50,70 @@ impl LinkedNamespaces {
     /// Builds the set from the configuration and from the store's record of an earlier link.
     pub async fn load(config: &Config, store: &Store) -> Result<Self, StoreError> {
         let is_any = config.namespaces.iter().any(|namespace| namespace.linked);
-        let yieldable = config.yields_to_linked_server();
-        let was_linked = yieldable && store.meta(WAS_LINKED_META_KEY).await?.is_some();
+        let yieldable = config.linked_server_can_take_over();
+        let was_linked = yieldable
+            && store
+                .get_metadata(SERVER_WAS_LINKED_METADATA_KEY)
+                .await?
+                .is_some();
         let configured = match yieldable {
             true => Vec::new(),
             false => config.namespaces.clone(),
         };
-        let defaults = || YieldableDefaults {
+        let defaults = || ReplaceableBuiltinChannels {
             channels: config.channels.clone(),
             store: store.clone(),
         };
         Ok(Self {
-            configured: configured.into(),
-            links_unconfigured: Arc::new(AtomicBool::new(is_any || was_linked)),
-            yieldable: yieldable.then(|| Arc::new(defaults())),
-            server_authenticates: config.linked_server_authenticates(),
+            configured_namespaces: configured.into(),
+            are_unknown_namespaces_linked: Arc::new(AtomicBool::new(is_any || was_linked)),
+            replaceable_builtin_channels: yieldable.then(|| Arc::new(defaults())),
+            is_auth_delegated_to_server: config.is_auth_left_to_linked_server(),
         })
     }
 
     /// Returns whether any namespace is linked.
-    pub(super) fn any_linked(&self) -> bool {
-        self.links_unconfigured.load(Relaxed)
+    pub(super) fn has_linked_namespace(&self) -> bool {
+        self.are_unknown_namespaces_linked.load(Relaxed)
     }
 
     /// Returns whether namespace `name` is linked.
     pub(super) fn contains(&self, name: &str) -> bool {
-        let mut configured = self.configured.iter().filter(|namespace| namespace.linked);
+        let mut configured = self
+            .configured_namespaces
+            .iter()
+            .filter(|namespace| namespace.linked);
         configured.any(|namespace| namespace.matches(name)) || self.is_implicitly_linked(name)
     }
 
     /// Returns whether namespace `name` is linked without being configured.
     pub(super) fn is_implicitly_linked(&self, name: &str) -> bool {
-        self.any_linked()
+        self.has_linked_namespace()
             && !self
-                .configured
+                .configured_namespaces
                 .iter()
                 .any(|namespace| namespace.matches(name))
     }
 
-    /// Called when a server links. Resolves to `true` if it takes over the main namespace from the
-    /// built-in `channels`.
-    pub(super) fn yield_to_server(&self, channels: &BTreeMap<String, Channel>) -> BoxFuture<bool> {
-        let defaults = self.yieldable.clone();
+    /// Hands the main namespace over to a Socket.IO server that has just linked, if `channels` are
+    /// still the built-in ones. Resolves to `true` if this call caused the takeover.
+    pub(super) fn hand_over_to_linked_server(
+        &self,
+        channels: &BTreeMap<String, Channel>,
+    ) -> BoxFuture<bool> {
+        let defaults = self.replaceable_builtin_channels.clone();
         // A reload may have configured other channels since startup.
         let defaults = defaults.filter(|defaults| defaults.channels == *channels);
-        let defaults = defaults.filter(|_| !self.links_unconfigured.swap(true, Relaxed));
+        let defaults = defaults.filter(|_| !self.are_unknown_namespaces_linked.swap(true, Relaxed));
         Box::pin(async move {
             let Some(defaults) = defaults else {
                 return false;
             };
-            if let Err(error) = defaults.store.put_meta(WAS_LINKED_META_KEY, vec![1]).await {
+            if let Err(error) = defaults
+                .store
+                .put_metadata(SERVER_WAS_LINKED_METADATA_KEY, vec![1])
+                .await
+            {
                 tracing::warn!(%error, "failed to record that a server was linked; after a restart, clients that \
                      connect before it may be rejected");
             }
@@ -107,15 +123,15 @@ impl LinkedNamespaces {
 
     /// Returns an anonymous admission if the linked server authenticates the clients of
     /// `namespace`.
-    pub(super) fn admission(&self, namespace: &str) -> Option<Admission> {
-        (self.server_authenticates && self.contains(namespace)).then(|| Admission {
-            user: Some(anonymous_user()),
-            ..Admission::default()
+    pub(super) fn anonymous_admission(&self, namespace: &str) -> Option<AdmittedClient> {
+        (self.is_auth_delegated_to_server && self.contains(namespace)).then(|| AdmittedClient {
+            user: Some(generate_anonymous_user()),
+            ..AdmittedClient::default()
         })
     }
 }
 
-impl Channels {
+impl ChannelHandler {
     /// Returns whether `event` subscribes to or unsubscribes from a channel in `namespace`.
     pub(super) fn is_channel_event(&self, namespace: &str, event: &str) -> bool {
         let Some(("subscribe" | "unsubscribe", channel_name)) = event.split_once(':') else {
@@ -123,6 +139,6 @@ impl Channels {
         };
         let channels = self.channels.load();
         let channel = channels.get(channel_name);
-        channel.is_some_and(|channel| self.is_offered_in(channel, namespace))
+        channel.is_some_and(|channel| self.is_channel_in_namespace(channel, namespace))
     }
 }

@@ -8,12 +8,12 @@ use tidings_common::id;
 
 use super::reply::to_raw_json;
 use crate::{
-    config::{Channel, USER_VARIABLE},
+    config::{Channel, USER_TEMPLATE_VARIABLE},
     event::RoomName,
 };
 
 /// Maximum number of values, or combinations of values, in one event.
-const MAX_VALUES: usize = 1000;
+const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;
 
 /// Error sent to a client whose event failed.
 #[derive(Debug, Serialize)]
@@ -21,7 +21,7 @@ pub(super) struct EventError {
     pub(super) code: Cow<'static, str>,
     pub(super) message: String,
     #[serde(rename = "retryAfter", skip_serializing_if = "Option::is_none")]
-    pub(super) retry_after: Option<u64>,
+    pub(super) retry_after_secs: Option<u64>,
 }
 
 impl EventError {
@@ -29,14 +29,14 @@ impl EventError {
         Self {
             code: code.into(),
             message: message.into(),
-            retry_after: None,
+            retry_after_secs: None,
         }
     }
 }
 
 /// A parameter value that was not subscribed to, and the reason.
 #[derive(Debug, Serialize)]
-pub(super) struct RejectedValue {
+pub(super) struct RejectedParamValue {
     /// The client's raw JSON, which may not be representable as a Rust string or number.
     pub(super) value: Box<RawValue>,
     pub(super) code: &'static str,
@@ -45,27 +45,27 @@ pub(super) struct RejectedValue {
 }
 
 /// Fields of an event's argument, as raw JSON.
-pub(super) type Params = BTreeMap<String, Box<RawValue>>;
+pub(super) type RawParams = BTreeMap<String, Box<RawValue>>;
 
 /// One requested subscription: the value that identifies it to the client, and its rooms.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    pub(super) value: String,
+    pub(super) client_facing_id: String,
     pub(super) rooms: Vec<Arc<str>>,
     /// Values of the channel's variables.
-    pub(super) variables: BTreeMap<String, String>,
+    pub(super) variable_values: BTreeMap<String, String>,
 }
 
 /// A subscription request, split into valid and rejected values.
 #[derive(Debug)]
-pub(super) struct Selection {
-    pub(super) accepted: Vec<Subscription>,
-    pub(super) rejected: Vec<RejectedValue>,
+pub(super) struct ValidatedSubscriptions {
+    pub(super) accepted_subscriptions: Vec<Subscription>,
+    pub(super) rejected_values: Vec<RejectedParamValue>,
 }
 
 /// Parses an event's first argument as an object. Rejects an argument that names another user.
-pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params, EventError> {
-    let read = serde_json::from_str::<Option<Params>>(arg.unwrap_or(RawValue::NULL).get());
+pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawParams, EventError> {
+    let read = serde_json::from_str::<Option<RawParams>>(arg.unwrap_or(RawValue::NULL).get());
     let params = read.map_err(|_| {
         let message = "the argument must be an object";
         EventError::new("invalid_params", message)
@@ -75,7 +75,7 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params,
         let value = params.get(**name);
         value.is_some_and(|value| id::from_json(value).as_deref() != Some(user))
     };
-    match [USER_VARIABLE, "userId"].iter().find(other) {
+    match [USER_TEMPLATE_VARIABLE, "userId"].iter().find(other) {
         Some(name) => {
             let message = format!("{name} must be the session's own user, or left out");
             Err(EventError::new("forbidden", message))
@@ -85,13 +85,13 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params,
 }
 
 /// Returns whether the client supplied no value for any of the channel's variables.
-pub(super) fn has_no_values(channel: &Channel, params: &Params) -> bool {
+pub(super) fn lacks_variable_values(channel: &Channel, params: &RawParams) -> bool {
     let mut names = channel.params.keys();
     !names.any(|name| params.contains_key(name) || params.contains_key(&format!("{name}s")))
 }
 
 /// Builds parameters that assign `values` to the channel's only variable.
-pub(super) fn params_for_values(channel: &Channel, values: Vec<String>) -> Params {
+pub(super) fn params_from_variable_values(channel: &Channel, values: Vec<String>) -> RawParams {
     let name = channel.params.keys().next();
     name.map(|name| (format!("{name}s"), to_raw_json(&values)))
         .into_iter()
@@ -99,23 +99,23 @@ pub(super) fn params_for_values(channel: &Channel, values: Vec<String>) -> Param
 }
 
 /// Validates `params` and expands them into subscriptions.
-pub(super) fn select_subscriptions(
+pub(super) fn expand_subscriptions(
     channel: &Channel,
-    params: &Params,
+    params: &RawParams,
     user: &str,
-) -> Result<Selection, EventError> {
-    let mut rejected = Vec::new();
+) -> Result<ValidatedSubscriptions, EventError> {
+    let mut rejected_values = Vec::new();
     // Cartesian product of the variables' values. Usually there is at most one variable.
     let mut combinations: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
     for (name, rule) in &channel.params {
         let mut accepted: Vec<String> = Vec::new();
         for value in param_values(params, name)? {
-            match id::from_json(&value).and_then(|text| rule.accept(&text)) {
+            match id::from_json(&value).and_then(|text| rule.normalize_if_valid(&text)) {
                 Some(text) if accepted.contains(&text) => {}
                 Some(text) => accepted.push(text),
                 None => {
-                    let value = truncate_for_echo(&value);
-                    rejected.push(RejectedValue {
+                    let value = truncate_rejected_value(&value);
+                    rejected_values.push(RejectedParamValue {
                         message: format!("{name} {value} is not allowed"),
                         value,
                         code: "invalid_params",
@@ -127,7 +127,7 @@ pub(super) fn select_subscriptions(
     }
     let candidate = combinations.into_iter().map(|variables| {
         let expand = |variable: &str| match variable {
-            USER_VARIABLE => user.to_owned(),
+            USER_TEMPLATE_VARIABLE => user.to_owned(),
             _ => variables.get(variable).cloned().unwrap_or_default(),
         };
         let rooms: Vec<Arc<str>> = channel
@@ -135,7 +135,7 @@ pub(super) fn select_subscriptions(
             .iter()
             .map(|template| template.expand(expand).into())
             .collect();
-        let value = match variables.len() {
+        let client_facing_id = match variables.len() {
             0 => rooms
                 .first()
                 .map(|room| room.to_string())
@@ -144,9 +144,9 @@ pub(super) fn select_subscriptions(
         };
         let variables = variables.into_iter();
         Subscription {
-            value,
+            client_facing_id,
             rooms,
-            variables: variables
+            variable_values: variables
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect(),
         }
@@ -156,25 +156,25 @@ pub(super) fn select_subscriptions(
         match candidate
             .rooms
             .iter()
-            .try_for_each(|room| RoomName::check(room))
+            .try_for_each(|room| RoomName::validate(room))
         {
             Ok(()) => selected_subscriptions.push(candidate),
             // Nothing could be emitted to a room with an invalid name.
-            Err(error) => rejected.push(RejectedValue {
-                value: truncate_for_echo(&to_raw_json(&candidate.value)),
+            Err(error) => rejected_values.push(RejectedParamValue {
+                value: truncate_rejected_value(&to_raw_json(&candidate.client_facing_id)),
                 code: "invalid_params",
                 message: error.to_string(),
             }),
         }
     }
-    Ok(Selection {
-        accepted: selected_subscriptions,
-        rejected,
+    Ok(ValidatedSubscriptions {
+        accepted_subscriptions: selected_subscriptions,
+        rejected_values,
     })
 }
 
 /// Returns the values of parameter `x`, given either as `x` or as the list `xs`.
-fn param_values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, EventError> {
+fn param_values(params: &RawParams, name: &str) -> Result<Vec<Box<RawValue>>, EventError> {
     let list = format!("{name}s");
     let invalid = |message: String| EventError::new("invalid_params", message);
     let values: Vec<Box<RawValue>> = match (params.get(&list), params.get(name)) {
@@ -189,24 +189,25 @@ fn param_values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, Event
     };
     match values.len() {
         0 => Err(invalid(format!("{list} is empty"))),
-        1..=MAX_VALUES => Ok(values),
+        1..=MAX_PARAM_VALUES_PER_EVENT => Ok(values),
         many => Err(invalid(format!(
-            "{list} has {many} values, at most {MAX_VALUES} are allowed"
+            "{list} has {many} values, at most {MAX_PARAM_VALUES_PER_EVENT} are allowed"
         ))),
     }
 }
 
 /// Decodes a JSON string. Returns `None` for other types and for a string with a lone surrogate.
-fn text(value: &RawValue) -> Option<String> {
+fn decode_json_string(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }
 
 /// Shortens a rejected value to what the client needs to recognize it.
-fn truncate_for_echo(value: &RawValue) -> Box<RawValue> {
+fn truncate_rejected_value(value: &RawValue) -> Box<RawValue> {
     const MAX_ECHO_CHARS: usize = 64;
-    /// A character takes up to six bytes when escaped, as in `\u0000`.
+    /// Size limit of a rejected value that is echoed to the client. A character takes up to six
+    /// bytes when escaped, as in `\u0000`.
     const MAX_ECHO_BYTES: usize = 6 * MAX_ECHO_CHARS;
-    match text(value) {
+    match decode_json_string(value) {
         Some(text) if text.chars().nth(MAX_ECHO_CHARS).is_some() => {
             let text = text.chars().take(MAX_ECHO_CHARS).chain(['…']);
             to_raw_json(&text.collect::<String>())
@@ -222,8 +223,9 @@ fn cartesian_product<'a>(
     name: &'a str,
     values: &[String],
 ) -> Result<Vec<BTreeMap<&'a str, String>>, EventError> {
-    if combinations.len() * values.len() > MAX_VALUES {
-        let message = format!("at most {MAX_VALUES} combinations of values are allowed");
+    if combinations.len() * values.len() > MAX_PARAM_VALUES_PER_EVENT {
+        let message =
+            format!("at most {MAX_PARAM_VALUES_PER_EVENT} combinations of values are allowed");
         return Err(EventError::new("invalid_params", message));
     }
     let with = |variables: &BTreeMap<&'a str, String>, value: &String| {
@@ -242,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_echoed_verbatim_unless_too_long() {
+    fn rejected_values_are_echoed_verbatim_unless_too_long() {
         let long = "é".repeat(99);
         for (value, echo) in [
             (r#""A\u0042""#, r#""A\u0042""#),
@@ -255,7 +257,7 @@ mod tests {
             (&"9".repeat(1_000), "null"),
         ] {
             let value = RawValue::from_string(value.to_owned()).unwrap();
-            assert_eq!(truncate_for_echo(&value).get(), echo, "{value}");
+            assert_eq!(truncate_rejected_value(&value).get(), echo, "{value}");
         }
     }
 }

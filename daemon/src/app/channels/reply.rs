@@ -3,19 +3,21 @@
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
-use super::params::{EventError, RejectedValue};
+use super::params::{EventError, RejectedParamValue};
 use crate::event::Event;
 
 /// Event that reports an error to a client that requested no acknowledgement.
-const ERROR_EVENT: &str = "error";
+const ERROR_EVENT_NAME: &str = "error";
 
 /// Acknowledgement of `subscribe:<channel>`.
 #[derive(Serialize)]
 pub(super) struct SubscribeReply {
     pub(super) ok: bool,
     /// The values that the client is now subscribed to.
-    pub(super) joined: Vec<String>,
-    pub(super) rejected: Vec<RejectedValue>,
+    #[serde(rename = "joined")]
+    pub(super) joined_values: Vec<String>,
+    #[serde(rename = "rejected")]
+    pub(super) rejected_values: Vec<RejectedParamValue>,
 }
 
 /// Acknowledgement of `unsubscribe:<channel>`.
@@ -23,12 +25,18 @@ pub(super) struct SubscribeReply {
 pub(super) struct UnsubscribeReply<'a> {
     pub(super) ok: bool,
     /// The values that the client is no longer subscribed to.
-    pub(super) left: Vec<&'a str>,
-    pub(super) rejected: &'a [RejectedValue],
+    #[serde(rename = "left")]
+    pub(super) unsubscribed_values: Vec<&'a str>,
+    #[serde(rename = "rejected")]
+    pub(super) rejected_values: &'a [RejectedParamValue],
 }
 
 /// Serializes `reply` with one additional field.
-pub(super) fn with_field(reply: &SubscribeReply, name: &str, value: &RawValue) -> Box<RawValue> {
+pub(super) fn serialize_with_extra_field(
+    reply: &SubscribeReply,
+    name: &str,
+    value: &RawValue,
+) -> Box<RawValue> {
     let mut text = to_raw_json(reply).get().to_owned();
     text.pop();
     text.extend([",\"", name, "\":", value.get(), "}"]);
@@ -48,7 +56,7 @@ pub(super) fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
 pub(super) fn error_event(failure: &EventError) -> Event {
     let arg = serde_json::value::to_raw_value(failure).expect("an event error serializes to JSON");
     Event {
-        name: ERROR_EVENT.to_owned(),
+        name: ERROR_EVENT_NAME.to_owned(),
         args: vec![arg],
         attachments: Vec::new(),
     }

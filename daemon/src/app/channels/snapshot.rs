@@ -11,21 +11,21 @@ use serde_json::value::RawValue;
 use tidings_storage::mongo::{FieldValue, FindError, FindQuery, Mongo, MongoError};
 
 use super::params::{EventError, Subscription};
-use crate::config::{Channel, Condition, Snapshot, Stored, USER_VARIABLE};
+use crate::config::{Channel, FilterCondition, SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE};
 use crate::locks::lock;
 
 /// Name of a snapshot query in health reports.
-const SNAPSHOT_OPERATION: &str = "read a snapshot";
+const SNAPSHOT_QUERY_LABEL: &str = "read a snapshot";
 
 /// Name of a stored list query in health reports.
-const STORED_LIST_OPERATION: &str = "read a list of subscriptions";
+const SUBSCRIPTION_LIST_QUERY_LABEL: &str = "read a list of subscriptions";
 
 /// MongoDB's error code for a missing privilege.
-const UNAUTHORIZED_CODE: i32 = 13;
+const MONGO_UNAUTHORIZED_CODE: i32 = 13;
 
-/// Limits on the documents that make up one user's stored list.
-const MAX_LIST_DOCUMENTS: u32 = 100;
-const MAX_LIST_BYTES: usize = 256 << 10;
+/// Maximum number of MongoDB documents read for one user's stored subscription list.
+const MAX_SUBSCRIPTION_LIST_DOCUMENTS: u32 = 100;
+const MAX_SUBSCRIPTION_LIST_BYTES: usize = 256 << 10;
 
 /// Maximum concurrent queries for one subscription request.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -37,21 +37,21 @@ pub struct SnapshotReader {
     /// Maximum total size of the snapshots in one reply.
     max_bytes: usize,
     /// Collections for which a permission error has already been logged.
-    denied_collections: Arc<Mutex<HashSet<String>>>,
+    collections_logged_as_denied: Arc<Mutex<HashSet<String>>>,
 }
 
 /// The prepared queries of one subscription request.
 pub(super) struct SnapshotQueries {
     reader: SnapshotReader,
     /// Each subscribed value with its query.
-    finds: Vec<(String, FindQuery)>,
-    single: bool,
+    queries_by_subscription: Vec<(String, FindQuery)>,
+    is_single_document: bool,
     /// Whether the channel has variables, in which case the reply has one snapshot per value.
-    is_keyed: bool,
+    is_keyed_by_subscription: bool,
 }
 
 /// Name and value of the reply field that holds the snapshot.
-pub(super) type SnapshotField = (&'static str, Box<RawValue>);
+pub(super) type SnapshotReplyField = (&'static str, Box<RawValue>);
 
 impl SnapshotReader {
     /// Creates a reader for clients whose send buffers hold `outbox` bytes.
@@ -61,15 +61,15 @@ impl SnapshotReader {
         Self {
             mongo,
             max_bytes,
-            denied_collections: Arc::default(),
+            collections_logged_as_denied: Arc::default(),
         }
     }
 
     /// Logs a failed read. The first permission error per collection is a warning, since an
     /// operator must fix it.
     fn log_read_error(&self, collection: &str, error: &MongoError) {
-        let is_new = error.code() == Some(UNAUTHORIZED_CODE)
-            && lock(&self.denied_collections).insert(collection.to_owned());
+        let is_new = error.code() == Some(MONGO_UNAUTHORIZED_CODE)
+            && lock(&self.collections_logged_as_denied).insert(collection.to_owned());
         match is_new {
             true => tracing::warn!(
                 collection,
@@ -81,31 +81,33 @@ impl SnapshotReader {
     }
 
     /// Reads the values in a user's stored list. The returned future does not borrow `self`.
-    pub(super) fn read_stored_values(
+    pub(super) fn read_saved_subscription_list(
         &self,
-        stored: &Stored,
+        stored: &StoredList,
         user: &str,
     ) -> impl Future<Output = Result<Vec<String>, EventError>> + Send + use<> {
         let (snapshots, field) = (self.clone(), stored.field.clone());
         let find = FindQuery {
             collection: stored.collection.clone(),
-            filter: filter(&stored.filter, user, &BTreeMap::new()),
-            fields: vec![stored.field.clone()],
+            filter: substitute_filter_variables(&stored.filter, user, &BTreeMap::new()),
+            projected_fields: vec![stored.field.clone()],
             sort: vec![("_id".to_owned(), false)],
-            limit: MAX_LIST_DOCUMENTS,
-            max_bytes: MAX_LIST_BYTES,
+            limit: MAX_SUBSCRIPTION_LIST_DOCUMENTS,
+            max_result_bytes: MAX_SUBSCRIPTION_LIST_BYTES,
         };
         async move {
             let read = snapshots
                 .mongo
-                .find_strings(STORED_LIST_OPERATION, &find, &field)
+                .find_distinct_strings(SUBSCRIPTION_LIST_QUERY_LABEL, &find, &field)
                 .await;
             read.map_err(|error| match error {
                 FindError::Mongo(error) => {
                     snapshots.log_read_error(&find.collection, &error);
                     EventError::new("unavailable", "the list cannot be read now; try again")
                 }
-                FindError::TooLarge(_) => EventError::new("too_large", "the list is too large"),
+                FindError::ResultTooLarge(_) => {
+                    EventError::new("too_large", "the list is too large")
+                }
             })
         }
     }
@@ -120,34 +122,41 @@ impl SnapshotReader {
     ) -> Option<SnapshotQueries> {
         let snapshot = channel.snapshot.as_ref()?;
         let finds = subscriptions.iter().map(|subscriptions| {
-            let find = find(snapshot, user, &subscriptions.variables, self.max_bytes);
-            (subscriptions.value.clone(), find)
+            let find = build_find_query(
+                snapshot,
+                user,
+                &subscriptions.variable_values,
+                self.max_bytes,
+            );
+            (subscriptions.client_facing_id.clone(), find)
         });
         Some(SnapshotQueries {
             reader: self.clone(),
-            finds: finds.collect(),
-            single: snapshot.single,
-            is_keyed: !channel.params.is_empty(),
+            queries_by_subscription: finds.collect(),
+            is_single_document: snapshot.single,
+            is_keyed_by_subscription: !channel.params.is_empty(),
         })
     }
 }
 
 impl SnapshotQueries {
-    /// Drops the queries of subscriptions that were not granted.
-    pub(super) fn retain_granted(&mut self, granted: &[String]) {
-        self.finds.retain(|(value, _)| granted.contains(value));
+    /// Keeps only the queries for the values in `granted`, which the client was actually subscribed
+    /// to.
+    pub(super) fn retain_granted_subscriptions(&mut self, granted: &[String]) {
+        self.queries_by_subscription
+            .retain(|(value, _)| granted.contains(value));
     }
 
     /// Runs all queries and combines their results.
-    pub(super) async fn execute(self) -> Result<SnapshotField, EventError> {
+    pub(super) async fn execute(self) -> Result<SnapshotReplyField, EventError> {
         let reader = &self.reader;
-        let (mongo, single) = (&reader.mongo, self.single);
+        let (mongo, single) = (&reader.mongo, self.is_single_document);
         let read = async |(value, find): (String, FindQuery)| {
-            let documents = mongo.find(SNAPSHOT_OPERATION, &find).await;
+            let documents = mongo.find(SNAPSHOT_QUERY_LABEL, &find).await;
             let documents = documents.map_err(|error| to_event_error(reader, &find, &error))?;
             Ok::<_, EventError>((value, documents_to_json(documents, single)))
         };
-        let all = stream::iter(self.finds)
+        let all = stream::iter(self.queries_by_subscription)
             .map(read)
             .buffered(MAX_CONCURRENT_READS)
             .try_collect::<Vec<_>>();
@@ -155,53 +164,59 @@ impl SnapshotQueries {
         let deadline: Duration = mongo.timeout() * 2;
         let all = tokio::time::timeout(deadline, all)
             .await
-            .map_err(|_| unavailable())??;
+            .map_err(|_| snapshot_unavailable_error())??;
         if all.iter().map(|(_, text)| text.len()).sum::<usize>() > reader.max_bytes {
-            return Err(too_large());
+            return Err(snapshot_too_large_error());
         }
-        Ok(match self.is_keyed {
+        Ok(match self.is_keyed_by_subscription {
             true => ("snapshots", to_json_object(&all)),
             false => {
                 let text = all.into_iter().next().map(|(_, text)| text);
-                ("snapshot", raw(text.unwrap_or_else(|| "null".to_owned())))
+                (
+                    "snapshot",
+                    into_raw_json(text.unwrap_or_else(|| "null".to_owned())),
+                )
             }
         })
     }
 }
 
-fn find(
-    snapshot: &Snapshot,
+fn build_find_query(
+    snapshot: &SnapshotQuery,
     user: &str,
     variables: &BTreeMap<String, String>,
-    max_bytes: usize,
+    max_result_bytes: usize,
 ) -> FindQuery {
     let sort = snapshot.sort.iter();
     FindQuery {
         collection: snapshot.collection.clone(),
-        filter: filter(&snapshot.filter, user, variables),
-        fields: snapshot.fields.clone(),
+        filter: substitute_filter_variables(&snapshot.filter, user, variables),
+        projected_fields: snapshot.fields.clone(),
         sort: sort
-            .map(|order| (order.field.clone(), order.descending))
+            .map(|order| (order.field.clone(), order.is_descending))
             .collect(),
         limit: match snapshot.single {
             true => 1,
             false => u32::try_from(snapshot.limit).unwrap_or(u32::MAX),
         },
-        max_bytes,
+        max_result_bytes,
     }
 }
 
 /// Substitutes the variables in `conditions`.
-fn filter(
-    conditions: &[Condition],
+fn substitute_filter_variables(
+    conditions: &[FilterCondition],
     user: &str,
     variables: &BTreeMap<String, String>,
 ) -> Vec<(String, FieldValue)> {
     let value = |variable: &str| match variable {
-        USER_VARIABLE => user.to_owned(),
+        USER_TEMPLATE_VARIABLE => user.to_owned(),
         _ => variables.get(variable).cloned().unwrap_or_default(),
     };
-    conditions.iter().map(|it| it.expand(value)).collect()
+    conditions
+        .iter()
+        .map(|it| it.substitute_variables(value))
+        .collect()
 }
 
 /// Formats documents as a JSON array, or as one document or `null` if `single`.
@@ -218,10 +233,10 @@ fn to_json_object(all: &[(String, String)]) -> Box<RawValue> {
         .iter()
         .map(|(value, text)| format!("{}:{text}", name(value)))
         .collect();
-    raw(format!("{{{}}}", members.join(",")))
+    into_raw_json(format!("{{{}}}", members.join(",")))
 }
 
-fn raw(text: String) -> Box<RawValue> {
+fn into_raw_json(text: String) -> Box<RawValue> {
     RawValue::from_string(text).expect("the concatenated parts are valid JSON")
 }
 
@@ -229,24 +244,24 @@ fn to_event_error(snapshots: &SnapshotReader, find: &FindQuery, error: &FindErro
     match error {
         FindError::Mongo(error) => {
             snapshots.log_read_error(&find.collection, error);
-            unavailable()
+            snapshot_unavailable_error()
         }
-        FindError::TooLarge(_) => {
+        FindError::ResultTooLarge(_) => {
             tracing::error!(
                 collection = find.collection,
-                bytes = find.max_bytes,
+                bytes = find.max_result_bytes,
                 "a snapshot is larger than half of limits.outbox; its channel needs a lower \
                  snapshot.limit, or fewer snapshot.fields"
             );
-            too_large()
+            snapshot_too_large_error()
         }
     }
 }
 
-fn unavailable() -> EventError {
+fn snapshot_unavailable_error() -> EventError {
     EventError::new("unavailable", "the snapshot cannot be read now; try again")
 }
 
-fn too_large() -> EventError {
+fn snapshot_too_large_error() -> EventError {
     EventError::new("too_large", "the snapshot is too large to be sent")
 }

@@ -1,13 +1,13 @@
 //! Subscribes clients to a per-user list stored in MongoDB, such as a watchlist.
 
 use super::{
-    Channels,
-    params::{EventError, params_for_values, select_subscriptions},
+    ChannelHandler,
+    params::{EventError, expand_subscriptions, params_from_variable_values},
     reply::{SubscribeReply, error_event, error_reply, to_raw_json},
-    subscribe::{Outcome, channel_removed, user_of},
+    subscribe::{EventOutcome, channel_removed_error, socket_user_id},
 };
 use crate::{
-    config::Stored,
+    config::StoredList,
     event::Event,
     handler::{Effect, SocketContext},
 };
@@ -23,93 +23,96 @@ pub(super) enum ReplyMode {
     /// As an `error` event on failure only, because no acknowledgement was requested.
     ErrorsOnly,
     /// As a `subscribed:` event, because the subscription was automatic.
-    Event,
+    SubscribedEvent,
 }
 
-impl Channels {
+impl ChannelHandler {
     /// Subscribes a new client to the stored lists that have `at_connect` set.
-    pub(super) fn join_at_connect(&self, context: &mut SocketContext<'_>) {
+    pub(super) fn restore_subscriptions_on_connect(&self, context: &mut SocketContext<'_>) {
         let channels = self.channels.load();
         for (name, channel) in channels.iter() {
             if let Some(stored) = &channel.stored
                 && stored.at_connect
-                && self.is_offered_in(channel, context.socket.namespace)
+                && self.is_channel_in_namespace(channel, context.socket.namespace)
             {
-                self.join_stored(context, name, stored, ReplyMode::Event);
+                self.restore_saved_subscriptions(context, name, stored, ReplyMode::SubscribedEvent);
             }
         }
     }
 
     /// Reads the user's stored list and then subscribes to its values.
-    pub(super) fn join_stored(
+    pub(super) fn restore_saved_subscriptions(
         &self,
         context: &mut SocketContext<'_>,
         name: &str,
-        stored: &Stored,
+        stored: &StoredList,
         reply_mode: ReplyMode,
     ) {
-        let user = user_of(context);
-        let snapshots = self.snapshots.as_ref();
-        let reading = snapshots.map(|snapshots| snapshots.read_stored_values(stored, &user));
+        let user = socket_user_id(context);
+        let snapshots = self.snapshot_reader.as_ref();
+        let reading =
+            snapshots.map(|snapshots| snapshots.read_saved_subscription_list(stored, &user));
         let (channels, name) = (self.clone(), name.to_owned());
-        context.push_effect(Effect::Spawn(Box::pin(async move {
+        context.push_effect(Effect::SpawnTask(Box::pin(async move {
             let read = match reading {
                 Some(reading) => reading.await,
                 None => Ok(Vec::new()),
             };
-            vec![Effect::Callback(Box::new(move |context| {
+            vec![Effect::RunCallback(Box::new(move |context| {
                 let outcome = read.and_then(|values| {
-                    channels.subscribe_to_values(context, &name, values, reply_mode)
+                    channels.subscribe_with_variable_values(context, &name, values, reply_mode)
                 });
-                send_reply(context, &name, outcome, reply_mode);
+                send_subscription_reply(context, &name, outcome, reply_mode);
             }))]
         })));
     }
 
-    fn subscribe_to_values(
+    fn subscribe_with_variable_values(
         &self,
         context: &mut SocketContext<'_>,
         name: &str,
         values: Vec<String>,
         reply_mode: ReplyMode,
-    ) -> Result<Outcome, EventError> {
+    ) -> Result<EventOutcome, EventError> {
         let channels = self.channels.load();
-        let channel = channels.get(name).ok_or_else(|| channel_removed(name))?;
+        let channel = channels
+            .get(name)
+            .ok_or_else(|| channel_removed_error(name))?;
         if values.is_empty() {
             let nothing = SubscribeReply {
                 ok: true,
-                joined: Vec::new(),
-                rejected: Vec::new(),
+                joined_values: Vec::new(),
+                rejected_values: Vec::new(),
             };
-            return Ok(Outcome::Reply(to_raw_json(&nothing)));
+            return Ok(EventOutcome::Reply(to_raw_json(&nothing)));
         }
-        let params = params_for_values(channel, values);
-        let selection = select_subscriptions(channel, &params, &user_of(context))?;
+        let params = params_from_variable_values(channel, values);
+        let selection = expand_subscriptions(channel, &params, &socket_user_id(context))?;
         self.authorize_and_subscribe(context, name, channel, &params, selection, reply_mode)
     }
 }
 
 impl ReplyMode {
     /// Returns the acknowledgement id, if the client requested one.
-    pub(super) fn ack(self) -> Option<u64> {
+    pub(super) fn ack_id(self) -> Option<u64> {
         match self {
             Self::Ack(id) => Some(id),
-            Self::ErrorsOnly | Self::Event => None,
+            Self::ErrorsOnly | Self::SubscribedEvent => None,
         }
     }
 }
 
 /// Reports the result of a subscription to the client, unless it is deferred.
-pub(super) fn send_reply(
+pub(super) fn send_subscription_reply(
     context: &mut SocketContext<'_>,
     name: &str,
-    outcome: Result<Outcome, EventError>,
+    outcome: Result<EventOutcome, EventError>,
     reply_mode: ReplyMode,
 ) {
     let reply = match (&outcome, reply_mode) {
-        (Ok(Outcome::Deferred), _) | (Ok(_), ReplyMode::ErrorsOnly) => return,
+        (Ok(EventOutcome::Deferred), _) | (Ok(_), ReplyMode::ErrorsOnly) => return,
         (Err(failure), ReplyMode::ErrorsOnly) => return context.emit(error_event(failure)),
-        (Ok(Outcome::Reply(reply)), _) => reply.clone(),
+        (Ok(EventOutcome::Reply(reply)), _) => reply.clone(),
         (Err(failure), _) => error_reply(failure),
     };
     if let ReplyMode::Ack(id) = reply_mode {
@@ -121,17 +124,20 @@ pub(super) fn send_reply(
         attachments: Vec::new(),
     };
     // Like an acknowledgement, the event is held back until the joins have taken effect.
-    context.push_effect(Effect::Snapshot {
-        rooms: joined_rooms(context),
-        work: Box::pin(async move { vec![Effect::Emit(event)] }),
+    context.push_effect(Effect::ReadAndSendSnapshot {
+        buffered_rooms: rooms_queued_for_join(context),
+        read_snapshot: Box::pin(async move { vec![Effect::EmitToSocket(event)] }),
     });
 }
 
 /// Returns the rooms of the `Join` effects queued in `context`.
-fn joined_rooms(context: &SocketContext<'_>) -> Vec<std::sync::Arc<str>> {
-    let rooms = context.effects.iter().filter_map(|effect| match effect {
-        Effect::Join(room) => Some(room.clone()),
-        _ => None,
-    });
+fn rooms_queued_for_join(context: &SocketContext<'_>) -> Vec<std::sync::Arc<str>> {
+    let rooms = context
+        .requested_effects
+        .iter()
+        .filter_map(|effect| match effect {
+            Effect::JoinRoom(room) => Some(room.clone()),
+            _ => None,
+        });
     rooms.collect()
 }

@@ -6,39 +6,41 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use serde_json::value::RawValue;
 
 use super::{
-    Channels,
-    counted::CountedSubscriptions,
+    ChannelHandler,
+    counted::QuotaSubscriptions,
     params::{
-        EventError, RejectedValue, Selection, Subscription, has_no_values, parse_params,
-        select_subscriptions,
+        EventError, RejectedParamValue, Subscription, ValidatedSubscriptions, expand_subscriptions,
+        lacks_variable_values, parse_params,
     },
-    reply::{SubscribeReply, UnsubscribeReply, error_reply, to_raw_json, with_field},
-    snapshot::SnapshotField,
+    reply::{
+        SubscribeReply, UnsubscribeReply, error_reply, serialize_with_extra_field, to_raw_json,
+    },
+    snapshot::SnapshotReplyField,
     stored::ReplyMode,
 };
 use crate::{
     clock::now_ms,
     config::Channel,
     handler::{ClientEvent, Effect, SocketContext},
-    ids::ANONYMOUS,
-    limits::Limits,
+    ids::ANONYMOUS_USER_NAME,
+    limits::RateLimiter,
 };
 
 /// Result of handling a client's event.
-pub(super) enum Outcome {
+pub(super) enum EventOutcome {
     /// The reply is ready.
     Reply(Box<RawValue>),
     /// The reply will be sent later.
     Deferred,
 }
 
-impl Channels {
+impl ChannelHandler {
     /// Handles a `subscribe:` or `unsubscribe:` event.
     pub(super) fn handle_channel_event(
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
-    ) -> Result<Outcome, EventError> {
+    ) -> Result<EventOutcome, EventError> {
         let name = &*event.event.name;
         let namespace = &**context.socket.namespace;
         let unknown = || {
@@ -50,18 +52,18 @@ impl Channels {
         let channel = channels.get(channel_name);
         let channel = channel.filter(|channel| channel.namespace == namespace);
         let channel = channel.ok_or_else(unknown)?;
-        let user = user_of(context);
+        let user = socket_user_id(context);
         let params = parse_params(event.event.args.first().copied(), &user)?;
         match verb {
             "subscribe" => {
-                let reply_mode = event.ack.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
+                let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
                 if let Some(stored) = &channel.stored
-                    && has_no_values(channel, &params)
+                    && lacks_variable_values(channel, &params)
                 {
-                    self.join_stored(context, channel_name, stored, reply_mode);
-                    return Ok(Outcome::Deferred);
+                    self.restore_saved_subscriptions(context, channel_name, stored, reply_mode);
+                    return Ok(EventOutcome::Deferred);
                 }
-                let selection = select_subscriptions(channel, &params, &user)?;
+                let selection = expand_subscriptions(channel, &params, &user)?;
                 self.authorize_and_subscribe(
                     context,
                     channel_name,
@@ -72,10 +74,13 @@ impl Channels {
                 )
             }
             "unsubscribe" => {
-                let Selection { accepted, rejected } =
-                    select_subscriptions(channel, &params, &user)?;
-                let reply = self.unsubscribe(context, &user, &accepted, &rejected);
-                Ok(Outcome::Reply(reply))
+                let ValidatedSubscriptions {
+                    accepted_subscriptions,
+                    rejected_values,
+                } = expand_subscriptions(channel, &params, &user)?;
+                let reply =
+                    self.unsubscribe(context, &user, &accepted_subscriptions, &rejected_values);
+                Ok(EventOutcome::Reply(reply))
             }
             _ => Err(unknown()),
         }
@@ -87,72 +92,81 @@ impl Channels {
         context: &mut SocketContext<'_>,
         channel_name: &str,
         channel: &Channel,
-        selection: Selection,
+        selection: ValidatedSubscriptions,
         ack: Option<u64>,
-    ) -> Result<Outcome, EventError> {
-        let user = &*user_of(context);
+    ) -> Result<EventOutcome, EventError> {
+        let user = &*socket_user_id(context);
         // A snapshot can only be delivered in an acknowledgement.
         let first = ack.and_then(|ack| {
-            let first =
-                self.snapshot_source(context, channel_name, channel, &selection.accepted)?;
+            let first = self.snapshot_source(
+                context,
+                channel_name,
+                channel,
+                &selection.accepted_subscriptions,
+            )?;
             Some((ack, first))
         });
         let claim = first
             .is_some()
-            .then(|| self.next_claim_id.fetch_add(1, Relaxed));
-        let (mut joined, mut claimed) = (Vec::new(), Vec::new());
-        let mut rejected = selection.rejected;
-        for Subscription { value, rooms, .. } in selection.accepted {
-            match self.reserve(context, user, &rooms, claim) {
+            .then(|| self.next_snapshot_request_id.fetch_add(1, Relaxed));
+        let (mut joined_values, mut claimed) = (Vec::new(), Vec::new());
+        let mut rejected_values = selection.rejected_values;
+        for Subscription {
+            client_facing_id,
+            rooms,
+            ..
+        } in selection.accepted_subscriptions
+        {
+            match self.reserve_subscription_quota(context, user, &rooms, claim) {
                 Ok(new) => {
                     new.into_iter()
-                        .for_each(|room| context.push_effect(Effect::Join(room)));
-                    joined.push(value);
+                        .for_each(|room| context.push_effect(Effect::JoinRoom(room)));
+                    joined_values.push(client_facing_id);
                     claimed.extend(rooms);
                 }
-                Err(message) => rejected.push(RejectedValue {
-                    value: to_raw_json(&value),
+                Err(message) => rejected_values.push(RejectedParamValue {
+                    value: to_raw_json(&client_facing_id),
                     code: "subscription_limit",
                     message,
                 }),
             }
         }
-        if let Some(first) = rejected.first()
-            && joined.is_empty()
+        if let Some(first) = rejected_values.first()
+            && joined_values.is_empty()
         {
             return Err(EventError::new(first.code, first.message.clone()));
         }
         let reply = SubscribeReply {
             ok: true,
-            joined,
-            rejected,
+            joined_values,
+            rejected_values,
         };
-        let Some(((ack, first), claim)) = first.zip(claim) else {
-            return Ok(Outcome::Reply(to_raw_json(&reply)));
+        let Some(((ack, first), request_id)) = first.zip(claim) else {
+            return Ok(EventOutcome::Reply(to_raw_json(&reply)));
         };
-        let snapshot_result = first.fetch(context, &reply.joined, &claimed);
-        let request = SnapshotSubscription {
-            counted: self.counted.clone(),
+        let snapshot_result = first.fetch(context, &reply.joined_values, &claimed);
+        let request = SubscriptionAwaitingSnapshot {
+            quota_subscriptions: self.quota_subscriptions.clone(),
             limits: self.limits.clone(),
-            socket: context.socket.id.clone(),
+            socket_id: context.socket.id.clone(),
             user: user.to_owned(),
             rooms: claimed.clone(),
-            claim,
+            request_id,
         };
         let work = async move {
             let snapshot_result = snapshot_result.await;
-            request.complete(ack, reply, snapshot_result)
+            request.confirm_or_roll_back(ack, reply, snapshot_result)
         };
-        context.push_effect(Effect::Snapshot {
-            rooms: claimed,
-            work: Box::pin(work),
+        context.push_effect(Effect::ReadAndSendSnapshot {
+            buffered_rooms: claimed,
+            read_snapshot: Box::pin(work),
         });
-        Ok(Outcome::Deferred)
+        Ok(EventOutcome::Deferred)
     }
 
     /// Counts new rooms against the user's subscription limit, all or none. Returns the rooms to
     /// join.
-    fn reserve(
+    fn reserve_subscription_quota(
         &self,
         context: &SocketContext<'_>,
         user: &str,
@@ -163,8 +177,8 @@ impl Channels {
         let mut new: Vec<Arc<str>> = Vec::new();
         for room in rooms {
             let is_new = match claim {
-                Some(claim) => self.counted.claim(socket, room, claim),
-                None => self.counted.add(socket, room),
+                Some(claim) => self.quota_subscriptions.add_tentative(socket, room, claim),
+                None => self.quota_subscriptions.add_confirmed(socket, room),
             };
             if !is_new {
                 // Already counted, but an operator may have removed the socket from the room.
@@ -173,14 +187,19 @@ impl Channels {
                 }
                 continue;
             }
-            if let Err(limit) = self.limits.subscribe(user, room, now_ms()) {
-                self.counted.remove(socket, room);
+            if let Err(limit) = self.limits.try_add_subscription(user, room, now_ms()) {
+                self.quota_subscriptions.remove(socket, room);
                 match claim {
                     Some(claim) => rooms
                         .iter()
-                        .filter(|room| self.counted.cancel_claim(socket, room, claim))
-                        .for_each(|room| self.limits.unsubscribe(user, room)),
-                    None => new.iter().for_each(|room| self.release(socket, user, room)),
+                        .filter(|room| {
+                            self.quota_subscriptions
+                                .cancel_tentative(socket, room, claim)
+                        })
+                        .for_each(|room| self.limits.remove_subscription(user, room)),
+                    None => new
+                        .iter()
+                        .for_each(|room| self.release_subscription_quota(socket, user, room)),
                 }
                 return Err(limit.to_string());
             }
@@ -189,10 +208,10 @@ impl Channels {
         Ok(new)
     }
 
-    /// Releases a room that [`Channels::reserve`] counted.
-    fn release(&self, socket: &str, user: &str, room: &str) {
-        if self.counted.remove(socket, room) {
-            self.limits.unsubscribe(user, room);
+    /// Stops counting a socket's room against its user's subscription limit.
+    fn release_subscription_quota(&self, socket: &str, user: &str, room: &str) {
+        if self.quota_subscriptions.remove(socket, room) {
+            self.limits.remove_subscription(user, room);
         }
     }
 
@@ -201,75 +220,77 @@ impl Channels {
         context: &mut SocketContext<'_>,
         user: &str,
         subscriptions: &[Subscription],
-        rejected: &[RejectedValue],
+        rejected_values: &[RejectedParamValue],
     ) -> Box<RawValue> {
         let rooms = subscriptions
             .iter()
             .flat_map(|subscriptions| &subscriptions.rooms);
-        self.pending.record_leave(context.socket.id, rooms);
+        self.pending_subscriptions
+            .record_unsubscribe(context.socket.id, rooms);
         for room in subscriptions
             .iter()
             .flat_map(|subscriptions| &subscriptions.rooms)
         {
-            self.release(context.socket.id, user, room);
-            context.push_effect(Effect::Leave(room.clone()));
+            self.release_subscription_quota(context.socket.id, user, room);
+            context.push_effect(Effect::LeaveRoom(room.clone()));
         }
         let left = subscriptions
             .iter()
-            .map(|subscriptions| subscriptions.value.as_str());
+            .map(|subscriptions| subscriptions.client_facing_id.as_str());
         to_raw_json(&UnsubscribeReply {
             ok: true,
-            left: left.collect(),
-            rejected,
+            unsubscribed_values: left.collect(),
+            rejected_values,
         })
     }
 }
 
 /// Returns the error for a channel that a reload removed while a request was pending.
-pub(super) fn channel_removed(channel: &str) -> EventError {
+pub(super) fn channel_removed_error(channel: &str) -> EventError {
     let message = format!("channel {channel:?} no longer exists");
     EventError::new("unknown_event", message)
 }
 
 /// Returns the socket's user id, or the anonymous id.
-pub(super) fn user_of(context: &SocketContext<'_>) -> Arc<str> {
+pub(super) fn socket_user_id(context: &SocketContext<'_>) -> Arc<str> {
     let user = context.socket.user.cloned();
-    user.unwrap_or_else(|| ANONYMOUS.into())
+    user.unwrap_or_else(|| ANONYMOUS_USER_NAME.into())
 }
 
 /// A subscription request that is waiting for its snapshot.
-struct SnapshotSubscription {
-    counted: CountedSubscriptions,
-    limits: Limits,
-    socket: Arc<str>,
+struct SubscriptionAwaitingSnapshot {
+    quota_subscriptions: QuotaSubscriptions,
+    limits: RateLimiter,
+    socket_id: Arc<str>,
     user: String,
     rooms: Vec<Arc<str>>,
-    claim: u64,
+    request_id: u64,
 }
 
-impl SnapshotSubscription {
+impl SubscriptionAwaitingSnapshot {
     /// Acknowledges the request with its snapshot, or rolls the subscription back and reports the
     /// error.
-    fn complete(
+    fn confirm_or_roll_back(
         self,
         ack: u64,
         reply: SubscribeReply,
-        snapshot_result: Result<SnapshotField, EventError>,
+        snapshot_result: Result<SnapshotReplyField, EventError>,
     ) -> Vec<Effect> {
-        let (counted, socket, claim) = (&self.counted, &self.socket, self.claim);
+        let (counted, socket, claim) =
+            (&self.quota_subscriptions, &self.socket_id, self.request_id);
         let mut effects = Vec::new();
         let reply = match snapshot_result {
             Ok((name, snapshot)) => {
                 for room in &self.rooms {
-                    counted.confirm_claim(socket, room, claim);
+                    counted.confirm_tentative(socket, room, claim);
                 }
-                with_field(&reply, name, &snapshot)
+                serialize_with_extra_field(&reply, name, &snapshot)
             }
             Err(failure) => {
                 for room in self.rooms {
-                    if counted.cancel_claim(socket, &room, claim) {
-                        self.limits.unsubscribe(&self.user, &room);
-                        effects.push(Effect::Leave(room));
+                    if counted.cancel_tentative(socket, &room, claim) {
+                        self.limits.remove_subscription(&self.user, &room);
+                        effects.push(Effect::LeaveRoom(room));
                     }
                 }
                 error_reply(&failure)

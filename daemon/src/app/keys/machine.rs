@@ -14,7 +14,8 @@ use std::{
 use percent_encoding::{AsciiSet, percent_encode};
 
 use super::{
-    ApiKeys, Caller, Fingerprint, KEY_PREFIX, SECRET_LEN, Scope, constant_time_eq, fingerprint,
+    ApiCaller, ApiKeys, KEY_PREFIX, SECRET_LEN, Scope, SecretFingerprint, constant_time_eq,
+    secret_fingerprint,
 };
 use crate::{
     app::admin_rpc::URL_ESCAPE_SET,
@@ -26,46 +27,50 @@ use crate::{
 const KEY_FILE: &str = "link.key";
 
 /// Key id used in logs.
-const MACHINE_KEY_ID: &str = "machine";
+const LOCAL_SERVER_KEY_ID: &str = "machine";
 
 /// Characters to percent-encode in a URL path.
 const PATH_ESCAPE_SET: AsciiSet = URL_ESCAPE_SET.remove(b'/');
 
-/// The machine key of the current run.
-pub(super) struct MachineKey {
-    fingerprint: Fingerprint,
+/// The API key that the node writes to its data directory for local linked servers. Valid until the
+/// next start.
+pub(super) struct LocalServerKey {
+    fingerprint: SecretFingerprint,
     file_url: Arc<str>,
 }
 
 impl ApiKeys {
     /// Generates the machine key and writes it to `data_dir`, replacing that of the previous run.
-    pub fn create_machine_key(&self, data_dir: &Path) -> io::Result<()> {
+    pub fn create_local_server_key(&self, data_dir: &Path) -> io::Result<()> {
         let key = format!(
-            "{KEY_PREFIX}{MACHINE_KEY_ID}_{}",
-            random::base62(SECRET_LEN)
+            "{KEY_PREFIX}{LOCAL_SERVER_KEY_ID}_{}",
+            random::base62_string(SECRET_LEN)
         );
         let path = fs::canonicalize(data_dir)?.join(KEY_FILE);
         write_atomically(&path, &key)?;
         let path = percent_encode(path.as_os_str().as_bytes(), &PATH_ESCAPE_SET);
-        let machine_key = MachineKey {
-            fingerprint: fingerprint(&key),
+        let machine_key = LocalServerKey {
+            fingerprint: secret_fingerprint(&key),
             file_url: format!("file://{path}").into(),
         };
         // Only called once per node.
-        let _ = self.0.machine_key.set(machine_key);
+        let _ = self.0.local_server_key.set(machine_key);
         Ok(())
     }
 
     /// Returns the `file://` URL of the machine key.
-    pub fn machine_key_url(&self) -> Option<Arc<str>> {
-        self.0.machine_key.get().map(|key| key.file_url.clone())
+    pub fn local_server_key_file_url(&self) -> Option<Arc<str>> {
+        self.0
+            .local_server_key
+            .get()
+            .map(|key| key.file_url.clone())
     }
 
     /// Returns the caller if `token` is the machine key.
-    pub(super) fn verify_machine_key(&self, token: &str) -> Option<Caller> {
-        let key = self.0.machine_key.get()?;
-        constant_time_eq(&key.fingerprint, &fingerprint(token)).then(|| Caller {
-            key: MACHINE_KEY_ID.into(),
+    pub(super) fn verify_local_server_key(&self, token: &str) -> Option<ApiCaller> {
+        let key = self.0.local_server_key.get()?;
+        constant_time_eq(&key.fingerprint, &secret_fingerprint(token)).then(|| ApiCaller {
+            key_id: LOCAL_SERVER_KEY_ID.into(),
             scopes: [Scope::Backend].into_iter().collect(),
         })
     }
@@ -75,7 +80,7 @@ impl ApiKeys {
 fn write_atomically(path: &Path, key: &str) -> io::Result<()> {
     let partial = path.with_extension("new");
     ignore_not_found(fs::remove_file(&partial))?;
-    let mut file = files::create_private(&partial)?;
+    let mut file = files::create_private_file(&partial)?;
     file.write_all(key.as_bytes())?;
     // Set the mode explicitly, regardless of the umask.
     file.set_permissions(Permissions::from_mode(0o640))?;

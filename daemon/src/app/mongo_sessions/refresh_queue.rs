@@ -22,62 +22,63 @@ const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Sessions awaiting a refresh, by document id.
 #[derive(Default)]
-pub(super) struct RefreshQueue {
-    state: Mutex<State>,
-    entry_added: Notify,
+pub(super) struct SessionRefreshQueue {
+    state: Mutex<RefreshQueueState>,
+    entry_added_notify: Notify,
 }
 
 #[derive(Default)]
-struct State {
-    sessions: HashMap<String, Entry>,
+struct RefreshQueueState {
+    entries_by_document_id: HashMap<String, PendingRefresh>,
     /// Sessions that are due, in FIFO order.
-    queue: VecDeque<String>,
-    /// Id of the overflow whose full scan is still outstanding, if any.
-    full_scan: Option<u64>,
+    due_document_ids: VecDeque<String>,
+    /// Id of the outstanding scan of all connected clients' sessions, which is requested when the
+    /// queue overflows.
+    pending_full_scan_id: Option<u64>,
     overflow_count: u64,
 }
 
-struct Entry {
+struct PendingRefresh {
     /// Time of the next retry. `None` while the session is queued or being read.
     retry_at: Option<Instant>,
     backoff: Duration,
-    in_flight: bool,
+    is_being_read: bool,
     /// Whether the session changed again after the read began.
-    changed_in_flight: bool,
+    has_changed_during_read: bool,
 }
 
-impl RefreshQueue {
+impl SessionRefreshQueue {
     /// Queues a changed session.
-    pub(super) fn add(&self, document: &str) {
+    pub(super) fn enqueue_session(&self, document: &str) {
         let mut state = lock(&self.state);
-        if let Some(entry) = state.sessions.get_mut(document) {
-            entry.changed_in_flight = entry.in_flight;
-        } else if state.sessions.len() >= MAX_QUEUED_SESSIONS {
-            state.overflow();
+        if let Some(entry) = state.entries_by_document_id.get_mut(document) {
+            entry.has_changed_during_read = entry.is_being_read;
+        } else if state.entries_by_document_id.len() >= MAX_QUEUED_SESSIONS {
+            state.fall_back_to_full_scan();
         } else {
             state.enqueue(document.to_owned());
         }
         drop(state);
-        self.entry_added.notify_one();
+        self.entry_added_notify.notify_one();
     }
 
     /// Returns whether the session's cached copy awaits a refresh.
-    pub(super) fn is_pending(&self, document: &str) -> bool {
+    pub(super) fn is_refresh_pending(&self, document: &str) -> bool {
         let state = lock(&self.state);
-        state.full_scan.is_some() || state.sessions.contains_key(document)
+        state.pending_full_scan_id.is_some() || state.entries_by_document_id.contains_key(document)
     }
 
     /// Returns the next session that is due and marks it as in flight.
-    pub(super) fn pop_due(&self, now: Instant) -> Option<String> {
+    pub(super) fn pop_due_session(&self, now: Instant) -> Option<String> {
         let mut state = lock(&self.state);
-        if state.queue.is_empty() {
-            state.requeue_due(now);
+        if state.due_document_ids.is_empty() {
+            state.requeue_due_retries(now);
         }
         // Skip ids whose entries were dropped in favor of a full scan.
-        while let Some(document) = state.queue.pop_front() {
-            if let Some(entry) = state.sessions.get_mut(&document) {
-                entry.in_flight = true;
-                entry.changed_in_flight = false;
+        while let Some(document) = state.due_document_ids.pop_front() {
+            if let Some(entry) = state.entries_by_document_id.get_mut(&document) {
+                entry.is_being_read = true;
+                entry.has_changed_during_read = false;
                 return Some(document);
             }
         }
@@ -85,66 +86,67 @@ impl RefreshQueue {
     }
 
     /// Records the result of a read. A failed read is retried with backoff.
-    pub(super) fn complete(&self, document: &str, succeeded: bool, now: Instant) {
+    pub(super) fn record_read_result(&self, document: &str, succeeded: bool, now: Instant) {
         let mut state = lock(&self.state);
-        let Some(entry) = state.sessions.get_mut(document) else {
+        let Some(entry) = state.entries_by_document_id.get_mut(document) else {
             return;
         };
-        entry.in_flight = false;
+        entry.is_being_read = false;
         if !succeeded {
             entry.retry_at = Some(now + entry.backoff);
             entry.backoff = MAX_RETRY_BACKOFF.min(entry.backoff * 2);
-        } else if entry.changed_in_flight {
-            entry.changed_in_flight = false;
-            state.queue.push_back(document.to_owned());
+        } else if entry.has_changed_during_read {
+            entry.has_changed_during_read = false;
+            state.due_document_ids.push_back(document.to_owned());
         } else {
-            state.sessions.remove(document);
+            state.entries_by_document_id.remove(document);
         }
     }
 
-    /// Returns the id to pass to [`RefreshQueue::complete_full_scan`] if a full scan is needed.
-    pub(super) fn full_scan_request(&self) -> Option<u64> {
-        lock(&self.state).full_scan
+    /// Returns the id to pass to [`SessionRefreshQueue::complete_full_scan`] if a full scan is
+    /// needed.
+    pub(super) fn pending_full_scan_id(&self) -> Option<u64> {
+        lock(&self.state).pending_full_scan_id
     }
 
     /// Marks a full scan as done, unless the queue has overflowed again since it was requested.
     pub(super) fn complete_full_scan(&self, request_id: u64) {
         let mut state = lock(&self.state);
-        if state.full_scan == Some(request_id) {
-            state.full_scan = None;
+        if state.pending_full_scan_id == Some(request_id) {
+            state.pending_full_scan_id = None;
         }
     }
 
     /// Waits until a session is queued.
-    pub(super) async fn entry_added(&self) {
-        self.entry_added.notified().await;
+    pub(super) async fn wait_for_entry(&self) {
+        self.entry_added_notify.notified().await;
     }
 }
 
-impl State {
+impl RefreshQueueState {
     fn enqueue(&mut self, document: String) {
-        let entry = Entry {
+        let entry = PendingRefresh {
             retry_at: None,
             backoff: INITIAL_RETRY_BACKOFF,
-            in_flight: false,
-            changed_in_flight: false,
+            is_being_read: false,
+            has_changed_during_read: false,
         };
-        self.sessions.insert(document.clone(), entry);
-        self.queue.push_back(document);
+        self.entries_by_document_id.insert(document.clone(), entry);
+        self.due_document_ids.push_back(document);
     }
 
-    fn overflow(&mut self) {
-        self.sessions.clear();
-        self.queue.clear();
+    fn fall_back_to_full_scan(&mut self) {
+        self.entries_by_document_id.clear();
+        self.due_document_ids.clear();
         self.overflow_count += 1;
-        self.full_scan = Some(self.overflow_count);
+        self.pending_full_scan_id = Some(self.overflow_count);
     }
 
-    fn requeue_due(&mut self, now: Instant) {
-        for (document, entry) in &mut self.sessions {
+    fn requeue_due_retries(&mut self, now: Instant) {
+        for (document, entry) in &mut self.entries_by_document_id {
             if entry.retry_at.is_some_and(|at| at <= now) {
                 entry.retry_at = None;
-                self.queue.push_back(document.clone());
+                self.due_document_ids.push_back(document.clone());
             }
         }
     }
@@ -156,40 +158,40 @@ mod tests {
 
     #[test]
     fn failed_read_stays_pending_and_retries_with_backoff() {
-        let (queue, now) = (RefreshQueue::default(), Instant::now());
-        queue.add("a");
-        assert!(queue.is_pending("a") && !queue.is_pending("b"));
-        assert_eq!(queue.pop_due(now).as_deref(), Some("a"));
-        assert_eq!(queue.pop_due(now), None);
-        queue.complete("a", false, now);
-        assert_eq!(queue.pop_due(now), None);
-        assert!(queue.is_pending("a"));
+        let (queue, now) = (SessionRefreshQueue::default(), Instant::now());
+        queue.enqueue_session("a");
+        assert!(queue.is_refresh_pending("a") && !queue.is_refresh_pending("b"));
+        assert_eq!(queue.pop_due_session(now).as_deref(), Some("a"));
+        assert_eq!(queue.pop_due_session(now), None);
+        queue.record_read_result("a", false, now);
+        assert_eq!(queue.pop_due_session(now), None);
+        assert!(queue.is_refresh_pending("a"));
         let later = now + INITIAL_RETRY_BACKOFF;
-        assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
+        assert_eq!(queue.pop_due_session(later).as_deref(), Some("a"));
         // The session changes during the read.
-        queue.add("a");
-        queue.complete("a", true, later);
-        assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
-        queue.complete("a", true, later);
-        assert_eq!(queue.pop_due(later + MAX_RETRY_BACKOFF), None);
-        assert!(!queue.is_pending("a"));
+        queue.enqueue_session("a");
+        queue.record_read_result("a", true, later);
+        assert_eq!(queue.pop_due_session(later).as_deref(), Some("a"));
+        queue.record_read_result("a", true, later);
+        assert_eq!(queue.pop_due_session(later + MAX_RETRY_BACKOFF), None);
+        assert!(!queue.is_refresh_pending("a"));
     }
 
     #[test]
-    fn overflow_requests_full_scan() {
-        let queue = RefreshQueue::default();
+    fn queue_overflow_triggers_full_session_scan() {
+        let queue = SessionRefreshQueue::default();
         for n in 0..=MAX_QUEUED_SESSIONS {
-            assert_eq!(queue.full_scan_request(), None);
-            queue.add(&n.to_string());
+            assert_eq!(queue.pending_full_scan_id(), None);
+            queue.enqueue_session(&n.to_string());
         }
-        assert!(queue.is_pending("anybody"));
-        let first = queue.full_scan_request().unwrap();
+        assert!(queue.is_refresh_pending("anybody"));
+        let first = queue.pending_full_scan_id().unwrap();
         for n in 0..=MAX_QUEUED_SESSIONS {
-            queue.add(&n.to_string());
+            queue.enqueue_session(&n.to_string());
         }
         queue.complete_full_scan(first);
-        let second = queue.full_scan_request().unwrap();
+        let second = queue.pending_full_scan_id().unwrap();
         queue.complete_full_scan(second);
-        assert!(!queue.is_pending("anybody"));
+        assert!(!queue.is_refresh_pending("anybody"));
     }
 }

@@ -11,10 +11,10 @@ use tokio::sync::watch;
 use crate::locks::lock;
 
 /// Maximum concurrent reads of distinct sessions. Further ones fail with a transient error.
-const MAX_IN_FLIGHT: usize = 16_384;
+const MAX_IN_FLIGHT_READS: usize = 16_384;
 
 /// Maximum number of times that a read is repeated because the session changed during it.
-const MAX_REREADS: usize = 3;
+const MAX_STALE_READ_RETRIES: usize = 3;
 
 type ReadResult = Result<Option<CachedMongoSession>, SessionReadError>;
 
@@ -28,10 +28,10 @@ pub(super) struct SessionReadError {
 
 /// In-flight reads, by document id.
 #[derive(Clone, Default)]
-pub(super) struct SingleFlight(Arc<Mutex<HashMap<Arc<str>, Flight>>>);
+pub(super) struct ReadCoalescer(Arc<Mutex<HashMap<Arc<str>, InFlightRead>>>);
 
-struct Flight {
-    outcome: watch::Receiver<Option<ReadResult>>,
+struct InFlightRead {
+    result_receiver: watch::Receiver<Option<ReadResult>>,
     /// Whether the session changed after the read began, so that the result may be outdated.
     is_stale: bool,
 }
@@ -46,12 +46,12 @@ impl SessionReadError {
     }
 }
 
-impl SingleFlight {
+impl ReadCoalescer {
     /// Reads a document with `read`, or waits for the read that is already in flight.
     ///
     /// The second argument of `read` is `true` when it is repeated after an invalidation. The read
     /// runs in its own task, so cancelling one caller does not affect the others.
-    pub(super) async fn run<F>(
+    pub(super) async fn read_coalesced<F>(
         &self,
         document: &str,
         read: impl Fn(Arc<str>, bool) -> F + Send + 'static,
@@ -59,19 +59,21 @@ impl SingleFlight {
     where
         F: Future<Output = ReadResult> + Send,
     {
-        let mut outcome = match self.join(document) {
-            JoinOutcome::Follower(outcome) => outcome,
-            JoinOutcome::Full => {
+        let mut outcome = match self.join_or_start_read(document) {
+            ReadStartOutcome::JoinedExistingRead(outcome) => outcome,
+            ReadStartOutcome::TooManyReads => {
                 return Err(SessionReadError::transient(
                     "too many sessions are being read",
                 ));
             }
-            JoinOutcome::Leader(document, tx, outcome) => {
+            ReadStartOutcome::StartedNewRead(document, tx, outcome) => {
                 let flights = self.clone();
                 tokio::spawn(async move {
                     let mut found = read(document.clone(), false).await;
                     for repeat in 1.. {
-                        if flights.try_finish(&document, repeat > MAX_REREADS) {
+                        if flights
+                            .finish_read_unless_stale(&document, repeat > MAX_STALE_READ_RETRIES)
+                        {
                             break;
                         }
                         found = read(document.clone(), true).await;
@@ -88,39 +90,40 @@ impl SingleFlight {
     }
 
     /// Marks the in-flight read of a changed session as stale. Returns whether there was one.
-    pub(super) fn invalidate(&self, document: &str) -> bool {
+    pub(super) fn mark_read_stale(&self, document: &str) -> bool {
         let mut flights = lock(&self.0);
         let flight = flights.get_mut(document);
         flight.map(|flight| flight.is_stale = true).is_some()
     }
 
     /// Marks all in-flight reads as stale.
-    pub(super) fn invalidate_all(&self) {
+    pub(super) fn mark_all_reads_stale(&self) {
         for flight in lock(&self.0).values_mut() {
             flight.is_stale = true;
         }
     }
 
-    fn join(&self, document: &str) -> JoinOutcome {
+    fn join_or_start_read(&self, document: &str) -> ReadStartOutcome {
         let mut flights = lock(&self.0);
         if let Some(flight) = flights.get(document) {
-            return JoinOutcome::Follower(flight.outcome.clone());
+            return ReadStartOutcome::JoinedExistingRead(flight.result_receiver.clone());
         }
-        if flights.len() >= MAX_IN_FLIGHT {
-            return JoinOutcome::Full;
+        if flights.len() >= MAX_IN_FLIGHT_READS {
+            return ReadStartOutcome::TooManyReads;
         }
         let (tx, outcome) = watch::channel(None);
         let document: Arc<str> = document.into();
-        let flight = Flight {
-            outcome: outcome.clone(),
+        let flight = InFlightRead {
+            result_receiver: outcome.clone(),
             is_stale: false,
         };
         flights.insert(document.clone(), flight);
-        JoinOutcome::Leader(document, tx, outcome)
+        ReadStartOutcome::StartedNewRead(document, tx, outcome)
     }
 
-    /// Removes a completed read and returns `true`, unless it is stale and `force` is not set.
-    fn try_finish(&self, document: &str, force: bool) -> bool {
+    /// Removes a completed read and returns `true`. If the session changed during the read and
+    /// `force` is not set, returns `false` instead, and the caller must read again.
+    fn finish_read_unless_stale(&self, document: &str, force: bool) -> bool {
         let mut flights = lock(&self.0);
         if let Some(flight) = flights.get_mut(document)
             && !force
@@ -133,14 +136,14 @@ impl SingleFlight {
     }
 }
 
-enum JoinOutcome {
-    Follower(watch::Receiver<Option<ReadResult>>),
-    Leader(
+enum ReadStartOutcome {
+    JoinedExistingRead(watch::Receiver<Option<ReadResult>>),
+    StartedNewRead(
         Arc<str>,
         watch::Sender<Option<ReadResult>>,
         watch::Receiver<Option<ReadResult>>,
     ),
-    Full,
+    TooManyReads,
 }
 
 #[cfg(test)]
@@ -153,11 +156,11 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_callers_share_one_read() {
-        let (flights, reads) = (SingleFlight::default(), Arc::new(AtomicUsize::new(0)));
+        let (flights, reads) = (ReadCoalescer::default(), Arc::new(AtomicUsize::new(0)));
         let go = Arc::new(Notify::new());
         let request = || {
             let (reads, go) = (reads.clone(), go.clone());
-            flights.run("a", move |_, _| {
+            flights.read_coalesced("a", move |_, _| {
                 reads.fetch_add(1, SeqCst);
                 let go = go.clone();
                 async move {
@@ -177,14 +180,14 @@ mod tests {
 
     #[tokio::test]
     async fn stale_read_is_repeated_a_bounded_number_of_times() {
-        let (flights, reads) = (SingleFlight::default(), Arc::new(AtomicUsize::new(0)));
-        assert!(!flights.invalidate("a"));
+        let (flights, reads) = (ReadCoalescer::default(), Arc::new(AtomicUsize::new(0)));
+        assert!(!flights.mark_read_stale("a"));
         let (handle, count) = (flights.clone(), reads.clone());
-        let result = flights.run("a", move |document, repeated| {
+        let result = flights.read_coalesced("a", move |document, repeated| {
             let is_first = count.fetch_add(1, SeqCst) == 0;
             assert_eq!(repeated, !is_first);
             if is_first {
-                assert!(handle.invalidate(&document));
+                assert!(handle.mark_read_stale(&document));
             }
             async move {
                 match is_first {
@@ -196,12 +199,12 @@ mod tests {
         assert_eq!(result.await, Ok(None));
         assert_eq!(reads.load(SeqCst), 2);
         let (handle, count) = (flights.clone(), reads.clone());
-        let result = flights.run("b", move |_, _| {
-            handle.invalidate_all();
+        let result = flights.read_coalesced("b", move |_, _| {
+            handle.mark_all_reads_stale();
             count.fetch_add(1, SeqCst);
             async { Ok(None) }
         });
         assert_eq!(result.await, Ok(None));
-        assert_eq!(reads.load(SeqCst), 2 + 1 + MAX_REREADS);
+        assert_eq!(reads.load(SeqCst), 2 + 1 + MAX_STALE_READ_RETRIES);
     }
 }

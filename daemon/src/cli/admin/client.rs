@@ -19,16 +19,17 @@ use crate::{app::admin_rpc::AdminCall, cli::backup::write_chunk};
 /// Response size limit, far above a page of sessions or the user list of a large node.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// Generous, because hashing a password can take seconds on a busy machine.
+/// Timeout for one request to the daemon. Generous, because hashing a password can take seconds on
+/// a busy machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Method, path and body.
-type HttpParts = (&'static str, String, Option<Value>);
+/// Method, path and optional JSON body of an HTTP request.
+type HttpRequestParts = (&'static str, String, Option<Value>);
 
 /// A connection to the admin socket.
-pub(super) struct Client {
+pub(super) struct AdminSocketClient {
     connection: Connection,
-    socket: PathBuf,
+    socket_path: PathBuf,
 }
 
 /// Error from a request to the daemon. Nothing has changed, except possibly after `NoResponse`.
@@ -36,14 +37,17 @@ pub(super) struct Client {
 pub(crate) enum ClientError {
     /// No daemon is listening, so the store may be opened directly.
     #[error("no daemon is listening on {}", .0.display())]
-    NotRunning(PathBuf),
+    DaemonNotRunning(PathBuf),
     /// Connecting to the socket failed.
-    #[error("cannot connect to {}: {error}{}", socket.display(), permission_hint(error))]
-    Unreachable { socket: PathBuf, error: io::Error },
+    #[error("cannot connect to {}: {error}{}", socket_path.display(), socket_permission_hint(error))]
+    Unreachable {
+        socket_path: PathBuf,
+        error: io::Error,
+    },
     /// The request timed out or the connection closed. The call may have been performed.
-    #[error("the daemon on {} did not answer: {reason}", socket.display())]
+    #[error("the daemon on {} did not answer: {reason}", socket_path.display())]
     NoResponse {
-        socket: PathBuf,
+        socket_path: PathBuf,
         /// The underlying error.
         reason: String,
     },
@@ -57,39 +61,42 @@ pub(crate) enum ClientError {
     },
 }
 
-impl Client {
+impl AdminSocketClient {
     /// Connects to the admin socket at `socket`.
     pub(super) async fn connect(socket: &Path) -> Result<Self, ClientError> {
         let stream = UnixStream::connect(socket)
             .await
             .map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-                    ClientError::NotRunning(socket.to_owned())
+                    ClientError::DaemonNotRunning(socket.to_owned())
                 }
                 _ => ClientError::Unreachable {
-                    socket: socket.to_owned(),
+                    socket_path: socket.to_owned(),
                     error,
                 },
             })?;
         let connection = Connection::handshake(stream).await;
         Ok(Self {
-            connection: connection.map_err(|error| no_response(socket, error))?,
-            socket: socket.to_owned(),
+            connection: connection.map_err(|error| no_response_error(socket, error))?,
+            socket_path: socket.to_owned(),
         })
     }
 
     /// Sends an account call and returns the response.
-    pub(super) async fn perform(&mut self, call: &AdminCall) -> Result<Value, ClientError> {
-        self.request(call.to_http()).await
+    pub(super) async fn send_account_call(
+        &mut self,
+        call: &AdminCall,
+    ) -> Result<Value, ClientError> {
+        self.request_json(call.to_http_request()).await
     }
 
     /// Sends a request without a body and returns the response.
-    pub(super) async fn request_path(
+    pub(super) async fn request_without_body(
         &mut self,
         method: &'static str,
         path: &str,
     ) -> Result<Value, ClientError> {
-        self.request((method, path.to_owned(), None)).await
+        self.request_json((method, path.to_owned(), None)).await
     }
 
     /// Streams the response for `path` into `out`.
@@ -99,19 +106,19 @@ impl Client {
             .header(HOST, "tidings")
             .body(Full::default())
             .expect("the path is valid");
-        let failed = |error| no_response(&self.socket, error);
+        let failed = |error| no_response_error(&self.socket_path, error);
         let response = with_timeout(REQUEST_TIMEOUT, self.connection.send(request)).await;
         let response = response.map_err(failed)?;
         if !response.status().is_success() {
             let response = read_body(response, MAX_RESPONSE_BYTES).await;
-            return Err(rejection(&response.map_err(failed)?).into());
+            return Err(rejection_error(&response.map_err(failed)?).into());
         }
         let mut body = response.into_body();
         loop {
             // The timeout applies to each frame, because a backup can be arbitrarily large.
             let frame = with_timeout(REQUEST_TIMEOUT, async {
                 let frame = body.frame().await.transpose();
-                frame.map_err(|error| HttpError::Incomplete(error.into()))
+                frame.map_err(|error| HttpError::IncompleteResponse(error.into()))
             });
             let Some(frame) = frame.await.map_err(failed)? else {
                 return Ok(());
@@ -122,7 +129,10 @@ impl Client {
         }
     }
 
-    async fn request(&mut self, (method, path, body): HttpParts) -> Result<Value, ClientError> {
+    async fn request_json(
+        &mut self,
+        (method, path, body): HttpRequestParts,
+    ) -> Result<Value, ClientError> {
         let body = body
             .map(|body| Bytes::from(body.to_string()))
             .unwrap_or_default();
@@ -137,22 +147,22 @@ impl Client {
             .connection
             .fetch(request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES)
             .await
-            .map_err(|error| no_response(&self.socket, error))?;
+            .map_err(|error| no_response_error(&self.socket_path, error))?;
         if response.status().is_success() {
-            Ok(json_body(&response))
+            Ok(parse_json_body(&response))
         } else {
-            Err(rejection(&response))
+            Err(rejection_error(&response))
         }
     }
 }
 
 /// Parses the body as JSON, or returns `Null`.
-fn json_body(response: &Response<Bytes>) -> Value {
+fn parse_json_body(response: &Response<Bytes>) -> Value {
     serde_json::from_slice(response.body()).unwrap_or(Value::Null)
 }
 
-fn rejection(response: &Response<Bytes>) -> ClientError {
-    let (status, json) = (response.status(), json_body(response));
+fn rejection_error(response: &Response<Bytes>) -> ClientError {
+    let (status, json) = (response.status(), parse_json_body(response));
     let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
     ClientError::Rejected {
         code: field("code").unwrap_or_else(|| status.as_str().to_owned()),
@@ -160,9 +170,9 @@ fn rejection(response: &Response<Bytes>) -> ClientError {
     }
 }
 
-fn no_response(socket: &Path, error: HttpError) -> ClientError {
+fn no_response_error(socket: &Path, error: HttpError) -> ClientError {
     ClientError::NoResponse {
-        socket: socket.to_owned(),
+        socket_path: socket.to_owned(),
         reason: match error {
             HttpError::Timeout(timeout) => format!("timed out after {timeout:?}"),
             error => error.to_string(),
@@ -170,7 +180,7 @@ fn no_response(socket: &Path, error: HttpError) -> ClientError {
     }
 }
 
-fn permission_hint(error: &io::Error) -> &'static str {
+fn socket_permission_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "; run this as the daemon's user",
         _ => "",

@@ -11,7 +11,7 @@ use super::AdminError;
 use crate::{
     app::{
         accounts::{AccountError, AccountOptions, Accounts},
-        admin_rpc::{AdminCall, perform},
+        admin_rpc::{AdminCall, perform_admin_call},
     },
     backup,
     cli::backup::write_chunk,
@@ -22,14 +22,14 @@ use crate::{
 const ROOT_UID: u32 = 0;
 
 /// The store and accounts of a stopped node.
-pub(super) struct DirectStore {
+pub(super) struct OfflineStore {
     store: Store,
     accounts: Accounts,
 }
 
 /// Error from accessing the store directly.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectError {
+pub(crate) enum OfflineStoreError {
     /// The data directory does not exist.
     #[error(
         "no daemon is running and the data directory {0} does not exist; select the node with \
@@ -37,29 +37,31 @@ pub(crate) enum DirectError {
     )]
     NoDataDir(String),
     /// The caller is root and would create files that the daemon's user cannot read.
-    #[error("{dir} belongs to user {owner}; run this as that user: sudo -u '#{owner}' tidings …")]
-    WrongOwner { dir: String, owner: u32 },
+    #[error(
+        "{dir} belongs to user {owner_uid}; run this as that user: sudo -u '#{owner_uid}' tidings …"
+    )]
+    WrongDataDirOwner { dir: String, owner_uid: u32 },
     /// Opening the store failed.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    OpenStore(#[from] OpenError),
     /// The call was invalid or the store failed.
     #[error(transparent)]
-    Account(#[from] AccountError),
+    AccountCallFailed(#[from] AccountError),
 }
 
-impl DirectError {
+impl OfflineStoreError {
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
-            Self::NoDataDir(_) | Self::WrongOwner { .. } | Self::Open(_) => true,
-            Self::Account(error) => error.status() == 503,
+            Self::NoDataDir(_) | Self::WrongDataDirOwner { .. } | Self::OpenStore(_) => true,
+            Self::AccountCallFailed(error) => error.http_status() == 503,
         }
     }
 }
 
-impl DirectStore {
+impl OfflineStore {
     /// Opens or creates the store. The data directory must exist, so that a mistyped path does not
     /// silently create an empty node.
-    pub(super) async fn open(config: &Config) -> Result<Self, DirectError> {
+    pub(super) async fn open(config: &Config) -> Result<Self, OfflineStoreError> {
         check_data_dir(&config.node.data_dir)?;
         // Blocking is fine: nothing else runs on this runtime.
         let (store, _report) = Store::open(StoreConfig::new(config.node.store_dir()))?;
@@ -74,48 +76,57 @@ impl DirectStore {
         Ok(Self { store, accounts })
     }
 
-    pub(super) async fn perform(&self, call: &AdminCall) -> Result<Value, DirectError> {
-        Ok(perform(&self.accounts, call.clone(), now_ms()).await?)
+    pub(super) async fn execute_account_call(
+        &self,
+        call: &AdminCall,
+    ) -> Result<Value, OfflineStoreError> {
+        Ok(perform_admin_call(&self.accounts, call.clone(), now_ms()).await?)
     }
 
     /// Writes a backup to `out`.
-    pub(super) async fn backup(&self, config: &Config, out: &mut File) -> Result<(), AdminError> {
+    pub(super) async fn write_backup(
+        &self,
+        config: &Config,
+        out: &mut File,
+    ) -> Result<(), AdminError> {
         let extra_files =
-            backup::read_extra_files(&config.node.data_dir).map_err(AdminError::Write)?;
+            backup::read_acme_files(&config.node.data_dir).map_err(AdminError::WriteBackup)?;
         let header = BackupInfo {
-            node: config.node.name.clone(),
+            node_name: config.node.name.clone(),
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at_ms: now_ms(),
-            was_running: false,
+            was_node_running: false,
         };
-        let mut backup = self.store.backup(header, extra_files);
-        let failed = |error| DirectError::from(AccountError::from(error));
-        while let Some(bytes) = backup.next().await.map_err(failed)? {
+        let mut backup = self.store.start_backup(header, extra_files);
+        let failed = |error| OfflineStoreError::from(AccountError::from(error));
+        while let Some(bytes) = backup.next_chunk().await.map_err(failed)? {
             write_chunk(out, &bytes)?;
         }
         Ok(())
     }
 
     /// Flushes and closes the store.
-    pub(super) async fn close(self) -> Result<(), DirectError> {
+    pub(super) async fn close(self) -> Result<(), OfflineStoreError> {
         Ok(self.store.close().await.map_err(AccountError::from)?)
     }
 }
 
 /// Checks that `dir` exists and that the daemon could read the files that this user creates in it.
-pub(in crate::cli) fn check_data_dir(dir: &Path) -> Result<(), DirectError> {
-    check_data_dir_as(dir, rustix::process::geteuid().as_raw())
+pub(in crate::cli) fn check_data_dir(dir: &Path) -> Result<(), OfflineStoreError> {
+    check_data_dir_for_uid(dir, rustix::process::geteuid().as_raw())
 }
 
-fn check_data_dir_as(dir: &Path, uid: u32) -> Result<(), DirectError> {
+fn check_data_dir_for_uid(dir: &Path, uid: u32) -> Result<(), OfflineStoreError> {
     let displayed = || dir.display().to_string();
     let found = dir.metadata().ok().filter(Metadata::is_dir);
     match found.map(|found| found.uid()) {
-        None => Err(DirectError::NoDataDir(displayed())),
-        Some(owner) if uid == ROOT_UID && owner != ROOT_UID => Err(DirectError::WrongOwner {
-            dir: displayed(),
-            owner,
-        }),
+        None => Err(OfflineStoreError::NoDataDir(displayed())),
+        Some(owner_uid) if uid == ROOT_UID && owner_uid != ROOT_UID => {
+            Err(OfflineStoreError::WrongDataDirOwner {
+                dir: displayed(),
+                owner_uid,
+            })
+        }
         Some(_) => Ok(()),
     }
 }
@@ -128,21 +139,21 @@ mod tests {
     fn root_is_refused_in_another_users_data_dir() {
         let dir = tempfile::tempdir().unwrap();
         let owner = dir.path().metadata().unwrap().uid();
-        assert!(check_data_dir_as(dir.path(), owner).is_ok());
+        assert!(check_data_dir_for_uid(dir.path(), owner).is_ok());
         assert!(matches!(
-            check_data_dir_as(&dir.path().join("none"), owner),
-            Err(DirectError::NoDataDir(_))
+            check_data_dir_for_uid(&dir.path().join("none"), owner),
+            Err(OfflineStoreError::NoDataDir(_))
         ));
         let chowned = std::os::unix::fs::chown(dir.path(), Some(12_345), None).is_ok();
         let expected_owner = if chowned { 12_345 } else { owner };
         if expected_owner != ROOT_UID {
-            let refused = check_data_dir_as(dir.path(), ROOT_UID).unwrap_err();
+            let refused = check_data_dir_for_uid(dir.path(), ROOT_UID).unwrap_err();
             assert!(
                 refused
                     .to_string()
                     .contains(&format!("belongs to user {expected_owner}"))
             );
         }
-        assert!(check_data_dir_as(dir.path(), 54_321).is_ok());
+        assert!(check_data_dir_for_uid(dir.path(), 54_321).is_ok());
     }
 }

@@ -21,7 +21,7 @@ pub(super) enum Severity {
 pub(super) struct Finding {
     /// Component that was checked.
     #[serde(rename = "about")]
-    pub(super) topic: &'static str,
+    pub(super) check_label: &'static str,
     #[serde(rename = "mark")]
     pub(super) severity: Severity,
     /// Description of the result.
@@ -33,9 +33,9 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn new(topic: &'static str, severity: Severity, message: impl Into<String>) -> Self {
+    fn new(check_label: &'static str, severity: Severity, message: impl Into<String>) -> Self {
         Self {
-            topic,
+            check_label,
             severity,
             message: message.into(),
             advice: None,
@@ -62,11 +62,11 @@ impl Finding {
 
 /// Formats findings as aligned text, one per line.
 pub(super) fn format_report(findings: &[Finding]) -> String {
-    let width = findings.iter().map(|it| it.topic.len()).max();
+    let width = findings.iter().map(|it| it.check_label.len()).max();
     let width = width.unwrap_or_default();
     let mut text = String::new();
     for Finding {
-        topic,
+        check_label,
         severity,
         message,
         advice,
@@ -81,8 +81,11 @@ pub(super) fn format_report(findings: &[Finding]) -> String {
         let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
         let advice = advice.as_ref().map(|it| format!(" → {it}"));
         let advice = advice.unwrap_or_default();
-        writeln!(text, "{severity:7}  {topic:width$}  {message}{advice}")
-            .expect("writing to a String cannot fail");
+        writeln!(
+            text,
+            "{severity:7}  {check_label:width$}  {message}{advice}"
+        )
+        .expect("writing to a String cannot fail");
     }
     text
 }

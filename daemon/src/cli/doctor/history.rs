@@ -2,11 +2,12 @@
 
 use super::{CheckContext, Finding};
 
-const TOPIC: &str = "history";
+const CHECK_LABEL: &str = "history";
 
-/// Checks the running node's report. Returns nothing if there is none.
-pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
-    let Some(report) = context.node.report() else {
+/// Checks the recovery history's memory use in the running node's health report. Returns no
+/// findings without such a report.
+pub(super) fn check_history_memory(context: &CheckContext) -> Vec<Finding> {
+    let Some(report) = context.node_probe.health_report() else {
         return Vec::new();
     };
     let field = |key: &str| report["recovery"][key].as_u64();
@@ -14,17 +15,18 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
         // The node still runs an earlier version that does not report this.
         return Vec::new();
     };
-    vec![assess_memory(bytes, limit)]
+    vec![assess_history_memory_usage(bytes, limit)]
 }
 
-/// Warns above 90% of the limit, like the `TidingsHistoryFull` alert.
-fn assess_memory(bytes: u64, limit: u64) -> Finding {
+/// Warns if the recovery history uses more than 90% of its memory limit, like the
+/// `TidingsHistoryFull` alert.
+fn assess_history_memory_usage(bytes: u64, limit: u64) -> Finding {
     let usage = format!("using {} of {} KiB", bytes >> 10, limit >> 10);
     if bytes as f64 <= 0.9 * limit as f64 {
-        return Finding::ok(TOPIC, usage);
+        return Finding::ok(CHECK_LABEL, usage);
     }
     let message = format!("{usage}: events are being evicted early, or soon will be");
-    Finding::warning(TOPIC, message)
+    Finding::warning(CHECK_LABEL, message)
         .with_advice("raise recovery.memory; see docs/operations.md, Metrics")
 }
 
@@ -35,10 +37,16 @@ mod tests {
 
     #[test]
     fn warns_above_90_percent_of_memory_limit() {
-        assert_eq!(assess_memory(0, 64 << 20).severity, Severity::Ok);
-        assert_eq!(assess_memory(57 << 20, 64 << 20).severity, Severity::Ok);
         assert_eq!(
-            assess_memory(58 << 20, 64 << 20).severity,
+            assess_history_memory_usage(0, 64 << 20).severity,
+            Severity::Ok
+        );
+        assert_eq!(
+            assess_history_memory_usage(57 << 20, 64 << 20).severity,
+            Severity::Ok
+        );
+        assert_eq!(
+            assess_history_memory_usage(58 << 20, 64 << 20).severity,
             Severity::Warning
         );
     }

@@ -8,22 +8,23 @@ use tokio::time::timeout;
 use super::{CheckContext, Finding};
 use crate::dial;
 
-const TOPIC: &str = "hooks";
+const CHECK_LABEL: &str = "hooks";
 
 /// Timeout for the TCP connection to a hook.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports each hook's status from the running node, and tries to connect to its server.
-pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
+pub(super) async fn check_hooks(context: &CheckContext) -> Vec<Finding> {
     let reported = context
-        .node
-        .report()
+        .node_probe
+        .health_report()
         .and_then(|reported| reported["hooks"].as_array());
     let mut findings: Vec<Finding> = reported.into_iter().flatten().map(assess_hook).collect();
     for hook in &context.config.hooks {
         if let Err(reason) = try_connect(hook.url.expose()).await {
             let message = format!("{}: cannot connect: {reason}", hook.url);
-            findings.push(Finding::warning(TOPIC, message).with_advice("start the application"));
+            findings
+                .push(Finding::warning(CHECK_LABEL, message).with_advice("start the application"));
         }
     }
     findings
@@ -47,10 +48,9 @@ async fn try_connect(url: &str) -> Result<(), String> {
 fn assess_hook(hook: &Value) -> Finding {
     let url = hook["url"].as_str().unwrap_or_default();
     match hook["trouble"].as_str() {
-        None => Finding::ok(TOPIC, format!("{url}: no errors reported")),
-        Some(reason) => {
-            Finding::warning(TOPIC, format!("{url}: {reason}")).with_advice("see docs/hooks.md")
-        }
+        None => Finding::ok(CHECK_LABEL, format!("{url}: no errors reported")),
+        Some(reason) => Finding::warning(CHECK_LABEL, format!("{url}: {reason}"))
+            .with_advice("see docs/hooks.md"),
     }
 }
 

@@ -6,31 +6,31 @@ use tidings_cluster::SOCKET_BUFFER_BYTES;
 
 use super::{CheckContext, Finding};
 use crate::{
-    app::accounts::rfc3339,
-    gateway::{LISTEN_BACKLOG, RESERVED_FILES, file_limit},
+    app::accounts::format_rfc3339,
+    gateway::{LISTEN_BACKLOG, RESERVED_FILE_DESCRIPTORS, open_file_limit},
 };
 
 /// Minimum number of clients that the open file limit should allow.
 const MIN_CLIENT_CAPACITY: u64 = 1000;
 
 /// Checks the running node's open file limit, or else that of this process.
-pub(super) fn check_open_files(context: &CheckContext) -> Vec<Finding> {
-    let report = context.node.report();
+pub(super) fn check_open_file_limit(context: &CheckContext) -> Vec<Finding> {
+    let report = context.node_probe.health_report();
     let node_limit = report.and_then(|report| report["openFiles"]["limit"].as_u64());
     let required = context.config.limits.connections as u64;
-    vec![assess_file_limit(node_limit, file_limit(), required)]
+    vec![assess_file_limit(node_limit, open_file_limit(), required)]
 }
 
 fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -> Finding {
-    const TOPIC: &str = "open files";
+    const CHECK_LABEL: &str = "open files";
     let limit = node_limit.unwrap_or(shell_limit);
-    let capacity = limit.saturating_sub(RESERVED_FILES);
+    let capacity = limit.saturating_sub(RESERVED_FILE_DESCRIPTORS);
     let source_note = match node_limit {
         Some(_) => "",
         None => " (measured in this shell; a service has its own limit)",
     };
     if required > capacity || capacity < MIN_CLIENT_CAPACITY {
-        let enough = required.max(MIN_CLIENT_CAPACITY) + RESERVED_FILES;
+        let enough = required.max(MIN_CLIENT_CAPACITY) + RESERVED_FILE_DESCRIPTORS;
         let shortfall_note = match required {
             0 => String::new(),
             required => format!(", but limits.connections is {required}"),
@@ -38,13 +38,13 @@ fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -
         let message = format!(
             "the limit is {limit}, enough for {capacity} clients{shortfall_note}{source_note}"
         );
-        return Finding::warning(TOPIC, message).with_advice(format!(
+        return Finding::warning(CHECK_LABEL, message).with_advice(format!(
             "set LimitNOFILE={enough} in the unit (systemctl edit tidings), or run ulimit -n \
              {enough}"
         ));
     }
     Finding::ok(
-        TOPIC,
+        CHECK_LABEL,
         format!("the limit is {limit}, enough for {capacity} clients{source_note}"),
     )
 }
@@ -52,13 +52,17 @@ fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -
 /// Checks the system clock and the network sysctls.
 pub(super) fn check_kernel_and_clock(context: &CheckContext) -> Vec<Finding> {
     let program = std::env::current_exe().ok();
-    let built_at = program.and_then(|path| mtime(&path)).unwrap_or(0);
+    let built_at = program.and_then(|path| file_mtime_secs(&path)).unwrap_or(0);
     let store = context.config.node.store_dir();
     let written = STORE_SUBDIRS
         .iter()
         .filter_map(|part| newest_mtime(&store.join(part)));
     let written = written.max();
-    let mut findings = vec![assess_clock(context.now, built_at, written.unwrap_or(0))];
+    let mut findings = vec![assess_clock(
+        context.now_unix_secs,
+        built_at,
+        written.unwrap_or(0),
+    )];
     let backlog = (
         "net.core.somaxconn",
         u64::from(LISTEN_BACKLOG),
@@ -76,7 +80,7 @@ pub(super) fn check_kernel_and_clock(context: &CheckContext) -> Vec<Finding> {
         [backlog]
             .into_iter()
             .chain(buffers)
-            .map(|(name, required, risk)| assess_sysctl(name, sysctl(name), required, risk)),
+            .map(|(name, required, risk)| assess_sysctl(name, read_sysctl(name), required, risk)),
     );
     findings
 }
@@ -87,11 +91,11 @@ const STORE_SUBDIRS: [&str; 3] = ["", "sled", "history"];
 /// Returns the latest modification time of the files in `dir`.
 fn newest_mtime(dir: &Path) -> Option<i64> {
     let files = dir.read_dir().ok()?.flatten();
-    files.filter_map(|file| mtime(&file.path())).max()
+    files.filter_map(|file| file_mtime_secs(&file.path())).max()
 }
 
 /// Returns a file's modification time in Unix seconds.
-fn mtime(path: &Path) -> Option<i64> {
+fn file_mtime_secs(path: &Path) -> Option<i64> {
     let mtime = path.metadata().ok()?.modified().ok()?;
     let since = mtime.duration_since(UNIX_EPOCH).ok()?;
     since.as_secs().try_into().ok()
@@ -100,17 +104,18 @@ fn mtime(path: &Path) -> Option<i64> {
 /// Detects a clock that is behind the modification time of the program or the store. Drift is
 /// detected by the `cluster` and `mongo` checks instead.
 fn assess_clock(now: i64, program: i64, store: i64) -> Finding {
-    const TOPIC: &str = "clock";
-    /// Network file systems use another machine's clock.
+    const CHECK_LABEL: &str = "clock";
+    /// Tolerance when comparing the clock with file times, since network file systems use another
+    /// machine's clock.
     const MAX_CLOCK_SKEW_SECS: i64 = 60;
-    let timestamp = rfc3339(u64::try_from(now).unwrap_or_default().saturating_mul(1000));
+    let timestamp = format_rfc3339(u64::try_from(now).unwrap_or_default().saturating_mul(1000));
     for (reference, message) in [
         (program, "this program was built"),
         (store, "the store was last written"),
     ] {
         if now + MAX_CLOCK_SKEW_SECS < reference {
             return Finding::problem(
-                TOPIC,
+                CHECK_LABEL,
                 format!("the time is {timestamp}, which is before {message}"),
             )
             .with_advice(
@@ -118,10 +123,10 @@ fn assess_clock(now: i64, program: i64, store: i64) -> Finding {
             );
         }
     }
-    Finding::ok(TOPIC, format!("the time is {timestamp}"))
+    Finding::ok(CHECK_LABEL, format!("the time is {timestamp}"))
 }
 
-fn sysctl(name: &str) -> Option<u64> {
+fn read_sysctl(name: &str) -> Option<u64> {
     let path = format!("/proc/sys/{}", name.replace('.', "/"));
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
@@ -142,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_file_limit_warns_with_required_value() {
+    fn low_open_file_limit_warning_states_required_limit() {
         let found = assess_file_limit(Some(1024), 9, 0);
         assert_eq!(found.severity, Severity::Warning);
         assert!(found.advice.unwrap().starts_with("set LimitNOFILE=1256 "));
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_behind_file_mtimes_is_a_problem() {
+    fn clock_earlier_than_file_mtimes_is_reported_as_problem() {
         assert_eq!(assess_clock(1000, 900, 900).severity, Severity::Ok);
         assert_eq!(assess_clock(1000, 1050, 900).severity, Severity::Ok);
         let made = assess_clock(1000, 2000, 0).message;

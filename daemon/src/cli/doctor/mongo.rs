@@ -7,13 +7,14 @@ use tidings_storage::mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
 use super::{CheckContext, Finding};
 use crate::{
-    config::{Condition, Config},
+    config::{Config, FilterCondition},
     gateway,
 };
 
-const TOPIC: &str = "mongodb";
+const CHECK_LABEL: &str = "mongodb";
 
-/// Clock skew that is not reported, in addition to the request latency.
+/// Largest clock difference to MongoDB that is tolerated without a warning, in addition to the
+/// request latency.
 const MAX_CLOCK_SKEW_MS: i64 = 2000;
 
 /// A privilege that the configuration needs on a collection.
@@ -22,18 +23,19 @@ struct RequiredPrivilege {
     collection: String,
     action: &'static str,
     purpose: &'static str,
-    /// Whether the feature fails without it, rather than falling back to polling.
+    /// Whether the feature that needs this privilege fails without it, rather than falling back to
+    /// polling.
     is_essential: bool,
 }
 
-pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
+pub(super) async fn check_mongodb(context: &CheckContext) -> Vec<Finding> {
     let config = &context.config;
     let mongo = match gateway::open_mongo(config) {
         Ok(Some(mongo)) => mongo,
-        Ok(None) => return vec![Finding::ok(TOPIC, "not configured")],
+        Ok(None) => return vec![Finding::ok(CHECK_LABEL, "not configured")],
         Err(error) => {
             return vec![
-                Finding::problem(TOPIC, error.to_string()).with_advice("check mongodb.uri"),
+                Finding::problem(CHECK_LABEL, error.to_string()).with_advice("check mongodb.uri"),
             ];
         }
     };
@@ -46,46 +48,60 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     let config = &context.config;
     let server = match mongo.server_info().await {
         Ok(server) => server,
-        Err(error) => return vec![connection_problem(&error)],
+        Err(error) => return vec![connection_error_finding(&error)],
     };
     let name = mongo.database_name().to_owned();
     let kind = match server.has_change_streams {
         true => "with change streams",
         false => "without change streams, so sessions are polled",
     };
-    let mut findings = vec![Finding::ok(TOPIC, format!("reachable, {kind}"))];
+    let mut findings = vec![Finding::ok(CHECK_LABEL, format!("reachable, {kind}"))];
     if !server.has_change_streams && !config.mongodb.streams.is_empty() {
         let message = "[[mongodb.streams]] requires a replica set, but this server is standalone";
         findings.push(
-            Finding::problem(TOPIC, message)
+            Finding::problem(CHECK_LABEL, message)
                 .with_advice("start mongod with --replSet and run rs.initiate()"),
         );
     }
-    findings.extend(assess_clock(context.now * 1000, server.now_ms));
+    findings.extend(assess_server_clock_skew(
+        context.now_unix_secs * 1000,
+        server.server_time_ms,
+    ));
     match mongo.privileges().await {
         Ok(privileges) => {
             let required = required_privileges(config, server.has_change_streams);
             findings.extend(check_privileges(mongo, &privileges, &name, &required).await);
         }
-        Err(error) => findings.push(connection_problem(&error)),
+        Err(error) => findings.push(connection_error_finding(&error)),
     }
-    for (collection, field, key) in configured_fields(config) {
+    for (collection, field, key) in document_fields_used_by_config(config) {
         // A collection that cannot be read has already been reported.
-        let has = async |field: &str| mongo.has_field(collection, field, &[]).await;
+        let has = async |field: &str| {
+            mongo
+                .any_recent_document_has_field(collection, field, &[])
+                .await
+        };
         if matches!(has(field).await, Ok(false)) && matches!(has("_id").await, Ok(true)) {
             let message = format!("no document in {name}.{collection} has the field {field}");
             findings.push(
-                Finding::warning(TOPIC, message)
+                Finding::warning(CHECK_LABEL, message)
                     .with_advice(format!("check the field name in {key}")),
             );
         }
     }
-    for (collection, condition, key) in conditions(config) {
-        let has = async |types| mongo.has_field(collection, &condition.field, types).await;
-        if matches!(has(condition.bson_types()).await, Ok(false))
+    for (collection, condition, key) in configured_filter_conditions(config) {
+        let has = async |types| {
+            mongo
+                .any_recent_document_has_field(collection, &condition.field, types)
+                .await
+        };
+        if matches!(has(condition.matching_bson_types()).await, Ok(false))
             && matches!(has(&[]).await, Ok(true))
         {
-            let (field, types) = (&condition.field, condition.bson_types().join(" or "));
+            let (field, types) = (
+                &condition.field,
+                condition.matching_bson_types().join(" or "),
+            );
             let message = format!(
                 "the filter {condition} matches no document in {name}.{collection}: {field} is \
                  not of type {types}"
@@ -94,14 +110,14 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
                 "check {key}: use FIELD=VALUE for a string, ObjectId or number, and \
                  FIELD:bool=VALUE for a boolean"
             );
-            findings.push(Finding::warning(TOPIC, message).with_advice(advice));
+            findings.push(Finding::warning(CHECK_LABEL, message).with_advice(advice));
         }
     }
     findings
 }
 
 /// Returns every filter condition with its collection and the name of its setting.
-fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
+fn configured_filter_conditions(config: &Config) -> Vec<(&str, &FilterCondition, String)> {
     let mut filters = Vec::new();
     for (name, channel) in &config.channels {
         let snapshot = channel.snapshot.iter();
@@ -138,8 +154,8 @@ fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
 }
 
 /// Returns every field that the settings refer to, as (collection, field, setting).
-fn configured_fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
-    let filtered = conditions(config).into_iter();
+fn document_fields_used_by_config(config: &Config) -> BTreeSet<(&str, &str, String)> {
+    let filtered = configured_filter_conditions(config).into_iter();
     let mut fields: BTreeSet<_> = filtered
         .map(|(collection, it, key)| (collection, &*it.field, key))
         .collect();
@@ -159,7 +175,7 @@ fn configured_fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
     fields
 }
 
-fn connection_problem(error: &MongoError) -> Finding {
+fn connection_error_finding(error: &MongoError) -> Finding {
     let advice = match error {
         MongoError::AccessDenied(_) => {
             "check the user name, password and authSource in mongodb.uri"
@@ -169,13 +185,13 @@ fn connection_problem(error: &MongoError) -> Finding {
              blocks it; mongodb.timeout limits the wait"
         }
     };
-    Finding::problem(TOPIC, error.to_string()).with_advice(advice)
+    Finding::problem(CHECK_LABEL, error.to_string()).with_advice(advice)
 }
 
 /// Reports clock skew to the server. `now_ms` was sampled before the other checks, so it may be
 /// several seconds old.
-fn assess_clock(now_ms: i64, server_ms: i64) -> Option<Finding> {
-    /// Upper bound on the age of `now_ms`.
+fn assess_server_clock_skew(now_ms: i64, server_ms: i64) -> Option<Finding> {
+    /// Upper bound on the time that earlier checks took since `now_ms` was sampled.
     const MAX_CHECK_DURATION_MS: i64 = 30_000;
     let ahead = server_ms - now_ms;
     let skew = match ahead {
@@ -249,24 +265,24 @@ async fn check_privileges(
     required: &BTreeSet<RequiredPrivilege>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if privileges.is_known() {
+    if privileges.are_reported() {
         let missing =
             |need: &&RequiredPrivilege| !privileges.allows(database, &need.collection, need.action);
         findings.extend(
             required
                 .iter()
                 .filter(missing)
-                .map(|it| missing_privilege(it, database)),
+                .map(|it| missing_privilege_finding(it, database)),
         );
     } else {
         // The connection is unauthenticated. Try reading, as the server may not require
         // authentication.
         for need in required.iter().filter(|need| need.action == "find") {
-            match mongo.check_readable(&need.collection).await {
+            match mongo.check_collection_readable(&need.collection).await {
                 Err(MongoError::AccessDenied(_)) => {
-                    findings.push(missing_privilege(need, database))
+                    findings.push(missing_privilege_finding(need, database))
                 }
-                Err(error) => return vec![connection_problem(&error)],
+                Err(error) => return vec![connection_error_finding(&error)],
                 Ok(()) => {}
             }
         }
@@ -274,14 +290,14 @@ async fn check_privileges(
     if findings.is_empty() {
         let count = required.len();
         findings.push(Finding::ok(
-            TOPIC,
+            CHECK_LABEL,
             format!("all {count} required privileges are granted"),
         ));
     }
     findings
 }
 
-fn missing_privilege(need: &RequiredPrivilege, database: &str) -> Finding {
+fn missing_privilege_finding(need: &RequiredPrivilege, database: &str) -> Finding {
     let RequiredPrivilege {
         collection,
         action,
@@ -297,8 +313,8 @@ fn missing_privilege(need: &RequiredPrivilege, database: &str) -> Finding {
         _ => "grant the role read on the database; see docs/mongodb.md, Rights",
     };
     let finding = match is_essential {
-        true => Finding::problem(TOPIC, message),
-        false => Finding::warning(TOPIC, message),
+        true => Finding::problem(CHECK_LABEL, message),
+        false => Finding::warning(CHECK_LABEL, message),
     };
     finding.with_advice(advice)
 }
@@ -308,18 +324,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_skew_allows_for_check_duration() {
-        assert_eq!(assess_clock(100_000, 100_000), None);
-        assert_eq!(assess_clock(100_000, 110_000), None);
+    fn time_spent_on_checks_is_not_reported_as_clock_skew() {
+        assert_eq!(assess_server_clock_skew(100_000, 100_000), None);
+        assert_eq!(assess_server_clock_skew(100_000, 110_000), None);
         for (theirs, skew) in [(90_000, "10 s apart"), (200_000, "100 s apart")] {
-            let found = assess_clock(100_000, theirs).unwrap();
+            let found = assess_server_clock_skew(100_000, theirs).unwrap();
             assert!(found.message.contains(skew), "{}", found.message);
         }
-        assert_eq!(assess_clock(100_000, 0), None);
+        assert_eq!(assess_server_clock_skew(100_000, 0), None);
     }
 
     #[test]
-    fn required_privileges_follow_configuration() {
+    fn required_privileges_depend_on_configuration() {
         let config = |text: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(file.path(), text).unwrap();

@@ -6,12 +6,12 @@ use std::{
     process::Command,
 };
 
-use super::{CheckContext, Finding, NodeProbe, skipped};
+use super::{CheckContext, Finding, NodeProbeResult, skipped_check_finding};
 use crate::gateway::ListenAddresses;
 
-const TOPIC: &str = "ports";
+const CHECK_LABEL: &str = "ports";
 
-pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
+pub(super) fn check_ports(context: &CheckContext) -> Vec<Finding> {
     let config = &context.config;
     let mut configured = vec![
         ("listen.public", "public", config.listen.public),
@@ -26,21 +26,24 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
     if config.cluster.key.is_some() {
         configured.push(("cluster.listen", "cluster", config.cluster.listen));
     }
-    if matches!(context.node, NodeProbe::Unknown) {
-        return vec![skipped(TOPIC)];
+    if matches!(context.node_probe, NodeProbeResult::Unknown) {
+        return vec![skipped_check_finding(CHECK_LABEL)];
     }
-    if context.node.is_running() {
-        let listening = match ListenAddresses::read(&config.node.data_dir) {
+    if context.node_probe.is_running() {
+        let listening = match ListenAddresses::read_file(&config.node.data_dir) {
             Ok(Some(listening)) => listening,
             Ok(None) => {
                 let message = "the node has not reported its listeners yet";
                 return vec![
-                    Finding::warning(TOPIC, message).with_advice("it is still starting; try again"),
+                    Finding::warning(CHECK_LABEL, message)
+                        .with_advice("it is still starting; try again"),
                 ];
             }
             Err(error) => {
                 let message = format!("cannot read the node's listener addresses: {error}");
-                return vec![Finding::warning(TOPIC, message).with_advice("restart the node")];
+                return vec![
+                    Finding::warning(CHECK_LABEL, message).with_advice("restart the node"),
+                ];
             }
         };
         // For the cluster, the node reports its advertised address.
@@ -53,11 +56,11 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
                 None => "cluster.listen",
             };
             // If the settings do not fix the address, any detected one is correct.
-            let at = config.cluster.address().or(listening.cluster);
+            let at = config.cluster.advertised_address().or(listening.cluster);
             *configured = (key, "cluster", at.unwrap_or(configured.2));
         }
         let ours = |(key, name, address): &(&'static str, &str, SocketAddr)| {
-            assess_listener(key, *address, actual_address(&listening, name))
+            assess_listener(key, *address, bound_listener_address(&listening, name))
         };
         return configured.iter().map(ours).collect();
     }
@@ -74,29 +77,29 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
             "cluster" | "quic" => UdpSocket::bind(address).map(drop),
             _ => TcpListener::bind(address).map(drop),
         };
-        assess_bind(key, address, bound)
+        assess_bind_result(key, address, bound)
     };
     configured
         .into_iter()
         .map(free)
-        .chain(check_socket_unit())
+        .chain(check_systemd_socket_unit())
         .collect()
 }
 
 /// Reports if systemd has stopped `tidings.socket` because the node repeatedly failed to start.
-fn check_socket_unit() -> Option<Finding> {
+fn check_systemd_socket_unit() -> Option<Finding> {
     let args = ["show", "--property=Result", "--value", "tidings.socket"];
     let output = Command::new("systemctl").args(args).output().ok()?;
     let hit_trigger_limit = output.stdout.starts_with(b"trigger-limit-hit");
     hit_trigger_limit.then(|| {
         let message = "systemd stopped tidings.socket because the node repeatedly failed to start";
         let advice = "fix the cause, then run systemctl restart tidings.socket tidings";
-        Finding::problem(TOPIC, message).with_advice(advice)
+        Finding::problem(CHECK_LABEL, message).with_advice(advice)
     })
 }
 
 /// Returns the address of the named listener, and whether it came from socket activation.
-fn actual_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr, bool)> {
+fn bound_listener_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr, bool)> {
     let at = match name {
         "public" => Some(listening.public),
         "private" => Some(listening.private),
@@ -105,38 +108,38 @@ fn actual_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr
         _ => listening.cluster,
     };
     let is_activated = listening
-        .socket_activated
+        .socket_activated_listeners
         .iter()
         .any(|is_activated| is_activated == name);
     at.map(|at| (at, is_activated))
 }
 
 fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
-    const MISMATCH_ADVICE: &str = "restart the node if its settings have changed since it started; otherwise run this \
+    const ADDRESS_MISMATCH_ADVICE: &str = "restart the node if its settings have changed since it started; otherwise run this \
          command with the service's environment; see docs/operations.md, Running";
     match used {
         Some((at, true)) => Finding::ok(
-            TOPIC,
+            CHECK_LABEL,
             format!("{key}: systemd listens on {at} for the node"),
         ),
         // Port 0 matches any port.
         Some((at, _))
             if at == configured || (configured.port() == 0 && at.ip() == configured.ip()) =>
         {
-            Finding::ok(TOPIC, format!("{key}: the node listens on {at}"))
+            Finding::ok(CHECK_LABEL, format!("{key}: the node listens on {at}"))
         }
         Some((at, _)) => {
             let message = format!("{key} = {configured}, but the node listens on {at}");
-            Finding::warning(TOPIC, message).with_advice(MISMATCH_ADVICE)
+            Finding::warning(CHECK_LABEL, message).with_advice(ADDRESS_MISMATCH_ADVICE)
         }
-        None => Finding::warning(TOPIC, format!("{key} = {configured} is not in use"))
-            .with_advice(MISMATCH_ADVICE),
+        None => Finding::warning(CHECK_LABEL, format!("{key} = {configured} is not in use"))
+            .with_advice(ADDRESS_MISMATCH_ADVICE),
     }
 }
 
-fn assess_bind(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
+fn assess_bind_result(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding {
     let Err(error) = bound else {
-        return Finding::ok(TOPIC, format!("{key} = {address} is free"));
+        return Finding::ok(CHECK_LABEL, format!("{key} = {address} is free"));
     };
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
@@ -154,7 +157,7 @@ fn assess_bind(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding
         }
         _ => format!("choose another {key}"),
     };
-    Finding::problem(TOPIC, format!("{key} = {address}: {error}")).with_advice(advice)
+    Finding::problem(CHECK_LABEL, format!("{key} = {address}: {error}")).with_advice(advice)
 }
 
 #[cfg(test)]

@@ -13,22 +13,22 @@ pub(super) struct Instrument {
     /// Ticker, which must be a valid watchlist symbol.
     pub(super) symbol: &'static str,
     /// Price around which the noise fluctuates.
-    base: f64,
+    base_price: f64,
     /// Relative size of price swings; 1 is a typical stock.
     volatility: f64,
     /// Decimal places of the price.
-    decimals: u32,
+    price_decimals: u32,
     /// Units traded per day.
     daily_volume: f64,
 }
 
 /// Returns whether `symbol` is a stock. Only stocks are traded.
-pub(in crate::demo) fn is_share(symbol: &str) -> bool {
+pub(in crate::demo) fn is_stock(symbol: &str) -> bool {
     symbol.chars().all(|c| c.is_ascii_uppercase() || c == '.')
 }
 
 /// Noise layers as (period in milliseconds, weight), slowest first.
-const NOISE_LAYERS: [(u64, f64); 6] = [
+const NOISE_PERIODS_AND_WEIGHTS: [(u64, f64); 6] = [
     (5 * 24 * 3_600_000, 0.060),
     (8 * 3_600_000, 0.020),
     (3_600_000, 0.008),
@@ -38,7 +38,7 @@ const NOISE_LAYERS: [(u64, f64); 6] = [
 ];
 
 /// Weight of the white noise that is added at every step.
-const STEP_NOISE_WEIGHT: f64 = 0.000_4;
+const WHITE_NOISE_WEIGHT: f64 = 0.000_4;
 
 /// Deterministic source of prices and volumes.
 #[derive(Debug)]
@@ -53,31 +53,32 @@ impl PriceSource {
 
     /// Returns the index of the latest price change. Each instrument changes once or twice a
     /// second.
-    pub(super) fn step(&self, instrument: &Instrument, at_ms: u64) -> u64 {
-        at_ms / self.step_interval_ms(instrument)
+    pub(super) fn latest_price_change_index(&self, instrument: &Instrument, at_ms: u64) -> u64 {
+        at_ms / self.price_change_interval_ms(instrument)
     }
 
     /// Returns the price at `at_ms`, scaled by [`PRICE_SCALE`] and rounded to the instrument's
     /// decimals.
-    pub(super) fn price(&self, instrument: &Instrument, at_ms: u64) -> i64 {
+    pub(super) fn price_at(&self, instrument: &Instrument, at_ms: u64) -> i64 {
         let name = self.instrument_seed(instrument);
-        let step = self.step(instrument, at_ms);
-        let at_ms = step * self.step_interval_ms(instrument);
-        let slow: f64 = NOISE_LAYERS
+        let step = self.latest_price_change_index(instrument, at_ms);
+        let at_ms = step * self.price_change_interval_ms(instrument);
+        let slow: f64 = NOISE_PERIODS_AND_WEIGHTS
             .iter()
             .map(|&(period, share)| share * smooth_noise(name, period, at_ms))
             .sum();
-        let swing = slow + STEP_NOISE_WEIGHT * signed_unit_interval(mix(name ^ mix(step)));
-        let price = instrument.base * (instrument.volatility * swing).exp();
+        let swing = slow
+            + WHITE_NOISE_WEIGHT * hash_to_signed_unit_interval(mix_bits(name ^ mix_bits(step)));
+        let price = instrument.base_price * (instrument.volatility * swing).exp();
 
-        let scale = f64::from(10_u32.pow(instrument.decimals));
-        let tick_size = PRICE_SCALE / 10_i64.pow(instrument.decimals);
+        let scale = f64::from(10_u32.pow(instrument.price_decimals));
+        let tick_size = PRICE_SCALE / 10_i64.pow(instrument.price_decimals);
         (((price * scale).round() as i64) * tick_size).max(tick_size)
     }
 
     /// Returns the volume since midnight UTC, which never decreases within a day.
-    pub(super) fn volume(&self, instrument: &Instrument, at_ms: u64) -> u64 {
-        let step_interval_ms = self.step_interval_ms(instrument);
+    pub(super) fn volume_since_midnight(&self, instrument: &Instrument, at_ms: u64) -> u64 {
+        let step_interval_ms = self.price_change_interval_ms(instrument);
         let into_day = (at_ms % super::DAY_MS) / step_interval_ms * step_interval_ms;
         let share = into_day as f64 / super::DAY_MS as f64;
         // Busier at both ends of the day. The slope always stays positive.
@@ -86,90 +87,93 @@ impl PriceSource {
     }
 
     /// Returns the time between two price changes.
-    fn step_interval_ms(&self, instrument: &Instrument) -> u64 {
+    fn price_change_interval_ms(&self, instrument: &Instrument) -> u64 {
         500 + self.instrument_seed(instrument) % 500
     }
 
     fn instrument_seed(&self, instrument: &Instrument) -> u64 {
-        hash(self.seed, instrument.symbol)
+        seeded_hash(self.seed, instrument.symbol)
     }
 }
 
 /// Returns smooth value noise in -1..1, with a new random knot every `period`.
 fn smooth_noise(name: u64, period: u64, at_ms: u64) -> f64 {
     let knot = at_ms / period;
-    let value = |knot: u64| signed_unit_interval(mix(name ^ mix(period ^ mix(knot))));
+    let value = |knot: u64| {
+        hash_to_signed_unit_interval(mix_bits(name ^ mix_bits(period ^ mix_bits(knot))))
+    };
     let share = (at_ms % period) as f64 / period as f64;
     let eased = share * share * (3.0 - 2.0 * share);
     value(knot) * (1.0 - eased) + value(knot + 1) * eased
 }
 
 /// Returns a seeded, non-cryptographic hash of `name`.
-pub(super) fn hash(seed: u64, name: &str) -> u64 {
-    name.bytes()
-        .fold(mix(seed), |state, byte| mix(state ^ u64::from(byte)))
+pub(super) fn seeded_hash(seed: u64, name: &str) -> u64 {
+    name.bytes().fold(mix_bits(seed), |state, byte| {
+        mix_bits(state ^ u64::from(byte))
+    })
 }
 
 /// Mixes the bits of `value`, so that every input bit affects every output bit.
-pub(super) fn mix(mut value: u64) -> u64 {
+pub(super) fn mix_bits(mut value: u64) -> u64 {
     tidings_cluster::hash::splitmix64(&mut value)
 }
 
 /// Maps a hash to 0..1.
-pub(super) fn unit_interval(hash: u64) -> f64 {
+pub(super) fn hash_to_unit_interval(hash: u64) -> f64 {
     (hash >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-fn signed_unit_interval(hash: u64) -> f64 {
-    unit_interval(hash) * 2.0 - 1.0
+fn hash_to_signed_unit_interval(hash: u64) -> f64 {
+    hash_to_unit_interval(hash) * 2.0 - 1.0
 }
 
-const fn instrument(
+const fn new_instrument(
     symbol: &'static str,
-    base: f64,
+    base_price: f64,
     volatility: f64,
     daily_volume: f64,
 ) -> Instrument {
     Instrument {
         symbol,
-        base,
+        base_price,
         volatility,
-        decimals: 2,
+        price_decimals: 2,
         daily_volume,
     }
 }
 
-const fn currency_pair(symbol: &'static str, base: f64, daily_volume: f64) -> Instrument {
+const fn new_currency_pair(symbol: &'static str, base: f64, daily_volume: f64) -> Instrument {
     Instrument {
-        decimals: 4,
-        ..instrument(symbol, base, 0.25, daily_volume)
+        price_decimals: 4,
+        ..new_instrument(symbol, base, 0.25, daily_volume)
     }
 }
 
 /// All quoted instruments. The symbols are real, but the prices are invented.
 pub(super) const INSTRUMENTS: [Instrument; 24] = [
-    instrument("AAPL", 228.0, 1.0, 52e6),
-    instrument("MSFT", 430.0, 0.9, 21e6),
-    instrument("NVDA", 138.0, 1.8, 240e6),
-    instrument("GOOGL", 176.0, 1.1, 26e6),
-    instrument("AMZN", 202.0, 1.2, 41e6),
-    instrument("META", 560.0, 1.3, 14e6),
-    instrument("TSLA", 312.0, 2.2, 95e6),
-    instrument("NFLX", 790.0, 1.4, 4e6),
-    instrument("AMD", 142.0, 1.7, 38e6),
-    instrument("INTC", 24.0, 1.6, 60e6),
-    instrument("JPM", 236.0, 0.8, 9e6),
-    instrument("V", 308.0, 0.7, 6e6),
-    instrument("KO", 63.5, 0.5, 14e6),
-    instrument("DIS", 101.0, 1.0, 11e6),
-    instrument("BRK-B", 462.0, 0.6, 4e6),
-    instrument("ASML.AS", 655.0, 1.3, 1e6),
-    instrument("^GSPC", 5_900.0, 0.5, 3.9e9),
-    instrument("^IXIC", 18_900.0, 0.5, 6.8e9),
-    instrument("^DJI", 43_700.0, 0.5, 0.4e9),
-    instrument("BTC-USD", 91_000.0, 2.4, 41e3),
-    instrument("ETH-USD", 3_150.0, 2.6, 620e3),
-    currency_pair("EURUSD=X", 1.0560, 1.2e9),
-    currency_pair("GBPUSD=X", 1.2650, 0.6e9),
-    instrument("GC=F", 2_610.0, 0.6, 190e3),
+    new_instrument("AAPL", 228.0, 1.0, 52e6),
+    new_instrument("MSFT", 430.0, 0.9, 21e6),
+    new_instrument("NVDA", 138.0, 1.8, 240e6),
+    new_instrument("GOOGL", 176.0, 1.1, 26e6),
+    new_instrument("AMZN", 202.0, 1.2, 41e6),
+    new_instrument("META", 560.0, 1.3, 14e6),
+    new_instrument("TSLA", 312.0, 2.2, 95e6),
+    new_instrument("NFLX", 790.0, 1.4, 4e6),
+    new_instrument("AMD", 142.0, 1.7, 38e6),
+    new_instrument("INTC", 24.0, 1.6, 60e6),
+    new_instrument("JPM", 236.0, 0.8, 9e6),
+    new_instrument("V", 308.0, 0.7, 6e6),
+    new_instrument("KO", 63.5, 0.5, 14e6),
+    new_instrument("DIS", 101.0, 1.0, 11e6),
+    new_instrument("BRK-B", 462.0, 0.6, 4e6),
+    new_instrument("ASML.AS", 655.0, 1.3, 1e6),
+    new_instrument("^GSPC", 5_900.0, 0.5, 3.9e9),
+    new_instrument("^IXIC", 18_900.0, 0.5, 6.8e9),
+    new_instrument("^DJI", 43_700.0, 0.5, 0.4e9),
+    new_instrument("BTC-USD", 91_000.0, 2.4, 41e3),
+    new_instrument("ETH-USD", 3_150.0, 2.6, 620e3),
+    new_currency_pair("EURUSD=X", 1.0560, 1.2e9),
+    new_currency_pair("GBPUSD=X", 1.2650, 0.6e9),
+    new_instrument("GC=F", 2_610.0, 0.6, 190e3),
 ];

@@ -1,15 +1,15 @@
 use proptest::prelude::{any, proptest};
 
 use super::*;
-use crate::test_table::cases;
+use crate::test_table::parse_test_cases;
 
 /// Parses a body whose only result has the id `a` and the fields in `result`.
-fn parse_one(result: &str) -> ParseResult<HookResponse> {
+fn parse_single_result(result: &str) -> ParseResult<HookResponse> {
     let body = format!("{{\"results\":[{{\"id\":\"a\",{result}}}]}}");
     parse_responses(body.as_bytes())?.remove("a").unwrap()
 }
 
-fn args(args: &[Box<RawValue>]) -> Vec<&str> {
+fn args_as_json_text(args: &[Box<RawValue>]) -> Vec<&str> {
     args.iter().map(|arg| arg.get()).collect()
 }
 
@@ -21,10 +21,10 @@ fn parses_documented_response() {
         {"id":"b","refuse":{"message":"no"},"snapshot":[1]}]}"#;
     let mut responses = parse_responses(body.as_bytes()).unwrap();
     let first = responses.remove("a").unwrap().unwrap();
-    assert_eq!(args(&first.ack), ["1.50", r#"{"b":2}"#]);
+    assert_eq!(args_as_json_text(&first.ack_args), ["1.50", r#"{"b":2}"#]);
     let [
-        HookAction::Join(join),
-        HookAction::Leave(leave),
+        HookAction::JoinRooms(join),
+        HookAction::LeaveRooms(leave),
         HookAction::Emit(emit),
         HookAction::Disconnect(true),
     ] = &first.actions[..]
@@ -33,11 +33,11 @@ fn parses_documented_response() {
     };
     assert_eq!(join, &["r"]);
     assert_eq!(leave, &["s", "t"]);
-    assert_eq!(args(&emit.args), ["1e400"]);
+    assert_eq!(args_as_json_text(&emit.args), ["1e400"]);
     let second = responses.remove("b").unwrap().unwrap();
     let rejection = second.rejection.unwrap();
     assert_eq!((&*rejection.code, &*rejection.message), ("forbidden", "no"));
-    assert_eq!(second.snapshot.unwrap().get(), "[1]");
+    assert_eq!(second.subscriber_snapshot.unwrap().get(), "[1]");
 }
 
 #[test]
@@ -66,10 +66,11 @@ fn accepts_all_forms_of_empty_response() {
 fn null_fields_count_as_absent() {
     // Go, Java and .NET serialize every field of a type.
     let response =
-        parse_one(r#""ack":null,"refuse":null,"snapshot":null,"do":null,"more":null"#).unwrap();
-    assert!(response.ack.is_empty() && response.rejection.is_none());
-    assert!(response.snapshot.is_none() && response.actions.is_empty());
-    let response = parse_one(
+        parse_single_result(r#""ack":null,"refuse":null,"snapshot":null,"do":null,"more":null"#)
+            .unwrap();
+    assert!(response.ack_args.is_empty() && response.rejection.is_none());
+    assert!(response.subscriber_snapshot.is_none() && response.actions.is_empty());
+    let response = parse_single_result(
         r#""do":[null,{"join":null,"leave":null,"emit":null,"disconnect":null},
         {"join":null,"leave":null,"disconnect":null,"emit":{"room":"a","rooms":null,"user":"",
         "users":null,"broadcast":false,"except":null,"namespace":"","event":"e","data":1,"args":null,
@@ -79,31 +80,46 @@ fn null_fields_count_as_absent() {
     let [HookAction::Emit(emit)] = &actions[..] else {
         panic!("{actions:?}");
     };
-    assert_eq!((&*emit.event, &emit.rooms[..]), ("e", &["a".into()][..]));
-    assert_eq!((args(&emit.args), &emit.namespace), (vec!["1"], &None));
-    let rejection = parse_one(r#""refuse":{"code":null,"message":null}"#);
+    assert_eq!(
+        (&*emit.event_name, &emit.rooms[..]),
+        ("e", &["a".into()][..])
+    );
+    assert_eq!(
+        (args_as_json_text(&emit.args), &emit.namespace),
+        (vec!["1"], &None)
+    );
+    let rejection = parse_single_result(r#""refuse":{"code":null,"message":null}"#);
     let rejection = rejection.unwrap().rejection.unwrap();
     assert_eq!((&*rejection.code, &*rejection.message), ("forbidden", ""));
     // An argument, however, may be `null`.
-    assert_eq!(args(&parse_one(r#""ack":[null]"#).unwrap().ack), ["null"]);
-    let emit = parse_one(r#""do":[{"emit":{"broadcast":true,"event":"e","data":null}}]"#).unwrap();
-    assert!(matches!(&emit.actions[..], [HookAction::Emit(emit)] if args(&emit.args) == ["null"]));
+    assert_eq!(
+        args_as_json_text(&parse_single_result(r#""ack":[null]"#).unwrap().ack_args),
+        ["null"]
+    );
+    let emit = parse_single_result(r#""do":[{"emit":{"broadcast":true,"event":"e","data":null}}]"#)
+        .unwrap();
+    assert!(
+        matches!(&emit.actions[..], [HookAction::Emit(emit)] if args_as_json_text(&emit.args) == ["null"])
+    );
 }
 
 #[test]
 fn accepts_numeric_ids_sparse_lists_and_capitalized_keys() {
-    let response = parse_one(
+    let response = parse_single_result(
         r#""Ack":{"0":"a","2":{"b":1}},"do":{"1":{"join":7},"3":{"Emit":{"User":42,"Event":"e",
         "Rooms":{"1":8,"2":"r"},"Volatile":1}}}"#,
     );
     let response = response.unwrap();
-    assert_eq!(args(&response.ack), ["\"a\"", r#"{"b":1}"#]);
-    let [HookAction::Join(join), HookAction::Emit(emit)] = &response.actions[..] else {
+    assert_eq!(
+        args_as_json_text(&response.ack_args),
+        ["\"a\"", r#"{"b":1}"#]
+    );
+    let [HookAction::JoinRooms(join), HookAction::Emit(emit)] = &response.actions[..] else {
         panic!("{:?}", response.actions);
     };
     assert_eq!((join, emit.volatile), (&vec!["7".to_owned()], true));
     assert_eq!(emit.rooms, ["8", "r", "user:42"]);
-    let rejection = parse_one(r#""refuse":{"code":403}"#)
+    let rejection = parse_single_result(r#""refuse":{"code":403}"#)
         .unwrap()
         .rejection
         .unwrap();
@@ -111,8 +127,8 @@ fn accepts_numeric_ids_sparse_lists_and_capitalized_keys() {
 }
 
 #[test]
-fn rejects_ambiguous_input_with_its_path() {
-    for (input, expected) in cases(
+fn ambiguous_input_is_rejected_with_its_json_path() {
+    for (input, expected) in parse_test_cases(
         r#"
         <html> => expected value at line 1 column 1
         [{"id":"a"}] => the body is a list; it must be an object
@@ -130,7 +146,7 @@ fn rejects_ambiguous_input_with_its_path() {
          object";
     let half = r#""do":[{"emit":{"rooms":["a",1.5],"event":"e"}}]"#;
     let half_error = "do[0].emit.rooms[1]` is a number; it must be a string or an integer";
-    let others = cases(
+    let others = parse_test_cases(
         r#"
         "ack":{} => ack` is an object; it must be a list
         "ack":"ok" => ack` is a string; it must be a list
@@ -143,13 +159,13 @@ fn rejects_ambiguous_input_with_its_path() {
         "#,
     );
     for (input, expected) in others.chain([(several, several_error), (half, half_error)]) {
-        let error = parse_one(input).unwrap_err().to_string();
+        let error = parse_single_result(input).unwrap_err().to_string();
         assert_eq!(error, format!("`results[0].{expected}"));
     }
 }
 
 #[test]
-fn invalid_result_does_not_affect_others() {
+fn invalid_result_does_not_fail_other_events_in_batch() {
     let body = br#"{"results":[{"id":"a","ack":"no list"},{"id":"b","ack":[1]}]}"#;
     let responses = parse_responses(body).unwrap();
     assert!(responses["a"].is_err() && responses["b"].is_ok());
@@ -163,6 +179,6 @@ proptest! {
 
     #[test]
     fn arbitrary_emit_value_never_panics(value in r#"[\[\]{}":,0-9a-z]{0,40}"#) {
-        let _ = parse_one(&format!(r#""do":[{{"emit":{value}}}]"#));
+        let _ = parse_single_result(&format!(r#""do":[{{"emit":{value}}}]"#));
     }
 }

@@ -7,41 +7,43 @@ use std::{
 
 use tidings_cluster::{Cluster, aligned_timer};
 
-use super::GRACE_PERIOD;
-use crate::node::{Node, Phase};
+use super::FAULT_GRACE_PERIOD;
+use crate::node::{Node, NodePhase};
 
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps `Node::cluster_health` up to date until it is dropped.
 pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
-    let (history, health) = (node.recovery.history(), &node.cluster_health);
-    let (mut not_committing, mut unlinked) = (Debounce::default(), Debounce::default());
+    let (history, health) = (node.recovery_service.event_log(), &node.cluster_health);
+    let (mut not_committing, mut unlinked) = (FaultDebouncer::default(), FaultDebouncer::default());
     let mut before = history.stats();
     let mut ticks = aligned_timer::aligned_interval(SAMPLE_INTERVAL);
     let mut is_logged = false;
     loop {
-        let (roster, counts) = (history.roster().await, history.stats());
-        let alive = 1 + cluster.as_ref().map_or(0, |it| it.peers().len()) as u64;
-        let counted = roster.nodes.iter().filter(|it| it.alive).count() as u64;
+        let (roster, counts) = (history.roster_status().await, history.stats());
+        let alive = 1 + cluster.as_ref().map_or(0, |it| it.live_peer_names().len()) as u64;
+        let counted = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
         let only_failures = counts.emits_with_quorum == before.emits_with_quorum
             && counts.emits_without_quorum + counts.requests_rejected
                 > before.emits_without_quorum + before.requests_rejected;
         before = counts;
 
-        let (now, is_ready) = (Instant::now(), node.phase() == Phase::Ready);
-        let has_no_quorum = alive < roster.quorum;
-        let is_failing = is_ready && (counted < roster.quorum || only_failures);
+        let (now, is_ready) = (Instant::now(), node.phase() == NodePhase::Ready);
+        let has_no_quorum = alive < roster.quorum_size;
+        let is_failing = is_ready && (counted < roster.quorum_size || only_failures);
         let is_not_committing = not_committing.update(is_failing, now) || has_no_quorum;
         let is_unlinked = cluster.as_ref().is_some_and(Cluster::has_unlinked_peer);
         let has_unlinked_peer = unlinked.update(is_unlinked, now);
         health.has_no_quorum.store(has_no_quorum, Relaxed);
-        health.is_not_committing.store(is_not_committing, Relaxed);
-        health.has_unlinked_peer.store(has_unlinked_peer, Relaxed);
+        health.are_commits_failing.store(is_not_committing, Relaxed);
+        health
+            .has_disconnected_peer
+            .store(has_unlinked_peer, Relaxed);
 
         if is_ready && is_logged != has_no_quorum {
             is_logged = has_no_quorum;
-            let quorum = roster.quorum;
+            let quorum = roster.quorum_size;
             match has_no_quorum {
                 true => tracing::warn!(
                     alive,
@@ -53,22 +55,24 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
         }
         // Sample faster during startup, since peers appear just before the first readiness check.
         match node.phase() {
-            Phase::Starting => tokio::time::sleep(SAMPLE_INTERVAL / 10).await,
+            NodePhase::Starting => tokio::time::sleep(SAMPLE_INTERVAL / 10).await,
             _ => drop(ticks.tick().await),
         }
     }
 }
 
-/// A condition that counts once it has held for [`GRACE_PERIOD`].
+/// Tracks a fault condition, and reports it only once it has held without interruption for
+/// [`FAULT_GRACE_PERIOD`].
 #[derive(Default)]
-struct Debounce {
-    began_at: Option<Instant>,
+struct FaultDebouncer {
+    fault_began_at: Option<Instant>,
 }
 
-impl Debounce {
+impl FaultDebouncer {
     fn update(&mut self, is_active: bool, now: Instant) -> bool {
-        self.began_at = is_active.then(|| self.began_at.unwrap_or(now));
-        self.began_at.is_some_and(|at| now >= at + GRACE_PERIOD)
+        self.fault_began_at = is_active.then(|| self.fault_began_at.unwrap_or(now));
+        self.fault_began_at
+            .is_some_and(|at| now >= at + FAULT_GRACE_PERIOD)
     }
 }
 
@@ -77,8 +81,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_uninterrupted_fault_counts() {
-        let (mut fault, start) = (Debounce::default(), Instant::now());
+    fn fault_is_reported_only_after_lasting_whole_grace_period() {
+        let (mut fault, start) = (FaultDebouncer::default(), Instant::now());
         let samples = [(0, true), (4, true), (5, false), (6, true), (10, true)];
         for (second, is_active) in samples {
             assert!(!fault.update(is_active, start + Duration::from_secs(second)));

@@ -3,7 +3,7 @@ use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use proptest::prelude::{any, prop_assert, proptest};
 
-pub(in crate::http) fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
+pub(in crate::http) fn build_header_map(lines: &[(&'static str, &str)]) -> HeaderMap {
     let line = |&(name, value): &(&'static str, &str)| {
         (
             HeaderName::from_static(name),
@@ -13,30 +13,30 @@ pub(in crate::http) fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
     HeaderMap::from_iter(lines.iter().map(line))
 }
 
-fn policy(rules: &[&str]) -> OriginPolicy {
+fn policy_from_rules(rules: &[&str]) -> OriginPolicy {
     OriginPolicy::new(rules.iter().map(|rule| rule.parse().unwrap()))
 }
 
 /// Returns whether `policy` allows `origin` as a cross-site origin.
-fn is_listed(policy: &OriginPolicy, origin: &str) -> bool {
-    let request = headers(&[("host", "tidings.test"), ("origin", origin)]);
+fn is_allowed_cross_origin(policy: &OriginPolicy, origin: &str) -> bool {
+    let request = build_header_map(&[("host", "tidings.test"), ("origin", origin)]);
     match policy.check(&request, true) {
-        OriginVerdict::Listed(echo) => echo == origin,
+        OriginVerdict::AllowedCrossOrigin(echo) => echo == origin,
         OriginVerdict::Rejected => false,
-        OriginVerdict::Same => panic!("{origin} must not be same-origin"),
+        OriginVerdict::SameOrigin => panic!("{origin} must not be same-origin"),
     }
 }
 
-fn is_same(host: &str, origin: &str, tls: bool) -> bool {
-    let request = headers(&[("host", host), ("origin", origin)]);
-    policy(&[]).check(&request, tls) == OriginVerdict::Same
+fn is_same_origin(host: &str, origin: &str, tls: bool) -> bool {
+    let request = build_header_map(&[("host", host), ("origin", origin)]);
+    policy_from_rules(&[]).check(&request, tls) == OriginVerdict::SameOrigin
 }
 
 #[test]
 fn allows_missing_origin_and_same_origin() {
     assert_eq!(
-        policy(&[]).check(&headers(&[("host", "a.test")]), false),
-        OriginVerdict::Same
+        policy_from_rules(&[]).check(&build_header_map(&[("host", "a.test")]), false),
+        OriginVerdict::SameOrigin
     );
     for (host, origin, tls) in [
         ("a.test", "http://a.test", false),
@@ -46,7 +46,7 @@ fn allows_missing_origin_and_same_origin() {
         ("[::1]:8080", "http://[::1]:8080", false),
         ("[::1]", "HTTP://[::1]:80", false),
     ] {
-        assert!(is_same(host, origin, tls), "{host} {origin}");
+        assert!(is_same_origin(host, origin, tls), "{host} {origin}");
     }
 }
 
@@ -68,21 +68,27 @@ fn different_scheme_host_or_port_is_cross_origin() {
         ("a.test", "", false),
         ("", "http://", false),
     ] {
-        assert!(!is_same(host, origin, tls), "{host} {origin}");
+        assert!(!is_same_origin(host, origin, tls), "{host} {origin}");
     }
-    let twice = headers(&[
+    let twice = build_header_map(&[
         ("host", "a"),
         ("origin", "http://a"),
         ("origin", "http://a"),
     ]);
-    assert_eq!(policy(&["*"]).check(&twice, false), OriginVerdict::Rejected);
-    let hostless = headers(&[("origin", "http://a")]);
-    assert_eq!(policy(&[]).check(&hostless, false), OriginVerdict::Rejected);
+    assert_eq!(
+        policy_from_rules(&["*"]).check(&twice, false),
+        OriginVerdict::Rejected
+    );
+    let hostless = build_header_map(&[("origin", "http://a")]);
+    assert_eq!(
+        policy_from_rules(&[]).check(&hostless, false),
+        OriginVerdict::Rejected
+    );
 }
 
 #[test]
 fn listed_origins_must_match_exactly() {
-    let policy = policy(&[
+    let policy = policy_from_rules(&[
         "https://app.test",
         "http://localhost:3000",
         "capacitor://localhost",
@@ -92,9 +98,9 @@ fn listed_origins_must_match_exactly() {
         "https://APP.test:443",
         "http://localhost:3000",
     ] {
-        assert!(is_listed(&policy, origin), "{origin}");
+        assert!(is_allowed_cross_origin(&policy, origin), "{origin}");
     }
-    assert!(is_listed(&policy, "capacitor://localhost"));
+    assert!(is_allowed_cross_origin(&policy, "capacitor://localhost"));
     for origin in [
         "http://app.test",
         "https://app.test:8443",
@@ -105,19 +111,19 @@ fn listed_origins_must_match_exactly() {
         "http://localhost",
         "https://app.test#x",
     ] {
-        assert!(!is_listed(&policy, origin), "{origin}");
+        assert!(!is_allowed_cross_origin(&policy, origin), "{origin}");
     }
 }
 
 #[test]
 fn wildcard_matches_subdomains_only() {
-    let policy = policy(&["https://*.example.com", "http://*.local.test:3000"]);
+    let policy = policy_from_rules(&["https://*.example.com", "http://*.local.test:3000"]);
     for origin in [
         "https://a.example.com",
         "https://a.b.EXAMPLE.com",
         "http://x.local.test:3000",
     ] {
-        assert!(is_listed(&policy, origin), "{origin}");
+        assert!(is_allowed_cross_origin(&policy, origin), "{origin}");
     }
     for origin in [
         "https://example.com",
@@ -129,16 +135,28 @@ fn wildcard_matches_subdomains_only() {
         "https://evil.test/.example.com",
         "http://x.local.test",
     ] {
-        assert!(!is_listed(&policy, origin), "{origin}");
+        assert!(!is_allowed_cross_origin(&policy, origin), "{origin}");
     }
 }
 
 #[test]
 fn null_origin_is_rejected_unless_listed() {
-    assert!(!is_listed(&policy(&["https://app.test"]), "null"));
-    assert!(is_listed(&policy(&["null"]), "null"));
-    assert!(!is_listed(&policy(&["null"]), "https://app.test"));
-    assert!(is_listed(&policy(&["*"]), "null") && is_listed(&policy(&["*"]), "https://any.test"));
+    assert!(!is_allowed_cross_origin(
+        &policy_from_rules(&["https://app.test"]),
+        "null"
+    ));
+    assert!(is_allowed_cross_origin(
+        &policy_from_rules(&["null"]),
+        "null"
+    ));
+    assert!(!is_allowed_cross_origin(
+        &policy_from_rules(&["null"]),
+        "https://app.test"
+    ));
+    assert!(
+        is_allowed_cross_origin(&policy_from_rules(&["*"]), "null")
+            && is_allowed_cross_origin(&policy_from_rules(&["*"]), "https://any.test")
+    );
 }
 
 #[test]
@@ -183,28 +201,28 @@ fn rules_are_normalized() {
 #[test]
 fn only_listed_origins_get_cors_headers() {
     let mut response = HeaderMap::new();
-    OriginVerdict::Listed(HeaderValue::from_static("https://app.test"))
+    OriginVerdict::AllowedCrossOrigin(HeaderValue::from_static("https://app.test"))
         .add_cors_headers(&mut response);
-    let expected = headers(&[
+    let expected = build_header_map(&[
         ("vary", "Origin"),
         ("access-control-allow-origin", "https://app.test"),
         ("access-control-allow-credentials", "true"),
     ]);
     assert_eq!(response, expected);
-    for verdict in [OriginVerdict::Same, OriginVerdict::Rejected] {
+    for verdict in [OriginVerdict::SameOrigin, OriginVerdict::Rejected] {
         let mut response = HeaderMap::new();
-        verdict.add_preflight_headers(&headers(&[]), &mut response);
-        assert_eq!(response, headers(&[("vary", "Origin")]));
+        verdict.add_preflight_headers(&build_header_map(&[]), &mut response);
+        assert_eq!(response, build_header_map(&[("vary", "Origin")]));
     }
-    assert!(OriginVerdict::Same.is_allowed() && !OriginVerdict::Rejected.is_allowed());
+    assert!(OriginVerdict::SameOrigin.is_allowed() && !OriginVerdict::Rejected.is_allowed());
 }
 
 #[test]
 fn preflight_echoes_requested_headers() {
-    let verdict = OriginVerdict::Listed(HeaderValue::from_static("https://app.test"));
+    let verdict = OriginVerdict::AllowedCrossOrigin(HeaderValue::from_static("https://app.test"));
     let allowed = |request: &[(&'static str, &str)]| {
         let mut response = HeaderMap::new();
-        verdict.add_preflight_headers(&headers(request), &mut response);
+        verdict.add_preflight_headers(&build_header_map(request), &mut response);
         assert_eq!(
             response["access-control-allow-methods"],
             "GET, POST, OPTIONS"
@@ -225,7 +243,7 @@ proptest! {
         origin in "(https?://)?[a-z.:@/\\\\]{0,8}app\\.test[a-z.:/@#0-9]{0,8}",
     ) {
         let listed = ["https://app.test", "https://app.test:443"].contains(&origin.as_str());
-        prop_assert!(is_listed(&policy(&["https://app.test"]), &origin) == listed);
+        prop_assert!(is_allowed_cross_origin(&policy_from_rules(&["https://app.test"]), &origin) == listed);
     }
 
     #[test]
@@ -238,6 +256,6 @@ proptest! {
         if let Ok(host) = HeaderValue::from_str(&host) {
             request.insert("host", host);
         }
-        prop_assert!(!policy(&["https://app.test"]).check(&request, true).is_allowed());
+        prop_assert!(!policy_from_rules(&["https://app.test"]).check(&request, true).is_allowed());
     }
 }

@@ -13,30 +13,33 @@ use hyper::{
 };
 
 use super::response::Response;
-use crate::http::assets::{CSS, EmbeddedFile, HTML, SCRIPT, SVG, files, find};
+use crate::http::assets::{
+    CSS_CONTENT_TYPE, EmbeddedFile, HTML_CONTENT_TYPE, SCRIPT_CONTENT_TYPE, SVG_CONTENT_TYPE,
+    files, find_embedded_file,
+};
 
 /// Content security policy that allows only the page's own files and requests to its own node.
 const PAGE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-const FILES: &[EmbeddedFile] = files! {
-    "/admin/" => HTML, "index.html";
-    "/admin/style.css" => CSS, "style.css";
-    "/admin/icon.svg" => SVG, "icon.svg";
-    "/admin/app.js" => SCRIPT, "app.js";
-    "/admin/acts.js" => SCRIPT, "acts.js";
-    "/admin/api.js" => SCRIPT, "api.js";
-    "/admin/charts.js" => SCRIPT, "charts.js";
-    "/admin/elements.js" => SCRIPT, "elements.js";
-    "/admin/figures.js" => SCRIPT, "figures.js";
-    "/admin/format.js" => SCRIPT, "format.js";
-    "/admin/gaps.js" => SCRIPT, "gaps.js";
-    "/admin/orders.js" => SCRIPT, "orders.js";
-    "/admin/overview.js" => SCRIPT, "overview.js";
-    "/admin/rooms.js" => SCRIPT, "rooms.js";
-    "/admin/sockets.js" => SCRIPT, "sockets.js";
-    "/admin/users.js" => SCRIPT, "users.js";
+const EMBEDDED_FILES: &[EmbeddedFile] = files! {
+    "/admin/" => HTML_CONTENT_TYPE, "index.html";
+    "/admin/style.css" => CSS_CONTENT_TYPE, "style.css";
+    "/admin/icon.svg" => SVG_CONTENT_TYPE, "icon.svg";
+    "/admin/app.js" => SCRIPT_CONTENT_TYPE, "app.js";
+    "/admin/acts.js" => SCRIPT_CONTENT_TYPE, "acts.js";
+    "/admin/api.js" => SCRIPT_CONTENT_TYPE, "api.js";
+    "/admin/charts.js" => SCRIPT_CONTENT_TYPE, "charts.js";
+    "/admin/elements.js" => SCRIPT_CONTENT_TYPE, "elements.js";
+    "/admin/figures.js" => SCRIPT_CONTENT_TYPE, "figures.js";
+    "/admin/format.js" => SCRIPT_CONTENT_TYPE, "format.js";
+    "/admin/gaps.js" => SCRIPT_CONTENT_TYPE, "gaps.js";
+    "/admin/orders.js" => SCRIPT_CONTENT_TYPE, "orders.js";
+    "/admin/overview.js" => SCRIPT_CONTENT_TYPE, "overview.js";
+    "/admin/rooms.js" => SCRIPT_CONTENT_TYPE, "rooms.js";
+    "/admin/sockets.js" => SCRIPT_CONTENT_TYPE, "sockets.js";
+    "/admin/users.js" => SCRIPT_CONTENT_TYPE, "users.js";
 };
 
 /// Returns the response for a request to one of the page's files, or `None` for any other request.
@@ -46,17 +49,17 @@ pub(super) fn serve_asset(head: &Parts) -> Option<Response> {
     }
     let path = head.uri.path();
     if path == "/admin" {
-        let mut response = with_headers(HTML, "");
+        let mut response = build_asset_response(HTML_CONTENT_TYPE, "");
         *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
         let to = HeaderValue::from_static("/admin/");
         response.headers_mut().insert(LOCATION, to);
         return Some(response);
     }
-    let (_, content_type, body) = find(FILES, path)?;
-    Some(with_headers(content_type, body))
+    let (_, content_type, body) = find_embedded_file(EMBEDDED_FILES, path)?;
+    Some(build_asset_response(content_type, body))
 }
 
-fn with_headers(content_type: &'static str, body: &'static str) -> Response {
+fn build_asset_response(content_type: &'static str, body: &'static str) -> Response {
     let body = Full::new(Bytes::from_static(body.as_bytes()));
     let mut response = Response::new(Either::Left(body));
     let headers = response.headers_mut();
@@ -78,12 +81,12 @@ fn with_headers(content_type: &'static str, body: &'static str) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::assets::tests::assert_self_contained;
+    use crate::http::assets::tests::assert_page_is_self_contained;
 
     #[test]
     fn page_is_self_contained_and_obeys_csp() {
-        assert_self_contained(FILES, "/admin/");
-        for (path, _, text) in FILES {
+        assert_page_is_self_contained(EMBEDDED_FILES, "/admin/");
+        for (path, _, text) in EMBEDDED_FILES {
             for forbidden in ["localStorage", "sessionStorage"] {
                 assert!(!text.contains(forbidden), "{forbidden} in {path}");
             }

@@ -14,19 +14,19 @@ use hyper::{
     http::request::Parts,
 };
 
-use super::{Api, ApiError, response::Response, routes::Route};
+use super::{ApiError, PrivateApi, response::Response, routes::Route};
 use crate::{app::admins::AdminSession, clock::now_ms, cookies};
 
-/// Header that carries the session's CSRF proof.
-pub(super) const CSRF_PROOF_HEADER: &str = "x-admin-proof";
+/// Header that carries the admin session's CSRF token.
+pub(super) const CSRF_TOKEN_HEADER: &str = "x-admin-proof";
 
 /// The remote end of a connection to the private listener.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PeerInfo {
+pub(super) struct CallerConnection {
     /// The peer's address.
     pub(super) ip: IpAddr,
     /// Whether the connection uses TLS.
-    pub(super) secure: bool,
+    pub(super) is_tls: bool,
 }
 
 /// Maximum number of same-named cookies that are checked.
@@ -35,27 +35,27 @@ const MAX_SESSION_COOKIES: usize = 8;
 /// The caller of an authorized request.
 pub(super) enum Principal {
     /// A caller with an API key, or any caller of a route that needs none.
-    Backend,
+    ApiClient,
     /// An admin who is logged in on the admin page.
     Admin(AdminSession),
 }
 
 /// Authorizes a request for `route`, and returns its principal.
 pub(super) async fn authorize_request(
-    api: &Api,
+    api: &PrivateApi,
     route: &Route,
     head: &Parts,
-    peer: PeerInfo,
+    peer: CallerConnection,
 ) -> Result<Principal, ApiError> {
-    let Some(scope) = route.scope else {
-        return Ok(Principal::Backend);
+    let Some(scope) = route.required_scope else {
+        return Ok(Principal::ApiClient);
     };
-    let cookie = session_token(api, &head.headers, peer);
+    let cookie = admin_session_token(api, &head.headers, peer);
     let (None, Some(token)) = (head.headers.get(AUTHORIZATION), cookie) else {
-        super::authorize(api, scope, &head.headers).await?;
-        return Ok(Principal::Backend);
+        super::require_api_key_scope(api, scope, &head.headers).await?;
+        return Ok(Principal::ApiClient);
     };
-    let session = admin_session(api, head, &token)?;
+    let session = verify_admin_session(api, head, &token)?;
     if route.allows_admin_session {
         Ok(Principal::Admin(session))
     } else {
@@ -65,17 +65,17 @@ pub(super) async fn authorize_request(
 }
 
 /// Returns the admin session for `token`, after checking the request's origin and CSRF proof.
-pub(super) fn admin_session(
-    api: &Api,
+pub(super) fn verify_admin_session(
+    api: &PrivateApi,
     head: &Parts,
     token: &str,
 ) -> Result<AdminSession, ApiError> {
     require_same_origin(head)?;
-    let admin_session = api.accounts.admins().session(token, now_ms());
+    let admin_session = api.accounts.admins().find_session(token, now_ms());
     let admin_session = admin_session.ok_or_else(ApiError::not_logged_in)?;
     let proof = head
         .headers
-        .get(CSRF_PROOF_HEADER)
+        .get(CSRF_TOKEN_HEADER)
         .and_then(|it| it.to_str().ok());
     if proof.is_some_and(|proof| admin_session.verify_csrf_token(proof)) {
         Ok(admin_session)
@@ -97,7 +97,7 @@ pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
         None => head.method == Method::GET || head.method == Method::HEAD,
         Some(origin) => origin
             .to_str()
-            .is_ok_and(|origin| text(HOST).is_some_and(|host| is_origin_of(origin, host))),
+            .is_ok_and(|origin| text(HOST).is_some_and(|host| origin_matches_host(origin, host))),
     };
     if is_cross_site || !is_same_origin {
         return Err(ApiError::forbidden(
@@ -109,7 +109,7 @@ pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
 
 /// Returns whether `origin` refers to `host`. Both schemes are accepted, since a proxy may
 /// terminate TLS.
-fn is_origin_of(origin: &str, host: &str) -> bool {
+fn origin_matches_host(origin: &str, host: &str) -> bool {
     let http = origin.strip_prefix("http://");
     let authority = http.or_else(|| origin.strip_prefix("https://"));
     authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
@@ -117,7 +117,7 @@ fn is_origin_of(origin: &str, host: &str) -> bool {
 
 /// Returns the name of the admin session cookie. The `__Host-` prefix restricts it to this host and
 /// to TLS.
-pub(super) fn cookie_name(secure: bool) -> &'static str {
+pub(super) fn admin_cookie_name(secure: bool) -> &'static str {
     if secure {
         "__Host-tidings-admin"
     } else {
@@ -127,17 +127,21 @@ pub(super) fn cookie_name(secure: bool) -> &'static str {
 
 /// Returns the token from the admin session cookie. If there are several, prefers the first valid
 /// one, since a page on another port of this host may have set a cookie with the same name.
-pub(super) fn session_token(api: &Api, headers: &HeaderMap, peer: PeerInfo) -> Option<String> {
+pub(super) fn admin_session_token(
+    api: &PrivateApi,
+    headers: &HeaderMap,
+    peer: CallerConnection,
+) -> Option<String> {
     let admins = api.accounts.admins();
-    let is_valid = |token: &&String| admins.session(token, now_ms()).is_some();
-    let tokens = cookie_tokens(headers, peer.secure);
+    let is_valid = |token: &&String| admins.find_session(token, now_ms()).is_some();
+    let tokens = session_cookie_values(headers, peer.is_tls);
     tokens.iter().find(is_valid).or(tokens.first()).cloned()
 }
 
 /// Returns the values of up to `MAX_SESSION_COOKIES` admin session cookies.
-fn cookie_tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
-    let header = cookies::header(headers).unwrap_or_default();
-    let values = cookies::values(&header, cookie_name(secure));
+fn session_cookie_values(headers: &HeaderMap, secure: bool) -> Vec<String> {
+    let header = cookies::join_cookie_headers(headers).unwrap_or_default();
+    let values = cookies::cookie_values_by_name(&header, admin_cookie_name(secure));
     values
         .take(MAX_SESSION_COOKIES)
         .map(str::to_owned)
@@ -147,7 +151,7 @@ fn cookie_tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
 /// Writes an admin's action, its target and its result to the audit log. Reads are not logged.
 pub(super) fn log_admin_action(
     principal: &Principal,
-    peer: PeerInfo,
+    peer: CallerConnection,
     route: &Route,
     target: Option<&str>,
     result: &Result<Response, ApiError>,
@@ -165,7 +169,7 @@ pub(super) fn log_admin_action(
     // Usernames are untrusted. `Debug` formatting escapes them, so they cannot forge a log line.
     tracing::info!(
         target: "tidings::audit",
-        admin = ?session.name,
+        admin = ?session.admin_name,
         ip = %peer.ip,
         act = ?route.operation,
         on = ?target.unwrap_or_default(),
@@ -180,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
+    fn passes_same_origin_check(method: &str, headers: &[(&str, &str)]) -> bool {
         let mut request = hyper::Request::builder().method(method).uri("/");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -214,7 +218,11 @@ mod tests {
             ),
             ("DELETE", &[host], false),
         ] {
-            assert_eq!(is_allowed(method, headers), allowed, "{method} {headers:?}");
+            assert_eq!(
+                passes_same_origin_check(method, headers),
+                allowed,
+                "{method} {headers:?}"
+            );
         }
     }
 
@@ -224,8 +232,8 @@ mod tests {
         headers.append(COOKIE, "a=b; tidings-admin=one".parse().unwrap());
         headers.append(COOKIE, "__Host-tidings-admin=two".parse().unwrap());
         headers.append(COOKIE, "tidings-admin=three".parse().unwrap());
-        assert_eq!(cookie_tokens(&headers, false), ["one", "three"]);
-        assert_eq!(cookie_tokens(&headers, true), ["two"]);
-        assert!(cookie_tokens(&HeaderMap::new(), true).is_empty());
+        assert_eq!(session_cookie_values(&headers, false), ["one", "three"]);
+        assert_eq!(session_cookie_values(&headers, true), ["two"]);
+        assert!(session_cookie_values(&HeaderMap::new(), true).is_empty());
     }
 }

@@ -7,7 +7,7 @@ use tidings_storage::{Backup, BackupInfo, StoreError};
 use tokio::sync::mpsc;
 
 use super::{
-    Api,
+    PrivateApi,
     error::ApiError,
     response::{self, Response},
 };
@@ -21,27 +21,33 @@ const MAX_BUFFERED_CHUNKS: usize = 2;
 const CHUNK_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a backup and streams it as the response.
-pub(in crate::http) async fn respond(api: &Api) -> Result<Response, ApiError> {
-    let extra_files = extra_files(&api.data_dir).await?;
+pub(in crate::http) async fn stream_backup_response(
+    api: &PrivateApi,
+) -> Result<Response, ApiError> {
+    let extra_files = read_acme_files_for_backup(&api.data_dir).await?;
     let about = BackupInfo {
-        node: api.node.name().to_owned(),
+        node_name: api.node.node_name().to_owned(),
         program_version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at_ms: now_ms(),
-        was_running: true,
+        was_node_running: true,
     };
-    let mut backup = api.node.recovery.store().backup(about, extra_files);
-    let first = backup.next().await.map_err(|error| match error {
+    let mut backup = api
+        .node
+        .recovery_service
+        .store()
+        .start_backup(about, extra_files);
+    let first = backup.next_chunk().await.map_err(|error| match error {
         StoreError::BackupInProgress => ApiError::conflict(error.to_string()),
         error => ApiError::unavailable(error.to_string()),
     })?;
     let (out, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::spawn(stream_chunks(backup, first, out));
-    Ok(response::byte_stream(chunks))
+    Ok(response::byte_stream_response(chunks))
 }
 
-async fn extra_files(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, ApiError> {
+async fn read_acme_files_for_backup(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, ApiError> {
     let dir = dir.to_owned();
-    let read = tokio::task::spawn_blocking(move || backup::read_extra_files(&dir)).await;
+    let read = tokio::task::spawn_blocking(move || backup::read_acme_files(&dir)).await;
     match read {
         Ok(Ok(extra_files)) => Ok(extra_files),
         Ok(Err(error)) => Err(ApiError::unavailable(error.to_string())),
@@ -62,7 +68,7 @@ async fn stream_chunks(mut backup: Backup, first: Option<Vec<u8>>, out: mpsc::Se
                 return tracing::warn!(after = ?CHUNK_SEND_TIMEOUT, "backup aborted: the caller stopped reading");
             }
         }
-        chunk = match backup.next().await {
+        chunk = match backup.next_chunk().await {
             Ok(chunk) => chunk,
             Err(error) => return tracing::error!(%error, "backup failed"),
         };

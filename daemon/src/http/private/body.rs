@@ -12,60 +12,61 @@ use hyper::{
 };
 
 use super::error::ApiError;
-use crate::http::body_budget::{BodyBudget, BodyPermit};
+use crate::http::body_budget::{BodyMemoryBudget, BodyMemoryPermit};
 
 /// Time allowed for a body to arrive.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of bytes drained from a rejected request's body.
 const MAX_DISCARD_BYTES: usize = 4 << 20;
 
 /// Maximum time spent draining a rejected request's body.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+const BODY_DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a body of at most `limit` bytes. Hold the returned permit until the body has been
 /// processed.
 pub(super) async fn read(
-    budget: &BodyBudget,
+    budget: &BodyMemoryBudget,
     headers: &HeaderMap,
     mut body: Incoming,
     limit: usize,
-) -> Result<(Bytes, BodyPermit), ApiError> {
+) -> Result<(Bytes, BodyMemoryPermit), ApiError> {
     reject_content_encoding(headers, &mut body).await?;
-    let too_large = || ApiError::too_large("the body", limit);
+    let too_large = || ApiError::body_too_large("the body", limit);
     if body.size_hint().lower() > limit as u64 {
-        discard(headers, &mut body).await;
+        drain_unwanted_body(headers, &mut body).await;
         return Err(too_large());
     }
     let Ok(mut permit) = budget.acquire(&body, limit).await else {
-        discard(headers, &mut body).await;
+        drain_unwanted_body(headers, &mut body).await;
         return Err(ApiError::unavailable(
             "too many large request bodies are in flight",
         ));
     };
-    let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(&mut body, limit).collect()).await;
+    let read =
+        tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(&mut body, limit).collect()).await;
     match read {
         Ok(Ok(body)) => {
             let body = body.to_bytes();
-            permit.shrink(body.len());
+            permit.shrink_to(body.len());
             Ok((body, permit))
         }
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            discard(headers, &mut body).await;
+            drain_unwanted_body(headers, &mut body).await;
             Err(too_large())
         }
         Ok(Err(_)) => Err(ApiError::incomplete_body(
             "the connection broke before the body was complete",
         )),
         Err(_) => {
-            let message = format!("the body did not arrive within {BODY_TIMEOUT:?}");
+            let message = format!("the body did not arrive within {BODY_READ_TIMEOUT:?}");
             Err(ApiError::incomplete_body(&message))
         }
     }
 }
 
 /// Prepares a body for being read while the response is written.
-pub(super) async fn open_stream(
+pub(super) async fn open_body_stream(
     headers: &HeaderMap,
     mut body: Incoming,
 ) -> Result<impl Body<Data = Bytes> + Unpin + use<>, ApiError> {
@@ -85,7 +86,7 @@ async fn reject_content_encoding(headers: &HeaderMap, body: &mut Incoming) -> Re
     let Some(coding) = headers.get(CONTENT_ENCODING).filter(|it| *it != "identity") else {
         return Ok(());
     };
-    discard(headers, body).await;
+    drain_unwanted_body(headers, body).await;
     let coding = String::from_utf8_lossy(coding.as_bytes());
     let message = format!("the body is encoded ({coding:?}); send it without Content-Encoding");
     Err(ApiError::invalid_params(message))
@@ -94,7 +95,7 @@ async fn reject_content_encoding(headers: &HeaderMap, body: &mut Incoming) -> Re
 /// Drains an unwanted body, within limits. A caller whose connection closes while it is still
 /// writing may never see the response. A caller that sent `Expect: 100-continue` is not writing, so
 /// it is skipped.
-pub(super) async fn discard(headers: &HeaderMap, body: &mut Incoming) {
+pub(super) async fn drain_unwanted_body(headers: &HeaderMap, body: &mut Incoming) {
     if headers.contains_key(EXPECT) {
         return;
     }
@@ -109,5 +110,5 @@ pub(super) async fn discard(headers: &HeaderMap, body: &mut Incoming) {
         }
     };
     // If any of the body remains unread, hyper closes the connection.
-    let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
+    let _ = tokio::time::timeout(BODY_DISCARD_TIMEOUT, reading).await;
 }

@@ -3,26 +3,27 @@
 use serde_json::{Value, json};
 
 use crate::{
-    acme::Acme, app::accounts::rfc3339, node::Node, prometheus::MetricsPage, tls::Validity,
+    acme::AcmeManager, app::accounts::format_rfc3339, node::Node, prometheus::MetricsPage,
+    tls::ValidityPeriod,
 };
 
 /// Returns the status of the certificate and its renewal, or `null` if TLS is disabled.
-pub(super) fn to_json(node: &Node) -> Value {
-    let Some(tls) = &node.certificate.current else {
+pub(super) fn status_json(node: &Node) -> Value {
+    let Some(tls) = &node.certificate.server_cert else {
         return Value::Null;
     };
     let validity = tls.load().validity;
-    let (installed, failed) = node.certificate.metrics.counts();
+    let (installed, failed) = node.certificate.metrics.renewal_and_failure_counts();
     json!({
         "starts": validity.and_then(|it| format_time(it.not_before)),
         "expires": validity.and_then(|it| format_time(it.not_after)),
         "shown": installed,
         "failed": failed,
-        "acme": node.acme.as_ref().map(acme_json),
+        "acme": node.acme_client.as_ref().map(acme_status_json),
     })
 }
 
-fn acme_json(acme: &Acme) -> Value {
+fn acme_status_json(acme: &AcmeManager) -> Value {
     let (view, settings) = (acme.status(), acme.settings());
     json!({
         "status": if view.last_error.is_none() { "ok" } else { "failing" },
@@ -31,7 +32,7 @@ fn acme_json(acme: &Acme) -> Value {
         "failures": view.consecutive_failures,
         "message": view.last_error,
         "waitsFor": view.pending_order.map(|awaited| awaited.to_string()),
-        "explanation": view.explanation_url,
+        "explanation": view.renewal_explanation_url,
         "next": format_time(view.next_attempt_at),
     })
 }
@@ -39,50 +40,52 @@ fn acme_json(acme: &Acme) -> Value {
 /// Formats Unix seconds as RFC 3339. Returns `None` for 0.
 fn format_time(seconds: i64) -> Option<String> {
     let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
-    Some(rfc3339(seconds.saturating_mul(1000)))
+    Some(format_rfc3339(seconds.saturating_mul(1000)))
 }
 
 /// Adds the certificate and ACME metrics to `page`, if TLS is enabled.
 pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
-    let Some(tls) = &node.certificate.current else {
+    let Some(tls) = &node.certificate.server_cert else {
         return;
     };
-    let (installed, failed) = node.certificate.metrics.counts();
+    let (installed, failed) = node.certificate.metrics.renewal_and_failure_counts();
     let times = match tls.load().validity {
-        Some(Validity {
+        Some(ValidityPeriod {
             not_before,
             not_after,
         }) => Some((not_before, not_after)),
         // The CA has not issued a certificate yet.
-        None if node.acme.is_some() => Some((0, 0)),
+        None if node.acme_client.is_some() => Some((0, 0)),
         // The certificate could not be parsed, so omit its validity.
         None => None,
     };
     if let Some((from, until)) = times {
         let help = "Start of the current certificate's validity, Unix time; 0 without one.";
-        page.metric("tls_certificate_starts_seconds", help, from as f64);
+        page.add_metric("tls_certificate_starts_seconds", help, from as f64);
         let help = "Expiry of the current certificate, Unix time; 0 without one.";
-        page.metric("tls_certificate_expires_seconds", help, until as f64);
+        page.add_metric("tls_certificate_expires_seconds", help, until as f64);
     }
     let help = "Certificates installed since startup, including the first.";
-    page.metric("tls_certificates_total", help, installed as f64);
+    page.add_metric("tls_certificates_total", help, installed as f64);
     let help = "Renewed certificates that could not be used.";
-    page.metric("tls_certificates_failed_total", help, failed as f64);
+    page.add_metric("tls_certificates_failed_total", help, failed as f64);
     let help = "1 while the [tls] files are unusable and the previous certificate stays in use.";
-    let unusable = node.certificate.metrics.is_unusable();
-    page.metric("tls_files_unusable", help, f64::from(unusable));
-    let Some(acme) = &node.acme else { return };
+    let unusable = node.certificate.metrics.has_unusable_cert_files();
+    page.add_metric("tls_files_unusable", help, f64::from(unusable));
+    let Some(acme) = &node.acme_client else {
+        return;
+    };
     let view = acme.status();
     let help = "Attempts to get a certificate from the CA.";
     let attempts = [
-        (["issued"], view.issued as f64),
-        (["failed"], view.failed as f64),
+        (["issued"], view.issued_certificate_count as f64),
+        (["failed"], view.failed_attempt_count as f64),
     ];
-    page.family("acme_attempts_total", help, ["outcome"], attempts);
+    page.add_family("acme_attempts_total", help, ["outcome"], attempts);
     let help = "Consecutive failed attempts to get a certificate.";
-    page.metric("acme_failures", help, f64::from(view.consecutive_failures));
+    page.add_metric("acme_failures", help, f64::from(view.consecutive_failures));
     let help = "Time of the next request to the CA, Unix time.";
-    page.metric(
+    page.add_metric(
         "acme_next_attempt_seconds",
         help,
         view.next_attempt_at as f64,

@@ -1,10 +1,10 @@
 //! Status and Prometheus metrics of the cluster, as seen by this node.
 
 use serde_json::{Value, json};
-use tidings_cluster::{PeerStatus, Status, Totals};
+use tidings_cluster::{PeerStatus, Status, TrafficTotals};
 
 use super::{
-    Api,
+    PrivateApi,
     emit::ApiResult,
     metrics::{self, MetricDef, metric_defs},
     response::JsonResponse,
@@ -12,16 +12,16 @@ use super::{
 use crate::{node::Node, prometheus::MetricsPage, relay::ReplicationMetrics};
 
 /// Responds with the status of every node and its links.
-pub(super) async fn get(api: &Api) -> ApiResult {
-    Ok(JsonResponse::ok(&to_json(&api.node).await))
+pub(super) async fn get_cluster_status(api: &PrivateApi) -> ApiResult {
+    Ok(JsonResponse::ok(&status_json(&api.node).await))
 }
 
 /// Returns the cluster status as JSON. A standalone node reports `"clustered": false`.
-pub(crate) async fn to_json(node: &Node) -> Value {
+pub(crate) async fn status_json(node: &Node) -> Value {
     let own = json!({
-        "name": node.name(),
+        "name": node.node_name(),
         "version": env!("CARGO_PKG_VERSION"),
-        "connections": node.connections(),
+        "connections": node.connection_count(),
     });
     let Some(cluster) = node.relay().cluster() else {
         return json!({ "clustered": false, "node": own });
@@ -30,7 +30,7 @@ pub(crate) async fn to_json(node: &Node) -> Value {
     let peers: Vec<Value> = status
         .peers
         .iter()
-        .map(|peer| peer_json(peer, &status))
+        .map(|peer| peer_status_json(peer, &status))
         .collect();
     let proxied = node.relay().proxy_stats();
     let mut own = own;
@@ -38,20 +38,20 @@ pub(crate) async fn to_json(node: &Node) -> Value {
         "generation": status.generation,
         "address": status.address,
         "state": status.lifecycle.name(),
-        "rooms": status.rooms,
-        "interest": status.seq,
-        "acknowledgedByAll": status.ack_watermark >= status.seq,
-        "answeredUnacknowledged": node.peers.barrier_timeouts(),
+        "rooms": status.room_count,
+        "interest": status.last_room_change_seq,
+        "acknowledgedByAll": status.acked_join_seq >= status.last_room_change_seq,
+        "answeredUnacknowledged": node.peers.announcement_ack_timeout_count(),
     });
     if let (Some(own), Value::Object(more)) = (own.as_object_mut(), more) {
         own.extend(more);
     }
     json!({
         "clustered": true,
-        "name": status.cluster,
+        "name": status.cluster_name,
         "node": own,
         "peers": peers,
-        "totals": totals_json(&status.totals),
+        "totals": traffic_totals_json(&status.traffic_totals),
         "carried": {
             "requestsOut": proxied.requests_sent,
             "requestsIn": proxied.requests_received,
@@ -62,51 +62,51 @@ pub(crate) async fn to_json(node: &Node) -> Value {
 }
 
 /// State reported for a peer that shut down cleanly. A peer that died keeps its last known state.
-const STATE_LEFT: &str = "left";
+const CLEANLY_STOPPED_PEER_STATE: &str = "left";
 
 /// Cluster counters since startup.
-const TOTAL_METRICS: [MetricDef<Totals>; 6] = metric_defs! {
-    "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits forwarded to peers.";
-    "cluster_dropped_total" = |it| it.dropped as f64,
+const CLUSTER_COUNTER_METRICS: [MetricDef<TrafficTotals>; 6] = metric_defs! {
+    "cluster_forwarded_total" = |it| it.forwarded_frames as f64, "Emits forwarded to peers.";
+    "cluster_dropped_total" = |it| it.dropped_frames as f64,
         "Emits dropped for peers that did not keep up.";
-    "cluster_received_total" = |it| it.received as f64, "Emits received from peers.";
-    "cluster_gossip_dropped_total" = |it| it.gossip_dropped as f64, "Gossip messages dropped.";
-    "cluster_refused_total" = |it| it.refused as f64, "Rejected connections from other nodes.";
+    "cluster_received_total" = |it| it.received_frames as f64, "Emits received from peers.";
+    "cluster_gossip_dropped_total" = |it| it.dropped_gossip_messages as f64, "Gossip messages dropped.";
+    "cluster_refused_total" = |it| it.rejected_connections as f64, "Rejected connections from other nodes.";
     "cluster_relayed_bytes_total" = |it| it.relayed_bytes as f64,
         "Bytes relayed between nodes that cannot reach each other.";
 };
 
 const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
-    "cluster_state_synchronized" = |it| f64::from(it.synchronized),
+    "cluster_state_synchronized" = |it| f64::from(it.is_synchronized),
         "1 once the node has the cluster's sessions, users and keys, else 0.";
-    "cluster_state_pushed_rows_total" = |it| it.pushed as f64,
+    "cluster_state_pushed_rows_total" = |it| it.rows_changed_by_push as f64,
         "Sessions, revocations, users and keys changed by pushes from peers.";
-    "cluster_state_pulled_rows_total" = |it| it.pulled as f64,
+    "cluster_state_pulled_rows_total" = |it| it.rows_changed_by_pull as f64,
         "Sessions, revocations, users and keys changed by anti-entropy.";
-    "cluster_state_errors_total" = |it| it.errors as f64,
+    "cluster_state_errors_total" = |it| it.error_count as f64,
         "Pushes that a peer did not acknowledge, and pulls that failed repeatedly.";
-    "cluster_state_legacy_peers" = |it| it.legacy_peers as f64,
+    "cluster_state_legacy_peers" = |it| it.legacy_peer_count as f64,
         "Live peers running a release that does not replicate sessions, users and keys.";
 };
 
 const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
-    "cluster_peer_alive" = |it| f64::from(it.alive),
+    "cluster_peer_alive" = |it| f64::from(it.is_alive),
         "1 if gossip reports the peer as alive, else 0.";
     "cluster_peer_linked" = |it| f64::from(it.has_outbound_link && it.has_inbound_link),
         "1 if there are links to and from the peer, else 0.";
     "cluster_peer_relayed" = |it| f64::from(it.relayed_via.is_some()),
         "1 if the peer is reached only through another node, else 0.";
-    "cluster_peer_in_step" = |it| f64::from(it.is_synced),
+    "cluster_peer_in_step" = |it| f64::from(it.are_rooms_synced),
         "1 if the peer's rooms are known exactly. If 0, it is sent everything.";
     "cluster_peer_waiting_bytes" = |it| it.queued_bytes as f64,
         "Bytes of emits queued for the peer.";
-    "cluster_peer_round_trip_seconds" = |it| it.round_trip.unwrap_or_default().as_secs_f64(),
+    "cluster_peer_round_trip_seconds" = |it| it.round_trip_time.unwrap_or_default().as_secs_f64(),
         "Round-trip time of the link to the peer.";
 };
 
 /// Adds the cluster metrics to `page`.
 pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage) {
-    metrics::write_metrics(&status.totals, &TOTAL_METRICS, page);
+    metrics::write_metrics(&status.traffic_totals, &CLUSTER_COUNTER_METRICS, page);
     metrics::write_metrics(
         &node.relay().replication_metrics(),
         &REPLICATION_METRICS,
@@ -114,7 +114,11 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
     );
     let name = "cluster_unacknowledged_total";
     let help = "Client requests acknowledged before a slow peer had confirmed their rooms.";
-    page.metric(name, help, node.peers.barrier_timeouts() as f64);
+    page.add_metric(
+        name,
+        help,
+        node.peers.announcement_ack_timeout_count() as f64,
+    );
     let proxied = node.relay().proxy_stats();
     let name = "cluster_carried_requests_total";
     let help = "Polls and posts proxied to the peers that own their connections (out), and from peers to \
@@ -123,59 +127,59 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
         (["out"], proxied.requests_sent as f64),
         (["in"], proxied.requests_received as f64),
     ];
-    page.family(name, help, ["direction"], samples);
+    page.add_family(name, help, ["direction"], samples);
     let name = "cluster_carried_websockets";
     let help = "WebSockets currently proxied to peers (out) and from peers (in).";
     let samples = [
         (["out"], proxied.outbound_tunnels as f64),
         (["in"], proxied.inbound_tunnels as f64),
     ];
-    page.family(name, help, ["direction"], samples);
+    page.add_family(name, help, ["direction"], samples);
     for (name, help, value) in PEER_METRICS {
         let peers = status.peers.iter();
         let samples = peers.map(|peer| ([&peer.name], value(peer)));
-        page.family(name, help, ["peer"], samples);
+        page.add_family(name, help, ["peer"], samples);
     }
 }
 
-fn peer_json(peer: &PeerStatus, status: &Status) -> Value {
-    let state = match peer.has_left {
-        true => STATE_LEFT,
+fn peer_status_json(peer: &PeerStatus, status: &Status) -> Value {
+    let state = match peer.has_announced_shutdown {
+        true => CLEANLY_STOPPED_PEER_STATE,
         false => peer.lifecycle.name(),
     };
     json!({
         "name": peer.name,
         "generation": peer.generation,
         "address": peer.address,
-        "version": peer.version,
+        "version": peer.program_version,
         "state": state,
-        "alive": peer.alive,
+        "alive": peer.is_alive,
         "linked": peer.has_outbound_link,
         "heard": peer.has_inbound_link,
         "relayedVia": peer.relayed_via,
-        "connections": peer.load,
-        "inStep": peer.is_synced,
-        "rooms": peer.rooms,
-        "acknowledged": peer.acked_seq,
-        "behind": status.seq.saturating_sub(peer.acked_seq),
-        "roundTripMs": peer.round_trip.map(|time| time.as_secs_f64() * 1000.0),
+        "connections": peer.client_count,
+        "inStep": peer.are_rooms_synced,
+        "rooms": peer.room_count,
+        "acknowledged": peer.acked_join_seq,
+        "behind": status.last_room_change_seq.saturating_sub(peer.acked_join_seq),
+        "roundTripMs": peer.round_trip_time.map(|time| time.as_secs_f64() * 1000.0),
         "sentBytes": peer.sent_bytes,
-        "forwarded": peer.forwarded,
+        "forwarded": peer.forwarded_frames,
         "forwardedBytes": peer.forwarded_bytes,
-        "forwardedWrites": peer.forwarded_chunks,
-        "received": peer.received,
+        "forwardedWrites": peer.forwarded_write_count,
+        "received": peer.received_frames,
         "receivedBytes": peer.received_bytes,
         "waitingBytes": peer.queued_bytes,
     })
 }
 
-fn totals_json(totals: &Totals) -> Value {
+fn traffic_totals_json(totals: &TrafficTotals) -> Value {
     json!({
-        "forwarded": totals.forwarded,
-        "dropped": totals.dropped,
-        "received": totals.received,
-        "gossipDropped": totals.gossip_dropped,
-        "refused": totals.refused,
+        "forwarded": totals.forwarded_frames,
+        "dropped": totals.dropped_frames,
+        "received": totals.received_frames,
+        "gossipDropped": totals.dropped_gossip_messages,
+        "refused": totals.rejected_connections,
         "relayedBytes": totals.relayed_bytes,
     })
 }

@@ -10,15 +10,15 @@ use tokio::runtime::Handle;
 use crate::handler::BoxFuture;
 
 /// Polls a future in place. If dropped before completion, spawns the rest as a background task.
-pub(super) struct DetachOnDrop<T: Send + 'static>(Option<BoxFuture<T>>);
+pub(super) struct SpawnOnDropFuture<T: Send + 'static>(Option<BoxFuture<T>>);
 
-impl<T: Send + 'static> DetachOnDrop<T> {
+impl<T: Send + 'static> SpawnOnDropFuture<T> {
     pub(super) fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Some(Box::pin(work)))
     }
 }
 
-impl<T: Send + 'static> Future for DetachOnDrop<T> {
+impl<T: Send + 'static> Future for SpawnOnDropFuture<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
@@ -31,7 +31,7 @@ impl<T: Send + 'static> Future for DetachOnDrop<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for DetachOnDrop<T> {
+impl<T: Send + 'static> Drop for SpawnOnDropFuture<T> {
     fn drop(&mut self) {
         if let Some(work) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
@@ -53,7 +53,7 @@ mod tests {
     async fn work_completes_after_caller_drops_it() {
         let (resume_tx, resume_rx) = oneshot::channel::<()>();
         let (done_tx, done_rx) = oneshot::channel();
-        let mut work = DetachOnDrop::new(async move {
+        let mut work = SpawnOnDropFuture::new(async move {
             resume_rx.await.expect("the test resumes the work");
             done_tx.send("done").expect("the test is waiting");
         });
@@ -67,7 +67,7 @@ mod tests {
 
     #[tokio::test]
     async fn completed_work_is_not_respawned() {
-        let mut work = DetachOnDrop::new(async { "done" });
+        let mut work = SpawnOnDropFuture::new(async { "done" });
         assert_eq!((&mut work).await, "done");
         assert!(work.0.is_none());
     }

@@ -9,30 +9,30 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Api,
+    PrivateApi,
     emit_command::EmitCommand,
     error::ApiError,
     fields,
-    idempotency::{Claim, ClaimGuard, ResponseWaiter},
+    idempotency::{IdempotencyKeyGuard, KeyClaimOutcome, ResponseWaiter},
     response::JsonResponse,
     trading_routes,
 };
 use crate::{
     event::inline_attachments,
     handler::BoxFuture,
-    hub::{AckResponses, EmitReceipt, order::EmitOrder, publish::PendingEmit},
+    hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
     relay::PendingClusterAcks,
 };
 
 /// Maximum number of emits in one batch.
-const MAX_BATCH_EMITS: usize = 1000;
+const MAX_EMITS_PER_BATCH: usize = 1000;
 
 /// Result of an API handler.
 pub(super) type ApiResult = Result<JsonResponse, ApiError>;
 
 /// An accepted emit that is waiting for its commit or its acknowledgements.
 enum InFlightEmit {
-    Plain(PendingEmit),
+    WithoutAck(PendingEmit),
     WithAck(PendingClusterAcks),
 }
 
@@ -40,68 +40,81 @@ enum InFlightEmit {
 enum EmitStage {
     /// The result is already known.
     Done(ApiResult),
-    /// The emit is in flight, and holds its idempotency key, if any.
-    InFlight(InFlightEmit, Option<ClaimGuard>),
+    /// The emit is in flight, and holds the claim on its idempotency key, if it has one.
+    InFlight(InFlightEmit, Option<IdempotencyKeyGuard>),
     /// The emit is waiting for an in-flight one with the same idempotency key.
-    Duplicate(Box<EmitCommand>, ResponseWaiter),
+    AwaitingEmitWithSameKey(Box<EmitCommand>, ResponseWaiter),
 }
 
 /// Response body of an emit without acknowledgements.
 #[derive(Serialize)]
-struct AcceptedBody {
+struct EmitAcceptedResponse {
     id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    copies: Option<u8>,
+    #[serde(rename = "copies")]
+    replica_count: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    kept: Option<bool>,
+    #[serde(rename = "kept")]
+    is_quorum_committed: Option<bool>,
 }
 
 /// Response body of an emit with acknowledgements.
 #[derive(Serialize)]
-struct AcksBody<'a> {
+struct EmitAcksResponse<'a> {
     responses: Vec<Box<RawValue>>,
-    missing: Vec<Arc<str>>,
+    #[serde(rename = "missing")]
+    unacknowledged_sockets: Vec<Arc<str>>,
     /// Nodes that did not report their clients' acknowledgements.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    unreachable: &'a [Arc<str>],
+    #[serde(rename = "unreachable")]
+    unreachable_nodes: &'a [Arc<str>],
 }
 
 /// Derives the idempotency key of an item in a batch or stream from the request's key.
-pub(super) fn item_idempotency_key(key: Option<&str>, index: usize) -> Option<String> {
+pub(super) fn derive_item_idempotency_key(key: Option<&str>, index: usize) -> Option<String> {
     key.map(|key| format!("{key}#{index}"))
 }
 
 /// Handles one emit. `key` is its idempotency key, unless the body has an `id`.
-pub(super) async fn emit_one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -> ApiResult {
-    let stage = parse_and_start(api, &mut EmitOrder::default(), key, body).await;
-    final_result(api.clone(), stage).await
+pub(super) async fn handle_single_emit(
+    api: &Arc<PrivateApi>,
+    key: Option<String>,
+    body: &[u8],
+) -> ApiResult {
+    let stage = parse_and_start_emit(api, &mut EmitOrderTracker::default(), key, body).await;
+    await_emit_result(api.clone(), stage).await
 }
 
 /// Handles a list of emits in order. A failed emit does not stop the others.
-pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -> ApiResult {
+pub(super) async fn handle_emit_batch(
+    api: &Arc<PrivateApi>,
+    key: Option<&str>,
+    body: &[u8],
+) -> ApiResult {
     let text = fields::body_as_str(body)?;
     let items: Vec<&RawValue> = match serde_json::from_str(text) {
         Ok(items) => items,
         Err(error) if error.is_data() => {
             return Err(ApiError::invalid_params("the body must be a list of emits"));
         }
-        Err(error) => return Err(fields::invalid_json(&error)),
+        Err(error) => return Err(fields::invalid_json_error(&error)),
     };
-    if items.len() > MAX_BATCH_EMITS {
+    if items.len() > MAX_EMITS_PER_BATCH {
         let len = items.len();
-        let message = format!("the list has {len} emits; at most {MAX_BATCH_EMITS} are allowed");
+        let message =
+            format!("the list has {len} emits; at most {MAX_EMITS_PER_BATCH} are allowed");
         return Err(ApiError::invalid_params(message));
     }
     let mut pending = FuturesOrdered::new();
-    let mut order = EmitOrder::default();
+    let mut order = EmitOrderTracker::default();
     for (index, item) in items.into_iter().enumerate() {
         pending.push_back(
-            begin(
+            begin_ordered_emit(
                 api,
                 &mut order,
-                item_idempotency_key(key, index),
+                derive_item_idempotency_key(key, index),
                 item.get().as_bytes(),
             )
             .await,
@@ -109,7 +122,7 @@ pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -
     }
     let mut results = Vec::with_capacity(pending.len());
     while let Some(outcome) = pending.next().await {
-        results.push(result_json(outcome));
+        results.push(encode_result_item(outcome));
     }
     let mut body = br#"{"results":["#.to_vec();
     body.extend(results.join(&b","[..]));
@@ -118,7 +131,7 @@ pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -
 }
 
 /// Serializes a result as one item of a batch or stream response.
-pub(super) fn result_json(outcome: ApiResult) -> Bytes {
+pub(super) fn encode_result_item(outcome: ApiResult) -> Bytes {
     match outcome {
         Ok(response) => response.body,
         Err(error) => error.to_json().to_string().into(),
@@ -127,58 +140,65 @@ pub(super) fn result_json(outcome: ApiResult) -> Bytes {
 
 /// Starts an emit, ordered before later ones with the same `order`. The returned future yields the
 /// result; dropping it does not cancel the emit.
-pub(super) async fn begin(
-    api: &Arc<Api>,
-    order: &mut EmitOrder,
+pub(super) async fn begin_ordered_emit(
+    api: &Arc<PrivateApi>,
+    order: &mut EmitOrderTracker,
     key: Option<String>,
     body: &[u8],
 ) -> BoxFuture<ApiResult> {
-    let stage = parse_and_start(api, order, key, body).await;
-    Box::pin(final_result(api.clone(), stage))
+    let stage = parse_and_start_emit(api, order, key, body).await;
+    Box::pin(await_emit_result(api.clone(), stage))
 }
 
-async fn parse_and_start(
-    api: &Api,
-    order: &mut EmitOrder,
+async fn parse_and_start_emit(
+    api: &PrivateApi,
+    order: &mut EmitOrderTracker,
     key: Option<String>,
     body: &[u8],
 ) -> EmitStage {
-    let by_path = |path: &str, body: &[u8]| trading_routes::parse_by_path(api, path, body);
+    let by_path =
+        |path: &str, body: &[u8]| trading_routes::parse_emit_for_route_path(api, path, body);
     match EmitCommand::parse(body, by_path) {
         Ok(mut command) => {
-            command.request.id = command.request.id.or(key);
-            start(api, order, command).await
+            command.request.idempotency_key = command.request.idempotency_key.or(key);
+            start_idempotent_emit(api, order, command).await
         }
         Err(error) => EmitStage::Done(Err(error)),
     }
 }
 
 /// Executes an emit that has already been parsed.
-pub(super) async fn execute(api: &Arc<Api>, command: EmitCommand) -> ApiResult {
-    let stage = start(api, &mut EmitOrder::default(), command).await;
-    final_result(api.clone(), stage).await
+pub(super) async fn execute_emit(api: &Arc<PrivateApi>, command: EmitCommand) -> ApiResult {
+    let stage = start_idempotent_emit(api, &mut EmitOrderTracker::default(), command).await;
+    await_emit_result(api.clone(), stage).await
 }
 
-async fn start(api: &Api, order: &mut EmitOrder, command: EmitCommand) -> EmitStage {
+async fn start_idempotent_emit(
+    api: &PrivateApi,
+    order: &mut EmitOrderTracker,
+    command: EmitCommand,
+) -> EmitStage {
     let guard = match claim_idempotency_key(api, &command) {
         None => None,
-        Some(Claim::New(guard)) => Some(guard),
-        Some(Claim::Cached(response)) => return EmitStage::Done(Ok(response)),
-        Some(Claim::InFlight(first)) => return EmitStage::Duplicate(Box::new(command), first),
+        Some(KeyClaimOutcome::Claimed(guard)) => Some(guard),
+        Some(KeyClaimOutcome::Cached(response)) => return EmitStage::Done(Ok(response)),
+        Some(KeyClaimOutcome::InFlight(first)) => {
+            return EmitStage::AwaitingEmitWithSameKey(Box::new(command), first);
+        }
     };
-    match send(api, order, command).await {
+    match publish_emit(api, order, command).await {
         Ok(in_flight) => EmitStage::InFlight(in_flight, guard),
         Err(error) => EmitStage::Done(Err(error)),
     }
 }
 
-async fn final_result(api: Arc<Api>, stage: EmitStage) -> ApiResult {
+async fn await_emit_result(api: Arc<PrivateApi>, stage: EmitStage) -> ApiResult {
     let outcome = match stage {
         EmitStage::Done(outcome) => outcome,
-        EmitStage::InFlight(in_flight, guard) => finish(in_flight, guard).await,
+        EmitStage::InFlight(in_flight, guard) => await_and_cache_response(in_flight, guard).await,
         // Boxed because this future is large and rarely needed.
-        EmitStage::Duplicate(command, first) => {
-            Box::pin(resolve_duplicate(&api, *command, first)).await
+        EmitStage::AwaitingEmitWithSameKey(command, first) => {
+            Box::pin(await_original_emit_or_send(&api, *command, first)).await
         }
     };
     api.metrics.record_emit(&outcome);
@@ -187,41 +207,51 @@ async fn final_result(api: Arc<Api>, stage: EmitStage) -> ApiResult {
 
 /// Waits for the in-flight emit with the same idempotency key. If that one fails, sends this one
 /// instead.
-async fn resolve_duplicate(
-    api: &Api,
+async fn await_original_emit_or_send(
+    api: &PrivateApi,
     command: EmitCommand,
     mut first: ResponseWaiter,
 ) -> ApiResult {
     // Use a new order, since the caller's later emits have not waited for this one.
-    let mut order = EmitOrder::default();
+    let mut order = EmitOrderTracker::default();
     loop {
         if let Some(response) = first.wait().await {
             return Ok(response);
         }
         match claim_idempotency_key(api, &command) {
-            Some(Claim::Cached(response)) => return Ok(response),
-            Some(Claim::InFlight(other)) => first = other,
-            Some(Claim::New(guard)) => {
-                return finish(send(api, &mut order, command).await?, Some(guard)).await;
+            Some(KeyClaimOutcome::Cached(response)) => return Ok(response),
+            Some(KeyClaimOutcome::InFlight(other)) => first = other,
+            Some(KeyClaimOutcome::Claimed(guard)) => {
+                return await_and_cache_response(
+                    publish_emit(api, &mut order, command).await?,
+                    Some(guard),
+                )
+                .await;
             }
-            None => return finish(send(api, &mut order, command).await?, None).await,
+            None => {
+                return await_and_cache_response(
+                    publish_emit(api, &mut order, command).await?,
+                    None,
+                )
+                .await;
+            }
         }
     }
 }
 
-fn claim_idempotency_key(api: &Api, command: &EmitCommand) -> Option<Claim> {
-    let id = command.request.id.as_deref()?;
-    Some(api.idempotency.claim(id, Instant::now()))
+fn claim_idempotency_key(api: &PrivateApi, command: &EmitCommand) -> Option<KeyClaimOutcome> {
+    let id = command.request.idempotency_key.as_deref()?;
+    Some(api.idempotency_cache.claim_key(id, Instant::now()))
 }
 
-async fn send(
-    api: &Api,
-    order: &mut EmitOrder,
+async fn publish_emit(
+    api: &PrivateApi,
+    order: &mut EmitOrderTracker,
     command: EmitCommand,
 ) -> Result<InFlightEmit, ApiError> {
     let node = &*api.node;
     Ok(match command.ack_timeout {
-        None => InFlightEmit::Plain(
+        None => InFlightEmit::WithoutAck(
             node.hub()
                 .publish_ordered(node, order, command.request)
                 .await?,
@@ -235,12 +265,15 @@ async fn send(
     })
 }
 
-async fn finish(in_flight: InFlightEmit, guard: Option<ClaimGuard>) -> ApiResult {
+async fn await_and_cache_response(
+    in_flight: InFlightEmit,
+    guard: Option<IdempotencyKeyGuard>,
+) -> ApiResult {
     let response = match in_flight {
-        InFlightEmit::Plain(pending) => accepted_response(pending.committed().await?),
+        InFlightEmit::WithoutAck(pending) => accepted_response(pending.wait_for_commit().await?),
         InFlightEmit::WithAck(acks) => {
             let (responses, unreachable) = acks.collect().await;
-            acks_response(responses, &unreachable)
+            build_acks_response(responses, &unreachable)
         }
     };
     if let Some(guard) = guard {
@@ -250,26 +283,29 @@ async fn finish(in_flight: InFlightEmit, guard: Option<ClaimGuard>) -> ApiResult
 }
 
 fn accepted_response(accepted: EmitReceipt) -> JsonResponse {
-    let EmitReceipt { id, history } = accepted;
-    let offset = history.and_then(|commit| commit.offset);
-    JsonResponse::accepted(&AcceptedBody {
+    let EmitReceipt { id, commit_info } = accepted;
+    let offset = commit_info.and_then(|commit| commit.offset);
+    JsonResponse::accepted(&EmitAcceptedResponse {
         id,
         offset: offset.map(|offset| offset.encode()),
-        copies: history.map(|commit| commit.copies),
-        kept: history.map(|commit| commit.quorum_committed),
+        replica_count: commit_info.map(|commit| commit.replica_count),
+        is_quorum_committed: commit_info.map(|commit| commit.quorum_committed),
     })
 }
 
-fn acks_response(responses: AckResponses, unreachable: &[Arc<str>]) -> JsonResponse {
-    let AckResponses { responses, missing } = responses;
+fn build_acks_response(responses: AckResponses, unreachable_nodes: &[Arc<str>]) -> JsonResponse {
+    let AckResponses {
+        responses,
+        unacked_socket_ids,
+    } = responses;
     let responses = responses
         .iter()
         .map(|(_, args, attachments)| first_ack_arg(args, attachments))
         .collect();
-    JsonResponse::ok(&AcksBody {
+    JsonResponse::ok(&EmitAcksResponse {
         responses,
-        missing,
-        unreachable,
+        unacknowledged_sockets: unacked_socket_ids,
+        unreachable_nodes,
     })
 }
 

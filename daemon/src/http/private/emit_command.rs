@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::{
     error::ApiError,
-    fields::{Fields, quoted},
+    fields::{JsonBodyFields, format_backticked_list},
 };
 use crate::{
     app::accounts::is_valid_user_id,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Maximum number of rooms, users or exclusions in one emit.
-pub(super) const MAX_TARGETS: usize = 1000;
+pub(super) const MAX_TARGETS_PER_EMIT: usize = 1000;
 
 /// Maximum time to wait for acknowledgements.
 const MAX_ACK_TIMEOUT_MS: u64 = 60_000;
@@ -25,12 +25,13 @@ const MAX_IDEMPOTENCY_KEY_LEN: usize = 128;
 /// Header with the idempotency key for emits whose body has no `id`.
 pub(super) const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
-const TARGET_FIELDS: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
+const RECIPIENT_FIELD_NAMES: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
 
-/// Fields allowed in an emit that names a route by `path`.
-const PATH_FORM_FIELDS: [&str; 3] = ["path", "data", "id"];
+/// Fields allowed in an emit that stands for a request to the trading route named by its `path`
+/// field.
+const FIELDS_ALLOWED_WITH_PATH: [&str; 3] = ["path", "data", "id"];
 
-const EMIT_FIELDS: [&str; 14] = [
+const ALLOWED_EMIT_FIELDS: [&str; 14] = [
     "room",
     "rooms",
     "user",
@@ -63,41 +64,41 @@ impl EmitCommand {
         body: &[u8],
         parse_path_form: impl FnOnce(&str, &[u8]) -> Result<Self, ApiError>,
     ) -> Result<Self, ApiError> {
-        let fields = Fields::parse(body, &EMIT_FIELDS)?;
-        let Some(path) = fields.string("path")? else {
+        let fields = JsonBodyFields::parse(body, &ALLOWED_EMIT_FIELDS)?;
+        let Some(path) = fields.optional_string("path")? else {
             return Self::from_fields(&fields);
         };
-        let mut others = EMIT_FIELDS
+        let mut others = ALLOWED_EMIT_FIELDS
             .iter()
-            .filter(|name| !PATH_FORM_FIELDS.contains(name));
-        if let Some(other) = others.find(|name| fields.has(name)) {
+            .filter(|name| !FIELDS_ALLOWED_WITH_PATH.contains(name));
+        if let Some(other) = others.find(|name| fields.has_non_null_field(name)) {
             let message =
                 format!("`path` can be combined only with `data` and `id`, not with `{other}`");
             return Err(ApiError::invalid_params(message));
         }
-        let data = fields.raw("data").map_or("null", RawValue::get);
+        let data = fields.raw_value("data").map_or("null", RawValue::get);
         let mut command = parse_path_form(&path, data.as_bytes())?;
-        command.request.id = id(&fields)?;
+        command.request.idempotency_key = parse_idempotency_key(&fields)?;
         Ok(command)
     }
 
-    fn from_fields(fields: &Fields<'_>) -> Result<Self, ApiError> {
+    fn from_fields(fields: &JsonBodyFields<'_>) -> Result<Self, ApiError> {
         let request = EmitRequest {
-            rooms: parse_rooms(fields)?,
-            except: parse_except(fields)?,
+            rooms: parse_target_rooms(fields)?,
+            excluded_rooms: parse_excluded_rooms(fields)?,
             namespace: fields
-                .string("namespace")?
+                .optional_string("namespace")?
                 .unwrap_or_else(|| "/".to_owned()),
             event: Event {
                 name: fields.required_string("event")?,
                 args: parse_args(fields)?,
                 attachments: Vec::new(),
             },
-            volatile: fields.boolean("volatile")?,
-            id: id(fields)?,
-            local: false,
+            volatile: fields.bool_or_false("volatile")?,
+            idempotency_key: parse_idempotency_key(fields)?,
+            local_only: false,
         };
-        let ack_timeout = ack(fields)?;
+        let ack_timeout = parse_ack_timeout(fields)?;
         if ack_timeout.is_some() && request.volatile {
             let message = "`ack` and `volatile` are mutually exclusive: an event that may be dropped cannot \
                  be acknowledged";
@@ -111,7 +112,7 @@ impl EmitCommand {
 }
 
 /// Validates a user id, and returns the room that contains all of the user's sockets.
-pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiError> {
+pub(super) fn room_name_for_user(field: &str, user: &str) -> Result<String, ApiError> {
     if is_valid_user_id(user) {
         return Ok(format!("user:{user}"));
     }
@@ -121,23 +122,23 @@ pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiError> {
     )))
 }
 
-fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
-    let mut given: Vec<&str> = TARGET_FIELDS
+fn parse_target_rooms(fields: &JsonBodyFields<'_>) -> Result<Vec<String>, ApiError> {
+    let mut given: Vec<&str> = RECIPIENT_FIELD_NAMES
         .into_iter()
-        .filter(|name| fields.has(name))
+        .filter(|name| fields.has_non_null_field(name))
         .collect();
     // Typed clients send `"broadcast": false` as a default value, so ignore it if another target is
     // given.
-    let is_false = fields.raw("broadcast").map(RawValue::get) == Some("false");
+    let is_false = fields.raw_value("broadcast").map(RawValue::get) == Some("false");
     if is_false && given.len() > 1 {
         given.retain(|name| *name != "broadcast");
     }
     let [target] = given[..] else {
-        let all = quoted(&TARGET_FIELDS);
+        let all = format_backticked_list(&RECIPIENT_FIELD_NAMES);
         let found = if given.is_empty() {
             "none is".into()
         } else {
-            quoted(&given) + " are"
+            format_backticked_list(&given) + " are"
         };
         let message = format!("exactly one of {all} must be given; {found}");
         return Err(ApiError::invalid_params(message));
@@ -145,16 +146,22 @@ fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     match target {
         "room" => Ok(vec![fields.required_string(target)?]),
         "rooms" => Ok(fields
-            .bounded_strings(target, MAX_TARGETS)?
+            .bounded_string_list(target, MAX_TARGETS_PER_EMIT)?
             .unwrap_or_default()),
-        "user" => Ok(vec![user_room(target, &fields.required_string(target)?)?]),
+        "user" => Ok(vec![room_name_for_user(
+            target,
+            &fields.required_string(target)?,
+        )?]),
         "users" => {
             let users = fields
-                .bounded_strings(target, MAX_TARGETS)?
+                .bounded_string_list(target, MAX_TARGETS_PER_EMIT)?
                 .unwrap_or_default();
-            users.iter().map(|user| user_room(target, user)).collect()
+            users
+                .iter()
+                .map(|user| room_name_for_user(target, user))
+                .collect()
         }
-        _ if fields.boolean(target)? => Ok(Vec::new()),
+        _ if fields.bool_or_false(target)? => Ok(Vec::new()),
         _ => Err(ApiError::invalid_params(
             "`broadcast` is false; it must be true, or left out",
         )),
@@ -162,36 +169,40 @@ fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
 }
 
 /// Parses `except`, which is a single name or a possibly empty list.
-fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
+fn parse_excluded_rooms(fields: &JsonBodyFields<'_>) -> Result<Vec<String>, ApiError> {
     let allowed = "a string or a list of strings";
-    if let Some(name) = fields.raw("except").and_then(tidings_common::id::from_json) {
+    if let Some(name) = fields
+        .raw_value("except")
+        .and_then(tidings_common::id::from_json)
+    {
         return Ok(vec![name]);
     }
     let names = fields.string_list("except", allowed)?.unwrap_or_default();
     match names.len() {
-        0..=MAX_TARGETS => Ok(names),
+        0..=MAX_TARGETS_PER_EMIT => Ok(names),
         len => {
-            let message = format!("`except` has {len} items; at most {MAX_TARGETS} are allowed");
+            let message =
+                format!("`except` has {len} items; at most {MAX_TARGETS_PER_EMIT} are allowed");
             Err(ApiError::invalid_params(message))
         }
     }
 }
 
-fn parse_args(fields: &Fields<'_>) -> Result<Vec<Box<RawValue>>, ApiError> {
-    match (fields.raw("data"), fields.has("args")) {
-        (Some(_), true) if fields.has("data") => Err(ApiError::invalid_params(
+fn parse_args(fields: &JsonBodyFields<'_>) -> Result<Vec<Box<RawValue>>, ApiError> {
+    match (fields.raw_value("data"), fields.has_non_null_field("args")) {
+        (Some(_), true) if fields.has_non_null_field("data") => Err(ApiError::invalid_params(
             "`data` (one argument) and `args` (a list) are mutually exclusive",
         )),
         (Some(data), false) => Ok(vec![data.to_owned()]),
         (_, _) => Ok(fields
-            .read("args", "a list, each item one argument")?
+            .deserialize_field("args", "a list, each item one argument")?
             .unwrap_or_default()),
     }
 }
 
-fn id(fields: &Fields<'_>) -> Result<Option<String>, ApiError> {
+fn parse_idempotency_key(fields: &JsonBodyFields<'_>) -> Result<Option<String>, ApiError> {
     fields
-        .string("id")?
+        .optional_string("id")?
         .map(|id| validate_idempotency_key("id", id))
         .transpose()
 }
@@ -209,15 +220,20 @@ pub(super) fn validate_idempotency_key(name: &str, id: String) -> Result<String,
     Err(ApiError::invalid_params(message))
 }
 
-fn ack(fields: &Fields<'_>) -> Result<Option<Duration>, ApiError> {
+fn parse_ack_timeout(fields: &JsonBodyFields<'_>) -> Result<Option<Duration>, ApiError> {
     let allowed = format!("{{\"timeoutMs\": 1 to {MAX_ACK_TIMEOUT_MS}}}");
-    if !fields.has("ack") {
+    if !fields.has_non_null_field("ack") {
         return Ok(None);
     }
     let invalid = || ApiError::invalid_params(format!("`ack` must be {allowed}"));
-    let ack = fields.raw("ack").map(RawValue::get).unwrap_or_default();
-    let ack = Fields::parse(ack.as_bytes(), &["timeoutMs"]).map_err(|_| invalid())?;
-    let timeout: Option<u64> = ack.read("timeoutMs", "").map_err(|_| invalid())?;
+    let ack = fields
+        .raw_value("ack")
+        .map(RawValue::get)
+        .unwrap_or_default();
+    let ack = JsonBodyFields::parse(ack.as_bytes(), &["timeoutMs"]).map_err(|_| invalid())?;
+    let timeout: Option<u64> = ack
+        .deserialize_field("timeoutMs", "")
+        .map_err(|_| invalid())?;
     match timeout {
         Some(ms @ 1..=MAX_ACK_TIMEOUT_MS) => Ok(Some(Duration::from_millis(ms))),
         _ => Err(invalid()),
@@ -227,21 +243,21 @@ fn ack(fields: &Fields<'_>) -> Result<Option<Duration>, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_table::cases;
+    use crate::test_table::parse_test_cases;
 
     fn parse(body: &str) -> EmitCommand {
-        EmitCommand::parse(body.as_bytes(), by_path).unwrap()
+        EmitCommand::parse(body.as_bytes(), stub_route_parser).unwrap()
     }
 
     /// Test stub that treats each path as the name of a broadcast event.
-    fn by_path(path: &str, data: &[u8]) -> Result<EmitCommand, ApiError> {
+    fn stub_route_parser(path: &str, data: &[u8]) -> Result<EmitCommand, ApiError> {
         let data = str::from_utf8(data).unwrap();
         let body = format!("{{\"broadcast\":true,\"event\":{path:?},\"data\":{data}}}");
         EmitCommand::parse(body.as_bytes(), |_, _| unreachable!())
     }
 
     #[test]
-    fn targets_become_rooms() {
+    fn user_and_room_targets_are_parsed_into_room_names() {
         for (target, rooms) in [
             (r#""room":"a""#, vec!["a"]),
             (r#""rooms":["a","b"]"#, vec!["a", "b"]),
@@ -256,12 +272,14 @@ mod tests {
             let command = parse(&format!("{{{target},\"event\":\"e\"}}"));
             assert_eq!(command.request.rooms, rooms);
             assert_eq!(command.request.namespace, "/");
-            assert!(raw_args(&command.request).is_empty() && command.ack_timeout.is_none());
+            assert!(
+                args_as_json_text(&command.request).is_empty() && command.ack_timeout.is_none()
+            );
         }
     }
 
     #[test]
-    fn arguments_preserve_source_text() {
+    fn event_arguments_keep_their_original_json_text() {
         for (fields, expected) in [
             (
                 r#""data":{"b": 1.50,  "a":1e400}"#,
@@ -279,7 +297,7 @@ mod tests {
             (r#""args":null,"data":null"#, vec!["null"]),
         ] {
             let command = parse(&format!(r#"{{"room":"a","event":"e",{fields}}}"#));
-            assert_eq!(raw_args(&command.request), expected, "{fields}");
+            assert_eq!(args_as_json_text(&command.request), expected, "{fields}");
         }
     }
 
@@ -289,36 +307,43 @@ mod tests {
             r#"{"room":"a","event":"e","except":"s","namespace":"/x","volatile":true,"id":"i 1"}"#,
         );
         let EmitRequest {
-            except,
+            excluded_rooms,
             namespace,
             volatile,
-            id,
+            idempotency_key,
             ..
         } = command.request;
         assert_eq!(
-            (except, &*namespace, volatile),
+            (excluded_rooms, &*namespace, volatile),
             (vec!["s".to_owned()], "/x", true)
         );
-        assert_eq!(id.as_deref(), Some("i 1"));
+        assert_eq!(idempotency_key.as_deref(), Some("i 1"));
         let command =
             parse(r#"{"room":"a","event":"e","except":["s","t"],"ack":{"timeoutMs":60000}}"#);
-        assert_eq!(command.request.except, ["s", "t"]);
+        assert_eq!(command.request.excluded_rooms, ["s", "t"]);
         assert_eq!(command.ack_timeout, Some(Duration::from_secs(60)));
     }
 
     #[test]
-    fn path_form_delegates_to_route() {
+    fn emit_with_path_field_is_parsed_by_that_route() {
         let command = parse(r#"{"path":"/a","data":{"b": 1.50},"id":"i"}"#);
         assert_eq!(command.request.event.name, "/a");
-        assert_eq!(raw_args(&command.request), [r#"{"b": 1.50}"#]);
-        assert_eq!(command.request.id.as_deref(), Some("i"));
-        assert_eq!(raw_args(&parse(r#"{"path":"/a"}"#).request), ["null"]);
+        assert_eq!(args_as_json_text(&command.request), [r#"{"b": 1.50}"#]);
+        assert_eq!(command.request.idempotency_key.as_deref(), Some("i"));
+        assert_eq!(
+            args_as_json_text(&parse(r#"{"path":"/a"}"#).request),
+            ["null"]
+        );
     }
 
     #[test]
-    fn invalid_body_errors_name_field_and_allowed_values() {
-        let error_of = |body: &[u8]| EmitCommand::parse(body, by_path).unwrap_err().to_string();
-        for (body, message) in cases(
+    fn invalid_body_error_mentions_field_and_allowed_values() {
+        let error_of = |body: &[u8]| {
+            EmitCommand::parse(body, stub_route_parser)
+                .unwrap_err()
+                .to_string()
+        };
+        for (body, message) in parse_test_cases(
             r#"
              => the body is empty; it must be JSON
             { => invalid JSON: EOF while parsing an object at line 1 column 1
@@ -337,7 +362,7 @@ mod tests {
         ) {
             assert_eq!(error_of(body.as_bytes()), message, "{body}");
         }
-        for (more, message) in cases(
+        for (more, message) in parse_test_cases(
             r#"
             "data":1,"args":[] => `data` (one argument) and `args` (a list) are mutually exclusive
             "args":{} => `args` is an object; it must be a list, each item one argument
@@ -356,7 +381,7 @@ mod tests {
             assert_eq!(error_of(body.as_bytes()), message, "{body}");
         }
         let one = "exactly one of `room`, `rooms`, `user`, `users`, `broadcast` must be given";
-        let known = quoted(&EMIT_FIELDS);
+        let known = format_backticked_list(&ALLOWED_EMIT_FIELDS);
         for (body, message) in [
             (r#"{"event":"e"}"#, format!("{one}; none is")),
             (
@@ -382,7 +407,7 @@ mod tests {
         assert_eq!(error_of(b"{\"room\":\"\xff\"}"), "the body is not UTF-8");
     }
 
-    fn raw_args(request: &EmitRequest) -> Vec<&str> {
+    fn args_as_json_text(request: &EmitRequest) -> Vec<&str> {
         request.event.args.iter().map(|arg| arg.get()).collect()
     }
 

@@ -11,10 +11,10 @@ use crate::{
     app::{
         accounts::AccountError,
         admins::{Lockout, LoginError},
-        keys::KeyError,
+        keys::ApiKeyError,
     },
     hub::EmitError,
-    json_object::describe_type,
+    json_object::describe_json_type,
 };
 
 /// `Retry-After` value when no better estimate is available.
@@ -30,9 +30,9 @@ pub(crate) struct ApiError {
     /// Human-readable description.
     message: String,
     /// Seconds after which a retry may succeed.
-    retry_after: Option<u64>,
+    retry_after_secs: Option<u64>,
     /// Value of the `Allow` header of a 405 response.
-    allow: Option<String>,
+    allowed_methods: Option<String>,
 }
 
 impl ApiError {
@@ -41,14 +41,14 @@ impl ApiError {
             status,
             code,
             message: message.into(),
-            retry_after: None,
-            allow: None,
+            retry_after_secs: None,
+            allowed_methods: None,
         }
     }
 
     /// Sets the `Retry-After` header.
     fn with_retry_after(mut self, seconds: u64) -> Self {
-        self.retry_after = Some(seconds);
+        self.retry_after_secs = Some(seconds);
         self
     }
 
@@ -66,7 +66,7 @@ impl ApiError {
     pub(super) fn wrong_type(name: &str, found: &RawValue, allowed: &str) -> Self {
         Self::invalid_params(format!(
             "`{name}` is {}; it must be {allowed}",
-            describe_type(found)
+            describe_json_type(found)
         ))
     }
 
@@ -85,13 +85,13 @@ impl ApiError {
         let message = format!("this path allows {allow} only");
         let status = StatusCode::METHOD_NOT_ALLOWED;
         Self {
-            allow: Some(allow),
+            allowed_methods: Some(allow),
             ..Self::new(status, "method_not_allowed", message)
         }
     }
 
     /// 413: the body, or a line of it, exceeds `limits.api_body`.
-    pub(super) fn too_large(what: &str, limit: usize) -> Self {
+    pub(super) fn body_too_large(what: &str, limit: usize) -> Self {
         let message = format!("{what} has more than {limit} bytes (limits.api_body)");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     }
@@ -130,7 +130,7 @@ impl ApiError {
     }
 
     /// 503: the node is draining.
-    pub(super) fn draining() -> Self {
+    pub(super) fn node_draining() -> Self {
         let message = "this node is shutting down; retry, or send the request to another node";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message)
             .with_retry_after(DEFAULT_RETRY_AFTER_SECS)
@@ -172,22 +172,26 @@ impl ApiError {
     }
 
     /// Returns the complete HTTP response.
-    pub(super) fn http_response(&self) -> Response {
-        let mut http_response = self.to_json_response().http_response();
-        http_response.headers_mut().extend(self.headers());
+    pub(super) fn to_http_response(&self) -> Response {
+        let mut http_response = self.to_json_response().into_http_response();
+        http_response.headers_mut().extend(self.extra_headers());
         http_response
     }
 
     /// Returns the error-specific headers: `WWW-Authenticate`, `Retry-After` and `Allow`.
-    pub(super) fn headers(&self) -> Vec<(HeaderName, HeaderValue)> {
+    pub(super) fn extra_headers(&self) -> Vec<(HeaderName, HeaderValue)> {
         let mut headers = Vec::new();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.push((WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")));
         }
-        if let Some(seconds) = self.retry_after {
+        if let Some(seconds) = self.retry_after_secs {
             headers.push((RETRY_AFTER, HeaderValue::from(seconds)));
         }
-        if let Some(allow) = self.allow.as_deref().and_then(|allow| allow.parse().ok()) {
+        if let Some(allow) = self
+            .allowed_methods
+            .as_deref()
+            .and_then(|allow| allow.parse().ok())
+        {
             headers.push((ALLOW, allow));
         }
         headers
@@ -197,24 +201,26 @@ impl ApiError {
 impl From<EmitError> for ApiError {
     fn from(error: EmitError) -> Self {
         match error {
-            EmitError::Namespace(_)
-            | EmitError::Room(_)
-            | EmitError::EventName(_)
-            | EmitError::TooLong(_) => Self::invalid_params(error.to_string()),
-            EmitError::History(_) | EmitError::Joining => Self::unavailable(error.to_string()),
-            EmitError::Draining => Self::draining(),
+            EmitError::UnknownNamespace(_)
+            | EmitError::InvalidRoomName(_)
+            | EmitError::InvalidEventName(_)
+            | EmitError::EventTooLarge(_) => Self::invalid_params(error.to_string()),
+            EmitError::CommitFailed(_) | EmitError::NodeJoiningCluster => {
+                Self::unavailable(error.to_string())
+            }
+            EmitError::NodeDraining => Self::node_draining(),
         }
     }
 }
 
 impl From<AccountError> for ApiError {
     fn from(error: AccountError) -> Self {
-        let status =
-            StatusCode::from_u16(error.status()).expect("account errors have valid status codes");
-        let retry_after =
+        let status = StatusCode::from_u16(error.http_status())
+            .expect("account errors have valid status codes");
+        let retry_after_secs =
             (status == StatusCode::SERVICE_UNAVAILABLE).then_some(DEFAULT_RETRY_AFTER_SECS);
         Self {
-            retry_after,
+            retry_after_secs,
             ..Self::new(status, error.code(), error.to_string())
         }
     }
@@ -224,7 +230,7 @@ impl From<LoginError> for ApiError {
     fn from(error: LoginError) -> Self {
         match error {
             LoginError::Account(error) => error.into(),
-            LoginError::Locked(Lockout {
+            LoginError::LockedOut(Lockout {
                 retry_after: after, ..
             }) => {
                 let message = "too many failed attempts to log in";
@@ -235,17 +241,17 @@ impl From<LoginError> for ApiError {
     }
 }
 
-impl From<KeyError> for ApiError {
-    fn from(error: KeyError) -> Self {
+impl From<ApiKeyError> for ApiError {
+    fn from(error: ApiKeyError) -> Self {
         let status =
-            StatusCode::from_u16(error.status()).expect("key errors have valid status codes");
-        let retry_after = match &error {
-            KeyError::RateLimited(after) => Some(after.seconds()),
-            KeyError::Unavailable(_) => Some(DEFAULT_RETRY_AFTER_SECS),
-            KeyError::Unauthorized | KeyError::Forbidden(_) => None,
+            StatusCode::from_u16(error.http_status()).expect("key errors have valid status codes");
+        let retry_after_secs = match &error {
+            ApiKeyError::RateLimited(after) => Some(after.seconds()),
+            ApiKeyError::Unavailable(_) => Some(DEFAULT_RETRY_AFTER_SECS),
+            ApiKeyError::Unauthorized | ApiKeyError::MissingScope(_) => None,
         };
         Self {
-            retry_after,
+            retry_after_secs,
             ..Self::new(status, error.code(), error.to_string())
         }
     }

@@ -24,10 +24,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, emit::ApiResult, error::ApiError};
+use super::{PrivateApi, emit::ApiResult, error::ApiError};
 use crate::{clock::now_ms, http::first_request::PrefixedStream};
 use encoder::ResponseEncoder;
-use request::{MAX_REQUEST_BYTES, ParseResult, SimpleEmit};
+use request::{FastPathEmitRequest, MAX_REQUEST_BYTES, ParseResult};
 
 /// Maximum number of reads for one request, since many clients write the head and body separately.
 /// The request is reparsed after each.
@@ -39,7 +39,7 @@ const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Size limits and timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ConnLimits {
+pub(super) struct ConnectionLimits {
     /// Maximum size of a request head.
     pub(super) max_header_bytes: usize,
     /// Maximum size of a request body.
@@ -47,26 +47,30 @@ pub(super) struct ConnLimits {
     /// Maximum time between requests.
     pub(super) idle_timeout: Duration,
     /// Time that an in-flight response gets to complete after shutdown begins.
-    pub(super) shutdown_grace: Duration,
+    pub(super) shutdown_grace_period: Duration,
 }
 
 /// Executes the emits that the fast path has parsed.
 pub(super) trait EmitHandler {
     /// Authorizes and executes an emit.
-    fn handle(&self, emit: SimpleEmit<'_>) -> impl Future<Output = ApiResult> + Send;
+    fn handle_emit(&self, emit: FastPathEmitRequest<'_>) -> impl Future<Output = ApiResult> + Send;
 
     /// Records the status of a response in the metrics.
     fn record_response(&self, status: StatusCode);
 }
 
-impl EmitHandler for Arc<Api> {
-    async fn handle(&self, emit: SimpleEmit<'_>) -> ApiResult {
-        let caller = self.accounts.keys().verify(emit.token, now_ms()).await?;
-        caller.require(emit.scope)?;
+impl EmitHandler for Arc<PrivateApi> {
+    async fn handle_emit(&self, emit: FastPathEmitRequest<'_>) -> ApiResult {
+        let caller = self
+            .accounts
+            .api_keys()
+            .verify(emit.bearer_token, now_ms())
+            .await?;
+        caller.require_scope(emit.required_scope)?;
         let id = emit
             .idempotency_key
             .map(|id| String::from_utf8_lossy(id).into_owned());
-        super::dispatch_emit(self, emit.operation, &emit.params, id, emit.body).await
+        super::dispatch_emit_request(self, emit.operation, &emit.path_params, id, emit.body).await
     }
 
     fn record_response(&self, status: StatusCode) {
@@ -80,7 +84,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
     handler: &impl EmitHandler,
     mut stream: S,
     permit: P,
-    limits: ConnLimits,
+    limits: ConnectionLimits,
     shutdown: &CancellationToken,
 ) -> Option<(PrefixedStream<S>, P)> {
     let mut buffer = Vec::with_capacity(MAX_REQUEST_BYTES);
@@ -105,58 +109,60 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
                 }
             };
             if !is_open {
-                return close(stream).await;
+                return shut_down_stream(stream).await;
             }
         }
         let emit = match request::parse(&buffer, limits.max_body_bytes) {
-            ParseResult::Emit(emit) if emit.len - emit.body.len() <= limits.max_header_bytes => {
+            ParseResult::CompleteEmit(emit)
+                if emit.request_len - emit.body.len() <= limits.max_header_bytes =>
+            {
                 emit
             }
             ParseResult::Incomplete => {
-                match read_more(&mut stream, &mut buffer, &mut read_budget).await {
+                match read_more_of_request(&mut stream, &mut buffer, &mut read_budget).await {
                     true => continue,
                     false => break,
                 }
             }
-            ParseResult::Emit(_) | ParseResult::Unsupported => break,
+            ParseResult::CompleteEmit(_) | ParseResult::Unsupported => break,
         };
-        let len = emit.len;
+        let len = emit.request_len;
         let outcome = {
-            let mut work = pin!(AssertUnwindSafe(handler.handle(emit)).catch_unwind());
+            let mut work = pin!(AssertUnwindSafe(handler.handle_emit(emit)).catch_unwind());
             tokio::select! {
                 biased;
                 // A panic fails only this request, not the connection.
                 outcome = &mut work => outcome.unwrap_or_else(|_| Err(ApiError::internal())),
-                () = wait_for_hangup(&mut stream, &mut pipelined), if len == buffer.len() => {
+                () = wait_for_client_disconnect(&mut stream, &mut pipelined), if len == buffer.len() => {
                     // Complete the emit even though the caller is gone.
                     drop((stream, permit));
-                    within_grace(work, limits.shutdown_grace, shutdown).await;
+                    run_until_shutdown_deadline(work, limits.shutdown_grace_period, shutdown).await;
                     return None;
                 }
-                () = grace_expired(limits.shutdown_grace, shutdown) => return None,
+                () = wait_for_shutdown_deadline(limits.shutdown_grace_period, shutdown) => return None,
             }
         };
         let is_last = shutdown.is_cancelled();
         let (status, bytes) = encoder.encode(outcome, is_last);
         handler.record_response(status);
         let written = async { stream.write_all(bytes).await.and(stream.flush().await) };
-        within_grace(written, limits.shutdown_grace, shutdown)
+        run_until_shutdown_deadline(written, limits.shutdown_grace_period, shutdown)
             .await?
             .ok()?;
         if is_last {
-            return close(stream).await;
+            return shut_down_stream(stream).await;
         }
         buffer.drain(..len);
         buffer.append(&mut pipelined);
         (last_response_at, read_budget) = (Instant::now(), None);
     }
-    let bytes = buffer.into();
-    Some((PrefixedStream { bytes, stream }, permit))
+    let prefix = buffer.into();
+    Some((PrefixedStream { prefix, stream }, permit))
 }
 
 /// Reads more of an incomplete request. Returns `false` if it should fall back to hyper.
 /// `read_budget` holds the request's deadline and remaining reads.
-async fn read_more(
+async fn read_more_of_request(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
     read_budget: &mut Option<(Instant, usize)>,
@@ -177,20 +183,23 @@ async fn read_more(
 
 /// Completes if the caller closes the connection. If more data arrives instead, stores it in
 /// `pipelined` and never completes. Cancel-safe.
-async fn wait_for_hangup(stream: &mut (impl AsyncRead + Unpin), pipelined: &mut Vec<u8>) {
+async fn wait_for_client_disconnect(
+    stream: &mut (impl AsyncRead + Unpin),
+    pipelined: &mut Vec<u8>,
+) {
     if matches!(stream.read_buf(pipelined).await, Ok(1..)) {
         std::future::pending().await
     }
 }
 
 /// Completes when the grace period after `shutdown` has elapsed.
-async fn grace_expired(grace: Duration, shutdown: &CancellationToken) {
+async fn wait_for_shutdown_deadline(grace: Duration, shutdown: &CancellationToken) {
     shutdown.cancelled().await;
     sleep(grace).await;
 }
 
 /// Runs `work`, or returns `None` if the shutdown grace period expires first.
-async fn within_grace<T>(
+async fn run_until_shutdown_deadline<T>(
     work: impl Future<Output = T>,
     grace: Duration,
     shutdown: &CancellationToken,
@@ -198,12 +207,12 @@ async fn within_grace<T>(
     tokio::select! {
         biased;
         output = work => Some(output),
-        () = grace_expired(grace, shutdown) => None,
+        () = wait_for_shutdown_deadline(grace, shutdown) => None,
     }
 }
 
 /// Shuts the stream down cleanly, since TLS clients treat a missing `close_notify` as an error.
-async fn close<T>(mut stream: impl AsyncWrite + Unpin) -> Option<T> {
+async fn shut_down_stream<T>(mut stream: impl AsyncWrite + Unpin) -> Option<T> {
     let _ = timeout(PARTIAL_REQUEST_TIMEOUT, stream.shutdown()).await;
     None
 }

@@ -8,10 +8,10 @@ use serde_json::value::RawValue;
 use tidings_common::id;
 
 use super::error::ApiError;
-use crate::json_object::{RawObject, describe_type};
+use crate::json_object::{RawJsonObject, describe_json_type};
 
 /// Fields that accept an integer in place of a string.
-const ID_FIELDS: [&str; 8] = [
+const STRING_OR_INTEGER_FIELDS: [&str; 8] = [
     "except",
     "id",
     "room",
@@ -24,27 +24,27 @@ const ID_FIELDS: [&str; 8] = [
 
 /// The fields of a JSON object, with unparsed values.
 #[derive(Debug)]
-pub(super) struct Fields<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
+pub(super) struct JsonBodyFields<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
-impl<'a> Fields<'a> {
+impl<'a> JsonBodyFields<'a> {
     /// Parses an object, rejecting duplicate fields and fields that are not in `allowed`. Unknown
     /// fields that are `null` are ignored, since a client's type may have more fields than a route
     /// takes.
     pub(super) fn parse(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
-        let fields = Self::parse_any(body)?;
-        let is_unknown = |name: &str| !allowed.contains(&name) && fields.has(name);
+        let fields = Self::parse_allowing_unknown_fields(body)?;
+        let is_unknown = |name: &str| !allowed.contains(&name) && fields.has_non_null_field(name);
         match fields.0.iter().find(|(name, _)| is_unknown(name)) {
             None => Ok(fields),
             Some((name, _)) => Err(ApiError::invalid_params(format!(
                 "unknown field `{}`; allowed fields: {}",
                 name.escape_debug(),
-                quoted(allowed)
+                format_backticked_list(allowed)
             ))),
         }
     }
 
-    /// Like [`Fields::parse`], but treats an empty body as an empty object.
-    pub(super) fn parse_optional(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
+    /// Like [`JsonBodyFields::parse`], but treats an empty body as an empty object.
+    pub(super) fn parse_or_empty(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
         if body.is_empty() {
             Ok(Self(Vec::new()))
         } else {
@@ -53,22 +53,22 @@ impl<'a> Fields<'a> {
     }
 
     /// Parses an object with arbitrary fields.
-    pub(super) fn parse_any(body: &'a [u8]) -> Result<Self, ApiError> {
+    pub(super) fn parse_allowing_unknown_fields(body: &'a [u8]) -> Result<Self, ApiError> {
         let text = body_as_str(body)?;
         if !text.trim_ascii_start().starts_with('{') {
             let value: &RawValue =
-                serde_json::from_str(text).map_err(|error| invalid_json(&error))?;
+                serde_json::from_str(text).map_err(|error| invalid_json_error(&error))?;
             return Err(ApiError::invalid_params(format!(
                 "the body is {}; it must be an object",
-                describe_type(value)
+                describe_json_type(value)
             )));
         }
-        let object: Result<RawObject<'a>, _> = serde_json::from_str(text);
+        let object: Result<RawJsonObject<'a>, _> = serde_json::from_str(text);
         object
             .map(|object| Self(object.0))
             .map_err(|error| match error.is_data() {
                 true => ApiError::invalid_params(format!("the body {error}")),
-                false => invalid_json(&error),
+                false => invalid_json_error(&error),
             })
     }
 
@@ -78,7 +78,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns a field's raw value, even if it is `null`.
-    pub(super) fn raw(&self, name: &str) -> Option<&'a RawValue> {
+    pub(super) fn raw_value(&self, name: &str) -> Option<&'a RawValue> {
         self.0
             .iter()
             .find(|(key, _)| key == name)
@@ -86,22 +86,22 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns a field's raw value, treating `null` as absent.
-    fn value(&self, name: &str) -> Option<&'a RawValue> {
-        self.raw(name).filter(|value| value.get() != "null")
+    fn non_null_value(&self, name: &str) -> Option<&'a RawValue> {
+        self.raw_value(name).filter(|value| value.get() != "null")
     }
 
     /// Returns whether a field is present and not `null`.
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.value(name).is_some()
+    pub(super) fn has_non_null_field(&self, name: &str) -> bool {
+        self.non_null_value(name).is_some()
     }
 
     /// Deserializes a field. `allowed` describes the expected type for the error message.
-    pub(super) fn read<T: Deserialize<'a>>(
+    pub(super) fn deserialize_field<T: Deserialize<'a>>(
         &self,
         name: &str,
         allowed: &str,
     ) -> Result<Option<T>, ApiError> {
-        let Some(value) = self.value(name) else {
+        let Some(value) = self.non_null_value(name) else {
             return Ok(None);
         };
         let read = serde_json::from_str(value.get());
@@ -110,19 +110,19 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads an optional string field.
-    pub(super) fn string(&self, name: &str) -> Result<Option<String>, ApiError> {
+    pub(super) fn optional_string(&self, name: &str) -> Result<Option<String>, ApiError> {
         // Fast path: a JSON string without escapes is just the text between its quotes.
-        let json = self.raw(name).map_or("", RawValue::get);
+        let json = self.raw_value(name).map_or("", RawValue::get);
         let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         match inner.filter(|inner| !inner.contains('\\')) {
             Some(inner) => Ok(Some(inner.to_owned())),
             None => match self
-                .value(name)
-                .filter(|_| ID_FIELDS.contains(&name))
+                .non_null_value(name)
+                .filter(|_| STRING_OR_INTEGER_FIELDS.contains(&name))
                 .and_then(id::from_json)
             {
                 Some(id) => Ok(Some(id)),
-                None => self.read(name, "a string"),
+                None => self.deserialize_field(name, "a string"),
             },
         }
     }
@@ -131,12 +131,14 @@ impl<'a> Fields<'a> {
     pub(super) fn required_string(&self, name: &str) -> Result<String, ApiError> {
         let missing =
             || ApiError::invalid_params(format!("`{name}` is missing; it must be a string"));
-        self.string(name)?.ok_or_else(missing)
+        self.optional_string(name)?.ok_or_else(missing)
     }
 
     /// Reads a boolean field, which defaults to `false`.
-    pub(super) fn boolean(&self, name: &str) -> Result<bool, ApiError> {
-        Ok(self.read(name, "true or false")?.unwrap_or_default())
+    pub(super) fn bool_or_false(&self, name: &str) -> Result<bool, ApiError> {
+        Ok(self
+            .deserialize_field(name, "true or false")?
+            .unwrap_or_default())
     }
 
     /// Reads a list of strings of any length.
@@ -146,16 +148,16 @@ impl<'a> Fields<'a> {
         allowed: &str,
     ) -> Result<Option<Vec<String>>, ApiError> {
         let items = self
-            .read::<Vec<&RawValue>>(name, allowed)?
-            .filter(|_| ID_FIELDS.contains(&name));
+            .deserialize_field::<Vec<&RawValue>>(name, allowed)?
+            .filter(|_| STRING_OR_INTEGER_FIELDS.contains(&name));
         match items.and_then(|items| items.into_iter().map(id::from_json).collect()) {
             Some(ids) => Ok(Some(ids)),
-            None => self.read(name, allowed),
+            None => self.deserialize_field(name, allowed),
         }
     }
 
     /// Reads a list of 1 to `max` strings.
-    pub(super) fn bounded_strings(
+    pub(super) fn bounded_string_list(
         &self,
         name: &str,
         max: usize,
@@ -183,12 +185,12 @@ pub(super) fn body_as_str(body: &[u8]) -> Result<&str, ApiError> {
 }
 
 /// Returns the error for invalid JSON. It gives the position, but not the content.
-pub(super) fn invalid_json(error: &serde_json::Error) -> ApiError {
+pub(super) fn invalid_json_error(error: &serde_json::Error) -> ApiError {
     ApiError::invalid_json(format!("invalid JSON: {error}"))
 }
 
 /// Formats names in backticks, separated by commas.
-pub(super) fn quoted(names: &[&str]) -> String {
+pub(super) fn format_backticked_list(names: &[&str]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
     quoted.join(", ")
 }

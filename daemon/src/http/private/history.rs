@@ -4,51 +4,54 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use tidings_history::{
     HistoryError,
-    slots::{Entry, EntryBody, MULTI_ROOM_SUFFIX},
+    slots::{Entry, EntryBody, MULTI_ROOM_ID_SUFFIX},
 };
 
-use super::{Api, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
+use super::{PrivateApi, emit::ApiResult, error::ApiError, query::Query, response::JsonResponse};
 use crate::{
     cursor::{
         room,
-        slot::{Offset, Position, slot_of},
+        slot::{LogOffset, Position, slot_of_room},
     },
     event::inline_attachments,
     recovery::event::LoggedEvent,
 };
 
 /// Responds with a page of a recoverable room's events, oldest first.
-pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
-    let page = query.pagination()?;
+pub(super) async fn get_room_history(api: &PrivateApi, name: &str, query: &Query) -> ApiResult {
+    let page = query.parse_pagination()?;
     let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
-    let after = match page.after.as_deref().map(Offset::decode) {
+    let after = match page.after_cursor.as_deref().map(LogOffset::decode) {
         None => None,
-        Some(Ok(offset)) if offset.slot == slot_of(name) => Some(offset.position),
+        Some(Ok(offset)) if offset.slot == slot_of_room(name) => Some(offset.position),
         Some(_) => {
             let message =
                 "`after` must be an offset of this room, as returned by an emit or in its history";
             return Err(ApiError::invalid_params(message.to_owned()));
         }
     };
-    let key = room::key(&namespace, name);
-    let log = api.node.recovery.history();
-    let read = match log.read_room(key.clone(), after, page.limit as u32).await {
+    let key = room::room_log_key(&namespace, name);
+    let log = api.node.recovery_service.event_log();
+    let read = match log
+        .read_room_page(key.clone(), after, page.limit as u32)
+        .await
+    {
         Ok(read) => read,
-        Err(HistoryError::Invalid) => {
+        Err(HistoryError::InvalidRequest) => {
             let message = "the events following `after` are no longer available";
             return Err(ApiError::gone(message.to_owned()));
         }
         Err(error) => return Err(ApiError::unavailable(error.to_string())),
     };
     let offset = |position| {
-        let slot = slot_of(name);
-        Offset { slot, position }.encode()
+        let slot = slot_of_room(name);
+        LogOffset { slot, position }.encode()
     };
     // Pages are also limited in bytes. If reading stopped at an event, check whether more follow.
     let last = read.entries.last().map(|entry| entry.position);
-    let next = match last.filter(|last| *last == read.up_to) {
+    let next_page_cursor = match last.filter(|last| *last == read.read_up_to) {
         None => None,
-        Some(last) => match log.read_room(key, Some(last), 1).await {
+        Some(last) => match log.read_room_page(key, Some(last), 1).await {
             Ok(rest) if rest.entries.is_empty() => None,
             _ => Some(offset(last)),
         },
@@ -58,10 +61,10 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
         room: name,
         namespace: &namespace,
         events: events
-            .filter_map(|entry| HistoryItem::from_entry(name, entry, offset))
+            .filter_map(|entry| StoredEventResponse::from_entry(name, entry, offset))
             .collect(),
-        next,
-        up_to: offset(read.up_to),
+        next_page_cursor,
+        last_read_offset: offset(read.read_up_to),
     }))
 }
 
@@ -70,27 +73,30 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
 struct HistoryPage<'a> {
     room: &'a str,
     namespace: &'a str,
-    events: Vec<HistoryItem>,
-    next: Option<String>,
+    events: Vec<StoredEventResponse>,
+    #[serde(rename = "next")]
+    next_page_cursor: Option<String>,
     #[serde(rename = "upTo")]
-    up_to: String,
+    last_read_offset: String,
 }
 
 /// One stored event of a recoverable room.
 #[derive(Serialize)]
-struct HistoryItem {
+struct StoredEventResponse {
     offset: String,
     id: String,
-    at: u64,
+    #[serde(rename = "at")]
+    appended_at_ms: u64,
     event: String,
     args: Vec<Box<RawValue>>,
-    except: Vec<String>,
+    #[serde(rename = "except")]
+    excluded_rooms: Vec<String>,
 }
 
-impl HistoryItem {
+impl StoredEventResponse {
     fn from_entry(room: &str, entry: &Entry, offset: impl Fn(Position) -> String) -> Option<Self> {
         let EntryBody::Event {
-            id,
+            emit_id,
             payload: Some(payload),
             ..
         } = &entry.body
@@ -98,21 +104,23 @@ impl HistoryItem {
             return None;
         };
         let unreadable = |error| tracing::error!(%error, "failed to decode a stored event; it is omitted from the response");
-        let LoggedEvent { except, event } =
-            LoggedEvent::decode(payload).map_err(unreadable).ok()?;
-        let id = String::from_utf8_lossy(id);
+        let LoggedEvent {
+            excluded_rooms,
+            event,
+        } = LoggedEvent::decode(payload).map_err(unreadable).ok()?;
+        let id = String::from_utf8_lossy(emit_id);
         Some(Self {
             offset: offset(entry.position),
             // For an emit to several rooms, the id always includes the room, however many rooms
             // there were.
-            id: match entry.multi_room_copy() {
-                Some(_) => format!("{} {room}", id.trim_end_matches(MULTI_ROOM_SUFFIX)),
+            id: match entry.as_multi_room_event() {
+                Some(_) => format!("{} {room}", id.trim_end_matches(MULTI_ROOM_ID_SUFFIX)),
                 None => id.into_owned(),
             },
-            at: entry.appended_at_ms,
+            appended_at_ms: entry.appended_at_ms,
             event: event.name,
             args: inline_attachments(event.args, &event.attachments),
-            except,
+            excluded_rooms,
         })
     }
 }

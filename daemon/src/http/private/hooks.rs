@@ -4,18 +4,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
-use super::Api;
+use super::PrivateApi;
 use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
 
 /// Returns the status and latest error of each hook, or `null` if none are configured.
-pub(super) fn to_json(api: &Api) -> Value {
-    let hooks = api.node.hooks.iter().map(|hook| {
+pub(super) fn status_json(api: &PrivateApi) -> Value {
+    let hooks = api.node.webhooks.iter().map(|hook| {
         let metrics = &hook.metrics;
         json!({
             "url": hook.name(),
             "waiting": hook.queued_count(),
-            "answered": metrics.answered.load(Relaxed),
-            "unanswered": metrics.unanswered.load(Relaxed),
+            "answered": metrics.answered_event_count.load(Relaxed),
+            "unanswered": metrics.unanswered_event_count.load(Relaxed),
             "trouble": metrics.last_error().map(|error| error.to_string()),
         })
     });
@@ -27,32 +27,32 @@ pub(super) fn to_json(api: &Api) -> Value {
 }
 
 /// Adds the hook metrics to `page`.
-pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
-    let hooks: Vec<_> = api.node.hooks.iter().collect();
+pub(super) fn write_metrics(api: &PrivateApi, page: &mut MetricsPage) {
+    let hooks: Vec<_> = api.node.webhooks.iter().collect();
     if hooks.is_empty() {
         return;
     }
     let events = hooks.iter().flat_map(|hook| {
         let metrics = &hook.metrics;
         let counts = [
-            ("answered", &metrics.answered),
-            ("unanswered", &metrics.unanswered),
+            ("answered", &metrics.answered_event_count),
+            ("unanswered", &metrics.unanswered_event_count),
         ];
         counts.map(|(outcome, count)| ([hook.name(), outcome], count.load(Relaxed) as f64))
     });
     let help = "Events sent to a hook.";
-    page.family("hook_events_total", help, ["url", "outcome"], events);
+    page.add_family("hook_events_total", help, ["url", "outcome"], events);
     let waiting = hooks
         .iter()
         .map(|it| ([it.name()], it.queued_count() as f64));
     let help = "Events queued for a hook.";
-    page.family("hook_waiting", help, ["url"], waiting);
+    page.add_family("hook_waiting", help, ["url"], waiting);
     let up = hooks
         .iter()
         .map(|it| ([it.name()], f64::from(it.metrics.last_error().is_none())));
     let help = "1 if the last request to the hook succeeded, else 0.";
-    page.family("hook_up", help, ["url"], up);
+    page.add_family("hook_up", help, ["url"], up);
     let latency = HistogramSnapshot::merge(hooks.iter().map(|hook| &hook.metrics.latency));
     let help = "Time from queueing an event for a hook until its response was handled.";
-    page.histogram("hook_seconds", help, &latency);
+    page.add_histogram("hook_seconds", help, &latency);
 }

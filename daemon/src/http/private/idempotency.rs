@@ -22,7 +22,7 @@ const RESPONSE_TTL: Duration = Duration::from_secs(120);
 const MAX_ENTRIES: usize = 100_000;
 
 /// Maximum total size of cached responses and their keys. The oldest are evicted first.
-const MAX_BYTES: usize = 64 << 20;
+const MAX_CACHE_BYTES: usize = 64 << 20;
 
 /// Cache of emit responses by idempotency key. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -32,14 +32,14 @@ pub(super) struct IdempotencyCache(Arc<Mutex<CacheState>>);
 struct CacheState {
     entries: HashMap<Arc<str>, Entry>,
     /// Completed keys with their completion times, oldest first.
-    completed: VecDeque<(Instant, Arc<str>)>,
+    keys_by_completion_time: VecDeque<(Instant, Arc<str>)>,
     /// Total size of the completed entries.
-    bytes: usize,
+    total_bytes: usize,
 }
 
 #[derive(Debug)]
 enum Entry {
-    /// The first request with this key is still in flight.
+    /// The first request with this idempotency key is still in flight.
     InFlight(watch::Receiver<Option<JsonResponse>>),
     /// The first request with this key succeeded with this response.
     Completed(JsonResponse),
@@ -47,9 +47,9 @@ enum Entry {
 
 /// Result of claiming an idempotency key.
 #[derive(Debug)]
-pub(super) enum Claim {
+pub(super) enum KeyClaimOutcome {
     /// The key is new. The caller must execute the request and complete the guard.
-    New(ClaimGuard),
+    Claimed(IdempotencyKeyGuard),
     /// The cached response of an earlier request.
     Cached(JsonResponse),
     /// An earlier request with this key is still in flight.
@@ -58,10 +58,10 @@ pub(super) enum Claim {
 
 /// Exclusive claim on an idempotency key. Dropping it without completing frees the key.
 #[derive(Debug)]
-pub(super) struct ClaimGuard {
+pub(super) struct IdempotencyKeyGuard {
     cache: IdempotencyCache,
-    id: Arc<str>,
-    done: watch::Sender<Option<JsonResponse>>,
+    idempotency_key: Arc<str>,
+    response_tx: watch::Sender<Option<JsonResponse>>,
     is_completed: bool,
 }
 
@@ -71,20 +71,24 @@ pub(super) struct ResponseWaiter(watch::Receiver<Option<JsonResponse>>);
 
 impl IdempotencyCache {
     /// Looks up an idempotency key, and claims it for the caller if it is new.
-    pub(super) fn claim(&self, id: &str, now: Instant) -> Claim {
+    pub(super) fn claim_key(&self, id: &str, now: Instant) -> KeyClaimOutcome {
         let mut state = lock(&self.0);
         state.evict(now);
         match state.entries.get(id) {
-            Some(Entry::Completed(response)) => Claim::Cached(response.clone()),
-            Some(Entry::InFlight(first)) => Claim::InFlight(ResponseWaiter(first.clone())),
+            Some(Entry::Completed(response)) => KeyClaimOutcome::Cached(response.clone()),
+            Some(Entry::InFlight(first)) => {
+                KeyClaimOutcome::InFlight(ResponseWaiter(first.clone()))
+            }
             None => {
-                let (done, first) = watch::channel(None);
-                let id: Arc<str> = id.into();
-                state.entries.insert(id.clone(), Entry::InFlight(first));
-                Claim::New(ClaimGuard {
+                let (response_tx, first) = watch::channel(None);
+                let idempotency_key: Arc<str> = id.into();
+                state
+                    .entries
+                    .insert(idempotency_key.clone(), Entry::InFlight(first));
+                KeyClaimOutcome::Claimed(IdempotencyKeyGuard {
                     cache: self.clone(),
-                    id,
-                    done,
+                    idempotency_key,
+                    response_tx,
                     is_completed: false,
                 })
             }
@@ -95,41 +99,47 @@ impl IdempotencyCache {
 impl CacheState {
     /// Evicts entries that have expired or exceed the size limits.
     fn evict(&mut self, now: Instant) {
-        while let Some((at, _)) = self.completed.front() {
+        while let Some((at, _)) = self.keys_by_completion_time.front() {
             let old = now.saturating_duration_since(*at) >= RESPONSE_TTL;
-            if !old && self.completed.len() <= MAX_ENTRIES && self.bytes <= MAX_BYTES {
+            if !old
+                && self.keys_by_completion_time.len() <= MAX_ENTRIES
+                && self.total_bytes <= MAX_CACHE_BYTES
+            {
                 break;
             }
-            let Some((_, id)) = self.completed.pop_front() else {
+            let Some((_, id)) = self.keys_by_completion_time.pop_front() else {
                 break;
             };
             if let Some(Entry::Completed(response)) = self.entries.remove(&id) {
-                self.bytes -= entry_bytes(&id, &response);
+                self.total_bytes -= entry_bytes(&id, &response);
             }
         }
     }
 }
 
-impl ClaimGuard {
+impl IdempotencyKeyGuard {
     /// Caches the response and passes it to any waiting duplicates.
     pub(super) fn complete(mut self, response: JsonResponse, now: Instant) {
         let mut state = lock(&self.cache.0);
-        state.bytes += entry_bytes(&self.id, &response);
-        state.completed.push_back((now, self.id.clone()));
+        state.total_bytes += entry_bytes(&self.idempotency_key, &response);
         state
-            .entries
-            .insert(self.id.clone(), Entry::Completed(response.clone()));
+            .keys_by_completion_time
+            .push_back((now, self.idempotency_key.clone()));
+        state.entries.insert(
+            self.idempotency_key.clone(),
+            Entry::Completed(response.clone()),
+        );
         state.evict(now);
         drop(state);
         self.is_completed = true;
-        self.done.send_replace(Some(response));
+        self.response_tx.send_replace(Some(response));
     }
 }
 
-impl Drop for ClaimGuard {
+impl Drop for IdempotencyKeyGuard {
     fn drop(&mut self) {
         if !self.is_completed {
-            lock(&self.cache.0).entries.remove(&self.id);
+            lock(&self.cache.0).entries.remove(&self.idempotency_key);
         }
     }
 }
@@ -154,80 +164,80 @@ mod tests {
 
     use super::*;
 
-    fn response(text: &str) -> JsonResponse {
+    fn accepted_response(text: &str) -> JsonResponse {
         JsonResponse::new(StatusCode::ACCEPTED, text.to_owned())
     }
 
-    fn claim_new(cache: &IdempotencyCache, id: &str, now: Instant) -> ClaimGuard {
-        match cache.claim(id, now) {
-            Claim::New(guard) => guard,
+    fn claim_unused_key(cache: &IdempotencyCache, id: &str, now: Instant) -> IdempotencyKeyGuard {
+        match cache.claim_key(id, now) {
+            KeyClaimOutcome::Claimed(guard) => guard,
             other => panic!("{id} is not new: {other:?}"),
         }
     }
 
     fn is_cached(cache: &IdempotencyCache, id: &str, now: Instant) -> bool {
-        matches!(cache.claim(id, now), Claim::Cached(_))
+        matches!(cache.claim_key(id, now), KeyClaimOutcome::Cached(_))
     }
 
     #[test]
     fn retry_gets_cached_response_until_ttl() {
         let (cache, start) = (IdempotencyCache::default(), Instant::now());
-        claim_new(&cache, "a", start).complete(response("1"), start);
+        claim_unused_key(&cache, "a", start).complete(accepted_response("1"), start);
         let late = start + RESPONSE_TTL - Duration::from_millis(1);
-        match cache.claim("a", late) {
-            Claim::Cached(first) => assert_eq!(first, response("1")),
+        match cache.claim_key("a", late) {
+            KeyClaimOutcome::Cached(first) => assert_eq!(first, accepted_response("1")),
             other => panic!("{other:?}"),
         }
-        claim_new(&cache, "b", late);
-        claim_new(&cache, "a", start + RESPONSE_TTL);
-        assert_eq!(lock(&cache.0).bytes, 0);
+        claim_unused_key(&cache, "b", late);
+        claim_unused_key(&cache, "a", start + RESPONSE_TTL);
+        assert_eq!(lock(&cache.0).total_bytes, 0);
     }
 
     #[tokio::test]
     async fn duplicate_waits_for_in_flight_request() {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
-        let guard = claim_new(&cache, "a", now);
-        let Claim::InFlight(waiter) = cache.claim("a", now) else {
+        let guard = claim_unused_key(&cache, "a", now);
+        let KeyClaimOutcome::InFlight(waiter) = cache.claim_key("a", now) else {
             panic!("the first request is in flight")
         };
         let waiting = tokio::spawn(waiter.wait());
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
-        guard.complete(response("1"), now);
-        assert_eq!(waiting.await.unwrap(), Some(response("1")));
+        guard.complete(accepted_response("1"), now);
+        assert_eq!(waiting.await.unwrap(), Some(accepted_response("1")));
     }
 
     #[tokio::test]
     async fn failure_is_not_cached() {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
-        let guard = claim_new(&cache, "a", now);
-        let Claim::InFlight(waiter) = cache.claim("a", now) else {
+        let guard = claim_unused_key(&cache, "a", now);
+        let KeyClaimOutcome::InFlight(waiter) = cache.claim_key("a", now) else {
             panic!("the first request is in flight")
         };
         drop(guard);
         assert_eq!(waiter.wait().await, None);
-        claim_new(&cache, "a", now);
+        claim_unused_key(&cache, "a", now);
         assert!(lock(&cache.0).entries.is_empty());
     }
 
     #[test]
-    fn memory_is_bounded() {
+    fn oldest_entries_are_evicted_at_size_and_count_limits() {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
-        let large = "x".repeat(MAX_BYTES / 4);
+        let large = "x".repeat(MAX_CACHE_BYTES / 4);
         for id in ["a", "b", "c", "d"] {
-            claim_new(&cache, id, now).complete(response(&large), now);
+            claim_unused_key(&cache, id, now).complete(accepted_response(&large), now);
         }
         assert!(!is_cached(&cache, "a", now));
         assert!(is_cached(&cache, "b", now) && is_cached(&cache, "d", now));
         for nth in 0..=MAX_ENTRIES {
-            claim_new(&cache, &nth.to_string(), now).complete(response(""), now);
+            claim_unused_key(&cache, &nth.to_string(), now).complete(accepted_response(""), now);
         }
         assert!(!is_cached(&cache, "d", now) && !is_cached(&cache, "0", now));
         let state = lock(&cache.0);
         assert_eq!(
-            (state.entries.len(), state.completed.len()),
+            (state.entries.len(), state.keys_by_completion_time.len()),
             (MAX_ENTRIES, MAX_ENTRIES)
         );
-        assert!(state.bytes <= MAX_BYTES);
+        assert!(state.total_bytes <= MAX_CACHE_BYTES);
     }
 }

@@ -5,23 +5,27 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde_json::{Value, json};
 
 use super::{
-    Api,
+    PrivateApi,
     emit::ApiResult,
     error::ApiError,
     query::{Pagination, Query},
-    response::{JsonResponse, with_unreachable},
+    response::{JsonResponse, with_unreachable_nodes},
 };
 use crate::{
-    app::accounts::rfc3339,
-    shard::target::{SocketInfo, Target},
+    app::accounts::format_rfc3339,
+    shard::target::{SocketInfo, SocketSelector},
 };
 
 /// Lists the rooms of a namespace, ordered by name or by number of sockets.
-pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
-    let (page, largest) = (query.pagination()?, parse_order_by_size(query)?);
+pub(super) async fn list_rooms(api: &PrivateApi, query: &Query) -> ApiResult {
+    let (page, largest) = (query.parse_pagination()?, parse_sort_by_size(query)?);
     let contains = query.value("contains").unwrap_or_default();
-    let found = api.node.relay().rooms(&api.node, &namespace(query)).await;
-    let all = found.value.into_iter();
+    let found = api
+        .node
+        .relay()
+        .room_member_counts(&api.node, &namespace_or_default(query))
+        .await;
+    let all = found.merged_value.into_iter();
     let mut rooms: Vec<(Arc<str>, usize)> =
         all.filter(|(room, _)| room.contains(&contains)).collect();
     let count = rooms.len();
@@ -32,33 +36,33 @@ pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
     let to_json = |(room, sockets): &(_, usize)| json!({ "room": room, "sockets": sockets });
     let (rooms, next) = page.paginate(rooms.into_iter(), |(room, _)| room, to_json);
     let body = json!({ "rooms": rooms, "count": count, "next": next });
-    Ok(JsonResponse::ok(&with_unreachable(
+    Ok(JsonResponse::ok(&with_unreachable_nodes(
         body,
-        &found.unresponsive,
+        &found.unresponsive_peers,
     )))
 }
 
 /// Lists the sockets in a room.
-pub(super) async fn room(api: &Api, room: &str, query: &Query) -> ApiResult {
-    let page = query.pagination()?;
-    let namespace = namespace(query);
+pub(super) async fn list_room_sockets(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
+    let page = query.parse_pagination()?;
+    let namespace = namespace_or_default(query);
     let head = |_| json!({ "room": room, "namespace": namespace });
-    Ok(sockets_page(api, room_target(room, &namespace), &page, head).await)
+    Ok(build_sockets_page(api, socket_selector_for_room(room, &namespace), &page, head).await)
 }
 
 /// Lists the users in a room, each with their connections.
-pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> ApiResult {
-    let (page, namespace) = (query.pagination()?, namespace(query));
-    let target = room_target(room, &namespace);
-    let found = api.node.relay().sockets(&api.node, target).await;
+pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query) -> ApiResult {
+    let (page, namespace) = (query.parse_pagination()?, namespace_or_default(query));
+    let target = socket_selector_for_room(room, &namespace);
+    let found = api.node.relay().list_sockets(&api.node, target).await;
     let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
-    for socket in found.value {
+    for socket in found.merged_value {
         if let Some(user) = socket.user {
             users.entry(user).or_default().push(json!({
                 "id": socket.id,
                 "node": socket.node,
                 "transport": socket.transport,
-                "since": (socket.since_ms > 0).then(|| rfc3339(socket.since_ms)),
+                "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
             }));
         }
     }
@@ -69,48 +73,48 @@ pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> ApiResult 
     let body = json!({
         "room": room, "namespace": namespace, "count": count, "users": users, "next": next,
     });
-    Ok(JsonResponse::ok(&with_unreachable(
+    Ok(JsonResponse::ok(&with_unreachable_nodes(
         body,
-        &found.unresponsive,
+        &found.unresponsive_peers,
     )))
 }
 
 /// Lists all sockets, optionally of one namespace.
-pub(super) async fn sockets(api: &Api, query: &Query) -> ApiResult {
-    let page = query.pagination()?;
-    let target = Target {
+pub(super) async fn list_sockets(api: &PrivateApi, query: &Query) -> ApiResult {
+    let page = query.parse_pagination()?;
+    let target = SocketSelector {
         namespace: query.value("namespace"),
-        ..Target::all()
+        ..SocketSelector::all()
     };
-    Ok(sockets_page(api, target, &page, |_| json!({})).await)
+    Ok(build_sockets_page(api, target, &page, |_| json!({})).await)
 }
 
 /// Returns one socket by id.
-pub(super) async fn socket(api: &Api, id: &str) -> ApiResult {
+pub(super) async fn get_socket(api: &PrivateApi, id: &str) -> ApiResult {
     let found = api
         .node
         .relay()
-        .sockets(&api.node, Target::socket(id))
+        .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
     // A room can have the same name as a socket id, so pick the socket itself.
-    let found = found.value.iter().find(|socket| *socket.id == *id);
+    let found = found.merged_value.iter().find(|socket| *socket.id == *id);
     let found = found.ok_or_else(|| ApiError::not_found("there is no such socket"))?;
     Ok(JsonResponse::ok(&socket_json(found)))
 }
 
 /// Returns whether a user is connected, and lists the user's sockets.
-pub(super) async fn user(api: &Api, user: &str, query: &Query) -> ApiResult {
-    let page = query.pagination()?;
-    let target = Target {
+pub(super) async fn get_user(api: &PrivateApi, user: &str, query: &Query) -> ApiResult {
+    let page = query.parse_pagination()?;
+    let target = SocketSelector {
         namespace: query.value("namespace"),
-        ..Target::user(user)
+        ..SocketSelector::for_user(user)
     };
     let head = |count| json!({ "userId": user, "connected": count > 0 });
-    Ok(sockets_page(api, target, &page, head).await)
+    Ok(build_sockets_page(api, target, &page, head).await)
 }
 
 /// Parses `order`, and returns whether rooms are ordered by size. That order has only one page.
-fn parse_order_by_size(query: &Query) -> Result<bool, ApiError> {
+fn parse_sort_by_size(query: &Query) -> Result<bool, ApiError> {
     match query.value("order").as_deref() {
         None | Some("name") => Ok(false),
         Some("sockets") if query.value("after").is_none() => Ok(true),
@@ -123,33 +127,33 @@ fn parse_order_by_size(query: &Query) -> Result<bool, ApiError> {
     }
 }
 
-fn namespace(query: &Query) -> String {
+fn namespace_or_default(query: &Query) -> String {
     query.value("namespace").unwrap_or_else(|| "/".to_owned())
 }
 
-fn room_target(room: &str, namespace: &str) -> Target {
-    Target {
+fn socket_selector_for_room(room: &str, namespace: &str) -> SocketSelector {
+    SocketSelector {
         namespace: Some(namespace.to_owned()),
         rooms: vec![room.to_owned()],
-        ..Target::default()
+        ..SocketSelector::default()
     }
 }
 
 /// Builds a page of the sockets that match `target`, with their total count and the next cursor.
 /// `head` builds the other response fields from the count.
-async fn sockets_page(
-    api: &Api,
-    target: Target,
+async fn build_sockets_page(
+    api: &PrivateApi,
+    target: SocketSelector,
     page: &Pagination,
     head: impl Fn(usize) -> Value,
 ) -> JsonResponse {
-    let (after, limit) = (page.after.clone(), page.limit);
+    let (after, limit) = (page.after_cursor.clone(), page.limit);
     let relay = api.node.relay();
     // Fetch one extra socket to find out whether there is another page.
     let found = relay
-        .sockets_page(&api.node, target, after, limit + 1)
+        .list_sockets_page(&api.node, target, after, limit + 1)
         .await;
-    let (count, all) = found.value;
+    let (count, all) = found.merged_value;
     let (sockets, next) = page.paginate(
         all.iter(),
         |socket| &socket.id,
@@ -159,7 +163,7 @@ async fn sockets_page(
     body["count"] = json!(count);
     body["sockets"] = json!(sockets);
     body["next"] = next;
-    JsonResponse::ok(&with_unreachable(body, &found.unresponsive))
+    JsonResponse::ok(&with_unreachable_nodes(body, &found.unresponsive_peers))
 }
 
 fn socket_json(socket: &SocketInfo) -> Value {
@@ -171,7 +175,7 @@ fn socket_json(socket: &SocketInfo) -> Value {
         "transport": socket.transport,
         "recovered": socket.recovered,
         "ip": socket.ip,
-        "since": (socket.since_ms > 0).then(|| rfc3339(socket.since_ms)),
+        "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
         "node": socket.node,
     })
 }

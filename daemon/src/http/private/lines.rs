@@ -19,13 +19,13 @@ pub(super) enum Line {
 #[derive(Debug)]
 pub(super) struct LineSplitter {
     /// Maximum length of a line, in bytes.
-    limit: usize,
+    max_line_bytes: usize,
     /// The current, incomplete line.
-    partial: BytesMut,
+    partial_line: BytesMut,
     /// Whether the current line is too long and has already been reported.
-    is_skipping: bool,
+    is_skipping_long_line: bool,
     /// Complete lines.
-    lines: VecDeque<Line>,
+    complete_lines: VecDeque<Line>,
 }
 
 /// Reads an HTTP body line by line.
@@ -37,24 +37,24 @@ pub(super) struct LineReader<B> {
 }
 
 impl LineSplitter {
-    /// Creates a splitter for lines of at most `limit` bytes.
-    pub(super) fn new(limit: usize) -> Self {
+    /// Creates a splitter for lines of at most `max_line_bytes` bytes.
+    pub(super) fn new(max_line_bytes: usize) -> Self {
         Self {
-            limit,
-            partial: BytesMut::new(),
-            is_skipping: false,
-            lines: VecDeque::new(),
+            max_line_bytes,
+            partial_line: BytesMut::new(),
+            is_skipping_long_line: false,
+            complete_lines: VecDeque::new(),
         }
     }
 
     /// Feeds the next chunk of the body.
     pub(super) fn push(&mut self, mut chunk: &[u8]) {
         while let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {
-            self.extend(&chunk[..end]);
+            self.append_to_partial_line(&chunk[..end]);
             self.end_line();
             chunk = &chunk[end + 1..];
         }
-        self.extend(chunk);
+        self.append_to_partial_line(chunk);
     }
 
     /// Marks the end of the body, completing a last line that has no newline.
@@ -63,28 +63,28 @@ impl LineSplitter {
     }
 
     /// Returns the next complete line.
-    pub(super) fn next(&mut self) -> Option<Line> {
-        self.lines.pop_front()
+    pub(super) fn next_line(&mut self) -> Option<Line> {
+        self.complete_lines.pop_front()
     }
 
-    fn extend(&mut self, part: &[u8]) {
-        if self.is_skipping {
+    fn append_to_partial_line(&mut self, part: &[u8]) {
+        if self.is_skipping_long_line {
             return;
         }
-        if self.partial.len() + part.len() > self.limit {
-            self.partial = BytesMut::new();
-            self.is_skipping = true;
-            self.lines.push_back(Line::TooLong);
+        if self.partial_line.len() + part.len() > self.max_line_bytes {
+            self.partial_line = BytesMut::new();
+            self.is_skipping_long_line = true;
+            self.complete_lines.push_back(Line::TooLong);
         } else {
-            self.partial.extend_from_slice(part);
+            self.partial_line.extend_from_slice(part);
         }
     }
 
     fn end_line(&mut self) {
-        self.is_skipping = false;
-        let line = self.partial.split().freeze();
+        self.is_skipping_long_line = false;
+        let line = self.partial_line.split().freeze();
         if !line.trim_ascii().is_empty() {
-            self.lines.push_back(Line::Text(line));
+            self.complete_lines.push_back(Line::Text(line));
         }
     }
 }
@@ -100,15 +100,15 @@ impl<B: Body<Data = Bytes> + Unpin> LineReader<B> {
     }
 
     /// Returns the next line if it is already buffered.
-    pub(super) fn next_buffered(&mut self) -> Option<Line> {
-        self.splitter.next()
+    pub(super) fn next_buffered_line(&mut self) -> Option<Line> {
+        self.splitter.next_line()
     }
 
     /// Reads the next line. Returns `None` at the end of the body, and an error if the body was
     /// aborted. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Option<Line>, B::Error> {
+    pub(super) async fn next_line(&mut self) -> Result<Option<Line>, B::Error> {
         loop {
-            if let Some(line) = self.next_buffered() {
+            if let Some(line) = self.next_buffered_line() {
                 return Ok(Some(line));
             }
             if self.is_eof {
@@ -135,29 +135,34 @@ mod tests {
 
     use super::*;
 
-    fn split(limit: usize, chunks: &[&[u8]]) -> Vec<Line> {
+    fn split_chunks_into_lines(limit: usize, chunks: &[&[u8]]) -> Vec<Line> {
         let mut splitter = LineSplitter::new(limit);
         chunks.iter().for_each(|chunk| splitter.push(chunk));
         splitter.finish();
-        std::iter::from_fn(|| splitter.next()).collect()
+        std::iter::from_fn(|| splitter.next_line()).collect()
     }
 
-    fn text(line: &'static str) -> Line {
+    fn text_line(line: &'static str) -> Line {
         Line::Text(Bytes::from_static(line.as_bytes()))
     }
 
     #[test]
     fn splits_lines_across_chunks() {
-        let lines = split(10, &[b"a\nb", b"c\r\n\n  \nd"]);
-        assert_eq!(lines, [text("a"), text("bc\r"), text("d")]);
+        let lines = split_chunks_into_lines(10, &[b"a\nb", b"c\r\n\n  \nd"]);
+        assert_eq!(lines, [text_line("a"), text_line("bc\r"), text_line("d")]);
     }
 
     #[test]
     fn overlong_line_is_reported_once() {
-        let lines = split(3, &[b"abc\nabcd", b"efgh\nx\nabcd"]);
+        let lines = split_chunks_into_lines(3, &[b"abc\nabcd", b"efgh\nx\nabcd"]);
         assert_eq!(
             lines,
-            [text("abc"), Line::TooLong, text("x"), Line::TooLong]
+            [
+                text_line("abc"),
+                Line::TooLong,
+                text_line("x"),
+                Line::TooLong
+            ]
         );
     }
 
@@ -165,18 +170,18 @@ mod tests {
     fn line_is_available_after_its_newline() {
         let mut splitter = LineSplitter::new(10);
         splitter.push(b"a");
-        assert_eq!(splitter.next(), None);
+        assert_eq!(splitter.next_line(), None);
         splitter.push(b"\n");
-        assert_eq!(splitter.next(), Some(text("a")));
+        assert_eq!(splitter.next_line(), Some(text_line("a")));
     }
 
     proptest! {
         #[test]
         fn chunk_boundaries_do_not_affect_lines(bytes in "[ab\n ]{0,40}", cut in any::<proptest::sample::Index>()) {
             let cut = cut.index(bytes.len() + 1);
-            let unsplit = split(8, &[bytes.as_bytes()]);
+            let unsplit = split_chunks_into_lines(8, &[bytes.as_bytes()]);
             let (head, tail) = bytes.as_bytes().split_at(cut);
-            prop_assert_eq!(&split(8, &[head, tail]), &unsplit);
+            prop_assert_eq!(&split_chunks_into_lines(8, &[head, tail]), &unsplit);
             let is_reported = |line: &&str| !line.trim().is_empty() || line.len() > 8;
             prop_assert_eq!(unsplit.len(), bytes.split('\n').filter(is_reported).count());
             let is_within = |line: &Line| !matches!(line, Line::Text(line) if line.len() > 8);

@@ -6,26 +6,29 @@ use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
 use tokio::net::TcpStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{Api, authorize::PeerInfo, error::ApiError, listener, response::Response};
+use super::{
+    PrivateApi, authorize::CallerConnection, error::ApiError, listener, response::Response,
+};
 use crate::{
     app::keys::Scope,
     http::upgrade,
-    link::{Hello, Link, PublicEndpoint},
+    link::{HelloMessage, PublicEndpoint, ServerLink},
 };
 
 /// Response header that gives the location of a local API key file, as a URL.
-const KEY_FILE_HEADER: &str = "tidings-key-file";
+const API_KEY_FILE_HEADER: &str = "tidings-key-file";
 
 /// Interval at which a link's API key is rechecked, so that revoking it closes the link.
-const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+const API_KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Accepts the WebSocket upgrade and spawns a task that serves the link.
-pub(super) fn accept_link(
-    api: Arc<Api>,
+pub(super) fn accept_linked_server_websocket(
+    api: Arc<PrivateApi>,
     head: Parts,
     shutdown: CancellationToken,
 ) -> Result<Response, ApiError> {
-    let accepted = upgrade::is_upgrade(&head.headers).then(|| upgrade::accept(&head.headers));
+    let accepted = upgrade::is_websocket_upgrade(&head.headers)
+        .then(|| upgrade::build_handshake_response(&head.headers));
     let Some(accepted) = accepted.flatten() else {
         return Err(ApiError::invalid_params(
             "this route requires a WebSocket upgrade; see docs/link.md",
@@ -36,19 +39,19 @@ pub(super) fn accept_link(
         let Ok(upgraded) = hyper::upgrade::on(Request::from_parts(head, ())).await else {
             return;
         };
-        let Some((stream, read_ahead)) = listener::into_raw_stream(upgraded) else {
+        let Some((stream, read_ahead_bytes)) = listener::into_raw_stream(upgraded) else {
             return;
         };
         let node = &api.node;
-        let link = Link {
-            hello: Hello::new(node.name(), public_endpoint(&api)),
-            local: node.local.clone(),
-            relay: node.relay().clone(),
-            read_ahead,
-            draining: shutdown,
+        let link = ServerLink {
+            hello_message: HelloMessage::new(node.node_name(), public_endpoint(&api)),
+            local_node: node.local_node.clone(),
+            cluster_relay: node.relay().clone(),
+            read_ahead_bytes,
+            drain_token: shutdown,
             // Recheck the key on the control plane, even if a shard serves the link.
-            revoked: AbortOnDropHandle::new(tokio::spawn(async move {
-                wait_for_revocation(&api, &headers).await;
+            api_key_revocation_watcher: AbortOnDropHandle::new(tokio::spawn(async move {
+                wait_for_key_revocation(&api, &headers).await;
             })),
         };
         match listener::try_into_tcp(stream).map(TcpStream::into_std) {
@@ -62,39 +65,43 @@ pub(super) fn accept_link(
 
 /// Tells a caller on the loopback interface where to find an API key file, which it may have
 /// permission to read.
-pub(super) fn add_key_file_header(api: &Api, peer: PeerInfo, headers: &mut HeaderMap) {
-    let file = api.accounts.keys().machine_key_url();
+pub(super) fn add_api_key_file_header(
+    api: &PrivateApi,
+    peer: CallerConnection,
+    headers: &mut HeaderMap,
+) {
+    let file = api.accounts.api_keys().local_server_key_file_url();
     let file = file.filter(|_| peer.ip.to_canonical().is_loopback());
     if let Some(file) = file.and_then(|file| HeaderValue::from_str(&file).ok()) {
-        headers.insert(KEY_FILE_HEADER, file);
+        headers.insert(API_KEY_FILE_HEADER, file);
     }
 }
 
 /// Describes the public listener, so that a linked server can proxy clients to it.
-fn public_endpoint(api: &Api) -> PublicEndpoint {
-    let (node, access) = (&api.node, api.access.load());
-    let server_cert = node.certificate.current.as_ref();
-    let name = server_cert.and_then(|server_cert| server_cert.load().name.clone());
+fn public_endpoint(api: &PrivateApi) -> PublicEndpoint {
+    let (node, access) = (&api.node, api.access_policy.load());
+    let server_cert = node.certificate.server_cert.as_ref();
+    let name = server_cert.and_then(|server_cert| server_cert.load().subject_alt_name.clone());
     PublicEndpoint {
         port: node.public_addr.get().map_or(0, |address| address.port()),
         path: api.socket_io_path.clone(),
         secure: server_cert.is_some(),
-        name: name.or_else(|| api.acme_domain.clone()),
+        certificate_host_name: name.or_else(|| api.acme_domain.clone()),
         trusted_proxies: access
             .trusted_proxies
-            .proxies
+            .networks
             .iter()
             .map(ToString::to_string)
             .collect(),
-        client_ip_header: access.trusted_proxies.header.to_string(),
+        client_ip_header: access.trusted_proxies.client_ip_header.to_string(),
     }
 }
 
 /// Completes once the API key in `headers` no longer authorizes a link.
-async fn wait_for_revocation(api: &Api, headers: &HeaderMap) {
+async fn wait_for_key_revocation(api: &PrivateApi, headers: &HeaderMap) {
     loop {
-        tokio::time::sleep(KEY_RECHECK_INTERVAL).await;
-        if super::authorize(api, Scope::Backend, headers)
+        tokio::time::sleep(API_KEY_RECHECK_INTERVAL).await;
+        if super::require_api_key_scope(api, Scope::Backend, headers)
             .await
             .is_err()
         {

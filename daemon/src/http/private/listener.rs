@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, authorize::PeerInfo, fast_path, response::Response};
+use super::{PrivateApi, authorize::CallerConnection, fast_path, response::Response};
 use crate::{
     accept_limit::{ConnectionPermit, accept_loop},
     app::admin_rpc::BACKUP_PATH,
@@ -24,18 +24,18 @@ use crate::{
 };
 
 /// Time allowed for a request head to arrive. Also the idle timeout of a keep-alive connection.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Time allowed for the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time that an in-flight response gets to complete after shutdown begins.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Maximum size of hyper's read buffer, unless `limits.header` is larger.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
-impl Api {
+impl PrivateApi {
     /// Serves the private API until `shutdown`, then finishes in-flight requests and returns.
     pub(crate) async fn serve(
         self: Arc<Self>,
@@ -52,20 +52,20 @@ impl Api {
         let serve = |(stream, ip): (TcpStream, IpAddr), mut permit: ConnectionPermit| {
             let (api, tls, shutdown) = (self.clone(), tls.clone(), shutdown.clone());
             async move {
-                let first_byte = permit.received_first_byte(&stream);
+                let first_byte = permit.wait_for_first_byte(&stream);
                 if shutdown.run_until_cancelled(first_byte).await != Some(true) {
                     return;
                 }
-                let peer = PeerInfo {
+                let peer = CallerConnection {
                     ip,
-                    secure: tls.is_some(),
+                    is_tls: tls.is_some(),
                 };
                 let stream: Box<dyn Stream> = match tls {
                     None => Box::new(stream),
                     Some(tls) => {
                         let handshake = tokio::time::timeout(
                             TLS_HANDSHAKE_TIMEOUT,
-                            tls.load_full().acceptor.accept(stream),
+                            tls.load_full().tls_acceptor.accept(stream),
                         );
                         match shutdown.run_until_cancelled(handshake).await {
                             Some(Ok(Ok(stream))) => Box::new(stream),
@@ -84,20 +84,20 @@ impl Api {
         self: Arc<Self>,
         stream: Box<dyn Stream>,
         permit: ConnectionPermit,
-        peer: PeerInfo,
+        peer: CallerConnection,
         shutdown: &CancellationToken,
     ) {
-        let limits = fast_path::ConnLimits {
-            max_header_bytes: self.header_limit,
-            max_body_bytes: self.body_limit,
-            idle_timeout: HEADER_TIMEOUT,
-            shutdown_grace: SHUTDOWN_GRACE,
+        let limits = fast_path::ConnectionLimits {
+            max_header_bytes: self.max_header_bytes,
+            max_body_bytes: self.max_body_bytes,
+            idle_timeout: HEADER_READ_TIMEOUT,
+            shutdown_grace_period: SHUTDOWN_GRACE_PERIOD,
         };
         let Some((io, _permit)) = fast_path::serve(&self, stream, permit, limits, shutdown).await
         else {
             return;
         };
-        let (stop, header_limit) = (shutdown.clone(), self.header_limit);
+        let (stop, header_limit) = (shutdown.clone(), self.max_header_bytes);
         let handler: RequestHandler = Box::new(move |request| {
             Box::pin(super::serve_request(
                 self.clone(),
@@ -106,12 +106,12 @@ impl Api {
                 stop.clone(),
             ))
         });
-        hyper_connection(io, header_limit, handler, shutdown).await;
+        serve_with_hyper(io, header_limit, handler, shutdown).await;
     }
 
-    /// Serves the admin socket, like [`Api::serve`]. Write access to the socket is the only
+    /// Serves the admin socket, like [`PrivateApi::serve`]. Write access to the socket is the only
     /// authorization.
-    pub(crate) async fn serve_admin(
+    pub(crate) async fn serve_admin_socket(
         self: Arc<Self>,
         listener: UnixListener,
         shutdown: CancellationToken,
@@ -121,14 +121,14 @@ impl Api {
             let (api, shutdown) = (self.clone(), shutdown.clone());
             async move {
                 // Anyone who can open the socket is trusted, so idle connections are not evicted.
-                let _permit = permit.into_permanent();
+                let _permit = permit.exempt_from_eviction();
                 let handler: RequestHandler = Box::new(move |request| {
                     let api = api.clone();
                     Box::pin(async move { handle_admin_request(&api, request).await })
                 });
-                let (bytes, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
-                hyper_connection(
-                    PrefixedStream { bytes, stream },
+                let (prefix, stream) = (Bytes::new(), Box::new(stream) as Box<dyn Stream>);
+                serve_with_hyper(
+                    PrefixedStream { prefix, stream },
                     READ_BUFFER_BYTES,
                     handler,
                     &shutdown,
@@ -146,13 +146,13 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
 /// The stream type given to hyper, including any bytes that the fast path has already read.
-type Io = PrefixedStream<Box<dyn Stream>>;
+type HyperIoStream = PrefixedStream<Box<dyn Stream>>;
 
 /// Takes the stream back from hyper after an upgrade, with the bytes already read from it.
 pub(super) fn into_raw_stream(upgraded: Upgraded) -> Option<(Box<dyn Stream>, Bytes)> {
-    let parts = upgraded.downcast::<TokioIo<Io>>().ok()?;
-    let PrefixedStream { bytes, stream } = parts.io.into_inner();
-    Some((stream, [parts.read_buf, bytes].concat().into()))
+    let parts = upgraded.downcast::<TokioIo<HyperIoStream>>().ok()?;
+    let PrefixedStream { prefix, stream } = parts.io.into_inner();
+    Some((stream, [parts.read_buf, prefix].concat().into()))
 }
 
 /// Downcasts to a plain TCP stream, or returns the stream unchanged if it is something else.
@@ -168,8 +168,8 @@ pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn
 type RequestHandler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
 
 /// Serves one connection with hyper. On `shutdown`, closes it after the in-flight response.
-async fn hyper_connection(
-    io: Io,
+async fn serve_with_hyper(
+    io: HyperIoStream,
     header_limit: usize,
     handler: RequestHandler,
     shutdown: &CancellationToken,
@@ -181,7 +181,7 @@ async fn hyper_connection(
     let mut hyper_connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
+            .header_read_timeout(HEADER_READ_TIMEOUT)
             .max_buf_size(READ_BUFFER_BYTES.max(header_limit))
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
@@ -194,20 +194,27 @@ async fn hyper_connection(
         _ = hyper_connection.as_mut() => return,
         () = shutdown.cancelled() => hyper_connection.as_mut().graceful_shutdown(),
     }
-    let _ = tokio::time::timeout(SHUTDOWN_GRACE, hyper_connection).await;
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, hyper_connection).await;
 }
 
-async fn handle_admin_request(api: &Api, request: Request<Incoming>) -> Response {
+async fn handle_admin_request(api: &PrivateApi, request: Request<Incoming>) -> Response {
     let (head, body) = request.into_parts();
     if head.method == Method::GET && head.uri.path() == BACKUP_PATH {
-        let result = super::backup::respond(api).await;
-        return result.unwrap_or_else(|error| error.http_response());
+        let result = super::backup::stream_backup_response(api).await;
+        return result.unwrap_or_else(|error| error.to_http_response());
     }
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    match super::body::read(&api.body_budget, &head.headers, body, api.body_limit).await {
-        Ok((body, _permit)) => admin::handle(api, head.method.as_str(), path, &body)
+    match super::body::read(
+        &api.body_memory_budget,
+        &head.headers,
+        body,
+        api.max_body_bytes,
+    )
+    .await
+    {
+        Ok((body, _permit)) => admin::handle_request(api, head.method.as_str(), path, &body)
             .await
-            .http_response(),
-        Err(error) => error.http_response(),
+            .into_http_response(),
+        Err(error) => error.to_http_response(),
     }
 }

@@ -9,20 +9,20 @@ use hyper::{
 use serde_json::{Value, json};
 
 use super::{
-    Api, ApiError,
-    authorize::{self, PeerInfo},
-    fields::Fields,
+    ApiError, PrivateApi,
+    authorize::{self, CallerConnection},
+    fields::JsonBodyFields,
     response::{JsonResponse, Response},
     routes::Operation,
 };
 use crate::{
     app::{
-        accounts::{AccountError, rfc3339},
-        admins::{AdminSession, LoginError, MAX_LIFETIME_MS},
+        accounts::{AccountError, format_rfc3339},
+        admins::{AdminSession, LoginError, MAX_SESSION_LIFETIME_MS},
     },
     clock::now_ms,
     cookies::{SameSite, SetCookie},
-    http::login::is_json,
+    http::login::has_json_content_type,
 };
 
 /// Maximum size of a login body. Small, because the route is unauthenticated.
@@ -30,49 +30,49 @@ pub(super) const MAX_BODY_BYTES: usize = 8 << 10;
 
 /// Handles the admin session routes. The caller has already checked that the request is
 /// same-origin.
-pub(super) async fn reply(
-    api: &Api,
+pub(super) async fn handle_session_request(
+    api: &PrivateApi,
     operation: Operation,
     head: &Parts,
-    peer: PeerInfo,
+    peer: CallerConnection,
     body: &[u8],
 ) -> Result<Response, ApiError> {
-    let token = authorize::session_token(api, &head.headers, peer);
+    let token = authorize::admin_session_token(api, &head.headers, peer);
     match operation {
         Operation::AdminLogin => log_in(api, head, peer, body).await,
         Operation::AdminLogout => log_out(api, head, peer, token.as_deref()),
         Operation::RenewAdminSession => {
             let token = token.ok_or_else(ApiError::not_logged_in)?;
-            authorize::admin_session(api, head, &token)?;
-            let admin_session = api.accounts.admins().renew(&token, now_ms());
+            authorize::verify_admin_session(api, head, &token)?;
+            let admin_session = api.accounts.admins().renew_session(&token, now_ms());
             Ok(JsonResponse::ok(&session_json(
                 &admin_session.ok_or_else(ApiError::not_logged_in)?,
             ))
-            .http_response())
+            .into_http_response())
         }
         _ => {
-            let session = |token: String| api.accounts.admins().session(&token, now_ms());
+            let session = |token: String| api.accounts.admins().find_session(&token, now_ms());
             let admin_session = token.and_then(session);
             let reply = admin_session.map_or_else(JsonResponse::no_content, |it| {
                 JsonResponse::ok(&session_json(&it))
             });
-            Ok(reply.http_response())
+            Ok(reply.into_http_response())
         }
     }
 }
 
 /// Logs an admin in, and revokes the session that the request carried, if any.
 async fn log_in(
-    api: &Api,
+    api: &PrivateApi,
     head: &Parts,
-    peer: PeerInfo,
+    peer: CallerConnection,
     body: &[u8],
 ) -> Result<Response, ApiError> {
     // Prevents login CSRF: a cross-site form cannot send this content type.
-    if !is_json(&head.headers) {
+    if !has_json_content_type(&head.headers) {
         return Err(ApiError::unsupported_media_type());
     }
-    let fields = Fields::parse(body, &["username", "password"])?;
+    let fields = JsonBodyFields::parse(body, &["username", "password"])?;
     let (name, password) = (
         fields.required_string("username")?,
         fields.required_string("password")?,
@@ -80,35 +80,44 @@ async fn log_in(
     let admins = api.accounts.admins();
     match admins.login(&name, &password, peer.ip, now_ms()).await {
         Ok(opened) => {
-            if let Some(before) = authorize::session_token(api, &head.headers, peer) {
+            if let Some(before) = authorize::admin_session_token(api, &head.headers, peer) {
                 admins.logout(&before);
             }
             tracing::info!(
                 target: "tidings::audit",
-                admin = ?opened.session.name,
+                admin = ?opened.session.admin_name,
                 ip = %peer.ip,
                 "an admin logged in"
             );
-            let response = JsonResponse::ok(&session_json(&opened.session)).http_response();
-            Ok(with_cookie(response, &opened.token, MAX_LIFETIME_MS, peer))
+            let response = JsonResponse::ok(&session_json(&opened.session)).into_http_response();
+            Ok(with_set_cookie_header(
+                response,
+                &opened.token,
+                MAX_SESSION_LIFETIME_MS,
+                peer,
+            ))
         }
         Err(error) => {
-            log_failure(api, &name, peer, &error).await;
+            audit_failed_login(api, &name, peer, &error).await;
             Err(error.into())
         }
     }
 }
 
 fn log_out(
-    api: &Api,
+    api: &PrivateApi,
     head: &Parts,
-    peer: PeerInfo,
+    peer: CallerConnection,
     token: Option<&str>,
 ) -> Result<Response, ApiError> {
     if let Some(token) = token
-        && api.accounts.admins().session(token, now_ms()).is_some()
+        && api
+            .accounts
+            .admins()
+            .find_session(token, now_ms())
+            .is_some()
     {
-        authorize::admin_session(api, head, token)?;
+        authorize::verify_admin_session(api, head, token)?;
         let name = api.accounts.admins().logout(token);
         tracing::info!(
             target: "tidings::audit",
@@ -117,8 +126,8 @@ fn log_out(
             "an admin logged out"
         );
     }
-    Ok(with_cookie(
-        JsonResponse::no_content().http_response(),
+    Ok(with_set_cookie_header(
+        JsonResponse::no_content().into_http_response(),
         "",
         0,
         peer,
@@ -127,15 +136,20 @@ fn log_out(
 
 /// Writes a failed login to the audit log. An unknown name is omitted, since it may be a password
 /// typed into the wrong field.
-async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) {
+async fn audit_failed_login(
+    api: &PrivateApi,
+    name: &str,
+    peer: CallerConnection,
+    error: &LoginError,
+) {
     let known = api.accounts.admins().exists(name).await;
     let admin = if known { name } else { "(unknown)" };
     let why = match error {
         LoginError::Account(AccountError::WrongCredentials) => "wrong name or password",
         LoginError::Account(_) => "credentials not checked",
-        LoginError::Locked(locked) if locked.is_first => "locked",
+        LoginError::LockedOut(locked) if locked.is_first_rejection => "locked",
         // Not logged, since attempts on a locked account can arrive at network speed.
-        LoginError::Locked(_) => return,
+        LoginError::LockedOut(_) => return,
     };
     tracing::warn!(
         target: "tidings::audit",
@@ -146,12 +160,17 @@ async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) 
     );
 }
 
-fn with_cookie(mut response: Response, token: &str, max_age_ms: u64, peer: PeerInfo) -> Response {
+fn with_set_cookie_header(
+    mut response: Response,
+    token: &str,
+    max_age_ms: u64,
+    peer: CallerConnection,
+) -> Response {
     let cookie = SetCookie {
-        name: authorize::cookie_name(peer.secure),
+        name: authorize::admin_cookie_name(peer.is_tls),
         value: token,
         max_age: Duration::from_millis(max_age_ms),
-        secure: peer.secure,
+        secure: peer.is_tls,
         same_site: SameSite::Strict,
     };
     let cookie = HeaderValue::from_str(&cookie.to_string());
@@ -162,9 +181,9 @@ fn with_cookie(mut response: Response, token: &str, max_age_ms: u64, peer: PeerI
 
 fn session_json(admin_session: &AdminSession) -> Value {
     json!({
-        "name": admin_session.name,
+        "name": admin_session.admin_name,
         "proof": admin_session.csrf_token(),
-        "idleEnds": rfc3339(admin_session.idle_expires_ms),
-        "ends": rfc3339(admin_session.expires_ms),
+        "idleEnds": format_rfc3339(admin_session.idle_expires_at_ms),
+        "ends": format_rfc3339(admin_session.absolute_expires_at_ms),
     })
 }

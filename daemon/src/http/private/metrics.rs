@@ -15,6 +15,6 @@ pub(super) use metric_defs;
 /// Adds each metric in `defs` to `page`, with its value from `source`.
 pub(super) fn write_metrics<T>(source: &T, defs: &[MetricDef<T>], page: &mut MetricsPage) {
     for (name, help, value) in defs {
-        page.metric(name, help, value(source));
+        page.add_metric(name, help, value(source));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! `routes.json` writes schemas in a shorthand:
 //!
-//! - A string is a type or the name of a shared schema. It may be followed by `[]` for a list,
-//!   by `|null`, and by `: ` and a description. `any` is any JSON, and `time` is an RFC 3339 string.
+//! - A string is a type or the name of a shared schema. It may be followed by `[]` for a list, by
+//!   `|null`, and by `: ` and a description. `any` is any JSON, and `time` is an RFC 3339 string.
 //! - An array `[…]` is a list of its first element.
 //! - An object lists fields. A trailing `?` marks an optional field, and a leading `$` marks a
 //!   keyword of the schema itself.
@@ -25,33 +25,35 @@ const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
 ];
 
 /// Builds the OpenAPI document.
-pub(super) fn document() -> Value {
+pub(super) fn build_document() -> Value {
     let mut paths = json!({});
     for route in &ROUTES.routes {
-        paths[&route.path][route.method.to_lowercase()] = operation(route);
+        paths[&route.path][route.method.to_lowercase()] = build_operation_object(route);
     }
-    let parameters = ROUTES.parameters.iter();
+    let parameters = ROUTES.shared_parameters.iter();
     let parameters = parameters.map(|(key, (location, name, description, shorthand))| {
         let parameter = json!({
-            "in": location, "name": name, "required": location == "path", "description": description, "schema": expand_schema(shorthand),
+            "in": location, "name": name, "required": location == "path", "description": description, "schema": expand_schema_shorthand(shorthand),
         });
         (key.clone(), parameter)
     });
-    let mut document = ROUTES.document.clone();
+    let mut document = ROUTES.base_openapi_document.clone();
     document["paths"] = paths;
     let components = &mut document["components"];
     components["parameters"] = Value::Object(parameters.collect());
-    components["responses"] = map_values(&ROUTES.responses, |it| response(it, "application/json"));
-    components["schemas"] = map_values(&ROUTES.schemas, expand_schema);
+    components["responses"] = map_values(&ROUTES.shared_responses, |it| {
+        expand_response_shorthand(it, "application/json")
+    });
+    components["schemas"] = map_values(&ROUTES.shared_schemas, expand_schema_shorthand);
     document
 }
 
-fn operation(route: &Route) -> Value {
+fn build_operation_object(route: &Route) -> Value {
     let media = route.r#type.as_deref().unwrap_or("application/json");
     let mut responses = route.responses.clone();
     // A streamed body gets its errors line by line instead.
-    let has_body = route.body.is_some() && route.r#type.is_none();
-    let applies = [route.scope.is_some(), has_body];
+    let has_body = route.body_schema.is_some() && route.r#type.is_none();
+    let applies = [route.required_scope.is_some(), has_body];
     for (errors, _) in COMMON_ERROR_RESPONSES
         .iter()
         .zip(applies)
@@ -61,28 +63,28 @@ fn operation(route: &Route) -> Value {
             responses.entry(*status).or_insert_with(|| json!(name));
         }
     }
-    let parameters = route.parameters.iter();
+    let parameters = route.parameter_names.iter();
     let parameters: Vec<Value> = parameters
         .map(|it| component_ref("parameters", it))
         .collect();
-    let body = route.body.as_ref().map(|body| {
-        json!({ "required": !route.body_optional, "content": { media: { "schema": expand_schema(body) } } })
+    let body = route.body_schema.as_ref().map(|body| {
+        json!({ "required": !route.is_body_optional, "content": { media: { "schema": expand_schema_shorthand(body) } } })
     });
-    let security = match (route.scope, route.allows_admin_session) {
+    let security = match (route.required_scope, route.allows_admin_session) {
         (None, _) => json!([]),
         (_, true) => json!([{ "key": [] }, { "adminCookie": [], "adminProof": [] }]),
         _ => json!([{ "key": [] }]),
     };
     let mut operation = json!({
         "operationId": route.operation,
-        "tags": [route.tag],
+        "tags": [route.openapi_tag],
         "summary": route.summary,
         "description": route.description,
-        "x-scope": route.scope.map(|scope| scope.as_str()),
+        "x-scope": route.required_scope.map(|scope| scope.as_str()),
         "security": security,
         "parameters": parameters,
         "requestBody": body,
-        "responses": map_values(&responses, |it| response(it, media)),
+        "responses": map_values(&responses, |it| expand_response_shorthand(it, media)),
     });
     if let Some(parts) = operation.as_object_mut() {
         parts.retain(|_, part| !part.is_null());
@@ -92,25 +94,30 @@ fn operation(route: &Route) -> Value {
 
 /// Expands a response, given either as the name of a shared one or as
 /// `[description, schema, headers]`.
-fn response(shorthand: &Value, media: &str) -> Value {
+fn expand_response_shorthand(shorthand: &Value, media: &str) -> Value {
     if let Some(name) = shorthand.as_str() {
         return component_ref("responses", name);
     }
     let mut response = json!({ "description": shorthand[0] });
     if let Some(shorthand) = shorthand.get(1) {
-        response["content"] = json!({ media: { "schema": expand_schema(shorthand) } });
+        response["content"] = json!({ media: { "schema": expand_schema_shorthand(shorthand) } });
     }
     if let Some(headers) = shorthand.get(2).and_then(Value::as_object) {
-        response["headers"] = map_values(headers, |it| json!({ "schema": expand_schema(it) }));
+        response["headers"] = map_values(
+            headers,
+            |it| json!({ "schema": expand_schema_shorthand(it) }),
+        );
     }
     response
 }
 
 /// Expands a shorthand schema to JSON Schema.
-fn expand_schema(shorthand: &Value) -> Value {
+fn expand_schema_shorthand(shorthand: &Value) -> Value {
     let parts = match shorthand {
-        Value::String(text) => return expand_type_name(text),
-        Value::Array(items) => return json!({ "type": "array", "items": expand_schema(&items[0]) }),
+        Value::String(text) => return type_name_to_json_schema(text),
+        Value::Array(items) => {
+            return json!({ "type": "array", "items": expand_schema_shorthand(&items[0]) });
+        }
         Value::Object(parts) => parts,
         other => return other.clone(),
     };
@@ -118,10 +125,13 @@ fn expand_schema(shorthand: &Value) -> Value {
     for (name, part) in parts {
         match (name.strip_prefix('$'), part) {
             (Some("oneOf"), Value::Array(all)) => {
-                full.insert("oneOf".into(), all.iter().map(expand_schema).collect());
+                full.insert(
+                    "oneOf".into(),
+                    all.iter().map(expand_schema_shorthand).collect(),
+                );
             }
             (Some("items"), _) => {
-                full.insert("items".into(), expand_schema(part));
+                full.insert("items".into(), expand_schema_shorthand(part));
             }
             (Some(keyword), _) => {
                 full.insert(keyword.into(), part.clone());
@@ -129,7 +139,7 @@ fn expand_schema(shorthand: &Value) -> Value {
             (None, _) => {
                 let field = name.trim_end_matches('?');
                 required.extend((field == name).then_some(field));
-                fields.insert(field.into(), expand_schema(part));
+                fields.insert(field.into(), expand_schema_shorthand(part));
             }
         }
     }
@@ -141,7 +151,7 @@ fn expand_schema(shorthand: &Value) -> Value {
     full.into()
 }
 
-fn expand_type_name(text: &str) -> Value {
+fn type_name_to_json_schema(text: &str) -> Value {
     let (type_name, description) = text.split_once(": ").unwrap_or((text, ""));
     let (name, or_null) = match type_name.strip_suffix("|null") {
         Some(name) => (name, true),
@@ -152,7 +162,7 @@ fn expand_type_name(text: &str) -> Value {
         "time" => json!({ "type": "string", "format": "date-time" }),
         "string" | "integer" | "number" | "boolean" | "object" | "array" => json!({ "type": name }),
         _ => match name.strip_suffix("[]") {
-            Some(item) => json!({ "type": "array", "items": expand_type_name(item) }),
+            Some(item) => json!({ "type": "array", "items": type_name_to_json_schema(item) }),
             None => component_ref("schemas", name),
         },
     };
@@ -181,22 +191,26 @@ mod tests {
     use super::*;
 
     /// Collects all `$ref` targets in `part`.
-    fn references<'a>(part: &'a Value, found: &mut Vec<&'a str>) {
+    fn collect_references<'a>(part: &'a Value, found: &mut Vec<&'a str>) {
         match part {
             Value::Object(parts) => {
                 found.extend(parts.get("$ref").and_then(Value::as_str));
-                parts.values().for_each(|part| references(part, found));
+                parts
+                    .values()
+                    .for_each(|part| collect_references(part, found));
             }
-            Value::Array(parts) => parts.iter().for_each(|part| references(part, found)),
+            Value::Array(parts) => parts
+                .iter()
+                .for_each(|part| collect_references(part, found)),
             _ => {}
         }
     }
 
     #[test]
     fn all_references_resolve() {
-        let document = document();
+        let document = build_document();
         let mut found = Vec::new();
-        references(&document, &mut found);
+        collect_references(&document, &mut found);
         assert!(found.len() > 100);
         for name in found {
             let target = document.pointer(name.trim_start_matches('#'));
@@ -207,7 +221,10 @@ mod tests {
     #[test]
     fn routes_declare_their_path_parameters() {
         for route in &ROUTES.routes {
-            let parameters = route.parameters.iter().map(|it| &ROUTES.parameters[it]);
+            let parameters = route
+                .parameter_names
+                .iter()
+                .map(|it| &ROUTES.shared_parameters[it]);
             let named: Vec<String> = parameters
                 .filter(|(location, ..)| location == "path")
                 .map(|(_, name, ..)| format!("{{{name}}}"))
@@ -232,7 +249,10 @@ mod tests {
                 json!("time|null"),
                 json!({ "type": ["string", "null"], "format": "date-time" }),
             ),
-            (json!(["Socket"]), expand_schema(&json!("Socket[]"))),
+            (
+                json!(["Socket"]),
+                expand_schema_shorthand(&json!("Socket[]")),
+            ),
             (
                 json!({ "$additionalProperties": false, "a": "integer", "b?": { "$enum": ["c"] } }),
                 json!({
@@ -243,7 +263,7 @@ mod tests {
                 }),
             ),
         ] {
-            assert_eq!(expand_schema(&shorthand), full, "{shorthand}");
+            assert_eq!(expand_schema_shorthand(&shorthand), full, "{shorthand}");
         }
     }
 }
@@ -251,26 +271,26 @@ mod tests {
 #[cfg(test)]
 mod golden {
     use serde_json::Value;
-    use tidings_test_support::golden::assert_snapshot;
+    use tidings_test_support::golden::assert_matches_golden_file;
 
     /// Removes explanatory texts, which may change.
-    fn strip_prose(value: &mut Value) {
+    fn strip_documentation_text(value: &mut Value) {
         match value {
             Value::Object(members) => {
                 members.retain(|name, value| {
                     !(value.is_string() && ["description", "summary"].contains(&name.as_str()))
                 });
-                members.values_mut().for_each(strip_prose);
+                members.values_mut().for_each(strip_documentation_text);
             }
-            Value::Array(items) => items.iter_mut().for_each(strip_prose),
+            Value::Array(items) => items.iter_mut().for_each(strip_documentation_text),
             _ => {}
         }
     }
 
     #[test]
     fn routes_and_schemas_are_unchanged() {
-        let mut document = super::document();
-        strip_prose(&mut document);
+        let mut document = super::build_document();
+        strip_documentation_text(&mut document);
         let mut lines = String::new();
         for section in [
             "/paths",
@@ -282,6 +302,6 @@ mod golden {
                 lines += &format!("{section} {name} {value}\n");
             }
         }
-        assert_snapshot("openapi", &lines);
+        assert_matches_golden_file("openapi", &lines);
     }
 }

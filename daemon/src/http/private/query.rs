@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use super::{error::ApiError, fields::quoted};
+use super::{error::ApiError, fields::format_backticked_list};
 
 /// Page size if the caller gives no `limit`.
 const DEFAULT_PAGE_SIZE: usize = 100;
@@ -21,7 +21,7 @@ pub(super) struct Pagination {
     /// Maximum number of items to return.
     pub(super) limit: usize,
     /// Cursor: only items whose name sorts after this are returned.
-    pub(super) after: Option<String>,
+    pub(super) after_cursor: Option<String>,
 }
 
 impl Query {
@@ -34,12 +34,12 @@ impl Query {
             .filter(|pair| !pair.is_empty())
         {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, value) = (decoded(name)?, decoded(value)?);
+            let (name, value) = (percent_decode(name)?, percent_decode(value)?);
             if !allowed.contains(&&*name) {
                 let known = if allowed.is_empty() {
                     "none".into()
                 } else {
-                    quoted(allowed)
+                    format_backticked_list(allowed)
                 };
                 let name = name.escape_debug();
                 let message =
@@ -64,7 +64,7 @@ impl Query {
     }
 
     /// Parses the `limit` and `after` parameters.
-    pub(super) fn pagination(&self) -> Result<Pagination, ApiError> {
+    pub(super) fn parse_pagination(&self) -> Result<Pagination, ApiError> {
         let limit = match self.value("limit") {
             None => DEFAULT_PAGE_SIZE,
             Some(text) => match text.parse() {
@@ -77,7 +77,7 @@ impl Query {
         };
         Ok(Pagination {
             limit,
-            after: self.value("after"),
+            after_cursor: self.value("after"),
         })
     }
 }
@@ -92,7 +92,7 @@ impl Pagination {
         to_json: impl Fn(&T) -> Value,
     ) -> (Vec<Value>, Value) {
         let is_before = |item: &T| {
-            self.after
+            self.after_cursor
                 .as_deref()
                 .is_some_and(|after| name(item) <= after)
         };
@@ -113,7 +113,7 @@ impl Pagination {
     }
 }
 
-fn decoded(text: &str) -> Result<String, ApiError> {
+fn percent_decode(text: &str) -> Result<String, ApiError> {
     let spaced = text.replace('+', " ");
     let decoded = percent_decode_str(&spaced).decode_utf8();
     let invalid = |_| ApiError::invalid_params("the query is not percent-encoded UTF-8");
@@ -124,15 +124,15 @@ fn decoded(text: &str) -> Result<String, ApiError> {
 mod tests {
     use super::*;
 
-    fn pagination(query: &str) -> Result<Pagination, ApiError> {
-        Query::parse(Some(query), &["limit", "after"])?.pagination()
+    fn parse_pagination(query: &str) -> Result<Pagination, ApiError> {
+        Query::parse(Some(query), &["limit", "after"])?.parse_pagination()
     }
 
     #[test]
     fn paginates_with_after_cursor() {
         let all = ["a", "b", "c"];
         let paginate = |query: &str| {
-            pagination(query).unwrap().paginate(
+            parse_pagination(query).unwrap().paginate(
                 all.iter().copied(),
                 |item| item,
                 |item| json!(item),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_query_errors_list_allowed_values() {
+    fn invalid_query_error_mentions_allowed_values() {
         for (query, message) in [
             ("limit=0", "`limit` must be a number from 1 to 1000"),
             ("limit=1001", "`limit` must be a number from 1 to 1000"),
@@ -169,7 +169,7 @@ mod tests {
             ("after=%ff", "the query is not percent-encoded UTF-8"),
         ] {
             assert_eq!(
-                pagination(query).unwrap_err().to_string(),
+                parse_pagination(query).unwrap_err().to_string(),
                 message,
                 "{query}"
             );

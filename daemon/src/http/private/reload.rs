@@ -4,32 +4,34 @@
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Api;
+use super::PrivateApi;
 
 /// Result of a successful reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ReloadReport {
     /// Changed settings that are now in effect.
-    pub(crate) applied: Vec<String>,
+    #[serde(rename = "applied")]
+    pub(crate) applied_settings: Vec<String>,
     /// Changed settings that need a restart.
-    pub(crate) restart: Vec<String>,
+    #[serde(rename = "restart")]
+    pub(crate) settings_needing_restart: Vec<String>,
 }
 
 /// A reload request, which consists of the channel for its result.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadReport, String>>;
 
-impl Api {
+impl PrivateApi {
     /// Enables reloading, by sending requests to `reload`.
-    pub(crate) fn with_reload(mut self, reload: mpsc::Sender<ReloadRequest>) -> Self {
-        self.reload = Some(reload);
+    pub(crate) fn with_reload_channel(mut self, reload: mpsc::Sender<ReloadRequest>) -> Self {
+        self.reload_tx = Some(reload);
         self
     }
 
     /// Requests a reload of the settings and waits for the result.
-    pub(in crate::http) async fn reload(&self) -> Result<ReloadReport, String> {
+    pub(in crate::http) async fn reload_settings(&self) -> Result<ReloadReport, String> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let reload = self
-            .reload
+            .reload_tx
             .as_ref()
             .ok_or("this node has no settings to reload")?;
         let sent = reload.try_send(reply_tx);

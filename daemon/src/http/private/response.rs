@@ -27,7 +27,7 @@ pub(super) static COMMON_HEADERS: [(HeaderName, &str); 2] = [
 ];
 
 /// An HTTP response with a buffered or streamed body.
-pub(crate) type Response = hyper::Response<Either<Full<Bytes>, ChannelBody>>;
+pub(crate) type Response = hyper::Response<Either<Full<Bytes>, ChannelStreamBody>>;
 
 /// A status code and a complete JSON body. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +40,11 @@ pub(crate) struct JsonResponse {
 
 /// A response body streamed from a channel. Ends when the sender is dropped.
 #[derive(Debug)]
-pub(crate) struct ChannelBody(pub(super) mpsc::Receiver<Bytes>);
+pub(crate) struct ChannelStreamBody(pub(super) mpsc::Receiver<Bytes>);
 
 /// Adds an `unreachable` field that lists the nodes that did not reply, if any. The result is then
 /// incomplete.
-pub(super) fn with_unreachable(
+pub(super) fn with_unreachable_nodes(
     mut body: serde_json::Value,
     unreachable: &[Arc<str>],
 ) -> serde_json::Value {
@@ -90,17 +90,17 @@ impl JsonResponse {
     }
 
     /// Returns the response to a revocation: 204, or 200 with the nodes that could not be reached.
-    pub(super) fn revoked(unreachable: &[Arc<str>]) -> Self {
+    pub(super) fn for_revocation(unreachable: &[Arc<str>]) -> Self {
         match unreachable {
             [] => Self::no_content(),
-            _ => Self::ok(&with_unreachable(serde_json::json!({}), unreachable)),
+            _ => Self::ok(&with_unreachable_nodes(serde_json::json!({}), unreachable)),
         }
     }
 
     /// Converts this into an HTTP response.
-    pub(super) fn http_response(self) -> Response {
+    pub(super) fn into_http_response(self) -> Response {
         let empty = self.body.is_empty();
-        let mut http_response = self.http_response_as(JSON_CONTENT_TYPE);
+        let mut http_response = self.into_response_with_content_type(JSON_CONTENT_TYPE);
         if empty {
             http_response.headers_mut().remove(CONTENT_TYPE);
         }
@@ -108,8 +108,8 @@ impl JsonResponse {
     }
 
     /// Converts this into an HTTP response with a content type other than JSON.
-    pub(super) fn http_response_as(self, content_type: &'static str) -> Response {
-        with_headers(
+    pub(super) fn into_response_with_content_type(self, content_type: &'static str) -> Response {
+        build_response(
             self.status,
             content_type,
             Either::Left(Full::new(self.body)),
@@ -118,24 +118,24 @@ impl JsonResponse {
 }
 
 /// Returns an NDJSON response whose body is streamed from `lines`.
-pub(super) fn ndjson_stream(lines: mpsc::Receiver<Bytes>) -> Response {
-    with_headers(
+pub(super) fn ndjson_stream_response(lines: mpsc::Receiver<Bytes>) -> Response {
+    build_response(
         StatusCode::OK,
         "application/x-ndjson",
-        Either::Right(ChannelBody(lines)),
+        Either::Right(ChannelStreamBody(lines)),
     )
 }
 
 /// Returns a binary response whose body is streamed from `chunks`.
-pub(super) fn byte_stream(chunks: mpsc::Receiver<Bytes>) -> Response {
-    let body = Either::Right(ChannelBody(chunks));
-    with_headers(StatusCode::OK, "application/octet-stream", body)
+pub(super) fn byte_stream_response(chunks: mpsc::Receiver<Bytes>) -> Response {
+    let body = Either::Right(ChannelStreamBody(chunks));
+    build_response(StatusCode::OK, "application/octet-stream", body)
 }
 
-fn with_headers(
+fn build_response(
     status: StatusCode,
     content_type: &'static str,
-    body: Either<Full<Bytes>, ChannelBody>,
+    body: Either<Full<Bytes>, ChannelStreamBody>,
 ) -> Response {
     let mut response = hyper::Response::new(body);
     *response.status_mut() = status;
@@ -147,7 +147,7 @@ fn with_headers(
     response
 }
 
-impl hyper::body::Body for ChannelBody {
+impl hyper::body::Body for ChannelStreamBody {
     type Data = Bytes;
     type Error = Infallible;
 

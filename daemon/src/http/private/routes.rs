@@ -61,7 +61,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// Returns whether this is an emit whose body is read in full rather than streamed.
-    pub(super) fn is_buffered_emit(self) -> bool {
+    pub(super) fn is_non_streaming_emit(self) -> bool {
         matches!(
             self,
             Self::Emit
@@ -76,7 +76,7 @@ impl Operation {
     }
 
     /// Returns whether this is one of the admin page's session routes.
-    pub(super) fn is_login(self) -> bool {
+    pub(super) fn is_admin_session_route(self) -> bool {
         matches!(
             self,
             Self::AdminLogin | Self::AdminLogout | Self::AdminSession | Self::RenewAdminSession
@@ -95,24 +95,28 @@ pub(super) struct Route {
     pub(super) operation: Operation,
     /// Scope that the API key must have, or `None` if no key is needed.
     #[serde(deserialize_with = "Option::deserialize")]
-    pub(super) scope: Option<Scope>,
+    #[serde(rename = "scope")]
+    pub(super) required_scope: Option<Scope>,
     /// Whether an admin session may be used instead of an API key. Routes that return secrets,
     /// alter the node itself or act on behalf of users always need a key.
     #[serde(default)]
     #[serde(rename = "page")]
     pub(super) allows_admin_session: bool,
-    pub(super) tag: String,
+    #[serde(rename = "tag")]
+    pub(super) openapi_tag: String,
     pub(super) summary: String,
     pub(super) description: Option<String>,
-    /// Names of shared parameters.
+    /// Names of this route's parameters, which are defined in the route table's shared parameters.
     #[serde(default)]
-    pub(super) parameters: Vec<String>,
+    #[serde(rename = "parameters")]
+    pub(super) parameter_names: Vec<String>,
     /// Schema of the request body, if there is one.
-    pub(super) body: Option<Value>,
+    #[serde(rename = "body")]
+    pub(super) body_schema: Option<Value>,
     /// Whether the body may be omitted.
     #[serde(default)]
     #[serde(rename = "optional")]
-    pub(super) body_optional: bool,
+    pub(super) is_body_optional: bool,
     /// Content type of the request and response, if it is not JSON.
     pub(super) r#type: Option<String>,
     /// Responses by status, inline or by the name of a shared one. Errors common to all routes are
@@ -128,13 +132,16 @@ pub(super) struct RouteTable {
     /// All routes, with the most frequently used first.
     pub(super) routes: Vec<Route>,
     /// Shared parameters: location (`path`, `query` or `header`), name, description and schema.
-    pub(super) parameters: BTreeMap<String, (String, String, String, Value)>,
+    #[serde(rename = "parameters")]
+    pub(super) shared_parameters: BTreeMap<String, (String, String, String, Value)>,
     /// Shared responses: description, schema and headers.
     #[serde(rename = "answers")]
-    pub(super) responses: Map<String, Value>,
-    pub(super) schemas: Map<String, Value>,
-    /// The remaining, static parts of the OpenAPI document.
-    pub(super) document: Value,
+    pub(super) shared_responses: Map<String, Value>,
+    #[serde(rename = "schemas")]
+    pub(super) shared_schemas: Map<String, Value>,
+    /// Static parts of the OpenAPI document, to which the generated paths and components are added.
+    #[serde(rename = "document")]
+    pub(super) base_openapi_document: Value,
 }
 
 /// The route table, parsed on first use.
@@ -144,8 +151,11 @@ pub(super) static ROUTES: LazyLock<RouteTable> = LazyLock::new(|| {
 
 impl Route {
     /// Parses a query string, allowing only this route's parameters.
-    pub(super) fn query(&self, query: Option<&str>) -> Result<Query, ApiError> {
-        let known = self.parameters.iter().map(|name| &ROUTES.parameters[name]);
+    pub(super) fn parse_query(&self, query: Option<&str>) -> Result<Query, ApiError> {
+        let known = self
+            .parameter_names
+            .iter()
+            .map(|name| &ROUTES.shared_parameters[name]);
         let known = known.filter(|(location, ..)| location == "query");
         let known: Vec<&str> = known.map(|(_, name, ..)| name.as_str()).collect();
         Query::parse(query, &known)
@@ -156,13 +166,16 @@ impl Route {
 pub(super) type PathParams = Vec<String>;
 
 /// Finds the route for a request, and extracts its path parameters.
-pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, PathParams), ApiError> {
+pub(super) fn find_route(
+    method: &str,
+    path: &str,
+) -> Result<(&'static Route, PathParams), ApiError> {
     // Fast path: the most frequently used route has no parameters.
     let busiest = ROUTES.routes.first();
     if let Some(route) = busiest.filter(|route| route.path == path && route.method == method) {
         return Ok((route, PathParams::new()));
     }
-    let segments = segments(path)?;
+    let segments = decode_path_segments(path)?;
     // HEAD is routed like GET, and hyper omits the body.
     let method = if method == "HEAD" { "GET" } else { method };
     let mut allow: Vec<&str> = Vec::new();
@@ -182,7 +195,7 @@ pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, PathPara
 }
 
 /// Splits a path into percent-decoded segments.
-fn segments(path: &str) -> Result<Vec<Cow<'_, str>>, ApiError> {
+fn decode_path_segments(path: &str) -> Result<Vec<Cow<'_, str>>, ApiError> {
     let decode = |segment| percent_decode_str(segment).decode_utf8();
     let segments: Result<Vec<_>, _> = path.split('/').map(decode).collect();
     segments.map_err(|_| ApiError::invalid_params("the path is not percent-encoded UTF-8"))
@@ -219,7 +232,7 @@ mod tests {
                 .replace("{room}", "quote:%C3%A9")
                 .replace("{node}", "a%2Fb")
                 .replace("{name}", "a%2Fb");
-            let (found, params) = find(&route.method, &path).unwrap();
+            let (found, params) = find_route(&route.method, &path).unwrap();
             assert_eq!(found.operation, route.operation, "{path}");
             assert_eq!(params.len(), route.path.matches('{').count());
             for (param, name) in params.iter().zip(["a/b", "EUR/USD"]) {
@@ -229,7 +242,7 @@ mod tests {
                 );
             }
         }
-        let (found, params) = find("HEAD", "/api/v1/users/a").unwrap();
+        let (found, params) = find_route("HEAD", "/api/v1/users/a").unwrap();
         assert_eq!(
             (found.operation, params),
             (Operation::User, vec!["a".to_owned()])
@@ -248,10 +261,10 @@ mod tests {
             ("GET", "/admin/users", 404, None),
             ("GET", "/api/v1/rooms/%ff", 400, None),
         ] {
-            let error = find(method, path)
+            let error = find_route(method, path)
                 .map(|(route, _)| route.operation)
                 .unwrap_err();
-            let response = error.http_response();
+            let response = error.to_http_response();
             assert_eq!(response.status(), status, "{method} {path}");
             let found = response
                 .headers()

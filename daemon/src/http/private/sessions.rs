@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::{Api, emit::ApiResult, fields::Fields, response::JsonResponse};
+use super::{PrivateApi, emit::ApiResult, fields::JsonBodyFields, response::JsonResponse};
 use crate::{app::accounts::SessionView, clock::now_ms};
 
-const CREATE_FIELDS: [&str; 3] = ["userId", "ttl", "sessionID"];
+const CREATE_SESSION_FIELDS: [&str; 3] = ["userId", "ttl", "sessionID"];
 
 /// Creates a session.
-pub(super) async fn create(api: &Api, body: &[u8]) -> ApiResult {
-    let fields = Fields::parse(body, &CREATE_FIELDS)?;
+pub(super) async fn create(api: &PrivateApi, body: &[u8]) -> ApiResult {
+    let fields = JsonBodyFields::parse(body, &CREATE_SESSION_FIELDS)?;
     let user = fields.required_string("userId")?;
-    let ttl: Option<u64> = fields.read("ttl", "a whole number of seconds")?;
-    let id = fields.string("sessionID")?;
+    let ttl: Option<u64> = fields.deserialize_field("ttl", "a whole number of seconds")?;
+    let id = fields.optional_string("sessionID")?;
     let ttl = ttl.map(Duration::from_secs);
     let session = api
         .accounts
@@ -22,19 +22,19 @@ pub(super) async fn create(api: &Api, body: &[u8]) -> ApiResult {
 }
 
 /// Returns a session by id.
-pub(super) async fn get(api: &Api, id: &str) -> ApiResult {
-    let session = api.accounts.session(id, now_ms()).await?;
+pub(super) async fn get(api: &PrivateApi, id: &str) -> ApiResult {
+    let session = api.accounts.require_valid_session(id, now_ms()).await?;
     Ok(JsonResponse::ok(&SessionView::from(&session)))
 }
 
 /// Revokes a session and disconnects its sockets.
-pub(super) async fn delete(api: &Api, id: &str) -> ApiResult {
+pub(super) async fn delete(api: &PrivateApi, id: &str) -> ApiResult {
     let revoked = api.accounts.revoke_session(id, now_ms()).await?;
-    Ok(JsonResponse::revoked(&revoked.unreachable_nodes))
+    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
 }
 
 /// Revokes all sessions of a user and disconnects their sockets.
-pub(super) async fn delete_all(api: &Api, user: &str) -> ApiResult {
-    let revoked = api.accounts.revoke_user(user, now_ms()).await?;
-    Ok(JsonResponse::revoked(&revoked.unreachable_nodes))
+pub(super) async fn delete_user_sessions(api: &PrivateApi, user: &str) -> ApiResult {
+    let revoked = api.accounts.revoke_user_sessions(user, now_ms()).await?;
+    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
 }

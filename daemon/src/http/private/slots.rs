@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tidings_history::{HistoryStats, RosterMember, SlotStatus, slots::NodeId};
 
 use super::{
-    Api,
+    PrivateApi,
     emit::ApiResult,
     error::ApiError,
     metrics::{self, MetricDef, metric_defs},
@@ -13,103 +13,108 @@ use super::{
 };
 use crate::{node::Node, prometheus::MetricsPage};
 
-/// Responds with the status of every slot, as known to this node.
-pub(super) async fn get(api: &Api) -> ApiResult {
-    Ok(JsonResponse::ok(&to_json(&api.node).await))
+/// Responds with the status of every history slot (a partition of the recoverable rooms), as known
+/// to this node.
+pub(super) async fn get_history_slot_status(api: &PrivateApi) -> ApiResult {
+    Ok(JsonResponse::ok(&status_json(&api.node).await))
 }
 
-/// Returns the roster and the status of all slots as JSON.
-pub(in crate::http) async fn to_json(node: &Node) -> Value {
-    let history = node.recovery.history();
-    let slots = history.status().await;
+/// Returns the cluster's member list and the status of all history slots as JSON.
+pub(in crate::http) async fn status_json(node: &Node) -> Value {
+    let history = node.recovery_service.event_log();
+    let slots = history.slot_statuses().await;
     let counts = history.stats();
     let metrics = HISTORY_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_start_matches("history_");
         let name = name.trim_end_matches("_total");
-        (super::status::camel_case(name), json!(value(&counts)))
+        (super::status::to_camel_case(name), json!(value(&counts)))
     });
     let failing = history.storage_failure().map(
-        |failing| json!({ "why": failing.error, "seconds": failing.since.elapsed().as_secs() }),
+        |failing| json!({ "why": failing.error, "seconds": failing.failing_since.elapsed().as_secs() }),
     );
-    let roster = history.roster().await;
-    let counted: Vec<Value> = roster.nodes.iter().map(roster_node_json).collect();
+    let roster = history.roster_status().await;
+    let counted: Vec<Value> = roster.voters.iter().map(cluster_member_json).collect();
     json!({
-        "node": hex(node.recovery.node()),
+        "node": format_node_id(node.recovery_service.node_id()),
         "counted": counted,
         "size": roster.cluster_size,
-        "quorum": roster.quorum,
+        "quorum": roster.quorum_size,
         "rosterVersion": roster.version,
         "failing": failing,
         "figures": Value::Object(metrics.collect()),
-        "slots": slots.iter().map(slot_json).collect::<Vec<_>>(),
+        "slots": slots.iter().map(history_slot_json).collect::<Vec<_>>(),
     })
 }
 
-fn roster_node_json(node: &RosterMember) -> Value {
+fn cluster_member_json(node: &RosterMember) -> Value {
     json!({
-        "id": hex(node.id),
+        "id": format_node_id(node.id),
         "name": node.name,
-        "alive": node.alive,
-        "ready": node.ready,
+        "alive": node.is_alive,
+        "ready": node.is_ready,
     })
 }
 
-fn slot_json(slot: &SlotStatus) -> Value {
+fn history_slot_json(slot: &SlotStatus) -> Value {
     let owner = slot.owner.as_ref();
-    let owned = slot.owned.as_ref();
+    let owned = slot.owner_status.as_ref();
     json!({
         "slot": slot.slot,
-        "owner": owner.map(|(id, _)| hex(*id)),
+        "owner": owner.map(|(id, _)| format_node_id(*id)),
         "ownerName": owner.and_then(|(_, name)| name.clone()),
         "epoch": slot.epoch.map(|eid| eid.counter),
         "owned": owned.map(|owned| json!({
-            "copies": owned.replica_set.iter().copied().map(hex).collect::<Vec<_>>(),
-            "kept": owned.quorum_committed,
-            "committed": owned.commit.seq,
-            "entries": owned.entries,
+            "copies": owned.replica_set.iter().copied().map(format_node_id).collect::<Vec<_>>(),
+            "kept": owned.is_epoch_quorum_committed,
+            "committed": owned.commit_position.seq,
+            "entries": owned.readable_entry_count,
             "bytes": slot.memory_bytes,
-            "records": owned.records,
-            "listeners": owned.subscriber_nodes,
+            "records": owned.recovery_record_count,
+            "listeners": owned.subscriber_node_count,
         })),
     })
 }
 
 /// Formats a node id for display.
-fn hex(NodeId(id): NodeId) -> String {
+fn format_node_id(NodeId(id): NodeId) -> String {
     format!("{id:016x}")
 }
 
 /// Permanently removes a node from the roster. It no longer counts towards the quorum, and its
 /// messages are ignored.
-pub(in crate::http) async fn forget_node(api: &Api, id: &str) -> ApiResult {
+pub(in crate::http) async fn remove_cluster_member(api: &PrivateApi, id: &str) -> ApiResult {
     let parsed = (id.len() == 16).then(|| u64::from_str_radix(id, 16));
     let Some(Ok(id)) = parsed else {
         let message = "a node id has 16 hexadecimal digits, as shown by `tidings cluster slots`";
         return Err(ApiError::invalid_params(message.to_owned()));
     };
     let node = &api.node;
-    if NodeId(id) == node.recovery.node() {
+    if NodeId(id) == node.recovery_service.node_id() {
         let message = "a node cannot forget itself; stop it and send the request to another node";
         return Err(ApiError::invalid_params(message.to_owned()));
     }
-    let roster = node.recovery.history().roster().await;
-    let was_counted = roster.nodes.iter().any(|it| it.id == NodeId(id));
-    let result = node.recovery.history().forget_node(NodeId(id)).await;
+    let roster = node.recovery_service.event_log().roster_status().await;
+    let was_counted = roster.voters.iter().any(|it| it.id == NodeId(id));
+    let result = node
+        .recovery_service
+        .event_log()
+        .remove_node_permanently(NodeId(id))
+        .await;
     result.map_err(|error| ApiError::unavailable(error.to_string()))?;
     Ok(JsonResponse::with_status(
         StatusCode::OK,
-        &json!({ "forgotten": hex(NodeId(id)), "wasCounted": was_counted }),
+        &json!({ "forgotten": format_node_id(NodeId(id)), "wasCounted": was_counted }),
     ))
 }
 
 const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
     "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
-    "history_aborted_total" = |it| it.opens_aborted as f64, "Failed attempts to take ownership of a slot.";
+    "history_aborted_total" = |it| it.slot_opens_aborted as f64, "Failed attempts to take ownership of a slot.";
     "history_cuts_total" = |it| it.history_resets as f64,
         "Slots whose history was reset, losing earlier events; clients were notified.";
-    "history_rooms_cut_total" = |it| it.rooms_interrupted as f64,
+    "history_rooms_cut_total" = |it| it.room_feeds_interrupted as f64,
         "Rooms whose clients on this node had to resynchronize.";
-    "history_gaps_total" = |it| it.gaps as f64,
+    "history_gaps_total" = |it| it.gaps_appended as f64,
         "Rooms whose clients were notified of events lost in a partition.";
     "history_unconfirmed_rooms" = |it| it.unconfirmed_rooms as f64,
         "Rooms with events that this node accepted without a majority and that have not reached \
@@ -132,28 +137,28 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
         "Bytes of events not yet delivered to the shards.";
 };
 
-/// Adds the history metrics to `page`, using the result of [`history_usage`].
+/// Adds the history metrics to `page`, using the result of [`history_event_count_and_bytes`].
 pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &mut MetricsPage) {
-    let counts = node.recovery.history().stats();
+    let counts = node.recovery_service.event_log().stats();
     metrics::write_metrics(&counts, &HISTORY_METRICS, page);
     let help = "Replayable events in the slots that this node owns.";
-    page.metric("recovery_entries", help, entries as f64);
+    page.add_metric("recovery_entries", help, entries as f64);
     let help = "Memory used by the history, including replicas for other owners.";
-    page.metric("recovery_bytes", help, bytes as f64);
+    page.add_metric("recovery_bytes", help, bytes as f64);
     let help = "Memory limit of the history: [recovery] memory. At this limit events are dropped before \
          their window has passed.";
-    page.metric(
+    page.add_metric(
         "recovery_limit_bytes",
         help,
-        node.recovery.memory_limit() as f64,
+        node.recovery_service.history_memory_limit_bytes() as f64,
     );
 }
 
 /// Returns the number of replayable events in the slots that this node owns, and the memory used by
 /// its replicas of all slots, which `recovery.memory` limits.
-pub(super) async fn history_usage(node: &Node) -> (usize, u64) {
-    let slots = node.recovery.history().status().await;
-    let owned = slots.iter().filter_map(|slot| slot.owned.as_ref());
-    let entries = owned.map(|owned| owned.entries).sum();
+pub(super) async fn history_event_count_and_bytes(node: &Node) -> (usize, u64) {
+    let slots = node.recovery_service.event_log().slot_statuses().await;
+    let owned = slots.iter().filter_map(|slot| slot.owner_status.as_ref());
+    let entries = owned.map(|owned| owned.readable_entry_count).sum();
     (entries, slots.iter().map(|slot| slot.memory_bytes).sum())
 }

@@ -3,122 +3,138 @@
 use serde_json::json;
 
 use super::{
-    Api,
+    PrivateApi,
     emit::ApiResult,
-    emit_command::MAX_TARGETS,
+    emit_command::MAX_TARGETS_PER_EMIT,
     error::ApiError,
-    fields::{Fields, quoted},
-    response::{JsonResponse, with_unreachable},
+    fields::{JsonBodyFields, format_backticked_list},
+    response::{JsonResponse, with_unreachable_nodes},
 };
 use crate::{
     event::RoomName,
-    shard::target::{SocketAction, Target},
+    shard::target::{SocketAction, SocketSelector},
 };
 
-const TARGET_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
+const SOCKET_SELECTOR_FIELDS: [&str; 3] = ["users", "sockets", "rooms"];
 
 /// Disconnects one socket.
-pub(super) async fn disconnect_socket(api: &Api, id: &str, body: &[u8]) -> ApiResult {
-    let action = parse_disconnect(body)?;
+pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -> ApiResult {
+    let action = parse_disconnect_action(body)?;
     let found = api
         .node
         .relay()
-        .sockets(&api.node, Target::socket(id))
+        .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
-    if !found.value.iter().any(|socket| *socket.id == *id) {
+    if !found.merged_value.iter().any(|socket| *socket.id == *id) {
         return Err(ApiError::not_found("there is no such socket"));
     }
-    apply(api, Target::socket(id), action).await
+    apply_socket_action(api, SocketSelector::for_socket(id), action).await
 }
 
 /// Disconnects all sockets of a user.
-pub(super) async fn disconnect_user(api: &Api, user: &str, body: &[u8]) -> ApiResult {
-    apply(api, Target::user(user), parse_disconnect(body)?).await
+pub(super) async fn disconnect_user(api: &PrivateApi, user: &str, body: &[u8]) -> ApiResult {
+    apply_socket_action(
+        api,
+        SocketSelector::for_user(user),
+        parse_disconnect_action(body)?,
+    )
+    .await
 }
 
 /// Adds the selected sockets to a room.
-pub(super) async fn join(api: &Api, room: &str, body: &[u8]) -> ApiResult {
-    RoomName::check(room).map_err(|error| ApiError::invalid_params(error.to_string()))?;
-    apply(
+pub(super) async fn join_room(api: &PrivateApi, room: &str, body: &[u8]) -> ApiResult {
+    RoomName::validate(room).map_err(|error| ApiError::invalid_params(error.to_string()))?;
+    apply_socket_action(
         api,
-        parse_target(body)?,
+        parse_socket_selector(body)?,
         SocketAction::Join(vec![room.to_owned()]),
     )
     .await
 }
 
 /// Removes the selected sockets from a room.
-pub(super) async fn leave(api: &Api, room: &str, body: &[u8]) -> ApiResult {
-    apply(
+pub(super) async fn leave_room(api: &PrivateApi, room: &str, body: &[u8]) -> ApiResult {
+    apply_socket_action(
         api,
-        parse_target(body)?,
+        parse_socket_selector(body)?,
         SocketAction::Leave(vec![room.to_owned()]),
     )
     .await
 }
 
-async fn apply(api: &Api, target: Target, action: SocketAction) -> ApiResult {
+async fn apply_socket_action(
+    api: &PrivateApi,
+    target: SocketSelector,
+    action: SocketAction,
+) -> ApiResult {
     let result = api
         .node
         .relay()
-        .socket_action(&api.node, target, action)
+        .apply_socket_action(&api.node, target, action)
         .await;
-    let body = json!({ "sockets": result.value });
-    Ok(JsonResponse::accepted(&with_unreachable(
+    let body = json!({ "sockets": result.merged_value });
+    Ok(JsonResponse::accepted(&with_unreachable_nodes(
         body,
-        &result.unresponsive,
+        &result.unresponsive_peers,
     )))
 }
 
-fn parse_disconnect(body: &[u8]) -> Result<SocketAction, ApiError> {
-    let fields = Fields::parse_optional(body, &["close"])?;
+fn parse_disconnect_action(body: &[u8]) -> Result<SocketAction, ApiError> {
+    let fields = JsonBodyFields::parse_or_empty(body, &["close"])?;
     Ok(SocketAction::Disconnect {
-        close: fields.boolean("close")?,
+        close: fields.bool_or_false("close")?,
     })
 }
 
-fn parse_target(body: &[u8]) -> Result<Target, ApiError> {
-    let fields = Fields::parse(body, &["users", "sockets", "rooms", "namespace"])?;
-    if !TARGET_FIELDS.iter().any(|name| fields.has(name)) {
-        let message = format!("at least one of {} must be given", quoted(&TARGET_FIELDS));
+fn parse_socket_selector(body: &[u8]) -> Result<SocketSelector, ApiError> {
+    let fields = JsonBodyFields::parse(body, &["users", "sockets", "rooms", "namespace"])?;
+    if !SOCKET_SELECTOR_FIELDS
+        .iter()
+        .any(|name| fields.has_non_null_field(name))
+    {
+        let message = format!(
+            "at least one of {} must be given",
+            format_backticked_list(&SOCKET_SELECTOR_FIELDS)
+        );
         return Err(ApiError::invalid_params(message));
     }
     let list = |name| {
         Ok::<_, ApiError>(
             fields
-                .bounded_strings(name, MAX_TARGETS)?
+                .bounded_string_list(name, MAX_TARGETS_PER_EMIT)?
                 .unwrap_or_default(),
         )
     };
     let mut rooms = list("sockets")?;
     rooms.extend(list("rooms")?);
-    Ok(Target {
+    Ok(SocketSelector {
         namespace: Some(
             fields
-                .string("namespace")?
+                .optional_string("namespace")?
                 .unwrap_or_else(|| "/".to_owned()),
         ),
         rooms,
         users: list("users")?,
-        ..Target::default()
+        ..SocketSelector::default()
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_table::cases;
+    use crate::test_table::parse_test_cases;
 
     #[test]
-    fn target_requires_users_sockets_or_rooms() {
-        let target = parse_target(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
+    fn socket_selector_must_name_users_sockets_or_rooms() {
+        let target =
+            parse_socket_selector(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
         assert_eq!(
             (target.users, target.rooms),
             (vec!["a".into()], vec!["s".into(), "r".into()])
         );
         assert_eq!(target.namespace.as_deref(), Some("/"));
         assert!(!target.everybody);
-        for (body, message) in cases(
+        for (body, message) in parse_test_cases(
             r#"
             {} => at least one of `users`, `sockets`, `rooms` must be given
             {"users":[]} => `users` has 0 items; it must have 1 to 1000
@@ -127,7 +143,9 @@ mod tests {
             "#,
         ) {
             assert_eq!(
-                parse_target(body.as_bytes()).unwrap_err().to_string(),
+                parse_socket_selector(body.as_bytes())
+                    .unwrap_err()
+                    .to_string(),
                 message
             );
         }
@@ -136,13 +154,13 @@ mod tests {
     #[test]
     fn disconnect_body_is_optional() {
         for (body, closes) in [("", false), ("{}", false), (r#"{"close":true}"#, true)] {
-            let action = parse_disconnect(body.as_bytes()).unwrap();
+            let action = parse_disconnect_action(body.as_bytes()).unwrap();
             assert!(
                 matches!(action, SocketAction::Disconnect { close } if close == closes),
                 "{body}"
             );
         }
-        let error = parse_disconnect(br#"{"close":1}"#).unwrap_err();
+        let error = parse_disconnect_action(br#"{"close":1}"#).unwrap_err();
         assert_eq!(
             error.to_string(),
             "`close` is a number; it must be true or false"

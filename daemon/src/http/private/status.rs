@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tidings_storage::{Health, Store};
 
 use super::{
-    Api,
+    PrivateApi,
     emit::ApiResult,
     metrics::{MetricDef, metric_defs},
     response::JsonResponse,
@@ -27,19 +27,19 @@ use crate::{
 
 /// Metrics reported for each shard.
 const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
-    "streams" = |it| it.streams.load(Relaxed) as u64, "Open TCP connections serving HTTP.";
-    "connections" = |it| it.connections.load(Relaxed) as u64, "Engine.IO connections.";
-    "sockets" = |it| it.sockets.load(Relaxed) as u64, "Sockets in namespaces.";
+    "streams" = |it| it.open_stream_count.load(Relaxed) as u64, "Open TCP connections serving HTTP.";
+    "connections" = |it| it.connection_count.load(Relaxed) as u64, "Engine.IO connections.";
+    "sockets" = |it| it.socket_count.load(Relaxed) as u64, "Sockets in namespaces.";
     "outbox_bytes" = |it| it.outbox_bytes.load(Relaxed) as u64, "Bytes queued for clients.";
-    "deliveries_total" = |it| it.deliveries.load(Relaxed), "Event frames queued to clients.";
+    "deliveries_total" = |it| it.delivery_count.load(Relaxed), "Event frames queued to clients.";
     "written_bytes_total" = |it| it.written_bytes.load(Relaxed),
         "Bytes written to clients, before TLS and HTTP.";
-    "events_total" = |it| it.events.load(Relaxed), "Events received from clients.";
-    "dropped_total" = |it| it.dropped.load(Relaxed), "Volatile frames dropped.";
-    "conflated_total" = |it| it.conflated.load(Relaxed),
+    "events_total" = |it| it.events_received.load(Relaxed), "Events received from clients.";
+    "dropped_total" = |it| it.volatile_frames_dropped.load(Relaxed), "Volatile frames dropped.";
+    "conflated_total" = |it| it.conflated_values_replaced.load(Relaxed),
         "Values replaced by newer ones before they were sent.";
-    "slow_readers_total" = |it| it.slow_readers.load(Relaxed), "Connections closed as slow readers.";
-    "handler_panics_total" = |it| it.panics.load(Relaxed),
+    "slow_readers_total" = |it| it.slow_readers_closed.load(Relaxed), "Connections closed as slow readers.";
+    "handler_panics_total" = |it| it.handler_panic_count.load(Relaxed),
         "Panics in a handler. Each is a bug; please report it.";
     "admin_ui_unshown_total" = |it| it.admin_events_dropped.load(Relaxed),
         "Events omitted from Socket.IO's Admin UI because there were too many.";
@@ -49,7 +49,7 @@ const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
 #[derive(Debug, Default)]
 pub(super) struct ApiMetrics {
     /// Number of responses, indexed by the first digit of their status.
-    requests: [AtomicU64; 6],
+    responses_by_status_class: [AtomicU64; 6],
     /// Number of accepted emits.
     emits_accepted: AtomicU64,
     /// Number of emits that were rejected or failed.
@@ -60,7 +60,7 @@ impl ApiMetrics {
     /// Counts a response.
     pub(super) fn record_response(&self, status: StatusCode) {
         let class = usize::from(status.as_u16() / 100);
-        if let Some(count) = self.requests.get(class) {
+        if let Some(count) = self.responses_by_status_class.get(class) {
             count.fetch_add(1, Relaxed);
         }
     }
@@ -76,8 +76,10 @@ impl ApiMetrics {
     }
 
     /// Returns the number of responses, indexed by the first digit of their status.
-    pub(super) fn requests(&self) -> [u64; 6] {
-        self.requests.each_ref().map(|count| count.load(Relaxed))
+    pub(super) fn responses_by_status_class(&self) -> [u64; 6] {
+        self.responses_by_status_class
+            .each_ref()
+            .map(|count| count.load(Relaxed))
     }
 
     /// Returns the number of emits that were rejected or failed.
@@ -87,22 +89,26 @@ impl ApiMetrics {
 
     fn write_metrics(&self, page: &mut MetricsPage) {
         let help = "Responses of the private API, by status class.";
-        let requests = self.requests().into_iter().enumerate().skip(2);
+        let requests = self
+            .responses_by_status_class()
+            .into_iter()
+            .enumerate()
+            .skip(2);
         let requests = requests.map(|(class, count)| ([format!("{class}xx")], count as f64));
-        page.family("api_requests_total", help, ["status"], requests);
+        page.add_family("api_requests_total", help, ["status"], requests);
         let help = "Emits through the private API, including retries.";
         let emits = [
             ("accepted", &self.emits_accepted),
             ("refused", &self.emits_rejected),
         ];
         let emits = emits.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
-        page.family("api_emits_total", help, ["outcome"], emits);
+        page.add_family("api_emits_total", help, ["outcome"], emits);
     }
 }
 
 /// Responds with the detailed health report, using status 503 unless the node is ok or degraded.
-pub(super) async fn get_detailed(api: &Api) -> ApiResult {
-    let (view, status) = detailed_json(api).await;
+pub(super) async fn get_detailed_health(api: &PrivateApi) -> ApiResult {
+    let (view, status) = detailed_health_json(api).await;
     let code = match status {
         health::Status::Ok | health::Status::Degraded => StatusCode::OK,
         _ => StatusCode::SERVICE_UNAVAILABLE,
@@ -111,57 +117,60 @@ pub(super) async fn get_detailed(api: &Api) -> ApiResult {
 }
 
 /// Returns the detailed health report as JSON, and the overall status.
-pub(in crate::http) async fn detailed_json(api: &Api) -> (Value, health::Status) {
+pub(in crate::http) async fn detailed_health_json(api: &PrivateApi) -> (Value, health::Status) {
     let node = &api.node;
-    let health::Report { status, reasons } = health::report(node);
-    let join_problems = node.relay().cluster().map(|it| it.join_problems());
-    let store = node.recovery.store();
+    let health::HealthReport {
+        current_status,
+        reasons,
+    } = health::build_report(node);
+    let join_problems = node.relay().cluster().map(|it| it.cluster_join_problems());
+    let store = node.recovery_service.store();
     let shards: Vec<Value> = node
         .shards
         .iter()
-        .map(|shard| shard_json(&shard.metrics))
+        .map(|shard| shard_metrics_json(&shard.metrics))
         .collect();
-    let (entries, bytes) = super::slots::history_usage(node).await;
+    let (entries, bytes) = super::slots::history_event_count_and_bytes(node).await;
     let body = json!({
-        "status": status,
+        "status": current_status,
         "reasons": reasons,
         "joinProblems": join_problems.unwrap_or_default(),
-        "node": node.name(),
+        "node": node.node_name(),
         "version": env!("CARGO_PKG_VERSION"),
         "uptimeSeconds": node.uptime().as_secs(),
-        "storage": storage_json(&store.health()),
-        "connections": { "open": node.connections(), "limit": api.access.load().max_connections },
-        "rooms": node.room_index.registry.len(),
+        "storage": storage_status_json(&store.health()),
+        "connections": { "open": node.connection_count(), "limit": api.access_policy.load().max_connections },
+        "rooms": node.room_index.shards_by_room.len(),
         "shards": shards,
         "recovery": {
-            "enabled": node.recovery.is_enabled(),
+            "enabled": node.recovery_service.is_enabled(),
             "entries": entries,
             "bytes": bytes,
-            "limit": node.recovery.memory_limit(),
+            "limit": node.recovery_service.history_memory_limit_bytes(),
         },
-        "certificate": super::certificate::to_json(node),
+        "certificate": super::certificate::status_json(node),
         "mongodb": super::mongo::status_json(node),
-        "backends": super::linked_servers::to_json(api),
-        "hooks": super::hooks::to_json(api),
-        "openFiles": open_files().await,
+        "backends": super::linked_servers::status_json(api),
+        "hooks": super::hooks::status_json(api),
+        "openFiles": open_files_json().await,
     });
-    (body, status)
+    (body, current_status)
 }
 
 /// Renders all metrics in the Prometheus text format.
-pub(super) async fn get_metrics(api: &Arc<Api>) -> JsonResponse {
-    let usage = super::slots::history_usage(&api.node).await;
+pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
+    let usage = super::slots::history_event_count_and_bytes(&api.node).await;
     let cluster = match api.node.relay().cluster() {
         Some(cluster) => Some(cluster.status().await),
         None => None,
     };
     let api = api.clone();
-    let text = prometheus::page("tidings_", move |page| {
+    let text = prometheus::render_page("tidings_", move |page| {
         let node = &api.node;
         write_shard_metrics(node, page);
         write_client_metrics(node, page);
         write_node_metrics(node, page);
-        write_storage_metrics(node.recovery.store(), page);
+        write_storage_metrics(node.recovery_service.store(), page);
         api.metrics.write_metrics(page);
         super::certificate::write_metrics(node, page);
         super::slots::write_metrics(node, usage, page);
@@ -180,7 +189,7 @@ fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
     let shards = || node.shards.iter().enumerate();
     for (name, help, value) in SHARD_METRICS {
         let samples = shards().map(|(index, shard)| ([index], value(&shard.metrics) as f64));
-        page.family(name, help, ["shard"], samples);
+        page.add_family(name, help, ["shard"], samples);
     }
     let help =
         "Commands queued for a shard, at most 1024. Near that limit, the shard is not keeping up.";
@@ -188,7 +197,7 @@ fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
         let waiting = shard.mailbox.max_capacity() - shard.mailbox.capacity();
         ([index], waiting as f64)
     });
-    page.family("mailbox_commands", help, ["shard"], waiting);
+    page.add_family("mailbox_commands", help, ["shard"], waiting);
 }
 
 /// Adds the counters of connects, disconnects and rate limit hits to `page`.
@@ -199,45 +208,47 @@ fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
     };
     let help = "Client requests to connect to a namespace. With outcome put_off, the client was told to \
          retry.";
-    let connects = ConnectOutcome::ALL.map(|it| ([it.name()], sum(&|load| load.connects(it))));
-    page.family("connects_total", help, ["outcome"], connects);
+    let connects =
+        ConnectOutcome::ALL.map(|it| ([it.name()], sum(&|load| load.connects_by_outcome(it))));
+    page.add_family("connects_total", help, ["outcome"], connects);
     let closes = Reason::ALL.into_iter().map(|reason| {
         let name = reason.name().replace(' ', "_");
-        ([name], sum(&|load| load.closes(reason)))
+        ([name], sum(&|load| load.closes_by_reason(reason)))
     });
     let help = "Closed connections, by reason.";
-    page.family("closes_total", help, ["reason"], closes);
+    page.add_family("closes_total", help, ["reason"], closes);
     let help = "Times that a limit was hit, by its key in [limits].";
     let limits = LimitKind::ALL.into_iter();
     let limits = limits.map(|limit| ([limit.key()], node.limits.rejection_count(limit) as f64));
-    page.family("limited_total", help, ["limit"], limits);
+    page.add_family("limited_total", help, ["limit"], limits);
 }
 
 /// Adds the emit metrics and node-wide gauges to `page`.
 fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
-    let emits = node.hub().emits.load(Relaxed);
+    let emits = node.hub().accepted_emit_count.load(Relaxed);
     let help = "Emits accepted by this node, excluding those from peers.";
-    page.metric("emits_total", help, emits as f64);
+    page.add_metric("emits_total", help, emits as f64);
     let written =
         HistogramSnapshot::merge(node.shards.iter().map(|shard| &shard.metrics.write_latency));
     let help = "Time from the start of an event's delivery until it was written to its clients. Starts \
          at the commit of a recoverable event, or on arrival from a peer. Excludes the interval of \
          conflated rooms.";
-    page.histogram("emit_write_seconds", help, &written);
+    page.add_histogram("emit_write_seconds", help, &written);
     let commit_latency = HistogramSnapshot::merge([&*node.hub().commit_latency]);
     let help = "Time from accepting an emit to recoverable rooms until the history stored it.";
-    page.histogram("emit_keep_seconds", help, &commit_latency);
-    let jobs = node.jobs.max_capacity() - node.jobs.capacity();
+    page.add_histogram("emit_keep_seconds", help, &commit_latency);
+    let jobs = node.control_plane_job_tx.max_capacity() - node.control_plane_job_tx.capacity();
     let help = "Shard jobs queued for the control plane, at most 4096.";
-    page.metric("jobs", help, jobs as f64);
-    let reasons = health::report(node).reasons;
-    let samples = health::all_reasons().map(|it| ([it], f64::from(reasons.contains(&it))));
+    page.add_metric("jobs", help, jobs as f64);
+    let reasons = health::build_report(node).reasons;
+    let samples =
+        health::all_health_reason_names().map(|it| ([it], f64::from(reasons.contains(&it))));
     let help = "1 for each reason why the node is degraded or not ready, as in /health, else 0.";
-    page.family("health_reason", help, ["reason"], samples);
+    page.add_family("health_reason", help, ["reason"], samples);
     let uptime = node.uptime().as_secs();
-    page.metric("uptime_seconds", "Seconds since startup.", uptime as f64);
-    let rooms = node.room_index.registry.len();
-    page.metric("rooms", "Rooms with members.", rooms as f64);
+    page.add_metric("uptime_seconds", "Seconds since startup.", uptime as f64);
+    let rooms = node.room_index.shards_by_room.len();
+    page.add_metric("rooms", "Rooms with members.", rooms as f64);
 }
 
 fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
@@ -247,28 +258,28 @@ fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
         Health::Stalled(_) | Health::Failed(_) => 0.0,
     };
     let help = "2 if storage is healthy, 1 if it is degraded, 0 if it has failed or is stuck.";
-    page.metric("storage_health", help, health);
+    page.add_metric("storage_health", help, health);
     let stats = store.stats();
     let help = "Storage calls in flight, at most 1024.";
-    page.metric("storage_calls", help, stats.in_flight as f64);
+    page.add_metric("storage_calls", help, stats.in_flight_calls as f64);
     let help = "Storage calls started.";
-    page.metric("storage_calls_total", help, stats.calls as f64);
+    page.add_metric("storage_calls_total", help, stats.storage_call_count as f64);
     let help = "Disk flushes. Concurrent durable calls share one flush.";
-    page.metric("storage_flushes_total", help, stats.flushes as f64);
+    page.add_metric("storage_flushes_total", help, stats.flush_count as f64);
     let help = "Free bytes on the disk of the data directory.";
-    page.metric("storage_free_bytes", help, stats.free_bytes as f64);
+    page.add_metric("storage_free_bytes", help, stats.free_disk_bytes as f64);
 }
 
-fn shard_json(load: &ShardMetrics) -> Value {
+fn shard_metrics_json(load: &ShardMetrics) -> Value {
     let fields = SHARD_METRICS.iter().map(|(name, _, value)| {
         let name = name.trim_end_matches("_total");
-        (camel_case(name), json!(value(load)))
+        (to_camel_case(name), json!(value(load)))
     });
     Value::Object(fields.collect())
 }
 
 /// Converts snake case to camel case: `outbox_bytes` becomes `outboxBytes`.
-pub(super) fn camel_case(name: &str) -> String {
+pub(super) fn to_camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let mut camel_case = words.next().unwrap_or_default().to_owned();
     for word in words {
@@ -278,7 +289,7 @@ pub(super) fn camel_case(name: &str) -> String {
     camel_case
 }
 
-pub(super) fn storage_json(health: &Health) -> Value {
+pub(super) fn storage_status_json(health: &Health) -> Value {
     match health {
         Health::Ok => json!({ "status": "ok" }),
         Health::Degraded(reason) => json!({ "status": "degraded", "message": reason }),
@@ -288,7 +299,7 @@ pub(super) fn storage_json(health: &Health) -> Value {
 }
 
 /// Returns the number of open file descriptors, and the process's limit.
-async fn open_files() -> Value {
+async fn open_files_json() -> Value {
     // procfs does no disk I/O, but can block on locks that a busy process holds.
     let counted = tokio::task::spawn_blocking(|| {
         std::fs::read_dir("/proc/self/fd")
@@ -306,8 +317,8 @@ mod tests {
     #[test]
     fn shard_metrics_have_camel_case_json_names() {
         let load = ShardMetrics::default();
-        load.slow_readers.store(3, Relaxed);
-        let view = shard_json(&load);
+        load.slow_readers_closed.store(3, Relaxed);
+        let view = shard_metrics_json(&load);
         assert_eq!(view["slowReaders"], 3);
         assert_eq!(view.as_object().unwrap().len(), SHARD_METRICS.len());
     }

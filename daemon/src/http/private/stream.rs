@@ -16,12 +16,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Api,
+    PrivateApi,
     emit::{self, ApiResult},
     error::ApiError,
     lines::{Line, LineReader},
 };
-use crate::{app::keys::Scope, handler::BoxFuture, hub::order::EmitOrder};
+use crate::{app::keys::Scope, handler::BoxFuture, hub::order::EmitOrderTracker};
 
 /// Maximum number of lines in flight. Reading pauses at this limit.
 const MAX_IN_FLIGHT_LINES: usize = 256;
@@ -33,22 +33,22 @@ pub(super) const MAX_BUFFERED_CHUNKS: usize = 4;
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 
 /// Interval at which a stream's API key is rechecked, so that revoking it ends the stream.
-const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+const API_KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The next event in a stream's main loop.
-enum StreamEvent {
-    Completed(ApiResult),
-    Line(Line),
+enum StreamLoopEvent {
+    EmitCompleted(ApiResult),
+    LineReceived(Line),
     /// The request body has ended, or the caller has disconnected.
     Eof,
     /// The API key is due to be rechecked.
-    RecheckKey,
-    Draining,
+    RecheckApiKey,
+    NodeDraining,
 }
 
 /// Serves one emit stream until it ends.
-pub(super) async fn run<B>(
-    api: Arc<Api>,
+pub(super) async fn serve_emit_stream<B>(
+    api: Arc<PrivateApi>,
     headers: HeaderMap,
     key: Option<String>,
     body: B,
@@ -57,17 +57,17 @@ pub(super) async fn run<B>(
 ) where
     B: Body<Data = Bytes> + Unpin,
 {
-    let mut lines = LineReader::new(body, api.body_limit);
+    let mut lines = LineReader::new(body, api.max_body_bytes);
     let mut in_flight: FuturesOrdered<BoxFuture<ApiResult>> = FuturesOrdered::new();
-    let mut order = EmitOrder::default();
-    let mut checks = tokio::time::interval(KEY_RECHECK_INTERVAL);
+    let mut order = EmitOrderTracker::default();
+    let mut checks = tokio::time::interval(API_KEY_RECHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut is_open, mut count) = (true, 0);
     while is_open || !in_flight.is_empty() {
         match next_event(&mut lines, &mut in_flight, &mut checks, is_open, &shutdown).await {
-            StreamEvent::Completed(outcome) => {
+            StreamLoopEvent::EmitCompleted(outcome) => {
                 if out
-                    .send(encode_ready_results(outcome, &mut in_flight))
+                    .send(encode_completed_emit_results(outcome, &mut in_flight))
                     .await
                     .is_err()
                 {
@@ -77,26 +77,27 @@ pub(super) async fn run<B>(
                     return;
                 }
             }
-            StreamEvent::Line(Line::Text(line)) => {
-                let key = emit::item_idempotency_key(key.as_deref(), count);
+            StreamLoopEvent::LineReceived(Line::Text(line)) => {
+                let key = emit::derive_item_idempotency_key(key.as_deref(), count);
                 count += 1;
-                in_flight.push_back(emit::begin(&api, &mut order, key, &line).await);
+                in_flight.push_back(emit::begin_ordered_emit(&api, &mut order, key, &line).await);
             }
-            StreamEvent::Line(Line::TooLong) => {
+            StreamLoopEvent::LineReceived(Line::TooLong) => {
                 count += 1;
-                let error = ApiError::too_large("the line", api.body_limit);
-                in_flight.push_back(ready_error(error));
+                let error = ApiError::body_too_large("the line", api.max_body_bytes);
+                in_flight.push_back(immediate_error_future(error));
             }
-            StreamEvent::Eof => is_open = false,
-            StreamEvent::RecheckKey => {
-                if let Err(error) = super::authorize(&api, Scope::Emit, &headers).await {
+            StreamLoopEvent::Eof => is_open = false,
+            StreamLoopEvent::RecheckApiKey => {
+                if let Err(error) = super::require_api_key_scope(&api, Scope::Emit, &headers).await
+                {
                     is_open = false;
-                    in_flight.push_back(ready_error(error));
+                    in_flight.push_back(immediate_error_future(error));
                 }
             }
-            StreamEvent::Draining => {
+            StreamLoopEvent::NodeDraining => {
                 is_open = false;
-                in_flight.push_back(ready_error(ApiError::draining()));
+                in_flight.push_back(immediate_error_future(ApiError::node_draining()));
             }
         }
     }
@@ -108,7 +109,7 @@ async fn next_event<B>(
     checks: &mut Interval,
     is_open: bool,
     shutdown: &CancellationToken,
-) -> StreamEvent
+) -> StreamLoopEvent
 where
     B: Body<Data = Bytes> + Unpin,
 {
@@ -116,37 +117,37 @@ where
     // Start buffered lines first, so that their results go out together.
     if is_open
         && has_capacity
-        && let Some(line) = lines.next_buffered()
+        && let Some(line) = lines.next_buffered_line()
     {
-        return StreamEvent::Line(line);
+        return StreamLoopEvent::LineReceived(line);
     }
     // All branches are cancel-safe.
     tokio::select! {
         biased;
-        Some(outcome) = in_flight.next() => StreamEvent::Completed(outcome),
-        () = shutdown.cancelled(), if is_open => StreamEvent::Draining,
-        _ = checks.tick(), if is_open => StreamEvent::RecheckKey,
-        line = lines.next(), if is_open && has_capacity => match line {
-            Ok(Some(line)) => StreamEvent::Line(line),
-            Ok(None) | Err(_) => StreamEvent::Eof,
+        Some(outcome) = in_flight.next() => StreamLoopEvent::EmitCompleted(outcome),
+        () = shutdown.cancelled(), if is_open => StreamLoopEvent::NodeDraining,
+        _ = checks.tick(), if is_open => StreamLoopEvent::RecheckApiKey,
+        line = lines.next_line(), if is_open && has_capacity => match line {
+            Ok(Some(line)) => StreamLoopEvent::LineReceived(line),
+            Ok(None) | Err(_) => StreamLoopEvent::Eof,
         },
-        else => StreamEvent::Eof,
+        else => StreamLoopEvent::Eof,
     }
 }
 
-fn ready_error(error: ApiError) -> BoxFuture<ApiResult> {
+fn immediate_error_future(error: ApiError) -> BoxFuture<ApiResult> {
     Box::pin(std::future::ready(Err(error)))
 }
 
 /// Encodes `first`, and any following results that are already available, as one chunk.
-fn encode_ready_results(
+fn encode_completed_emit_results(
     first: ApiResult,
     in_flight: &mut FuturesOrdered<BoxFuture<ApiResult>>,
 ) -> Bytes {
     let mut lines = BytesMut::new();
     let mut next = Some(first);
     while let Some(outcome) = next {
-        lines.extend_from_slice(&emit::result_json(outcome));
+        lines.extend_from_slice(&emit::encode_result_item(outcome));
         lines.extend_from_slice(b"\n");
         let is_full = lines.len() >= MAX_CHUNK_BYTES;
         next = if is_full {

@@ -7,16 +7,18 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use serde_json::{Map, Value, json};
 
-use super::{Api, emit::ApiResult, error::ApiError, fields::Fields, response::JsonResponse};
+use super::{
+    PrivateApi, emit::ApiResult, error::ApiError, fields::JsonBodyFields, response::JsonResponse,
+};
 use crate::clock::now_ms;
 use crate::locks::lock;
 
 /// Maximum number of traders.
 const MAX_TRADERS: usize = 16;
 /// Maximum size of a report.
-const MAX_REPORT_BYTES: usize = 256 * 1024;
-/// Time without a report after which a trader is considered gone.
-const REPORT_TTL_MS: u64 = 3_600_000;
+const MAX_STATUS_REPORT_BYTES: usize = 256 * 1024;
+/// Time without a status report after which a trader is considered gone.
+const STATUS_REPORT_TTL_MS: u64 = 3_600_000;
 /// Time after which an undelivered command is dropped, since the admin no longer expects it to run.
 const COMMAND_TTL_MS: u64 = 30_000;
 /// Maximum number of pending commands per trader.
@@ -28,51 +30,51 @@ pub(super) struct TraderRegistry(Mutex<BTreeMap<String, TraderState>>);
 
 #[derive(Debug, Default)]
 struct TraderState {
-    /// Time of the latest report.
+    /// Time of the trader's latest status report, in Unix milliseconds.
     reported_at_ms: u64,
-    report: Value,
-    commands: Vec<FlattenCommand>,
+    latest_status_report: Value,
+    pending_commands: Vec<ClosePositionsCommand>,
 }
 
 /// An admin's request to cancel an account's orders and, unless `cancel_only` is set, close its
 /// positions.
 #[derive(Debug)]
-struct FlattenCommand {
+struct ClosePositionsCommand {
     id: String,
     requested_at_ms: u64,
     account: String,
-    cancel_only: bool,
+    cancel_orders_only: bool,
 }
 
 impl TraderRegistry {
-    /// Stores a report and returns the trader's pending commands. Returns `None` if too many
+    /// Stores a trader's status report and returns its pending commands. Returns `None` if too many
     /// traders are registered.
     fn record_report(&self, name: &str, report: Value, now: u64) -> Option<Vec<Value>> {
         let mut all = lock(&self.0);
-        all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < REPORT_TTL_MS);
+        all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);
         if all.len() >= MAX_TRADERS && !all.contains_key(name) {
             return None;
         }
         let trader = all.entry(name.to_owned()).or_default();
         let acked = report["obeyed"].as_array().cloned().unwrap_or_default();
-        trader.commands.retain(|commands| {
+        trader.pending_commands.retain(|commands| {
             let is_new = now.saturating_sub(commands.requested_at_ms) < COMMAND_TTL_MS;
             is_new && !acked.iter().any(|id| *id == commands.id)
         });
-        (trader.reported_at_ms, trader.report) = (now, report);
-        let commands = trader
-            .commands
-            .iter()
-            .map(|it| json!({"id": it.id, "account": it.account, "cancelOnly": it.cancel_only}));
+        (trader.reported_at_ms, trader.latest_status_report) = (now, report);
+        let commands = trader.pending_commands.iter().map(
+            |it| json!({"id": it.id, "account": it.account, "cancelOnly": it.cancel_orders_only}),
+        );
         Some(commands.collect())
     }
 
-    /// Queues a flatten command for a trader, and returns the command's id.
-    fn request_flatten(
+    /// Queues a command for a trader to cancel an account's orders and, unless `cancel_orders_only`
+    /// is set, close its positions. Returns the command's id.
+    fn queue_close_positions_command(
         &self,
         name: &str,
         account: String,
-        cancel_only: bool,
+        cancel_orders_only: bool,
         now: u64,
     ) -> Result<String, ApiError> {
         let mut all = lock(&self.0);
@@ -81,52 +83,52 @@ impl TraderRegistry {
             .filter(|it| now.saturating_sub(it.reported_at_ms) < COMMAND_TTL_MS);
         let trader = trader
             .ok_or_else(|| ApiError::not_found("no trader of this name has reported recently"))?;
-        if trader.report["obeys"] != true {
+        if trader.latest_status_report["obeys"] != true {
             let message = "this trader does not accept commands from the node; set its `hook_secret` to \
                  allow them";
             return Err(ApiError::conflict(message));
         }
-        if trader.commands.len() >= MAX_PENDING_COMMANDS {
+        if trader.pending_commands.len() >= MAX_PENDING_COMMANDS {
             return Err(ApiError::conflict(
                 "too many commands are pending for this trader",
             ));
         }
-        let id = format!("page-{now}-{}", trader.commands.len());
-        trader.commands.push(FlattenCommand {
+        let id = format!("page-{now}-{}", trader.pending_commands.len());
+        trader.pending_commands.push(ClosePositionsCommand {
             id: id.clone(),
             requested_at_ms: now,
             account,
-            cancel_only,
+            cancel_orders_only,
         });
         Ok(id)
     }
 
-    fn reports(&self, now: u64) -> Vec<Value> {
+    fn unexpired_reports(&self, now: u64) -> Vec<Value> {
         let all = lock(&self.0);
         let live = all
             .iter()
-            .filter(|(_, it)| now.saturating_sub(it.reported_at_ms) < REPORT_TTL_MS);
-        live.map(|(name, it)| json!({"name": name, "atMs": it.reported_at_ms, "report": it.report}))
+            .filter(|(_, it)| now.saturating_sub(it.reported_at_ms) < STATUS_REPORT_TTL_MS);
+        live.map(|(name, it)| json!({"name": name, "atMs": it.reported_at_ms, "report": it.latest_status_report}))
             .collect()
     }
 
     /// Returns the number of traders that have reported recently.
-    pub(super) fn count(&self) -> usize {
-        self.reports(now_ms()).len()
+    pub(super) fn active_trader_count(&self) -> usize {
+        self.unexpired_reports(now_ms()).len()
     }
 }
 
 /// Accepts a trader's report, and responds with its pending commands.
-pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
-    if body.len() > MAX_REPORT_BYTES {
-        let message = format!("a report may have at most {MAX_REPORT_BYTES} bytes");
+pub(super) fn handle_trader_status_report(api: &PrivateApi, name: &str, body: &[u8]) -> ApiResult {
+    if body.len() > MAX_STATUS_REPORT_BYTES {
+        let message = format!("a report may have at most {MAX_STATUS_REPORT_BYTES} bytes");
         return Err(ApiError::invalid_params(message));
     }
-    Fields::parse_any(body)?;
+    JsonBodyFields::parse_allowing_unknown_fields(body)?;
     let report: Map<String, Value> =
         serde_json::from_slice(body).map_err(|error| ApiError::invalid_json(error.to_string()))?;
     let commands = api
-        .traders
+        .trader_registry
         .record_report(name, Value::Object(report), now_ms());
     match commands {
         None => Err(ApiError::conflict(format!(
@@ -138,21 +140,25 @@ pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
 }
 
 /// Asks a trader to cancel all orders of an account and close its positions.
-pub(super) fn post_flatten(api: &Api, name: &str, body: &[u8]) -> ApiResult {
-    let fields = Fields::parse(body, &["account", "cancelOnly"])?;
+pub(super) fn handle_close_positions_request(
+    api: &PrivateApi,
+    name: &str,
+    body: &[u8],
+) -> ApiResult {
+    let fields = JsonBodyFields::parse(body, &["account", "cancelOnly"])?;
     let (account, cancel_only) = (
         fields.required_string("account")?,
-        fields.boolean("cancelOnly")?,
+        fields.bool_or_false("cancelOnly")?,
     );
-    let id = api
-        .traders
-        .request_flatten(name, account, cancel_only, now_ms())?;
+    let id =
+        api.trader_registry
+            .queue_close_positions_command(name, account, cancel_only, now_ms())?;
     Ok(JsonResponse::accepted(&json!({ "id": id })))
 }
 
 /// Responds with the latest report of each trader.
-pub(super) fn list(api: &Api) -> ApiResult {
-    let reports = api.traders.reports(now_ms());
+pub(super) fn list_status_reports(api: &PrivateApi) -> ApiResult {
+    let reports = api.trader_registry.unexpired_reports(now_ms());
     Ok(JsonResponse::ok(&json!({ "executors": reports })))
 }
 
@@ -170,7 +176,10 @@ mod tests {
             );
         }
         let reports = json!([{"name": "a", "atMs": 2, "report": {"n": 2}}]);
-        assert_eq!(json!(traders.reports(REPORT_TTL_MS)), reports);
+        assert_eq!(
+            json!(traders.unexpired_reports(STATUS_REPORT_TTL_MS)),
+            reports
+        );
         for number in 1..MAX_TRADERS {
             assert!(
                 traders
@@ -181,10 +190,10 @@ mod tests {
         assert!(traders.record_report("one more", json!({}), 4).is_none());
         assert!(
             traders
-                .record_report("one more", json!({}), REPORT_TTL_MS + 3)
+                .record_report("one more", json!({}), STATUS_REPORT_TTL_MS + 3)
                 .is_some()
         );
-        assert_eq!(traders.reports(REPORT_TTL_MS + 3).len(), 1);
+        assert_eq!(traders.unexpired_reports(STATUS_REPORT_TTL_MS + 3).len(), 1);
     }
 
     #[test]
@@ -192,7 +201,7 @@ mod tests {
         let traders = TraderRegistry::default();
         let request_flatten = |now| {
             traders
-                .request_flatten("a", "ann".into(), true, now)
+                .queue_close_positions_command("a", "ann".into(), true, now)
                 .map_err(|it| it.status().as_u16())
         };
         assert_eq!(request_flatten(0), Err(404));

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use serde_json::value::RawValue;
 
 use super::{
-    Api,
+    PrivateApi,
     emit::{self, ApiResult},
-    emit_command::{EmitCommand, user_room},
+    emit_command::{EmitCommand, room_name_for_user},
     error::ApiError,
-    fields::{self, Fields},
+    fields::{self, JsonBodyFields},
     routes::{self, Operation, PathParams},
 };
 use crate::{
-    config::{Channel, Param},
+    config::{Channel, ParamRule},
     event::{EmitRequest, Event},
 };
 
@@ -25,41 +25,51 @@ const SYMBOL_PARAM: &str = "symbol";
 const WATCHLIST_CHANNEL: &str = "watchlist";
 
 /// Name of the event that carries a quote.
-const QUOTE_EVENT: &str = "watchlist:quote";
+const QUOTE_EVENT_NAME: &str = "watchlist:quote";
 
 /// Handles a request to a trading route. `id` is its idempotency key, if any.
-pub(super) async fn handle(
-    api: &Arc<Api>,
+pub(super) async fn handle_request(
+    api: &Arc<PrivateApi>,
     operation: Operation,
     params: &PathParams,
     id: Option<String>,
     body: &[u8],
 ) -> ApiResult {
-    let mut command = parse_command(api, operation, params, body)?;
-    command.request.id = id;
-    emit::execute(api, command).await
+    let mut command = parse_emit_command(api, operation, params, body)?;
+    command.request.idempotency_key = id;
+    emit::execute_emit(api, command).await
 }
 
 /// Parses a request to a trading route that is embedded in an emit as `path` and `data`.
-pub(super) fn parse_by_path(api: &Api, path: &str, body: &[u8]) -> Result<EmitCommand, ApiError> {
-    let (route, params) = routes::find("POST", path)?;
-    parse_command(api, route.operation, &params, body)
+pub(super) fn parse_emit_for_route_path(
+    api: &PrivateApi,
+    path: &str,
+    body: &[u8],
+) -> Result<EmitCommand, ApiError> {
+    let (route, params) = routes::find_route("POST", path)?;
+    parse_emit_command(api, route.operation, &params, body)
 }
 
-fn parse_command(
-    api: &Api,
+fn parse_emit_command(
+    api: &PrivateApi,
     operation: Operation,
     params: &PathParams,
     body: &[u8],
 ) -> Result<EmitCommand, ApiError> {
     let param = |index: usize| params.get(index).map(String::as_str).unwrap_or_default();
     match operation {
-        Operation::Portfolio => user_emit(api, "portfolio", "portfolio:updated", param(0), body),
-        Operation::TradeExecuted => user_emit(api, "trades", "trade:executed", param(0), body),
-        Operation::TradeFailed => user_emit(api, "trades", "trade:failed", param(0), body),
-        Operation::Notice => user_emit(api, "trades", "account:notice", param(0), body),
-        Operation::Quote => quote_emit(api, None, param(0), body),
-        Operation::UserQuote => quote_emit(api, Some(param(0)), param(1), body),
+        Operation::Portfolio => {
+            build_user_room_emit(api, "portfolio", "portfolio:updated", param(0), body)
+        }
+        Operation::TradeExecuted => {
+            build_user_room_emit(api, "trades", "trade:executed", param(0), body)
+        }
+        Operation::TradeFailed => {
+            build_user_room_emit(api, "trades", "trade:failed", param(0), body)
+        }
+        Operation::Notice => build_user_room_emit(api, "trades", "account:notice", param(0), body),
+        Operation::Quote => build_quote_emit(api, None, param(0), body),
+        Operation::UserQuote => build_quote_emit(api, Some(param(0)), param(1), body),
         _ => Err(ApiError::invalid_params(
             "`path` is not a route of the trading profile; omit it for an ordinary emit",
         )),
@@ -67,47 +77,55 @@ fn parse_command(
 }
 
 /// Builds an emit to a user's own room in `channel`.
-fn user_emit(
-    api: &Api,
+fn build_user_room_emit(
+    api: &PrivateApi,
     channel: &str,
     event: &str,
     user: &str,
     body: &[u8],
 ) -> Result<EmitCommand, ApiError> {
-    user_room("id", user)?;
-    let argument = parse_argument(body)?;
+    room_name_for_user("id", user)?;
+    let argument = parse_event_argument(body)?;
     let found = self::find_channel(api, channel)?;
     let mut rooms = found.rooms.iter();
-    let own = rooms.find(|room| room.is_per_user() && room.client_variables().next().is_none());
+    let own =
+        rooms.find(|room| room.is_per_user() && room.client_supplied_variables().next().is_none());
     let room = own.map(|room| room.expand(|_| user));
-    let room = require_room(room, channel, "a user")?;
-    Ok(build_command(&found.namespace, room, event, argument))
+    let room = room_or_not_found(room, channel, "a user")?;
+    Ok(build_emit_command(&found.namespace, room, event, argument))
 }
 
 /// Builds a quote emit for one user, or for all subscribers of the symbol.
-fn quote_emit(
-    api: &Api,
+fn build_quote_emit(
+    api: &PrivateApi,
     user: Option<&str>,
     symbol: &str,
     body: &[u8],
 ) -> Result<EmitCommand, ApiError> {
-    let own = user.map(|user| user_room("id", user)).transpose()?;
+    let own = user
+        .map(|user| room_name_for_user("id", user))
+        .transpose()?;
     let found = find_channel(api, WATCHLIST_CHANNEL)?;
-    let symbol = valid_symbol(found.params.get(SYMBOL_PARAM), symbol)?;
-    let argument = with_symbol(body, &symbol)?;
+    let symbol = validate_symbol(found.params.get(SYMBOL_PARAM), symbol)?;
+    let argument = insert_symbol_field(body, &symbol)?;
     let mut rooms = found.rooms.iter();
     let of_symbol = rooms.find(|room| room.variables().eq([SYMBOL_PARAM]));
     let room = own.or_else(|| Some(of_symbol?.expand(|_| &symbol)));
-    let room = require_room(room, WATCHLIST_CHANNEL, "a symbol")?;
-    Ok(build_command(&found.namespace, room, QUOTE_EVENT, argument))
+    let room = room_or_not_found(room, WATCHLIST_CHANNEL, "a symbol")?;
+    Ok(build_emit_command(
+        &found.namespace,
+        room,
+        QUOTE_EVENT_NAME,
+        argument,
+    ))
 }
 
-fn require_room(room: Option<String>, channel: &str, owner: &str) -> Result<String, ApiError> {
+fn room_or_not_found(room: Option<String>, channel: &str, owner: &str) -> Result<String, ApiError> {
     let message = || format!("the channel {channel:?} has no room specific to {owner}");
     room.ok_or_else(|| ApiError::not_found(message()))
 }
 
-fn find_channel(api: &Api, name: &str) -> Result<Channel, ApiError> {
+fn find_channel(api: &PrivateApi, name: &str) -> Result<Channel, ApiError> {
     let missing = || {
         ApiError::not_found(format!(
             "the configuration has no channel {name:?}; use /api/v1/emit"
@@ -116,9 +134,9 @@ fn find_channel(api: &Api, name: &str) -> Result<Channel, ApiError> {
     api.channels.load().get(name).cloned().ok_or_else(missing)
 }
 
-fn valid_symbol(rule: Option<&Param>, symbol: &str) -> Result<String, ApiError> {
+fn validate_symbol(rule: Option<&ParamRule>, symbol: &str) -> Result<String, ApiError> {
     let is_valid = match rule {
-        Some(rule) => rule.accept(symbol),
+        Some(rule) => rule.normalize_if_valid(symbol),
         None => Some(symbol.to_owned()),
     };
     is_valid.ok_or_else(|| {
@@ -126,14 +144,14 @@ fn valid_symbol(rule: Option<&Param>, symbol: &str) -> Result<String, ApiError> 
     })
 }
 
-fn parse_argument(body: &[u8]) -> Result<Box<RawValue>, ApiError> {
+fn parse_event_argument(body: &[u8]) -> Result<Box<RawValue>, ApiError> {
     let text = fields::body_as_str(body)?;
-    serde_json::from_str(text).map_err(|error| fields::invalid_json(&error))
+    serde_json::from_str(text).map_err(|error| fields::invalid_json_error(&error))
 }
 
 /// Inserts `symbol` as the first field of a quote, replacing any existing one.
-fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
-    let fields = Fields::parse_any(body)?;
+fn insert_symbol_field(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
+    let fields = JsonBodyFields::parse_allowing_unknown_fields(body)?;
     let text = |text: &str| serde_json::to_string(text).expect("strings always serialize");
     let mut quote = format!("{{\"{SYMBOL_PARAM}\":{}", text(symbol));
     for (name, value) in fields.iter().filter(|(name, _)| *name != SYMBOL_PARAM) {
@@ -143,7 +161,7 @@ fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
     Ok(RawValue::from_string(quote).expect("the quote is built from valid JSON"))
 }
 
-fn build_command(
+fn build_emit_command(
     namespace: &str,
     room: String,
     event: &str,
@@ -152,15 +170,15 @@ fn build_command(
     let request = EmitRequest {
         namespace: namespace.to_owned(),
         rooms: vec![room],
-        except: Vec::new(),
+        excluded_rooms: Vec::new(),
         event: Event {
             name: event.to_owned(),
             args: vec![argument],
             attachments: Vec::new(),
         },
         volatile: false,
-        id: None,
-        local: false,
+        idempotency_key: None,
+        local_only: false,
     };
     EmitCommand {
         request,
@@ -183,9 +201,12 @@ mod tests {
             ),
             (r#"{"\"k\"":null}"#, r#"{"symbol":"A","\"k\"":null}"#),
         ] {
-            assert_eq!(with_symbol(body.as_bytes(), "A").unwrap().get(), quote);
+            assert_eq!(
+                insert_symbol_field(body.as_bytes(), "A").unwrap().get(),
+                quote
+            );
         }
-        let error = with_symbol(b"7", "A").unwrap_err();
+        let error = insert_symbol_field(b"7", "A").unwrap_err();
         assert_eq!(
             error.to_string(),
             "the body is a number; it must be an object"

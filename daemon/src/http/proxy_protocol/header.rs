@@ -9,7 +9,7 @@ pub(super) const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 pub(super) const V1_MAX_LEN: usize = 107;
 
 /// Length of the fixed part of a version 2 header, which ends with the length of the rest.
-const V2_FIXED_LEN: usize = 16;
+const V2_FIXED_HEADER_LEN: usize = 16;
 
 /// First bytes of a version 1 header.
 const V1_PREFIX: &[u8] = b"PROXY ";
@@ -34,9 +34,9 @@ const CLIENT_SSL_FLAG: u8 = 0x01;
 pub(super) struct ProxyHeader {
     /// The client's address. `None` for the proxy's own connections, and for unknown or non-IP
     /// clients.
-    pub(super) client: Option<SocketAddr>,
+    pub(super) client_address: Option<SocketAddr>,
     /// Whether the client used TLS to reach the proxy.
-    pub(super) secure: bool,
+    pub(super) client_used_tls: bool,
 }
 
 /// Error from parsing a PROXY protocol header.
@@ -50,19 +50,19 @@ pub(crate) enum HeaderError {
     Malformed,
     /// The header's checksum does not match.
     #[error("the header's checksum is wrong")]
-    Checksum,
+    ChecksumMismatch,
 }
 
 /// Returns whether `bytes` could be the start of a header.
-pub(super) fn is_valid_prefix(bytes: &[u8]) -> bool {
+pub(super) fn is_valid_header_prefix(bytes: &[u8]) -> bool {
     let begins = |with: &[u8]| bytes.iter().zip(with).all(|(one, other)| one == other);
     begins(&V2_SIGNATURE) || begins(V1_PREFIX)
 }
 
 /// Returns the minimum number of bytes still needed to complete the header in `head`, or 0 if it is
 /// complete.
-pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
-    if !is_valid_prefix(head) {
+pub(super) fn missing_header_byte_count(head: &[u8]) -> Result<usize, HeaderError> {
+    if !is_valid_header_prefix(head) {
         return Err(HeaderError::Missing);
     }
     let len = head.len();
@@ -71,10 +71,10 @@ pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
         None => return Ok(1),
         Some(b'P') => {}
         Some(_) => {
-            let Some(&[.., high, low]) = head.get(..V2_FIXED_LEN) else {
-                return Ok(V2_FIXED_LEN - len);
+            let Some(&[.., high, low]) = head.get(..V2_FIXED_HEADER_LEN) else {
+                return Ok(V2_FIXED_HEADER_LEN - len);
             };
-            let total = V2_FIXED_LEN + usize::from(u16::from_be_bytes([high, low]));
+            let total = V2_FIXED_HEADER_LEN + usize::from(u16::from_be_bytes([high, low]));
             return Ok(total.saturating_sub(len));
         }
     }
@@ -93,7 +93,7 @@ pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
 
 /// Parses a complete header.
 pub(super) fn parse(head: &[u8]) -> Result<ProxyHeader, HeaderError> {
-    match head.split_at_checked(V2_FIXED_LEN) {
+    match head.split_at_checked(V2_FIXED_HEADER_LEN) {
         Some((fixed, rest)) if fixed.starts_with(&V2_SIGNATURE) => parse_v2(head, fixed, rest),
         _ => parse_v1(head).ok_or(HeaderError::Malformed),
     }
@@ -126,8 +126,8 @@ fn parse_v1(head: &[u8]) -> Option<ProxyHeader> {
     ip(to)?;
     number(other_port)?;
     Some(ProxyHeader {
-        client: Some(client),
-        secure: false,
+        client_address: Some(client),
+        client_used_tls: false,
     })
 }
 
@@ -147,27 +147,27 @@ fn parse_v2(head: &[u8], fixed: &[u8], rest: &[u8]) -> Result<ProxyHeader, Heade
         3 => 216,
         _ => return Err(HeaderError::Malformed),
     };
-    let client = match (transport, rest.get(..length)) {
+    let client_address = match (transport, rest.get(..length)) {
         (3.., _) => return Err(HeaderError::Malformed),
         // The transport is unspecified, so the addresses must be ignored.
         (0, _) => None,
         (_, None) => return Err(HeaderError::Malformed),
-        (_, Some(addresses)) => source_address(addresses),
+        (_, Some(addresses)) => parse_source_address(addresses),
     };
     let mut parsed = ProxyHeader {
-        client,
-        secure: false,
+        client_address,
+        client_used_tls: false,
     };
-    let mut at = V2_FIXED_LEN + length;
+    let mut at = V2_FIXED_HEADER_LEN + length;
     while let Some((kind, value)) = head.get(at..).and_then(next_tlv) {
         at += 3;
         match (kind, value) {
             (TLV_CRC32C, &[a, b, c, d])
-                if checksum(head, at) != u32::from_be_bytes([a, b, c, d]) =>
+                if compute_crc32c(head, at) != u32::from_be_bytes([a, b, c, d]) =>
             {
-                return Err(HeaderError::Checksum);
+                return Err(HeaderError::ChecksumMismatch);
             }
-            (TLV_SSL, &[client, ..]) => parsed.secure = client & CLIENT_SSL_FLAG != 0,
+            (TLV_SSL, &[client, ..]) => parsed.client_used_tls = client & CLIENT_SSL_FLAG != 0,
             _ => {}
         }
         at += value.len();
@@ -177,7 +177,7 @@ fn parse_v2(head: &[u8], fixed: &[u8], rest: &[u8]) -> Result<ProxyHeader, Heade
 
 /// Extracts the client's address from a block of both addresses followed by both ports. The block's
 /// length gives the family.
-fn source_address(addresses: &[u8]) -> Option<SocketAddr> {
+fn parse_source_address(addresses: &[u8]) -> Option<SocketAddr> {
     let port = |at: usize| u16::from_be_bytes([addresses[at], addresses[at + 1]]);
     match addresses.len() {
         12 => addresses.first_chunk::<4>().map(|ip| (*ip, port(8)).into()),
@@ -197,7 +197,7 @@ fn next_tlv(bytes: &[u8]) -> Option<(u8, &[u8])> {
 
 /// Computes the CRC32c (RFC 4960, Appendix B) of a header, treating the checksum field at offset
 /// `at` as zeros.
-fn checksum(head: &[u8], at: usize) -> u32 {
+fn compute_crc32c(head: &[u8], at: usize) -> u32 {
     let bytes = head.iter().enumerate();
     let bytes = bytes.map(|(n, byte)| if (at..at + 4).contains(&n) { 0 } else { *byte });
     !bytes.fold(!0, |crc: u32, byte| {
@@ -228,61 +228,76 @@ mod tests {
 
     use super::*;
 
-    const CLIENT: &str = "192.0.2.7:49152";
-    const V4: &[u8] = &[192, 0, 2, 7, 10, 0, 0, 1, 0xc0, 0, 0, 80];
+    const CLIENT_ADDRESS: &str = "192.0.2.7:49152";
+    const IPV4_ADDRESS_BLOCK: &[u8] = &[192, 0, 2, 7, 10, 0, 0, 1, 0xc0, 0, 0, 80];
 
     /// Builds a version 2 header as in section 2.2 of the specification.
-    fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
+    fn encode_v2_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = (rest.len() as u16).to_be_bytes();
         let fixed = [0x20 | command, family, length[0], length[1]];
         [&V2_SIGNATURE[..], &fixed, rest].concat()
     }
 
-    fn tlv(kind: u8, value: &[u8]) -> Vec<u8> {
+    fn encode_tlv(kind: u8, value: &[u8]) -> Vec<u8> {
         let length = (value.len() as u16).to_be_bytes();
         [&[kind, length[0], length[1]][..], value].concat()
     }
 
     /// Reads a header incrementally from the start of `stream`. Also returns the number of bytes
     /// consumed.
-    fn read(stream: &[u8]) -> Result<(ProxyHeader, usize), HeaderError> {
+    fn read_header_incrementally(stream: &[u8]) -> Result<(ProxyHeader, usize), HeaderError> {
         let mut consumed = 0;
         loop {
-            match bytes_needed(&stream[..consumed])? {
+            match missing_header_byte_count(&stream[..consumed])? {
                 0 => return parse(&stream[..consumed]).map(|parsed| (parsed, consumed)),
                 more => consumed = stream.len().min(consumed + more),
             }
         }
     }
 
-    fn parsed(header: &[u8]) -> Result<ProxyHeader, HeaderError> {
+    fn parse_exact_header(header: &[u8]) -> Result<ProxyHeader, HeaderError> {
         let request = b"\r\nGET / HTTP/1.1\r\n\r\n";
-        let (parsed, consumed) = read(&[header, request].concat())?;
+        let (parsed, consumed) = read_header_incrementally(&[header, request].concat())?;
         assert_eq!(consumed, header.len(), "{header:?}");
         Ok(parsed)
     }
 
-    fn client(address: &str, secure: bool) -> Result<ProxyHeader, HeaderError> {
-        let client = Some(address.parse().unwrap());
-        Ok(ProxyHeader { client, secure })
+    fn expected_client_header(
+        address: &str,
+        client_used_tls: bool,
+    ) -> Result<ProxyHeader, HeaderError> {
+        let client_address = Some(address.parse().unwrap());
+        Ok(ProxyHeader {
+            client_address,
+            client_used_tls,
+        })
     }
 
-    const NO_CLIENT: Result<ProxyHeader, HeaderError> = Ok(ProxyHeader {
-        client: None,
-        secure: false,
+    const HEADER_WITHOUT_CLIENT_ADDRESS: Result<ProxyHeader, HeaderError> = Ok(ProxyHeader {
+        client_address: None,
+        client_used_tls: false,
     });
 
     #[test]
     fn parses_v1_headers() {
         for (line, expected) in [
-            ("TCP4 192.0.2.7 10.0.0.1 49152 80", client(CLIENT, false)),
+            (
+                "TCP4 192.0.2.7 10.0.0.1 49152 80",
+                expected_client_header(CLIENT_ADDRESS, false),
+            ),
             (
                 "TCP6 2001:db8::7 ::1 1 65535",
-                client("[2001:db8::7]:1", false),
+                expected_client_header("[2001:db8::7]:1", false),
             ),
-            ("UNKNOWN", NO_CLIENT),
-            ("UNKNOWN ffff:: ffff:: 65535 65535", NO_CLIENT),
-            ("UNKNOWN and\rmore \n words than it has", NO_CLIENT),
+            ("UNKNOWN", HEADER_WITHOUT_CLIENT_ADDRESS),
+            (
+                "UNKNOWN ffff:: ffff:: 65535 65535",
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                "UNKNOWN and\rmore \n words than it has",
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
             (
                 "TCP4 192.0.2.7 10.0.0.1 049152 80",
                 Err(HeaderError::Malformed),
@@ -299,15 +314,21 @@ mod tests {
             ("UNKNOWNS", Err(HeaderError::Malformed)),
         ] {
             assert_eq!(
-                parsed(format!("PROXY {line}\r\n").as_bytes()),
+                parse_exact_header(format!("PROXY {line}\r\n").as_bytes()),
                 expected,
                 "{line}"
             );
         }
         let longest = format!("PROXY UNKNOWN {}\r\n", "f".repeat(V1_MAX_LEN - 16));
-        assert_eq!(parsed(longest.as_bytes()), NO_CLIENT);
+        assert_eq!(
+            parse_exact_header(longest.as_bytes()),
+            HEADER_WITHOUT_CLIENT_ADDRESS
+        );
         let longer = longest.replace("\r\n", "f\r\n");
-        assert_eq!(read(longer.as_bytes()), Err(HeaderError::Malformed));
+        assert_eq!(
+            read_header_incrementally(longer.as_bytes()),
+            Err(HeaderError::Malformed)
+        );
     }
 
     #[test]
@@ -320,25 +341,78 @@ mod tests {
         let v6 = [&v6[..], &[0xc0, 0, 0, 80]].concat();
         let unix = [b'/'; 216];
         for (header, expected) in [
-            (v2(1, 0x11, V4), client(CLIENT, false)),
-            (v2(1, 0x12, V4), client(CLIENT, false)),
-            (v2(1, 0x21, &v6), client("[2001:db8::7]:49152", false)),
-            (v2(1, 0x31, &unix), NO_CLIENT),
-            (v2(1, 0x00, &[]), NO_CLIENT),
-            (v2(1, 0x00, &[1; 30]), NO_CLIENT),
-            (v2(1, 0x10, &[3; 5]), NO_CLIENT),
+            (
+                encode_v2_header(1, 0x11, IPV4_ADDRESS_BLOCK),
+                expected_client_header(CLIENT_ADDRESS, false),
+            ),
+            (
+                encode_v2_header(1, 0x12, IPV4_ADDRESS_BLOCK),
+                expected_client_header(CLIENT_ADDRESS, false),
+            ),
+            (
+                encode_v2_header(1, 0x21, &v6),
+                expected_client_header("[2001:db8::7]:49152", false),
+            ),
+            (
+                encode_v2_header(1, 0x31, &unix),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(1, 0x00, &[]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(1, 0x00, &[1; 30]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(1, 0x10, &[3; 5]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
             // With the LOCAL command, the rest of the header is ignored.
-            (v2(0, 0x00, &[]), NO_CLIENT),
-            (v2(0, 0x11, &[]), NO_CLIENT),
-            (v2(0, 0x11, V4), NO_CLIENT),
-            (v2(0, 0x55, &[7; 65_535]), NO_CLIENT),
-            (v2(1, 0x41, V4), Err(HeaderError::Malformed)),
-            (v2(1, 0x13, V4), Err(HeaderError::Malformed)),
-            (v2(1, 0x11, &V4[1..]), Err(HeaderError::Malformed)),
-            (v2(2, 0x11, V4), Err(HeaderError::Malformed)),
-            (v2(0x11, 0x11, V4), Err(HeaderError::Malformed)),
+            (
+                encode_v2_header(0, 0x00, &[]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(0, 0x11, &[]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(0, 0x11, IPV4_ADDRESS_BLOCK),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(0, 0x55, &[7; 65_535]),
+                HEADER_WITHOUT_CLIENT_ADDRESS,
+            ),
+            (
+                encode_v2_header(1, 0x41, IPV4_ADDRESS_BLOCK),
+                Err(HeaderError::Malformed),
+            ),
+            (
+                encode_v2_header(1, 0x13, IPV4_ADDRESS_BLOCK),
+                Err(HeaderError::Malformed),
+            ),
+            (
+                encode_v2_header(1, 0x11, &IPV4_ADDRESS_BLOCK[1..]),
+                Err(HeaderError::Malformed),
+            ),
+            (
+                encode_v2_header(2, 0x11, IPV4_ADDRESS_BLOCK),
+                Err(HeaderError::Malformed),
+            ),
+            (
+                encode_v2_header(0x11, 0x11, IPV4_ADDRESS_BLOCK),
+                Err(HeaderError::Malformed),
+            ),
         ] {
-            assert_eq!(parsed(&header), expected, "{:?}", &header[..V2_FIXED_LEN]);
+            assert_eq!(
+                parse_exact_header(&header),
+                expected,
+                "{:?}",
+                &header[..V2_FIXED_HEADER_LEN]
+            );
         }
     }
 
@@ -346,12 +420,12 @@ mod tests {
     fn ssl_tlv_marks_client_as_secure() {
         // HAProxy's `send-proxy-v2-ssl` writes this TLV even if the client did not use TLS.
         let tls = |client: u8| {
-            tlv(
+            encode_tlv(
                 TLV_SSL,
-                &[&[client, 0, 0, 0, 0][..], &tlv(0x21, b"TLSv1.3")].concat(),
+                &[&[client, 0, 0, 0, 0][..], &encode_tlv(0x21, b"TLSv1.3")].concat(),
             )
         };
-        let long = tlv(0x04, &[0; 60_000]);
+        let long = encode_tlv(0x04, &[0; 60_000]);
         for (tlvs, secure) in [
             (tls(1), true),
             (tls(7), true),
@@ -360,28 +434,45 @@ mod tests {
             ([&long[..], &tls(1)].concat(), true),
             ([&tls(1)[..], &[0, 9, 9]].concat(), true),
         ] {
-            let header = v2(1, 0x11, &[V4, &tlvs].concat());
-            assert_eq!(parsed(&header), client(CLIENT, secure));
+            let header = encode_v2_header(1, 0x11, &[IPV4_ADDRESS_BLOCK, &tlvs].concat());
+            assert_eq!(
+                parse_exact_header(&header),
+                expected_client_header(CLIENT_ADDRESS, secure)
+            );
         }
     }
 
     #[test]
     fn verifies_crc32c_checksum() {
         // The standard CRC32c check value, then a test that the checksum field counts as zeros.
-        assert_eq!(checksum(b"123456789", 9), 0xe306_9283);
-        assert_eq!(checksum(b"12\0\0\0\09", 2), checksum(b"12abcd9", 2));
-        let rest = [V4, &tlv(TLV_CRC32C, &[0; 4]), &tlv(0x04, b"more")].concat();
-        let mut header = v2(1, 0x11, &rest);
-        let at = V2_FIXED_LEN + V4.len() + 3;
-        let right = checksum(&header, at).to_be_bytes();
+        assert_eq!(compute_crc32c(b"123456789", 9), 0xe306_9283);
+        assert_eq!(
+            compute_crc32c(b"12\0\0\0\09", 2),
+            compute_crc32c(b"12abcd9", 2)
+        );
+        let rest = [
+            IPV4_ADDRESS_BLOCK,
+            &encode_tlv(TLV_CRC32C, &[0; 4]),
+            &encode_tlv(0x04, b"more"),
+        ]
+        .concat();
+        let mut header = encode_v2_header(1, 0x11, &rest);
+        let at = V2_FIXED_HEADER_LEN + IPV4_ADDRESS_BLOCK.len() + 3;
+        let right = compute_crc32c(&header, at).to_be_bytes();
         header[at..at + 4].copy_from_slice(&right);
-        assert_eq!(parsed(&header), client(CLIENT, false));
-        header[V2_FIXED_LEN] ^= 1;
-        assert_eq!(parsed(&header), Err(HeaderError::Checksum));
+        assert_eq!(
+            parse_exact_header(&header),
+            expected_client_header(CLIENT_ADDRESS, false)
+        );
+        header[V2_FIXED_HEADER_LEN] ^= 1;
+        assert_eq!(
+            parse_exact_header(&header),
+            Err(HeaderError::ChecksumMismatch)
+        );
     }
 
     #[test]
-    fn rejects_non_header_at_first_mismatch() {
+    fn non_proxy_data_is_rejected_at_first_mismatching_byte() {
         for other in [
             "G",
             "GET / HTTP/1.1\r\n\r\n",
@@ -390,7 +481,7 @@ mod tests {
             "\x16\x03\x01",
         ] {
             assert_eq!(
-                read(other.as_bytes()),
+                read_header_incrementally(other.as_bytes()),
                 Err(HeaderError::Missing),
                 "{other:?}"
             );
@@ -406,8 +497,8 @@ mod tests {
             let start: &[u8] = [&b""[..], V1_PREFIX, &V2_SIGNATURE][version as usize];
             // Pad enough to cover any declared length.
             let stream = [start, &bytes, &vec![b'x'; 70_000]].concat();
-            if let Ok((_, consumed)) = read(&stream) {
-                prop_assert!(consumed <= V2_FIXED_LEN + 0xffff);
+            if let Ok((_, consumed)) = read_header_incrementally(&stream) {
+                prop_assert!(consumed <= V2_FIXED_HEADER_LEN + 0xffff);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! Checks that parsing any PROXY protocol header uses bounded memory.
 
 use proptest::prelude::{Just, prop_oneof, proptest};
-use tidings_test_support::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
-use super::header::{bytes_needed, parse};
+use super::header::{missing_header_byte_count, parse};
 
 const V1_HEADER: &[u8] = b"PROXY TCP6 2001:db8::1 ::1 49152 80\r\nGET / HTTP/1.1\r\n";
 
@@ -15,12 +15,12 @@ const V2_HEADER: &[u8] =
 proptest! {
     #[test]
     fn memory_is_bounded_for_any_input(
-        bytes in mutated(prop_oneof![Just(V1_HEADER.to_vec()), Just(V2_HEADER.to_vec())]),
+        bytes in with_random_mutations(prop_oneof![Just(V1_HEADER.to_vec()), Just(V2_HEADER.to_vec())]),
     ) {
         assert_memory_bound(20, &bytes, || {
             // Read incrementally, as from a stream.
             let mut consumed = 0;
-            while let Ok(more @ 1..) = bytes_needed(&bytes[..consumed]) {
+            while let Ok(more @ 1..) = missing_header_byte_count(&bytes[..consumed]) {
                 if consumed + more > bytes.len() {
                     return;
                 }

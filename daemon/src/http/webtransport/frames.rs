@@ -5,9 +5,9 @@
 use serde::Deserialize;
 
 /// First byte of an unfragmented WebSocket text, binary or close frame.
-const WS_TEXT: u8 = 0x81;
-const WS_BINARY: u8 = 0x82;
-const WS_CLOSE: u8 = 0x88;
+const WS_TEXT_FIRST_BYTE: u8 = 0x81;
+const WS_BINARY_FIRST_BYTE: u8 = 0x82;
+const WS_CLOSE_FIRST_BYTE: u8 = 0x88;
 /// WebSocket clients must mask their frames. A mask of zeros leaves the payload unchanged.
 const WS_MASK_BIT: u8 = 0x80;
 const ZERO_MASK: [u8; 4] = [0; 4];
@@ -24,7 +24,7 @@ pub(super) struct MalformedPacket;
 
 /// Decodes a length from the low seven bits of `first` and the bytes in `more`. Returns it with the
 /// number of bytes used from `more`, or `None` if they have not all arrived.
-fn parse_length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
+fn parse_payload_length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
     match first & 0x7f {
         126 => Some((u16::from_be_bytes(*more.first_chunk()?).into(), 2)),
         127 => Some((u64::from_be_bytes(*more.first_chunk()?), 8)),
@@ -45,7 +45,7 @@ impl OpenPacket {
         let Some((first, rest)) = bytes.split_first() else {
             return Ok(None);
         };
-        let Some((len, more)) = parse_length(*first, rest) else {
+        let Some((len, more)) = parse_payload_length(*first, rest) else {
             return Ok(None);
         };
         if first & BINARY_FLAG != 0 || len == 0 || len > MAX_OPEN_PACKET_BYTES {
@@ -66,42 +66,45 @@ impl OpenPacket {
 #[derive(Debug, Default)]
 pub(super) struct InboundTranscoder {
     /// Bytes of the current header received so far.
-    head: Vec<u8>,
+    partial_header: Vec<u8>,
     /// Payload bytes remaining in the current packet.
-    remaining: u64,
+    remaining_payload_bytes: u64,
 }
 
 impl InboundTranscoder {
     /// Converts the next input bytes and appends the result to `out`.
-    pub(super) fn push(
+    pub(super) fn transcode(
         &mut self,
         mut bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), MalformedPacket> {
         loop {
-            out.extend_from_slice(take_payload(&mut self.remaining, &mut bytes));
+            out.extend_from_slice(take_payload_bytes(
+                &mut self.remaining_payload_bytes,
+                &mut bytes,
+            ));
             let Some((next, rest)) = bytes.split_first() else {
                 return Ok(());
             };
             bytes = rest;
-            self.head.push(*next);
-            let first = self.head[0];
-            let Some((len, _)) = parse_length(first, &self.head[1..]) else {
+            self.partial_header.push(*next);
+            let first = self.partial_header[0];
+            let Some((len, _)) = parse_payload_length(first, &self.partial_header[1..]) else {
                 continue;
             };
             if len == 0 {
                 return Err(MalformedPacket);
             }
             out.push(if first & BINARY_FLAG == 0 {
-                WS_TEXT
+                WS_TEXT_FIRST_BYTE
             } else {
-                WS_BINARY
+                WS_BINARY_FIRST_BYTE
             });
             out.push(WS_MASK_BIT | first & 0x7f);
-            out.extend_from_slice(&self.head[1..]);
+            out.extend_from_slice(&self.partial_header[1..]);
             out.extend_from_slice(&ZERO_MASK);
-            self.head.clear();
-            self.remaining = len;
+            self.partial_header.clear();
+            self.remaining_payload_bytes = len;
         }
     }
 }
@@ -109,19 +112,19 @@ impl InboundTranscoder {
 /// Converts the shard's WebSocket frames to WebTransport packets, incrementally.
 #[derive(Debug, Default)]
 pub(super) struct OutboundTranscoder {
-    head: Vec<u8>,
-    remaining: u64,
+    partial_header: Vec<u8>,
+    remaining_payload_bytes: u64,
     /// Payload of the close frame, once it has started: a two-byte code followed by the reason.
-    close_payload: Option<Vec<u8>>,
+    close_frame_payload: Option<Vec<u8>>,
 }
 
 impl OutboundTranscoder {
     /// Converts the next input bytes and appends the result to `out`. Ignores input after the close
     /// frame.
-    pub(super) fn push(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn transcode(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
         loop {
-            let payload = take_payload(&mut self.remaining, &mut bytes);
-            match &mut self.close_payload {
+            let payload = take_payload_bytes(&mut self.remaining_payload_bytes, &mut bytes);
+            match &mut self.close_frame_payload {
                 Some(close_payload) => close_payload.extend_from_slice(payload),
                 None => out.extend_from_slice(payload),
             }
@@ -129,45 +132,49 @@ impl OutboundTranscoder {
                 return;
             };
             bytes = rest;
-            self.head.push(*next);
-            let [kind, first, more @ ..] = &self.head[..] else {
+            self.partial_header.push(*next);
+            let [kind, first, more @ ..] = &self.partial_header[..] else {
                 continue;
             };
-            let Some((len, _)) = parse_length(*first, more) else {
+            let Some((len, _)) = parse_payload_length(*first, more) else {
                 continue;
             };
             match *kind {
-                WS_CLOSE => self.close_payload = Some(Vec::new()),
+                WS_CLOSE_FIRST_BYTE => self.close_frame_payload = Some(Vec::new()),
                 kind => {
-                    let bytes = if kind == WS_BINARY { BINARY_FLAG } else { 0 };
+                    let bytes = if kind == WS_BINARY_FIRST_BYTE {
+                        BINARY_FLAG
+                    } else {
+                        0
+                    };
                     out.push(bytes | first);
                     out.extend_from_slice(more);
                 }
             }
-            self.head.clear();
-            self.remaining = len;
+            self.partial_header.clear();
+            self.remaining_payload_bytes = len;
         }
     }
 
     /// Returns whether a complete close frame has been received.
     pub(super) fn is_closed(&self) -> bool {
-        self.close_payload.is_some() && self.remaining == 0
+        self.close_frame_payload.is_some() && self.remaining_payload_bytes == 0
     }
 
     /// Returns the close code and reason.
     pub(super) fn close_status(&self) -> (u16, &[u8]) {
         /// Code for a connection that ended without a close frame (RFC 6455, section 7.4.1).
-        const ABNORMAL_CLOSURE: u16 = 1006;
-        let close_payload = self.close_payload.as_deref().unwrap_or_default();
+        const ABNORMAL_CLOSURE_CODE: u16 = 1006;
+        let close_payload = self.close_frame_payload.as_deref().unwrap_or_default();
         match close_payload.split_first_chunk() {
             Some((code, reason)) => (u16::from_be_bytes(*code), reason),
-            None => (ABNORMAL_CLOSURE, &[]),
+            None => (ABNORMAL_CLOSURE_CODE, &[]),
         }
     }
 }
 
 /// Splits up to `remaining` payload bytes off the front of `bytes`, and updates both.
-fn take_payload<'b>(remaining: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
+fn take_payload_bytes<'b>(remaining: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
     let len = bytes
         .len()
         .min(usize::try_from(*remaining).unwrap_or(usize::MAX));
@@ -185,7 +192,7 @@ mod tests {
     use super::*;
 
     /// Encodes a packet as `createPacketEncoderStream` does.
-    fn packet(is_binary: bool, payload: &[u8]) -> Vec<u8> {
+    fn encode_packet(is_binary: bool, payload: &[u8]) -> Vec<u8> {
         let flag = if is_binary { 0x80 } else { 0 };
         let mut packet = match payload.len() {
             len @ ..126 => vec![flag | len as u8],
@@ -203,12 +210,12 @@ mod tests {
 
     #[test]
     fn parses_open_packet() {
-        let new = [packet(false, b"0"), b"more".to_vec()].concat();
+        let new = [encode_packet(false, b"0"), b"more".to_vec()].concat();
         assert_eq!(
             OpenPacket::parse(&new),
             Ok(Some((OpenPacket::default(), 2)))
         );
-        let known = packet(false, br#"0{"sid":"abc"}"#);
+        let known = encode_packet(false, br#"0{"sid":"abc"}"#);
         let sid = Some("abc".to_owned());
         assert_eq!(
             OpenPacket::parse(&known),
@@ -218,11 +225,11 @@ mod tests {
             assert_eq!(OpenPacket::parse(&known[..part]), Ok(None));
         }
         for invalid in [
-            packet(true, b"0"),
-            packet(false, b""),
-            packet(false, b"2"),
-            packet(false, b"0{"),
-            packet(false, &[b'0'; 1025]),
+            encode_packet(true, b"0"),
+            encode_packet(false, b""),
+            encode_packet(false, b"2"),
+            encode_packet(false, b"0{"),
+            encode_packet(false, &[b'0'; 1025]),
         ] {
             assert_eq!(OpenPacket::parse(&invalid), Err(MalformedPacket));
         }
@@ -232,7 +239,7 @@ mod tests {
     fn close_frame_yields_code_and_reason() {
         let mut out = Vec::new();
         let mut outbound = OutboundTranscoder::default();
-        outbound.push(b"\x81\x012\x88\x05\x03\xe9bye\x81\x013", &mut out);
+        outbound.transcode(b"\x81\x012\x88\x05\x03\xe9bye\x81\x013", &mut out);
         assert_eq!((&out[..], outbound.is_closed()), (&b"\x012"[..], true));
         assert_eq!(outbound.close_status(), (1001, &b"bye"[..]));
         assert_eq!(
@@ -244,7 +251,7 @@ mod tests {
     #[test]
     fn rejects_empty_packet() {
         assert_eq!(
-            InboundTranscoder::default().push(&[0], &mut Vec::new()),
+            InboundTranscoder::default().transcode(&[0], &mut Vec::new()),
             Err(MalformedPacket)
         );
     }
@@ -257,15 +264,15 @@ mod tests {
         ) {
             let sent: Vec<u8> = packets
                 .iter()
-                .flat_map(|(is_binary, size)| packet(*is_binary, &vec![7; *size]))
+                .flat_map(|(is_binary, size)| encode_packet(*is_binary, &vec![7; *size]))
                 .collect();
             let (mut inbound, mut masked) = (InboundTranscoder::default(), Vec::new());
-            for_each_chunk(&sent, len, |chunk| inbound.push(chunk, &mut masked).unwrap());
+            for_each_chunk(&sent, len, |chunk| inbound.transcode(chunk, &mut masked).unwrap());
             // Unmask the frames, since a server's frames have no mask.
             let mut plain = Vec::new();
             let mut rest = &masked[..];
             while let [kind, first, more @ ..] = rest {
-                let (size, more_len) = parse_length(*first, more).unwrap();
+                let (size, more_len) = parse_payload_length(*first, more).unwrap();
                 assert_eq!(more[more_len..][..4], ZERO_MASK);
                 plain.extend([&[*kind, first & 0x7f], &more[..more_len]].concat());
                 let (payload, after) = more[more_len + 4..].split_at(size as usize);
@@ -273,7 +280,7 @@ mod tests {
                 rest = after;
             }
             let (mut outbound, mut back) = (OutboundTranscoder::default(), Vec::new());
-            for_each_chunk(&plain, len, |chunk| outbound.push(chunk, &mut back));
+            for_each_chunk(&plain, len, |chunk| outbound.transcode(chunk, &mut back));
             prop_assert_eq!(back, sent);
         }
 
@@ -282,8 +289,8 @@ mod tests {
             assert_memory_bound(20, &bytes, || {
                 let mut out = Vec::new();
                 let opened = OpenPacket::parse(&bytes).is_ok();
-                let passed = InboundTranscoder::default().push(&bytes, &mut out).is_ok();
-                OutboundTranscoder::default().push(&bytes, &mut out);
+                let passed = InboundTranscoder::default().transcode(&bytes, &mut out).is_ok();
+                OutboundTranscoder::default().transcode(&bytes, &mut out);
                 opened && passed
             });
         }

@@ -9,10 +9,10 @@ use serde::{
 };
 use serde_json::json;
 
-use super::Extension;
+use super::ExtensionValue;
 
 /// Maximum number of rooms in an event.
-const MAX_ROOMS: usize = 100_000;
+const MAX_ROOMS_PER_EVENT: usize = 100_000;
 
 /// A MessagePack value other than a list or map.
 #[derive(Debug, PartialEq)]
@@ -24,11 +24,11 @@ pub(in crate::redis) enum Scalar {
     /// JavaScript's `undefined`.
     Undefined,
     /// A value that was skipped, with a description of its type.
-    Other(&'static str),
+    Unsupported(&'static str),
 }
 
 impl Scalar {
-    pub(in crate::redis) fn text(self) -> Option<String> {
+    pub(in crate::redis) fn into_text(self) -> Option<String> {
         match self {
             Self::Text(text) => Some(text),
             _ => None,
@@ -36,13 +36,13 @@ impl Scalar {
     }
 
     /// Converts the value to an object key, as JavaScript would.
-    pub(super) fn into_key<E: Error>(self) -> Result<String, E> {
+    pub(super) fn into_object_key<E: Error>(self) -> Result<String, E> {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
             Self::Bool(value) => Ok(value.to_string()),
             Self::Null => Ok("null".into()),
             Self::Undefined => Ok("undefined".into()),
-            Self::Other(what) => Err(E::custom(format!("the key of a map is {what}"))),
+            Self::Unsupported(what) => Err(E::custom(format!("the key of a map is {what}"))),
         }
     }
 
@@ -51,7 +51,7 @@ impl Scalar {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
             // Skipping an invalid room could turn the emit into a broadcast.
-            Self::Other(what) => Err(E::custom(format!("a room name is {what}"))),
+            Self::Unsupported(what) => Err(E::custom(format!("a room name is {what}"))),
             other => Err(E::custom(format!("a room name is {other:?}"))),
         }
     }
@@ -96,25 +96,25 @@ impl<'de> Deserialize<'de> for Scalar {
             fn visit_bytes<E>(self, value: &[u8]) -> Result<Scalar, E> {
                 Ok(match std::str::from_utf8(value) {
                     Ok(text) => Scalar::Text(text.to_owned()),
-                    Err(_) => Scalar::Other("bytes"),
+                    Err(_) => Scalar::Unsupported("bytes"),
                 })
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Scalar, A::Error> {
                 while items.next_element::<IgnoredAny>()?.is_some() {}
-                Ok(Scalar::Other("a list"))
+                Ok(Scalar::Unsupported("a list"))
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut pairs: A) -> Result<Scalar, A::Error> {
                 while pairs.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                Ok(Scalar::Other("a map"))
+                Ok(Scalar::Unsupported("a map"))
             }
 
             fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<Scalar, D::Error> {
-                Ok(match Extension::deserialize(it)? {
-                    Extension::Undefined => Scalar::Undefined,
-                    Extension::Time(text) => Scalar::Text(text),
-                    Extension::Unknown => Scalar::Null,
+                Ok(match ExtensionValue::deserialize(it)? {
+                    ExtensionValue::Undefined => Scalar::Undefined,
+                    ExtensionValue::Timestamp(text) => Scalar::Text(text),
+                    ExtensionValue::Unknown => Scalar::Null,
                 })
             }
         }
@@ -166,8 +166,9 @@ impl<'de> Deserialize<'de> for RoomNames {
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<String>, A::Error> {
                 let mut names = Vec::new();
                 while let Some(scalar) = items.next_element::<Scalar>()? {
-                    if names.len() == MAX_ROOMS {
-                        let message = format!("the event targets more than {MAX_ROOMS} rooms");
+                    if names.len() == MAX_ROOMS_PER_EVENT {
+                        let message =
+                            format!("the event targets more than {MAX_ROOMS_PER_EVENT} rooms");
                         return Err(A::Error::custom(message));
                     }
                     names.push(scalar.into_room_name()?);
@@ -179,8 +180,8 @@ impl<'de> Deserialize<'de> for RoomNames {
                 self,
                 it: D,
             ) -> Result<Vec<String>, D::Error> {
-                match Extension::deserialize(it)? {
-                    Extension::Undefined => Ok(Vec::new()),
+                match ExtensionValue::deserialize(it)? {
+                    ExtensionValue::Undefined => Ok(Vec::new()),
                     _ => Err(D::Error::custom("a room name is not a string")),
                 }
             }
@@ -193,7 +194,7 @@ impl<'de> Deserialize<'de> for RoomNames {
 }
 
 /// A struct that is filled from the known fields of a map.
-pub(in crate::redis) trait KnownFields: Default {
+pub(in crate::redis) trait FromMapFields: Default {
     /// Reads the value of the field `name`. Returns `false`, without consuming the value, if the
     /// field is unknown.
     fn read_field<'de, A: MapAccess<'de>>(
@@ -205,9 +206,9 @@ pub(in crate::redis) trait KnownFields: Default {
 
 /// Decodes a map into `T`. Any other value counts as an empty map, since PHP encodes those as
 /// lists.
-pub(in crate::redis) struct LenientMap<T>(pub(in crate::redis) T);
+pub(in crate::redis) struct MapOrDefault<T>(pub(in crate::redis) T);
 
-impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {
+impl<'de, T: FromMapFields> Deserialize<'de> for MapOrDefault<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct MapVisitor<T>(PhantomData<T>);
 
@@ -219,7 +220,7 @@ impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {
             };
         }
 
-        impl<'de, T: KnownFields> Visitor<'de> for MapVisitor<T> {
+        impl<'de, T: FromMapFields> Visitor<'de> for MapVisitor<T> {
             type Value = T;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -229,7 +230,7 @@ impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<T, A::Error> {
                 let mut fields = T::default();
                 while let Some(name) = map.next_key::<Scalar>()? {
-                    let name = name.into_key::<A::Error>()?;
+                    let name = name.into_object_key::<A::Error>()?;
                     if !fields.read_field(&name, &mut map)? {
                         map.next_value::<IgnoredAny>()?;
                     }
@@ -243,7 +244,7 @@ impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {
             }
 
             fn visit_newtype_struct<D: Deserializer<'de>>(self, it: D) -> Result<T, D::Error> {
-                Extension::deserialize(it).map(|_| T::default())
+                ExtensionValue::deserialize(it).map(|_| T::default())
             }
 
             fn visit_unit<E>(self) -> Result<T, E> {

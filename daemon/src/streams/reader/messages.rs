@@ -1,23 +1,23 @@
 //! Inputs, actions and timing parameters of the lease state machine.
 
 /// Milliseconds on a node's monotonic clock.
-pub(crate) type Millis = u64;
+pub(crate) type MonotonicMillis = u64;
 
 /// Timing parameters of a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseTiming {
     /// Time without a renewal after which the lease may be claimed.
-    pub(crate) duration: Millis,
+    pub(crate) duration: MonotonicMillis,
     /// Time before the lease's expiry at which the holder stops emitting.
-    pub(crate) safety_margin: Millis,
+    pub(crate) safety_margin: MonotonicMillis,
     /// Interval between renewals when there is no new checkpoint.
-    pub(crate) renew_interval: Millis,
+    pub(crate) renew_interval: MonotonicMillis,
     /// Minimum interval between renewals when there is a new checkpoint.
-    pub(crate) checkpoint_interval: Millis,
+    pub(crate) checkpoint_interval: MonotonicMillis,
     /// Interval at which other nodes read the lease.
-    pub(crate) poll_interval: Millis,
-    /// Delay after a failure.
-    pub(crate) retry_delay: Millis,
+    pub(crate) poll_interval: MonotonicMillis,
+    /// Delay before retrying after a failure to read or claim the lease, or to read the stream.
+    pub(crate) retry_delay: MonotonicMillis,
 }
 
 impl Default for LeaseTiming {
@@ -37,9 +37,9 @@ impl Default for LeaseTiming {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseVersion {
     /// Fencing token: the number of times the lease has been claimed.
-    pub(crate) fence: i64,
+    pub(crate) fencing_token: i64,
     /// Number of times the lease has been written.
-    pub(crate) renewals: i64,
+    pub(crate) renewal_count: i64,
 }
 
 /// The lease document in MongoDB.
@@ -47,26 +47,26 @@ pub(crate) struct LeaseVersion {
 pub(crate) struct Lease<T> {
     pub(crate) version: LeaseVersion,
     /// Id of the claim that acquired the lease.
-    pub(crate) holder: String,
+    pub(crate) holder_claim_id: String,
     /// Whether the holder has released the lease.
     pub(crate) is_released: bool,
     /// Resume token. `None` before the first checkpoint.
-    pub(crate) token: Option<T>,
-    /// Changes accepted since the stream was created.
-    pub(crate) accepted_count: i64,
+    pub(crate) resume_token: Option<T>,
+    /// Number of changes that have been emitted or skipped since the stream was created.
+    pub(crate) processed_change_count: i64,
 }
 
 /// A conditional write that renews the lease and may checkpoint or release it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LeaseRenewal<T> {
-    pub(crate) fence: i64,
-    pub(crate) accepted_count: i64,
+    pub(crate) fencing_token: i64,
+    pub(crate) processed_change_count: i64,
     /// New resume token, if it has changed.
-    pub(crate) token: Option<T>,
-    /// Number of gaps since the last write.
-    pub(crate) gaps: i64,
+    pub(crate) resume_token: Option<T>,
+    /// Number of gaps (runs of missed changes) since the last write to the lease.
+    pub(crate) new_history_loss_count: i64,
     /// Whether this write releases the lease.
-    pub(crate) is_released: bool,
+    pub(crate) releases_lease: bool,
 }
 
 /// Outcome of a conditional write.
@@ -82,7 +82,7 @@ pub(crate) enum WriteOutcome<R> {
 
 /// An event that drives the state machine.
 #[derive(Clone, Debug)]
-pub(crate) enum Input<T> {
+pub(crate) enum LeaseInput<T> {
     /// Time has passed.
     Tick,
     /// Result of reading the lease; `None` on failure.
@@ -91,37 +91,46 @@ pub(crate) enum Input<T> {
     ClaimResult(WriteOutcome<Lease<T>>),
     /// Result of the last renewal.
     RenewalResult(WriteOutcome<()>),
-    /// All changes up to `token` were accepted, `count` of them since the previous such input.
-    Accepted {
-        generation: u64,
-        token: T,
-        count: i64,
+    /// All changes up to this resume token were emitted or skipped. The count covers those since
+    /// the previous such input.
+    ChangesProcessed {
+        stream_generation: u64,
+        resume_token: T,
+        change_count: i64,
     },
     /// The stream failed or could not be opened.
-    Broken { generation: u64 },
+    StreamFailed { stream_generation: u64 },
     /// MongoDB no longer has the changes after the resume token.
-    HistoryLost { generation: u64 },
-    /// All changes that were read have been accepted, in response to [`Action::Finish`].
-    Finished { generation: u64 },
+    HistoryLost { stream_generation: u64 },
+    /// All changes that were read have been emitted or skipped, after the driver was asked to drain
+    /// the stream.
+    StreamDrained { stream_generation: u64 },
     /// The node is shutting down.
-    Leave,
+    Shutdown,
 }
 
 /// An operation that the state machine asks its driver to perform.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Action<T> {
+pub(crate) enum LeaseAction<T> {
     /// Read the lease, creating it if it does not exist.
     ReadLease,
-    /// Claim the lease if its version is still `from`.
-    Claim { from: LeaseVersion, claim: String },
-    /// Start reading and emitting after `token`, or from the present.
-    Open { generation: u64, token: Option<T> },
+    /// Claim the lease if it still has the expected version.
+    ClaimLease {
+        expected_version: LeaseVersion,
+        claim_id: String,
+    },
+    /// Open the change stream and emit the changes after the resume token, or from the present
+    /// without one.
+    OpenStream {
+        stream_generation: u64,
+        resume_token: Option<T>,
+    },
     /// Stop reading, but finish and report the pending emits.
-    Finish,
+    DrainStream,
     /// Stop reading and emitting immediately.
-    Close,
+    CloseStream,
     /// Write a renewal to the lease.
-    Renew(LeaseRenewal<T>),
+    RenewLease(LeaseRenewal<T>),
     /// Report that changes were missed.
-    ReportGap,
+    ReportMissedChanges,
 }

@@ -1,11 +1,12 @@
 //! PURE: decrypts the two formats in which connect-mongo encrypts the field `session`.
 //!
-//! * `crypto.secret`, by kruptein 3: base64 of a DER sequence of six octet strings (ciphertext, MAC,
-//!   nonce, salt, tag, additional data). AES-256-GCM, with a key derived by PBKDF2-HMAC-SHA-512 from a
-//!   per-session salt, which takes milliseconds each time. Its versions differ, and one application
-//!   may have sessions of several: see [`KrupteinVariant`].
-//! * `cryptoAdapter: createWebCryptoAdapter(…)`: base64 of nonce, ciphertext and tag. AES-256-GCM, with
-//!   one key for all sessions, derived by PBKDF2-HMAC-SHA-256 in 310,000 rounds from a fixed salt.
+//! - `crypto.secret`, by kruptein 3: base64 of a DER sequence of six octet strings (ciphertext,
+//!   MAC, nonce, salt, tag, additional data). AES-256-GCM, with a key derived by
+//!   PBKDF2-HMAC-SHA-512 from a per-session salt, which takes milliseconds each time. Its versions
+//!   differ, and one application may have sessions of several: see [`KrupteinVersionParams`].
+//! - `cryptoAdapter: createWebCryptoAdapter(…)`: base64 of nonce, ciphertext and tag. AES-256-GCM,
+//!   with one key for all sessions, derived by PBKDF2-HMAC-SHA-256 in 310,000 rounds from a fixed
+//!   salt.
 //!
 //! Both are supported with connect-mongo's default options.
 
@@ -25,43 +26,43 @@ use ring::{hmac, pbkdf2};
 /// connect-mongo's default salt for the Web Crypto format.
 const WEB_CRYPTO_SALT: &[u8] = b"connect-mongo:webcrypto-default-salt";
 
-const WEB_CRYPTO_ROUNDS: NonZeroU32 =
+const WEB_CRYPTO_PBKDF2_ROUNDS: NonZeroU32 =
     NonZeroU32::new(310_000).expect("the round count is not zero");
 
 /// Key derivation and MAC parameters of one version range of kruptein 3.
 #[derive(Clone, Copy, PartialEq)]
-struct KrupteinVariant {
-    rounds: NonZeroU32,
+struct KrupteinVersionParams {
+    pbkdf2_rounds: NonZeroU32,
     mac_covers_salt_and_nonce: bool,
     /// Whether ciphertext, MAC and additional data are raw bytes rather than base64.
-    is_raw: bool,
+    uses_raw_bytes: bool,
 }
 
-impl KrupteinVariant {
-    const fn new(rounds: u32, mac_covers_salt_and_nonce: bool, is_raw: bool) -> Self {
-        let rounds = NonZeroU32::new(rounds).expect("the round count is not zero");
+impl KrupteinVersionParams {
+    const fn new(rounds: u32, mac_covers_salt_and_nonce: bool, uses_raw_bytes: bool) -> Self {
+        let pbkdf2_rounds = NonZeroU32::new(rounds).expect("the round count is not zero");
         Self {
-            rounds,
+            pbkdf2_rounds,
             mac_covers_salt_and_nonce,
-            is_raw,
+            uses_raw_bytes,
         }
     }
 }
 
 /// The variants introduced by kruptein 3.4, 3.1.3, 3.1.1 and 3.0, in that order.
-const KRUPTEIN_VARIANTS: [KrupteinVariant; 4] = [
-    KrupteinVariant::new(20_000, true, true),
-    KrupteinVariant::new(20_000, true, false),
-    KrupteinVariant::new(15_000, true, false),
-    KrupteinVariant::new(15_000, false, false),
+const KRUPTEIN_VERSION_PARAMS: [KrupteinVersionParams; 4] = [
+    KrupteinVersionParams::new(20_000, true, true),
+    KrupteinVersionParams::new(20_000, true, false),
+    KrupteinVersionParams::new(15_000, true, false),
+    KrupteinVersionParams::new(15_000, false, false),
 ];
 
 const MAC_LEN: usize = 64;
 
-/// Length of an AES-256 key in bytes, followed by those of the GCM nonce and tag.
+/// Length of an AES-256 key in bytes.
 const KEY_LEN: usize = 32;
 const NONCE_LEN: usize = 12;
-const TAG_LEN: usize = 16;
+const GCM_TAG_LEN: usize = 16;
 
 /// Decrypts an application's sessions with its secret. The format is detected automatically.
 #[derive(Clone)]
@@ -86,7 +87,7 @@ impl Cipher {
     /// secret.
     pub(super) fn decrypt(&self, text: &str) -> Option<String> {
         let bytes = BASE64_STANDARD.decode(text).ok()?;
-        let plaintext = match octet_strings(&bytes) {
+        let plaintext = match parse_der_octet_strings(&bytes) {
             Some(parts) => self.decrypt_kruptein(&parts)?,
             None => self.decrypt_web_crypto(bytes)?,
         };
@@ -96,22 +97,22 @@ impl Cipher {
     fn decrypt_kruptein(&self, parts: &[&[u8]; 6]) -> Option<Vec<u8>> {
         let [_, mac, _, salt, ..] = parts;
         let mut key = ([0; KEY_LEN], None);
-        let candidates = KRUPTEIN_VARIANTS
+        let candidates = KRUPTEIN_VERSION_PARAMS
             .iter()
-            .filter(|variant| variant.is_raw == (mac.len() == MAC_LEN));
+            .filter(|variant| variant.uses_raw_bytes == (mac.len() == MAC_LEN));
         for variant in candidates {
-            if key.1 != Some(variant.rounds) {
+            if key.1 != Some(variant.pbkdf2_rounds) {
                 let secret = self.0.secret.as_bytes();
                 pbkdf2::derive(
                     pbkdf2::PBKDF2_HMAC_SHA512,
-                    variant.rounds,
+                    variant.pbkdf2_rounds,
                     salt,
                     secret,
                     &mut key.0,
                 );
-                key.1 = Some(variant.rounds);
+                key.1 = Some(variant.pbkdf2_rounds);
             }
-            if let Some(plaintext) = decrypt_variant(*variant, &key.0, parts) {
+            if let Some(plaintext) = decrypt_kruptein_version(*variant, &key.0, parts) {
                 return Some(plaintext);
             }
         }
@@ -119,7 +120,7 @@ impl Cipher {
     }
 
     fn decrypt_web_crypto(&self, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
-        if bytes.len() < NONCE_LEN + TAG_LEN {
+        if bytes.len() < NONCE_LEN + GCM_TAG_LEN {
             return None;
         }
         let ciphertext = bytes.split_off(NONCE_LEN);
@@ -129,7 +130,7 @@ impl Cipher {
             let secret = self.0.secret.as_bytes();
             pbkdf2::derive(
                 algorithm,
-                WEB_CRYPTO_ROUNDS,
+                WEB_CRYPTO_PBKDF2_ROUNDS,
                 WEB_CRYPTO_SALT,
                 secret,
                 &mut key,
@@ -147,13 +148,13 @@ impl fmt::Debug for Cipher {
 }
 
 /// Verifies and decrypts a kruptein message, assuming one variant and key.
-fn decrypt_variant(
-    variant: KrupteinVariant,
+fn decrypt_kruptein_version(
+    variant: KrupteinVersionParams,
     key: &[u8; KEY_LEN],
     parts: &[&[u8]; 6],
 ) -> Option<Vec<u8>> {
     let [ciphertext, mac, nonce, salt, tag, aad] = parts;
-    let bytes = |part: &[u8]| match variant.is_raw {
+    let bytes = |part: &[u8]| match variant.uses_raw_bytes {
         true => Some(part.to_vec()),
         false => BASE64_STANDARD.decode(part).ok(),
     };
@@ -162,7 +163,7 @@ fn decrypt_variant(
         .into_iter()
         .filter(|_| variant.mac_covers_salt_and_nonce)
     {
-        match variant.is_raw {
+        match variant.uses_raw_bytes {
             true => signed.extend_from_slice(part),
             // JavaScript converts the bytes to a string lossily when it concatenates them.
             false => signed.extend_from_slice(String::from_utf8_lossy(part).as_bytes()),
@@ -200,19 +201,19 @@ fn decrypt_aes_gcm(
 }
 
 /// Parses a DER sequence of exactly six octet strings.
-fn octet_strings(bytes: &[u8]) -> Option<[&[u8]; 6]> {
-    const SEQUENCE: u8 = 0x30;
-    const OCTET_STRING: u8 = 0x04;
-    let (mut inside, rest) = der_element(SEQUENCE, bytes)?;
+fn parse_der_octet_strings(bytes: &[u8]) -> Option<[&[u8]; 6]> {
+    const DER_SEQUENCE_TAG: u8 = 0x30;
+    const DER_OCTET_STRING_TAG: u8 = 0x04;
+    let (mut inside, rest) = parse_der_element(DER_SEQUENCE_TAG, bytes)?;
     let mut parts = [&[][..]; 6];
     for part in &mut parts {
-        (*part, inside) = der_element(OCTET_STRING, inside)?;
+        (*part, inside) = parse_der_element(DER_OCTET_STRING_TAG, inside)?;
     }
     (rest.is_empty() && inside.is_empty()).then_some(parts)
 }
 
 /// Parses one DER element with the given tag. Returns its content and the remaining bytes.
-fn der_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn parse_der_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (found, bytes) = bytes.split_first()?;
     let (first, bytes) = bytes.split_first()?;
     if *found != tag {

@@ -16,9 +16,9 @@ const SHA256_PLACEHOLDER: &str = "{sha256}";
 #[derive(Clone, Debug)]
 pub struct SessionFormat {
     /// Path of the user id within a session.
-    pub user_field: FieldPath,
+    pub user_field_path: FieldPath,
     /// Template for the `_id` of a session's document.
-    pub document_id: DocumentIdTemplate,
+    pub document_id_template: DocumentIdTemplate,
     /// Cipher for encrypted sessions, if the application encrypts them.
     pub cipher: Option<Cipher>,
 }
@@ -28,7 +28,7 @@ pub struct SessionFormat {
 pub struct StoredSession {
     /// The logged-in user, or `None` for an anonymous session.
     pub user: Option<String>,
-    /// Expiry time in Unix milliseconds, or `u64::MAX_HELLO_BYTES` if there is none.
+    /// Expiry time in Unix milliseconds, or `u64::MAX` if there is none.
     pub expires_ms: u64,
     /// Hash of the session's content, as in [`SessionSummary`].
     pub content_hash: u64,
@@ -49,25 +49,25 @@ pub struct SessionSummary {
 pub enum MalformedSession {
     /// The document, or a part of it, is not valid BSON.
     #[error("it is not valid BSON")]
-    Bson,
+    InvalidBson,
     /// `session` is missing, or is neither a string nor a sub-document.
     #[error("its field `session` is neither a string nor a document")]
-    Session,
+    InvalidSessionField,
     /// `session` is not JSON. It may be encrypted.
     #[error("its `session` is not JSON; if it is encrypted, session.secret must be set")]
-    Json,
+    InvalidJson,
     /// `session` cannot be decrypted with the configured secret.
     #[error("its `session` cannot be decrypted with session.secret")]
-    Cipher,
+    DecryptionFailed,
     /// The user id is not a string, an integer or an ObjectId.
     #[error(
         "its user id is not a string, an integer or an ObjectId; if `passport.user` is an object, \
          set session.user_field to the id inside it, such as `passport.user.id`"
     )]
-    User,
+    InvalidUserId,
     /// `expires` is not a date.
     #[error("its field `expires` is not a date")]
-    Expires,
+    InvalidExpiry,
 }
 
 /// Error parsing a [`FieldPath`] or a [`DocumentIdTemplate`].
@@ -75,10 +75,10 @@ pub enum MalformedSession {
 pub enum FormatError {
     /// The path has an empty segment.
     #[error("expected one or more names separated by dots, such as passport.user")]
-    Path,
+    InvalidFieldPath,
     /// The template lacks exactly one placeholder, or has other braces.
     #[error("expected exactly one {SID_PLACEHOLDER} or {SHA256_PLACEHOLDER}, and no other braces")]
-    DocumentId,
+    InvalidIdTemplate,
 }
 
 /// A path to a nested field of a session: member names, outermost first.
@@ -90,7 +90,7 @@ impl FieldPath {
     pub fn parse(text: &str) -> Result<Self, FormatError> {
         let names: Vec<_> = text.split('.').map(str::to_owned).collect();
         match names.iter().any(String::is_empty) {
-            true => Err(FormatError::Path),
+            true => Err(FormatError::InvalidFieldPath),
             false => Ok(Self(names)),
         }
     }
@@ -106,7 +106,7 @@ impl fmt::Display for FieldPath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DocumentIdTemplate {
     prefix: String,
-    hashed: bool,
+    is_session_id_hashed: bool,
     suffix: String,
 }
 
@@ -115,26 +115,27 @@ impl DocumentIdTemplate {
     pub fn parse(text: &str) -> Result<Self, FormatError> {
         let split = text.split_once(SID_PLACEHOLDER).map(|it| (it, false));
         let split = split.or_else(|| text.split_once(SHA256_PLACEHOLDER).map(|it| (it, true)));
-        let ((prefix, suffix), hashed) = split.ok_or(FormatError::DocumentId)?;
+        let ((prefix, suffix), is_session_id_hashed) =
+            split.ok_or(FormatError::InvalidIdTemplate)?;
         if prefix.contains(['{', '}']) || suffix.contains(['{', '}']) {
-            return Err(FormatError::DocumentId);
+            return Err(FormatError::InvalidIdTemplate);
         }
         Ok(Self {
             prefix: prefix.to_owned(),
-            hashed,
+            is_session_id_hashed,
             suffix: suffix.to_owned(),
         })
     }
 
     /// Returns the document `_id` for a session id.
-    pub fn id_for(&self, sid: &str) -> String {
+    pub fn document_id_for(&self, sid: &str) -> String {
         let hash = |sid| {
             Sha256::digest(sid)
                 .iter()
                 .map(|b| format!("{b:02x}"))
                 .collect()
         };
-        let middle: String = match self.hashed {
+        let middle: String = match self.is_session_id_hashed {
             true => hash(sid),
             false => sid.to_owned(),
         };
@@ -143,17 +144,17 @@ impl DocumentIdTemplate {
 
     /// Extracts the session id from a document `_id`. Returns `None` if it does not match, or if
     /// ids are hashed.
-    pub fn sid_of<'a>(&self, id: &'a str) -> Option<&'a str> {
+    pub fn extract_session_id<'a>(&self, id: &'a str) -> Option<&'a str> {
         let plain = id
             .strip_prefix(&*self.prefix)?
             .strip_suffix(&*self.suffix)?;
-        (!self.hashed).then_some(plain)
+        (!self.is_session_id_hashed).then_some(plain)
     }
 }
 
 impl fmt::Display for DocumentIdTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let middle = if self.hashed {
+        let middle = if self.is_session_id_hashed {
             SHA256_PLACEHOLDER
         } else {
             SID_PLACEHOLDER

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::sync_sled;
 use crate::embedded::{kinds::TableKind, tables::TableName};
-use crate::files::{RunState, StorePaths};
+use crate::files::{LastRunState, StorePaths};
 use crate::health::StorageHealth;
 use crate::journal::{
-    Journal, JournalIndex, Position, RowWrite, index::ENTRIES_TABLE, syncer::Syncer,
+    Journal, JournalIndex, Position, RowWrite, index::ENTRIES_TABLE_ID, syncer::FileSyncer,
 };
 use crate::open::{StoreConfig, open, sled_config};
 
@@ -21,21 +21,21 @@ type AllRows = BTreeMap<(TableName, Vec<u8>), Vec<u8>>;
 const ROWS_PER_TABLE: u32 = 300;
 
 /// Generates many rows for each table, some of them large. Only history keys have a fixed format.
-fn all() -> AllRows {
+fn generate_rows() -> AllRows {
     let tables = TableName::ALL
         .into_iter()
-        .filter(|table| *table != TableName::Format)
+        .filter(|table| *table != TableName::FormatVersion)
         // Earlier formats did not have these tables.
         .filter(|table| {
             !matches!(
                 table,
-                TableName::Persisted(TableKind::Secret | TableKind::Version)
+                TableName::Persisted(TableKind::CookieSecret | TableKind::AccountVersion)
             )
         });
     let rows = tables.flat_map(|table| {
         (0..ROWS_PER_TABLE).map(move |number| {
             let key = match table {
-                TableName::History(ENTRIES_TABLE) => {
+                TableName::History(ENTRIES_TABLE_ID) => {
                     [&[7][..], &u64::from(number).to_be_bytes()].concat()
                 }
                 _ => format!("{:x}", number.wrapping_mul(0x9e37_79b9)).into_bytes(),
@@ -53,13 +53,13 @@ fn all() -> AllRows {
     rows.collect()
 }
 
-fn number(table: TableName) -> Option<(&'static str, u8)> {
+fn v2_journal_and_table_id(table: TableName) -> Option<(&'static str, u8)> {
     match table {
         TableName::Persisted(TableKind::Session) => Some(("sessions", 1)),
         TableName::Persisted(TableKind::Counter) => Some(("counters", 3)),
         TableName::Persisted(TableKind::Revocation) => Some(("sessions", 4)),
         TableName::Persisted(TableKind::MongoSession) => Some(("sessions", 5)),
-        TableName::Persisted(TableKind::Connection) => Some(("sessions", 6)),
+        TableName::Persisted(TableKind::ConnectionRecord) => Some(("sessions", 6)),
         TableName::History(table) => Some(("history", table)),
         _ => None,
     }
@@ -69,7 +69,7 @@ fn number(table: TableName) -> Option<(&'static str, u8)> {
 struct NoopIndex;
 
 impl JournalIndex for NoopIndex {
-    fn apply(&mut self, _: RowWrite<'_>, _: Position) -> Option<usize> {
+    fn apply_write(&mut self, _: RowWrite<'_>, _: Position) -> Option<usize> {
         None
     }
 
@@ -77,14 +77,14 @@ impl JournalIndex for NoopIndex {
         false
     }
 
-    fn relocate(&mut self, _: RowWrite<'_>, _: Position) {}
+    fn relocate_row(&mut self, _: RowWrite<'_>, _: Position) {}
 }
 
 /// Writes a store as releases with this format did.
 fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
     fs::create_dir_all(&files.root).unwrap();
     let db = sled_config(files).open().unwrap();
-    let (syncer, sync_thread) = Syncer::start(Arc::new(StorageHealth::new(0))).unwrap();
+    let (syncer, sync_thread) = FileSyncer::start(Arc::new(StorageHealth::new(0))).unwrap();
     let mut journals = BTreeMap::new();
     for name in ["sessions", "counters", "history"]
         .iter()
@@ -95,16 +95,24 @@ fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
         journals.insert(*name, journal);
     }
     for (count, ((table, key), value)) in all.iter().enumerate() {
-        match number(*table).filter(|_| format == 2) {
-            Some((name, table)) => {
+        match v2_journal_and_table_id(*table).filter(|_| format == 2) {
+            Some((name, table_id)) => {
                 let journal = journals.get_mut(name).unwrap();
                 // Include overwritten and deleted rows.
-                let write = |value| RowWrite { table, key, value };
+                let write = |value| RowWrite {
+                    table_id,
+                    key,
+                    value,
+                };
                 journal.commit(&[write(Some(b"earlier"))]).unwrap();
                 journal.commit(&[write(Some(value))]).unwrap();
-                if table != 6 || name != "history" {
+                if table_id != 6 || name != "history" {
                     let key = &[key, &b"gone"[..]].concat()[..];
-                    let write = |value| RowWrite { table, key, value };
+                    let write = |value| RowWrite {
+                        table_id,
+                        key,
+                        value,
+                    };
                     journal.commit(&[write(Some(value)), write(None)]).unwrap();
                 }
             }
@@ -129,29 +137,32 @@ fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
     drop((journals, syncer));
     sync_thread.join().unwrap();
     sync_sled(files).unwrap();
-    RunState::write(files, true).unwrap();
+    LastRunState::write(files, true).unwrap();
 }
 
 /// Opens a store, asserts that it holds exactly these rows, and closes it.
 fn assert_store_contains(root: &Path, all: &AllRows) {
-    let (opened, report) = open(StoreConfig::for_any_disk(root)).unwrap();
-    assert!(!report.fresh && report.rebuilt.is_none(), "{report:?}");
+    let (opened, report) = open(StoreConfig::without_disk_reserve(root)).unwrap();
+    assert!(
+        !report.is_newly_created && report.corrupt_copy_path.is_none(),
+        "{report:?}"
+    );
     let mut found = AllRows::new();
     for table in TableName::ALL
         .into_iter()
-        .filter(|table| *table != TableName::Format)
+        .filter(|table| *table != TableName::FormatVersion)
     {
-        for row in opened.trees.rows_after(table, None) {
+        for row in opened.tables.raw_rows_after_key(table, None) {
             let (key, value) = row.unwrap();
             found.insert((table, key), value);
         }
     }
     assert!(found == *all, "{} of {} rows", found.len(), all.len());
     assert_eq!(
-        opened.trees.table(TableKind::User).len(),
+        opened.tables.table(TableKind::User).len(),
         ROWS_PER_TABLE as usize
     );
-    opened.trees.close(true).unwrap();
+    opened.tables.close(true).unwrap();
     let mut parts: Vec<_> = fs::read_dir(root)
         .unwrap()
         .map(|part| part.unwrap().file_name().into_string().unwrap())
@@ -160,20 +171,20 @@ fn assert_store_contains(root: &Path, all: &AllRows) {
     assert_eq!(parts, ["history", "lock", "sled", "state"]);
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     let mut cp = Command::new("cp");
     assert!(cp.arg("-r").arg(from).arg(to).status().unwrap().success());
 }
 
 #[test]
 fn upgrade_survives_interruption_at_every_step() {
-    let all = all();
+    let all = generate_rows();
     for format in [1, 2] {
         let dir = tempfile::tempdir().unwrap();
         let files = |name: &str| StorePaths::new(&dir.path().join(name)).unwrap();
         let (old, new) = (files("old"), files("new"));
         write_old_store(&old, format, &all);
-        copy(&old.root, &new.root);
+        copy_dir(&old.root, &new.root);
         assert_store_contains(&new.root, &all);
         // A second start finds the migrated store unchanged.
         assert_store_contains(&new.root, &all);
@@ -183,44 +194,44 @@ fn upgrade_survives_interruption_at_every_step() {
         };
         type Interruption<'a> = &'a dyn Fn(&StorePaths);
         let written = |at: &StorePaths| {
-            fs::create_dir(at.upgraded()).unwrap();
+            fs::create_dir(at.finished_upgrade_dir()).unwrap();
             for part in parts {
-                copy(&new.root.join(part), &at.upgraded().join(part));
+                copy_dir(&new.root.join(part), &at.finished_upgrade_dir().join(part));
             }
         };
         let moved = |at: &StorePaths, count: usize| {
             written(at);
             for part in parts.iter().take(count) {
                 let _ = fs::remove_dir_all(at.root.join(part));
-                fs::rename(at.upgraded().join(part), at.root.join(part)).unwrap();
+                fs::rename(at.finished_upgrade_dir().join(part), at.root.join(part)).unwrap();
             }
         };
         let interruptions: [(&str, Interruption<'_>); 6] = [
             ("while the new files are written", &|at| {
-                fs::create_dir(at.upgrading()).unwrap();
-                copy(&new.sled(), &at.upgrading().join("sled"));
-                fs::write(at.upgrading().join("sled/db"), "half").unwrap();
+                fs::create_dir(at.upgrade_staging_dir()).unwrap();
+                copy_dir(&new.sled_dir(), &at.upgrade_staging_dir().join("sled"));
+                fs::write(at.upgrade_staging_dir().join("sled/db"), "half").unwrap();
             }),
             ("after the commit", &written),
             ("after the old files are removed", &|at| {
                 written(at);
-                fs::remove_dir_all(at.sled()).unwrap();
+                fs::remove_dir_all(at.sled_dir()).unwrap();
             }),
             ("after the first part is moved", &|at| moved(at, 1)),
             ("after all parts are moved", &|at| {
                 moved(at, 2);
-                fs::remove_dir(at.upgraded()).unwrap();
+                fs::remove_dir(at.finished_upgrade_dir()).unwrap();
             }),
             ("while the old journals are removed", &|at| {
                 moved(at, 2);
-                fs::remove_dir(at.upgraded()).unwrap();
+                fs::remove_dir(at.finished_upgrade_dir()).unwrap();
                 let _ = fs::remove_file(at.root.join("sessions/0000000001"));
             }),
         ];
         for (number, (when, interrupt)) in interruptions.iter().enumerate() {
             println!("format {format}, {when}");
             let at = files(&number.to_string());
-            copy(&old.root, &at.root);
+            copy_dir(&old.root, &at.root);
             interrupt(&at);
             assert_store_contains(&at.root, &all);
             fs::remove_dir_all(&at.root).unwrap();
@@ -231,16 +242,16 @@ fn upgrade_survives_interruption_at_every_step() {
 /// Corruption in an old journal is reported, and the readable rows are migrated.
 #[test]
 fn corrupt_old_store_is_copied_and_salvaged() {
-    let mut all = all();
+    let mut all = generate_rows();
     let dir = tempfile::tempdir().unwrap();
     let files = StorePaths::new(&dir.path().join("store")).unwrap();
     write_old_store(&files, 2, &all);
     fs::remove_dir_all(files.root.join("counters")).unwrap();
-    let (opened, report) = open(StoreConfig::for_any_disk(&files.root)).unwrap();
-    assert!(report.rebuilt.unwrap().join("sessions").exists());
-    opened.trees.close(true).unwrap();
+    let (opened, report) = open(StoreConfig::without_disk_reserve(&files.root)).unwrap();
+    assert!(report.corrupt_copy_path.unwrap().join("sessions").exists());
+    opened.tables.close(true).unwrap();
     drop(opened.lock);
-    fs::remove_file(files.possible_loss_marker()).unwrap();
+    fs::remove_file(files.possible_data_loss_marker()).unwrap();
     all.retain(|(table, _), _| *table != TableName::Persisted(TableKind::Counter));
     assert_store_contains(&files.root, &all);
 }

@@ -15,13 +15,13 @@ use serde_json::{Map, Value, json, value::RawValue};
 use tidings::{
     event::{EmitRequest, Event, RoomClass},
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
-        NamespaceRules, SocketContext, SocketView,
+        AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
+        Effect, NamespaceRules, SocketContext, SocketView,
     },
     http::public::{AppRoutes, PublicRequest},
     hub::{
-        order::EmitOrder,
-        query::{SocketAction, SocketInfo, Target},
+        order::EmitOrderTracker,
+        query::{SocketAction, SocketInfo, SocketSelector},
     },
     node::Node,
     shard::connections::state_machine::Reason,
@@ -37,40 +37,43 @@ const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The test handler and its control API.
 #[derive(Default)]
-pub(crate) struct Kit {
-    recordings: Arc<Recordings>,
+pub(crate) struct ControlApiHandler {
+    recorded_events: Arc<RecordedEvents>,
 }
 
 /// Events recorded on this node, for drivers to query later.
 #[derive(Default)]
-struct Recordings {
+struct RecordedEvents {
     /// Sockets that have disconnected.
     disconnects: Mutex<Vec<Value>>,
     /// Server-side events from other nodes that need no acknowledgement.
     server_events: Mutex<Vec<Value>>,
 }
 
-impl Handler for Kit {
-    fn namespace(&self, name: &str) -> Option<NamespaceRules> {
+impl ApplicationHandler for ControlApiHandler {
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         let is_identifier = |rest: &str| {
             !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
         };
         let known =
             matches!(name, "/" | "/kit") || name.strip_prefix("/dyn-").is_some_and(is_identifier);
         known.then_some(NamespaceRules {
-            recoverable: true,
-            is_static: true,
+            has_recoverable_rooms: true,
+            is_configured_by_name: true,
         })
     }
 
-    fn class(&self, _namespace: &str, _room: &str) -> RoomClass {
+    fn room_class(&self, _namespace: &str, _room: &str) -> RoomClass {
         RoomClass::Recoverable
     }
 
-    fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
+    fn authorize_connect(
+        &self,
+        request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
         Box::pin(async move {
             let auth: Option<Value> = request
-                .auth
+                .auth_payload
                 .and_then(|auth| serde_json::from_str(auth.get()).ok());
             let token = auth.as_ref().and_then(|auth| auth.get("token"));
             if &*request.namespace == "/kit" && token != Some(&json!("secret")) {
@@ -80,11 +83,11 @@ impl Handler for Kit {
                     data: Some(data),
                 });
             }
-            Ok(Admission::default())
+            Ok(AdmittedClient::default())
         })
     }
 
-    fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
+    fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
         let args: Vec<Box<RawValue>> = event
             .event
             .args
@@ -92,7 +95,7 @@ impl Handler for Kit {
             .map(|arg| (*arg).to_owned())
             .collect();
         let attachments = event.attachments.to_vec();
-        match (&*event.event.name, event.ack) {
+        match (&*event.event.name, event.ack_id) {
             ("echo", Some(id)) => context.push_effect(Effect::Ack {
                 id,
                 args,
@@ -102,15 +105,15 @@ impl Handler for Kit {
                 let request = EmitRequest {
                     namespace: context.socket.namespace.to_string(),
                     rooms: vec![context.socket.id.to_string()],
-                    except: Vec::new(),
+                    excluded_rooms: Vec::new(),
                     event: Event {
                         name: "echo-back".to_owned(),
                         args,
                         attachments,
                     },
                     volatile: false,
-                    id: None,
-                    local: false,
+                    idempotency_key: None,
+                    local_only: false,
                 };
                 context.push_effect(Effect::Broadcast(request));
             }
@@ -118,7 +121,7 @@ impl Handler for Kit {
         }
     }
 
-    fn server_event(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
+    fn on_event_from_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
         let args: Vec<Value> = args
             .iter()
             .filter_map(|arg| serde_json::from_str(arg.get()).ok())
@@ -128,18 +131,18 @@ impl Handler for Kit {
                 &json!({ "server": std::process::id(), "got": args }),
             ));
         }
-        let mut events = lock(&self.recordings.server_events);
+        let mut events = lock(&self.recorded_events.server_events);
         if events.len() < MAX_RECORDED_ENTRIES {
             events.push(json!({ "event": event, "args": args }));
         }
         None
     }
 
-    fn disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
+    fn on_disconnected(&self, socket: &SocketView<'_>, reason: Reason) {
         let at = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let mut disconnects = lock(&self.recordings.disconnects);
+        let mut disconnects = lock(&self.recorded_events.disconnects);
         if disconnects.len() < MAX_RECORDED_ENTRIES {
             disconnects.push(json!({
                 "nsp": &**socket.namespace,
@@ -155,13 +158,17 @@ impl Handler for Kit {
     }
 }
 
-impl AppRoutes for Kit {
+impl AppRoutes for ControlApiHandler {
     fn has_path(&self, path: &str) -> bool {
         path.starts_with(CONTROL_PATH_PREFIX)
     }
 
-    fn reply(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>> {
-        let recordings = self.recordings.clone();
+    fn handle_request(
+        &self,
+        node: Arc<Node>,
+        request: PublicRequest,
+    ) -> BoxFuture<Response<Full<Bytes>>> {
+        let recordings = self.recorded_events.clone();
         Box::pin(async move {
             let operation = request.path.trim_start_matches(CONTROL_PATH_PREFIX);
             let body = match request.body.is_empty() {
@@ -169,7 +176,9 @@ impl AppRoutes for Kit {
                 false => serde_json::from_slice(&request.body).map_err(|error| error.to_string()),
             };
             let outcome = match body {
-                Ok(Value::Object(body)) => control(&node, &recordings, operation, &body).await,
+                Ok(Value::Object(body)) => {
+                    run_control_operation(&node, &recordings, operation, &body).await
+                }
                 Ok(_) => Err("the body must be an object".to_owned()),
                 Err(error) => Err(error),
             };
@@ -189,9 +198,9 @@ impl AppRoutes for Kit {
     }
 }
 
-async fn control(
+async fn run_control_operation(
     node: &Node,
-    recordings: &Recordings,
+    recordings: &RecordedEvents,
     operation: &str,
     body: &Map<String, Value>,
 ) -> Result<Value, String> {
@@ -199,22 +208,22 @@ async fn control(
         None => "/".to_owned(),
         Some(nsp) => nsp.as_str().ok_or("nsp must be a string")?.to_owned(),
     };
-    let target = target(&namespace, body)?;
+    let target = parse_socket_selector(&namespace, body)?;
     let (hub, relay) = (node.hub(), node.relay());
     let act = async |act| {
-        relay.socket_action(node, target.clone(), act).await;
+        relay.apply_socket_action(node, target.clone(), act).await;
         Ok(json!({ "ok": true }))
     };
     match operation {
         "emit" => {
-            hub.emit(node, parse_emit(&namespace, body)?)
+            hub.emit(node, parse_emit_request(&namespace, body)?)
                 .await
                 .map_err(|error| error.to_string())?;
             Ok(json!({ "ok": true }))
         }
         "ask" => emit_with_ack(node, &namespace, body).await,
-        "join" => act(SocketAction::Join(string_list(body, "join")?)).await,
-        "leave" => act(SocketAction::Leave(string_list(body, "leave")?)).await,
+        "join" => act(SocketAction::Join(parse_string_list(body, "join")?)).await,
+        "leave" => act(SocketAction::Leave(parse_string_list(body, "leave")?)).await,
         "kick" => match body.get("mode").and_then(Value::as_str) {
             Some("namespace") => act(SocketAction::Disconnect { close: false }).await,
             Some("close") => act(SocketAction::Disconnect { close: true }).await,
@@ -222,18 +231,21 @@ async fn control(
             _ => Err("mode must be namespace, close or engine".to_owned()),
         },
         "sockets" => {
-            let found = relay.sockets(node, target).await;
-            Ok(found.value.iter().map(socket).collect())
+            let found = relay.list_sockets(node, target).await;
+            Ok(found.merged_value.iter().map(socket_details_json).collect())
         }
         "local" => Ok(hub
-            .sockets(target)
+            .list_sockets(target)
             .await
             .iter()
             .map(local_socket_json)
             .collect()),
         "rooms" => {
-            let rooms = relay.rooms(node, &namespace).await.value;
-            let sockets = relay.sockets(node, target).await.value;
+            let rooms = relay
+                .room_member_counts(node, &namespace)
+                .await
+                .merged_value;
+            let sockets = relay.list_sockets(node, target).await.merged_value;
             let ids = sockets.iter().map(|socket| socket.id.to_string());
             Ok(rooms
                 .keys()
@@ -242,28 +254,30 @@ async fn control(
                 .collect())
         }
         "count" => {
-            let peers = relay.cluster().map_or(0, |cluster| cluster.peers().len());
+            let peers = relay
+                .cluster()
+                .map_or(0, |cluster| cluster.live_peer_names().len());
             Ok(json!(1 + peers))
         }
         "gone" => Ok(Value::Array(lock(&recordings.disconnects).clone())),
-        "server-side-emit" => server_event(node, body).await,
+        "server-side-emit" => emit_server_side_event(node, body).await,
         "server-side-got" => Ok(Value::Array(lock(&recordings.server_events).clone())),
         other => Err(format!("unknown operation {other}")),
     }
 }
 
 /// Sends a server-side event to the other nodes. With `ack`, returns their responses.
-async fn server_event(node: &Node, body: &Map<String, Value>) -> Result<Value, String> {
+async fn emit_server_side_event(node: &Node, body: &Map<String, Value>) -> Result<Value, String> {
     let event = body.get("event").and_then(Value::as_str);
     let event = event.ok_or("event must be a string")?;
     let args = body.get("args").and_then(Value::as_array);
     let args = args.into_iter().flatten().map(to_raw_json).collect();
-    let found = node.relay().server_event(event, args).await;
+    let found = node.relay().send_event_to_peer_handlers(event, args).await;
     if body.get("ack") != Some(&json!(true)) {
         return Ok(json!({ "ok": true }));
     }
-    let err = (!found.unresponsive.is_empty()).then_some("operation has timed out");
-    Ok(json!({ "err": err, "responses": found.value }))
+    let err = (!found.unresponsive_peers.is_empty()).then_some("operation has timed out");
+    Ok(json!({ "err": err, "responses": found.merged_value }))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -279,15 +293,15 @@ async fn emit_with_ack(
         .get("timeout")
         .and_then(Value::as_u64)
         .map(Duration::from_millis);
-    let request = parse_emit(namespace, body)?;
+    let request = parse_emit_request(namespace, body)?;
     let timeout = timeout.unwrap_or(DEFAULT_ACK_TIMEOUT);
-    let mut order = EmitOrder::default();
+    let mut order = EmitOrderTracker::default();
     let pending = node
         .relay()
         .emit_with_ack(node, &mut order, request, timeout);
     let pending = pending.await.map_err(|error| error.to_string())?;
     let (collected, unreachable) = pending.collect().await;
-    let err = (!collected.missing.is_empty() || !unreachable.is_empty())
+    let err = (!collected.unacked_socket_ids.is_empty() || !unreachable.is_empty())
         .then_some("operation has timed out");
     let responses: Vec<Value> = collected
         .responses
@@ -303,18 +317,21 @@ async fn emit_with_ack(
     Ok(json!({ "err": err, "responses": responses }))
 }
 
-fn target(namespace: &str, body: &Map<String, Value>) -> Result<Target, String> {
-    let rooms = string_list(body, "rooms")?;
-    Ok(Target {
+fn parse_socket_selector(
+    namespace: &str,
+    body: &Map<String, Value>,
+) -> Result<SocketSelector, String> {
+    let rooms = parse_string_list(body, "rooms")?;
+    Ok(SocketSelector {
         namespace: Some(namespace.to_owned()),
         everybody: rooms.is_empty(),
         rooms,
-        except: string_list(body, "except")?,
+        except: parse_string_list(body, "except")?,
         users: Vec::new(),
     })
 }
 
-fn parse_emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, String> {
+fn parse_emit_request(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest, String> {
     let flag = |name: &str| {
         body.get("flags")
             .and_then(|flags| flags.get(name))
@@ -336,20 +353,20 @@ fn parse_emit(namespace: &str, body: &Map<String, Value>) -> Result<EmitRequest,
         .collect();
     Ok(EmitRequest {
         namespace: namespace.to_owned(),
-        rooms: string_list(body, "rooms")?,
-        except: string_list(body, "except")?,
+        rooms: parse_string_list(body, "rooms")?,
+        excluded_rooms: parse_string_list(body, "except")?,
         event: Event {
             name: name.to_owned(),
             args,
             attachments,
         },
         volatile: flag("volatile"),
-        id: None,
-        local: flag("local"),
+        idempotency_key: None,
+        local_only: flag("local"),
     })
 }
 
-fn string_list(body: &Map<String, Value>, name: &str) -> Result<Vec<String>, String> {
+fn parse_string_list(body: &Map<String, Value>, name: &str) -> Result<Vec<String>, String> {
     let type_error = || format!("{name} must be a string or a list of strings");
     match body.get(name) {
         None | Some(Value::Null) => Ok(Vec::new()),
@@ -366,13 +383,13 @@ fn local_socket_json(socket: &SocketInfo) -> Value {
     json!({
         "id": &*socket.id,
         "recovered": socket.recovered,
-        "rooms": rooms(socket),
+        "rooms": socket_room_names(socket),
         "transport": socket.transport,
         "engine": &*socket.connection,
     })
 }
 
-fn socket(socket: &SocketInfo) -> Value {
+fn socket_details_json(socket: &SocketInfo) -> Value {
     let url = socket.handshake.url.clone().unwrap_or_default();
     let query: Map<String, Value> = url
         .split_once('?')
@@ -395,14 +412,14 @@ fn socket(socket: &SocketInfo) -> Value {
         .unwrap_or_else(|| json!({}));
     json!({
         "id": &*socket.id,
-        "rooms": rooms(socket),
+        "rooms": socket_room_names(socket),
         "data": {},
         "handshake": { "auth": auth, "query": query, "headers": headers, "url": url },
     })
 }
 
 /// Returns a socket's rooms, including the room named after its id.
-fn rooms(socket: &SocketInfo) -> Vec<&str> {
+fn socket_room_names(socket: &SocketInfo) -> Vec<&str> {
     std::iter::once(&*socket.id)
         .chain(socket.rooms.iter().map(|room| &**room))
         .collect()

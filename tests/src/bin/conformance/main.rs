@@ -60,7 +60,7 @@ fn main() -> ExitCode {
         .build();
     match runtime
         .expect("failed to create the runtime")
-        .block_on(run(arguments))
+        .block_on(run_server(arguments))
     {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -70,15 +70,15 @@ fn main() -> ExitCode {
     }
 }
 
-async fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
+async fn run_server(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     let scratch = tempfile::tempdir()?;
-    let config = configure(&arguments, &scratch)?;
-    let gateway = build(&config, arguments.profile).await?;
+    let config = build_config(&arguments, &scratch)?;
+    let gateway = build_gateway(&config, arguments.profile).await?;
     let listener = gateway::bind("--listen", arguments.listen).await?;
     let address = listener.local_addr()?;
-    gateway.wait_until_joined().await;
+    gateway.wait_until_cluster_joined().await;
     gateway.mark_ready();
-    gateway.accept(listener)?;
+    gateway.start_accepting(listener)?;
     let mut stdout = std::io::stdout();
     if let Some(cluster) = gateway.node().relay().cluster() {
         writeln!(stdout, "cluster at {}", cluster.address())?;
@@ -98,12 +98,12 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-fn configure(
+fn build_config(
     arguments: &Arguments,
     scratch: &tempfile::TempDir,
 ) -> Result<Config, Box<dyn std::error::Error>> {
     let mut config = match &arguments.config {
-        Some(file) => Config::load(Some(file), tidings::config::environment())?,
+        Some(file) => Config::load(Some(file), tidings::config::process_env_vars())?,
         None => {
             let mut config = Config::default();
             config.node.data_dir = scratch.path().to_owned();
@@ -115,7 +115,7 @@ fn configure(
     config.limits.subscriptions_per_user = 0;
     config.limits.payload = 1_000_000;
     config.http.origins =
-        vec![tidings::config::Origin::parse("*").ok_or("failed to parse the origin `*`")?];
+        vec![tidings::config::AllowedOrigin::parse("*").ok_or("failed to parse the origin `*`")?];
     config.drain.spread = Duration::ZERO;
     let (interval, timeout, connect) = match arguments.profile {
         Profile::Suite => (300, 200, 1000),
@@ -130,25 +130,28 @@ fn configure(
     Ok(config)
 }
 
-async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::gateway::StartError> {
+async fn build_gateway(
+    config: &Config,
+    profile: Profile,
+) -> Result<Gateway, tidings::gateway::StartError> {
     let extras = TestOptions {
-        raw_path: Some("/engine.io/".to_owned()),
+        raw_engine_io_path: Some("/engine.io/".to_owned()),
     };
-    gateway::build(config, extras, async |_services| {
+    gateway::build_gateway(config, extras, async |_services| {
         Ok(match profile {
             Profile::Suite | Profile::Patient | Profile::Lenient => Application {
-                handler: Arc::new(suite::SuiteHandler),
-                routes: Arc::new(NoRoutes),
+                client_handler: Arc::new(suite::EchoHandler),
+                public_routes: Arc::new(NoRoutes),
                 admin_ui: None,
-                hooks: Default::default(),
+                webhooks: Default::default(),
             },
             Profile::Kit => {
-                let kit = Arc::new(kit::Kit::default());
+                let kit = Arc::new(kit::ControlApiHandler::default());
                 Application {
-                    handler: kit.clone(),
-                    routes: kit,
+                    client_handler: kit.clone(),
+                    public_routes: kit,
                     admin_ui: None,
-                    hooks: Default::default(),
+                    webhooks: Default::default(),
                 }
             }
         })
@@ -156,7 +159,7 @@ async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::ga
     .await
 }
 
-/// A `AppRoutes` implementation without any routes.
+/// An `AppRoutes` implementation without any routes.
 struct NoRoutes;
 
 impl AppRoutes for NoRoutes {
@@ -164,7 +167,7 @@ impl AppRoutes for NoRoutes {
         false
     }
 
-    fn reply(
+    fn handle_request(
         &self,
         _node: Arc<Node>,
         _request: PublicRequest,

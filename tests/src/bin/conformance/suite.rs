@@ -4,35 +4,38 @@ use serde_json::value::RawValue;
 use tidings::{
     event::{Event, RoomClass},
     handler::{
-        Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
-        NamespaceRules, SocketContext,
+        AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
+        Effect, NamespaceRules, SocketContext,
     },
     shard::connections::state_machine::RawMessage,
 };
 
 /// Echo handler for the official test suites.
-pub(crate) struct SuiteHandler;
+pub(crate) struct EchoHandler;
 
-impl Handler for SuiteHandler {
-    fn namespace(&self, name: &str) -> Option<NamespaceRules> {
+impl ApplicationHandler for EchoHandler {
+    fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         matches!(name, "/" | "/custom").then_some(NamespaceRules {
-            recoverable: false,
-            is_static: true,
+            has_recoverable_rooms: false,
+            is_configured_by_name: true,
         })
     }
 
-    fn class(&self, _namespace: &str, _room: &str) -> RoomClass {
+    fn room_class(&self, _namespace: &str, _room: &str) -> RoomClass {
         RoomClass::Live
     }
 
-    fn connect(&self, _request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
-        Box::pin(async { Ok(Admission::default()) })
+    fn authorize_connect(
+        &self,
+        _request: ConnectRequest,
+    ) -> BoxFuture<Result<AdmittedClient, ConnectError>> {
+        Box::pin(async { Ok(AdmittedClient::default()) })
     }
 
-    fn connected(&self, context: &mut SocketContext<'_>) {
-        let auth = match context.socket.auth {
+    fn on_connected(&self, context: &mut SocketContext<'_>) {
+        let auth = match context.socket.auth_payload {
             Some(auth) => auth.to_owned(),
-            None => empty_object(),
+            None => empty_json_object(),
         };
         context.emit(Event {
             name: "auth".into(),
@@ -41,7 +44,7 @@ impl Handler for SuiteHandler {
         });
     }
 
-    fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
+    fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
         let args = event
             .event
             .args
@@ -49,7 +52,7 @@ impl Handler for SuiteHandler {
             .map(|arg| (*arg).to_owned())
             .collect();
         let attachments = event.attachments.to_vec();
-        match (&*event.event.name, event.ack) {
+        match (&*event.event.name, event.ack_id) {
             ("message", _) => {
                 context.emit(Event {
                     name: "message-back".into(),
@@ -66,7 +69,7 @@ impl Handler for SuiteHandler {
         }
     }
 
-    fn raw(&self, message: RawMessage) -> Option<RawMessage> {
+    fn on_raw_engine_io_message(&self, message: RawMessage) -> Option<RawMessage> {
         Some(message)
     }
 
@@ -75,6 +78,6 @@ impl Handler for SuiteHandler {
     }
 }
 
-fn empty_object() -> Box<RawValue> {
+fn empty_json_object() -> Box<RawValue> {
     RawValue::from_string("{}".to_owned()).expect("an empty object is JSON")
 }

@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde_json::json;
 use tidings_tests::express::COOKIE_SECRETS;
-use tidings_tests::sio::SocketEnd;
-use tidings_tests::{Cluster, ExpressApp, Mongod, RunningNode, eventually};
+use tidings_tests::sio::DisconnectKind;
+use tidings_tests::{ClusterBuilder, ExpressApp, Mongod, RunningNode, eventually};
 
 /// Guaranteed maximum time from a logout until its sockets are closed.
-const LOGOUT_PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
+const MAX_LOGOUT_PROPAGATION_TIME: Duration = Duration::from_secs(2);
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 
 async fn wait_for_change_stream(node: &RunningNode) {
     eventually("logouts are detected by change stream", async || {
-        let health = node.health().await;
+        let health = node.fetch_health_report().await;
         health["mongodb"]["logout"]["by"] == "changeStream"
     })
     .await;
@@ -23,20 +23,23 @@ async fn wait_for_change_stream(node: &RunningNode) {
 
 #[tokio::test]
 async fn login_and_logout_apply_on_all_nodes() {
-    let mongo = Mongod::shared().await;
-    let cluster = Cluster::of(NAMES)
-        .config("auth.mode", "session")
-        .config("auth.secrets", json!(COOKIE_SECRETS))
-        .config("mongodb.uri", mongo.uri())
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let cluster = ClusterBuilder::with_nodes(NODE_NAMES)
+        .with_config_value("auth.mode", "session")
+        .with_config_value("auth.secrets", json!(COOKIE_SECRETS))
+        .with_config_value("mongodb.uri", mongo.uri())
         .start();
     let (cluster, express) = tokio::join!(cluster, ExpressApp::start(mongo.uri(), &[]));
-    for name in NAMES {
+    for name in NODE_NAMES {
         wait_for_change_stream(&cluster[name]).await;
     }
     let (alice, other) = (express.login("alice").await, express.login("alice").await);
-    let mut by_auth = join_all(NAMES.map(|name| cluster[name].connect(&alice.session))).await;
-    let by_cookie = NAMES.map(|name| {
-        let client = cluster[name].client().header("Cookie", &alice.cookie);
+    let mut by_auth =
+        join_all(NODE_NAMES.map(|name| cluster[name].connect_client(&alice.session))).await;
+    let by_cookie = NODE_NAMES.map(|name| {
+        let client = cluster[name]
+            .client_builder()
+            .header("Cookie", &alice.cookie);
         async move {
             client
                 .connect()
@@ -45,26 +48,32 @@ async fn login_and_logout_apply_on_all_nodes() {
         }
     });
     by_auth.extend(join_all(by_cookie).await);
-    let mut others = join_all(NAMES.map(|name| cluster[name].connect(&other.session))).await;
+    let mut others =
+        join_all(NODE_NAMES.map(|name| cluster[name].connect_client(&other.session))).await;
     express.logout(&alice).await;
     let started_at = Instant::now();
     for client in &mut by_auth {
-        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+        assert_eq!(
+            client.wait_for_disconnect().await,
+            DisconnectKind::ServerDisconnect
+        );
     }
     let elapsed = started_at.elapsed();
     assert!(
-        elapsed < LOGOUT_PROPAGATION_LIMIT,
+        elapsed < MAX_LOGOUT_PROPAGATION_TIME,
         "the last socket ended after {elapsed:?}"
     );
-    for name in NAMES {
-        let client = cluster[name].client().auth(alice.session.auth());
-        let error = client.connect_error().await;
+    for name in NODE_NAMES {
+        let client = cluster[name]
+            .client_builder()
+            .auth(alice.session.auth_payload());
+        let error = client.expect_connect_error().await;
         assert_eq!(error["data"]["code"], "invalid_session");
     }
     cluster["a"]
         .emit(json!({"user": "alice", "event": "still here", "args": [1]}))
         .await;
     for client in &mut others {
-        client.expect("still here").await;
+        client.expect_event("still here").await;
     }
 }

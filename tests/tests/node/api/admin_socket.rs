@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn admin_socket_is_owner_only() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let sockets: Vec<_> = std::fs::read_dir(node.data_dir())
         .expect("read data dir")
         .map(|entry| entry.expect("read succeeds"))
@@ -28,11 +28,11 @@ async fn admin_socket_is_owner_only() {
 
 #[tokio::test]
 async fn removing_user_disconnects_their_sockets() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let add = ["user", "add", "alice", "--password-stdin"];
-    node.run_ok(&add, "correct horse\n");
-    let mut alice = node.connect_new_session("alice").await;
-    let out = node.run_ok(&["user", "remove", "alice"], "");
+    node.run_cli_expecting_success(&add, "correct horse\n");
+    let mut alice = node.connect_with_new_session("alice").await;
+    let out = node.run_cli_expecting_success(&["user", "remove", "alice"], "");
     assert!(out.contains("1 session ended"), "{out}");
-    alice.wait_for_end().await;
+    alice.wait_for_disconnect().await;
 }

@@ -6,41 +6,54 @@ use super::*;
 
 const EMIT_BODY: &str = r#"{"user":"alice","event":"e"}"#;
 
-async fn post(node: &RunningNode, route: &str, header: (&str, &str), body: &str) -> Response {
+async fn post_with_header(
+    node: &RunningNode,
+    route: &str,
+    header: (&str, &str),
+    body: &str,
+) -> Response {
     let key = format!("Bearer {API_KEY}");
     let (path, headers) = (
         format!("/api/v1/{route}"),
         [("Authorization", &*key), header],
     );
-    RawHttp::once(node.private(), "POST", &path, &headers, body.as_bytes()).await
+    RawHttpClient::request_on_new_connection(
+        node.private_address(),
+        "POST",
+        &path,
+        &headers,
+        body.as_bytes(),
+    )
+    .await
 }
 
 #[tokio::test]
 async fn idempotency_key_applies_to_every_emit_route() {
-    let node = Node::new().start().await;
-    let mut alice = node.connect_new_session("alice").await;
+    let node = NodeBuilder::new().start().await;
+    let mut alice = node.connect_with_new_session("alice").await;
     for (route, body, count) in [
         ("emit", EMIT_BODY.to_owned(), 1),
         ("emit/batch", format!("[{EMIT_BODY},{EMIT_BODY}]"), 2),
         ("emit/stream", format!("{EMIT_BODY}\n{EMIT_BODY}\n"), 2),
     ] {
         let key = format!("{route:x<128}");
-        let first = post(&node, route, ("Idempotency-Key", &key), &body).await;
-        let retry = post(&node, route, ("Idempotency-Key", &key), &body).await;
+        let first = post_with_header(&node, route, ("Idempotency-Key", &key), &body).await;
+        let retry = post_with_header(&node, route, ("Idempotency-Key", &key), &body).await;
         assert_eq!(first.text(), retry.text());
         node.emit(json!({"user": "alice", "event": "end"})).await;
         for _ in 0..count {
-            alice.expect("e").await;
+            alice.expect_event("e").await;
         }
-        alice.expect("end").await;
+        alice.expect_event("end").await;
     }
 }
 
-/// Covers `Expect: 100-continue` (RFC 9110, section 10.1.1).
+/// Checks that the emit stream route answers `Expect: 100-continue` (RFC 9110, section 10.1.1) and
+/// rejects a gzip-encoded body.
 #[tokio::test]
 async fn stream_sends_100_continue_and_rejects_gzip() {
-    let node = Node::new().start().await;
-    let mut http = RawHttp::connect(node.private()).await;
+    let node = NodeBuilder::new().start().await;
+    let mut http = RawHttpClient::connect(node.private_address()).await;
     let head = format!(
         "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {API_KEY}\r\n\
          Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
@@ -52,7 +65,7 @@ async fn stream_sends_100_continue_and_rejects_gzip() {
     let read = http.into_parts().0.read_exact(&mut status).await;
     read.expect("receive response");
     assert_eq!(&status, b"HTTP/1.1 100");
-    let encoded = post(
+    let encoded = post_with_header(
         &node,
         "emit/stream",
         ("Content-Encoding", "gzip"),
@@ -64,9 +77,13 @@ async fn stream_sends_100_continue_and_rejects_gzip() {
 
 #[tokio::test]
 async fn request_header_size_is_limited() {
-    let node = Node::new().config("limits.header", "8KiB").start().await;
+    let node = NodeBuilder::new()
+        .with_setting("limits.header", "8KiB")
+        .start()
+        .await;
     for (length, status) in [(7_000, 202), (9_000, 431), (40_000, 431)] {
-        let response = post(&node, "emit", ("X-Long", &"a".repeat(length)), EMIT_BODY).await;
+        let response =
+            post_with_header(&node, "emit", ("X-Long", &"a".repeat(length)), EMIT_BODY).await;
         assert_eq!(response.status, status, "{length}");
     }
 }

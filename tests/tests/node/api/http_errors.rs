@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn routing_errors_have_json_bodies() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for (method, path, status, code) in [
         ("GET", "/", 404, "not_found"),
         ("POST", "/api/v2/emit", 404, "not_found"),
@@ -13,7 +13,7 @@ async fn routing_errors_have_json_bodies() {
         ("GET", "/api/v1/rooms/%FF", 400, "invalid_params"),
         ("GET", "/admin/users", 404, "not_found"),
     ] {
-        let response = node.request_with_key(API_KEY, method, path, "").await;
+        let response = node.request_with_api_key(API_KEY, method, path, "").await;
         assert_eq!(response.status, status, "{method} {path}");
         let error = &response.json()["error"];
         assert_eq!(error["code"], code, "{method} {path}");
@@ -28,17 +28,20 @@ async fn routing_errors_have_json_bodies() {
 
 #[tokio::test]
 async fn error_reaches_caller_still_sending_large_body() {
-    let node = Node::new().config("limits.api_body", "10KB").start().await;
+    let node = NodeBuilder::new()
+        .with_setting("limits.api_body", "10KB")
+        .start()
+        .await;
     let body = "x".repeat(2_000_000);
     for (key, status) in [(API_KEY, 413), ("wrong", 401)] {
         let response = node
-            .request_with_key(key, "POST", "/api/v1/emit", &body)
+            .request_with_api_key(key, "POST", "/api/v1/emit", &body)
             .await;
         assert_eq!(response.status, status, "{}", response.text());
     }
     let lines = format!("{body}\n{{\"broadcast\":true,\"event\":\"e\"}}");
     let response = node
-        .request_with_key(API_KEY, "POST", "/api/v1/emit/stream", &lines)
+        .request_with_api_key(API_KEY, "POST", "/api/v1/emit/stream", &lines)
         .await;
     let lines: Vec<&str> = response.text().lines().collect();
     assert_eq!(lines.len(), 2, "{lines:?}");
@@ -50,8 +53,8 @@ async fn error_reaches_caller_still_sending_large_body() {
 
 #[tokio::test]
 async fn keep_alive_connection_survives_bad_request() {
-    let node = Node::new().start().await;
-    let mut http = RawHttp::connect(node.private()).await;
+    let node = NodeBuilder::new().start().await;
+    let mut http = RawHttpClient::connect(node.private_address()).await;
     let key = format!("Bearer {API_KEY}");
     let headers = [("Authorization", key.as_str())];
     for _ in 0..3 {
@@ -65,11 +68,12 @@ async fn keep_alive_connection_survives_bad_request() {
 
 #[tokio::test]
 async fn drain_ends_open_stream_with_error_line() {
-    let mut node = Node::new().start().await;
-    let mut alice = node.connect_new_session("alice").await;
-    let mut http = open_stream(&node, API_KEY, &mut alice).await;
-    let (response, status) = tokio::join!(http.response(), node.term());
+    let mut node = NodeBuilder::new().start().await;
+    let mut alice = node.connect_with_new_session("alice").await;
+    let mut http = open_emit_stream(&node, API_KEY, &mut alice).await;
+    let (response, status) =
+        tokio::join!(http.read_response_with_timeout(), node.terminate_and_wait());
     let response = response.expect("stream ends cleanly");
-    assert_stream_ended(&response, "draining");
-    assert!(status.success(), "{status} {}", node.log());
+    assert_stream_ended_with_error(&response, "draining");
+    assert!(status.success(), "{status} {}", node.log_output());
 }

@@ -4,10 +4,10 @@ use super::*;
 
 #[tokio::test]
 async fn socket_lists_are_paginated() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let mut clients = Vec::new();
     for _ in 0..5 {
-        clients.push(node.connect_new_session("alice").await);
+        clients.push(node.connect_with_new_session("alice").await);
     }
     for base in [
         "/api/v1/sockets",
@@ -16,7 +16,7 @@ async fn socket_lists_are_paginated() {
     ] {
         let (mut seen, mut path) = (Vec::new(), format!("{base}?limit=2"));
         for expected in [2, 2, 1] {
-            let (status, page) = node.api("GET", &path, Value::Null).await;
+            let (status, page) = node.api_request("GET", &path, Value::Null).await;
             assert_eq!((status, &page["count"]), (200, &json!(5)), "{page}");
             let sockets = page["sockets"].as_array().expect("JSON array");
             assert_eq!(sockets.len(), expected, "{page}");
@@ -35,9 +35,11 @@ async fn socket_lists_are_paginated() {
 
 #[tokio::test]
 async fn socket_details_contain_no_secrets() {
-    let node = Node::new().start().await;
-    let alice = node.connect_new_session("alice").await;
-    let socket = node.get(&format!("/api/v1/sockets/{}", alice.sid())).await;
+    let node = NodeBuilder::new().start().await;
+    let alice = node.connect_with_new_session("alice").await;
+    let socket = node
+        .api_get(&format!("/api/v1/sockets/{}", alice.sid()))
+        .await;
     let mut fields: Vec<_> = socket.as_object().expect("JSON object").keys().collect();
     fields.sort();
     let expected = [
@@ -56,7 +58,7 @@ async fn socket_details_contain_no_secrets() {
 
 #[tokio::test]
 async fn invalid_query_parameters_are_rejected() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for path in [
         "sockets?limit=0",
         "rooms?limit=x",
@@ -64,11 +66,13 @@ async fn invalid_query_parameters_are_rejected() {
         "sockets/a?x=1",
     ] {
         let (status, response) = node
-            .api("GET", &format!("/api/v1/{path}"), Value::Null)
+            .api_request("GET", &format!("/api/v1/{path}"), Value::Null)
             .await;
         assert_eq!(status, 400, "{path}");
         assert_eq!(response["error"]["code"], "invalid_params", "{path}");
     }
-    let (status, _) = node.api("GET", "/api/v1/sockets/nobody", Value::Null).await;
+    let (status, _) = node
+        .api_request("GET", "/api/v1/sockets/nobody", Value::Null)
+        .await;
     assert_eq!(status, 404);
 }

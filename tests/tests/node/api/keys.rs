@@ -4,14 +4,14 @@ use super::*;
 
 #[tokio::test]
 async fn key_grants_only_its_scopes() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let session = r#"{"userId":"alice"}"#;
     for (scope, allowed) in [
         ("emit", [1, 0, 0]),
         ("read", [0, 1, 0]),
         ("admin", [0, 0, 1]),
     ] {
-        let (_, key) = key(&node, &[scope]);
+        let (_, key) = create_api_key(&node, &[scope]);
         for ((method, path, body), allowed) in [
             ("POST", "/api/v1/emit", r#"{"broadcast":true,"event":"e"}"#),
             ("GET", "/api/v1/sockets", ""),
@@ -20,7 +20,7 @@ async fn key_grants_only_its_scopes() {
         .into_iter()
         .zip(allowed)
         {
-            let response = node.request_with_key(&key, method, path, body).await;
+            let response = node.request_with_api_key(&key, method, path, body).await;
             if allowed == 1 {
                 assert!(response.status < 300, "{scope} {path}: {}", response.text());
             } else {
@@ -33,21 +33,24 @@ async fn key_grants_only_its_scopes() {
 
 #[tokio::test]
 async fn revoking_key_rejects_requests_and_ends_open_streams() {
-    let node = Node::new().start().await;
-    let (id, key) = key(&node, &["emit"]);
-    let mut alice = node.connect_new_session("alice").await;
-    let mut http = open_stream(&node, &key, &mut alice).await;
-    node.run_ok(&["key", "revoke", &id], "");
-    let response = tokio::time::timeout(Duration::from_secs(10), http.response()).await;
+    let node = NodeBuilder::new().start().await;
+    let (id, key) = create_api_key(&node, &["emit"]);
+    let mut alice = node.connect_with_new_session("alice").await;
+    let mut http = open_emit_stream(&node, &key, &mut alice).await;
+    node.run_cli_expecting_success(&["key", "revoke", &id], "");
+    let response =
+        tokio::time::timeout(Duration::from_secs(10), http.read_response_with_timeout()).await;
     let response = response
         .expect("the stream ends")
         .expect("stream ends cleanly");
-    assert_stream_ended(&response, "unauthorized");
-    let response = node.request_with_key(&key, "GET", "/api/v1/emit", "").await;
+    assert_stream_ended_with_error(&response, "unauthorized");
+    let response = node
+        .request_with_api_key(&key, "GET", "/api/v1/emit", "")
+        .await;
     assert_eq!(response.status, 405);
     let emit = r#"{"broadcast":true,"event":"e"}"#;
     let response = node
-        .request_with_key(&key, "POST", "/api/v1/emit", emit)
+        .request_with_api_key(&key, "POST", "/api/v1/emit", emit)
         .await;
     assert_eq!(response.status, 401);
     assert_eq!(response.header("www-authenticate"), Some("Bearer"));
@@ -55,14 +58,14 @@ async fn revoking_key_rejects_requests_and_ends_open_streams() {
 
 #[tokio::test]
 async fn key_guessing_is_rate_limited() {
-    let node = Node::new().start().await;
-    let (_, key) = key(&node, &["emit"]);
+    let node = NodeBuilder::new().start().await;
+    let (_, key) = create_api_key(&node, &["emit"]);
     let (id, _) = key.rsplit_once('_').expect("an id and a secret");
     let wrong = format!("{id}_{}", "x".repeat(32));
     let mut last = None;
     for _ in 0..11 {
         last = Some(
-            node.request_with_key(&wrong, "POST", "/api/v1/emit", "{}")
+            node.request_with_api_key(&wrong, "POST", "/api/v1/emit", "{}")
                 .await,
         );
     }

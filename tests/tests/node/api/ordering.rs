@@ -5,8 +5,8 @@ use super::*;
 /// Emits to one room and emits to two rooms keep a single order in the room that they share.
 #[tokio::test]
 async fn stream_keeps_order_across_overlapping_room_sets() {
-    let node = Node::new().start().await;
-    let mut alice = node.connect_new_session("alice").await;
+    let node = NodeBuilder::new().start().await;
+    let mut alice = node.connect_with_new_session("alice").await;
     alice.subscribe("trades", json!({})).await;
     let mut body = String::new();
     for n in 0..300 {
@@ -19,10 +19,10 @@ async fn stream_keeps_order_across_overlapping_room_sets() {
         body.push('\n');
     }
     let response = node
-        .request_with_key(API_KEY, "POST", "/api/v1/emit/stream", &body)
+        .request_with_api_key(API_KEY, "POST", "/api/v1/emit/stream", &body)
         .await;
     assert_eq!(response.text().lines().count(), 300);
     for n in 0..300 {
-        assert_eq!(alice.expect("e").await.args[0], n);
+        assert_eq!(alice.expect_event("e").await.args[0], n);
     }
 }

@@ -4,21 +4,23 @@ use super::*;
 
 #[tokio::test]
 async fn session_can_be_created_read_and_deleted() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let body = json!({"userId": "alice", "ttl": 60, "sessionID": "a b/c"});
-    let (status, created) = node.api("POST", "/api/v1/sessions", body).await;
+    let (status, created) = node.api_request("POST", "/api/v1/sessions", body).await;
     assert_eq!(
         (status, &created["userId"]),
         (201, &json!("alice")),
         "{created}"
     );
     let path = "/api/v1/sessions/a%20b%2Fc";
-    let (status, fetched) = node.api("GET", path, Value::Null).await;
+    let (status, fetched) = node.api_request("GET", path, Value::Null).await;
     assert_eq!((status, &fetched), (200, &created));
-    let response = node.api_response("DELETE", path, &Value::Null).await;
+    let response = node
+        .api_request_full_response("DELETE", path, &Value::Null)
+        .await;
     assert_eq!((response.status, response.text()), (204, ""));
     for method in ["GET", "DELETE"] {
-        let (status, response) = node.api(method, path, Value::Null).await;
+        let (status, response) = node.api_request(method, path, Value::Null).await;
         assert_eq!(
             (status, &response["error"]["code"]),
             (404, &json!("not_found"))
@@ -28,42 +30,52 @@ async fn session_can_be_created_read_and_deleted() {
 
 #[tokio::test]
 async fn session_id_of_another_user_conflicts() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     let body = |user: &str| json!({"userId": user, "sessionID": "one"});
     assert_eq!(
-        node.api("POST", "/api/v1/sessions", body("alice")).await.0,
+        node.api_request("POST", "/api/v1/sessions", body("alice"))
+            .await
+            .0,
         201
     );
-    let (status, response) = node.api("POST", "/api/v1/sessions", body("bob")).await;
+    let (status, response) = node
+        .api_request("POST", "/api/v1/sessions", body("bob"))
+        .await;
     assert_eq!(
         (status, &response["error"]["code"]),
         (409, &json!("conflict"))
     );
     assert_eq!(
-        node.api("POST", "/api/v1/sessions", body("alice")).await.0,
+        node.api_request("POST", "/api/v1/sessions", body("alice"))
+            .await
+            .0,
         201
     );
 }
 
 #[tokio::test]
 async fn all_sessions_of_user_can_be_deleted() {
-    let node = Node::new().start().await;
-    let mut one = node.connect_new_session("alice").await;
-    let mut two = node.connect_new_session("alice").await;
-    let mut bob = node.connect_new_session("bob").await;
+    let node = NodeBuilder::new().start().await;
+    let mut one = node.connect_with_new_session("alice").await;
+    let mut two = node.connect_with_new_session("alice").await;
+    let mut bob = node.connect_with_new_session("bob").await;
     let path = "/api/v1/users/alice/sessions";
-    let response = node.api_response("DELETE", path, &Value::Null).await;
+    let response = node
+        .api_request_full_response("DELETE", path, &Value::Null)
+        .await;
     assert_eq!(response.status, 204);
-    one.wait_for_end().await;
-    two.wait_for_end().await;
-    bob.assert_silent_for(SILENCE_PERIOD).await;
-    let response = node.api_response("DELETE", path, &Value::Null).await;
+    one.wait_for_disconnect().await;
+    two.wait_for_disconnect().await;
+    bob.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
+    let response = node
+        .api_request_full_response("DELETE", path, &Value::Null)
+        .await;
     assert_eq!(response.status, 204);
 }
 
 #[tokio::test]
 async fn validation_error_names_the_field() {
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for (body, message) in [
         (json!({}), "`userId` is missing; it must be a string"),
         (
@@ -87,7 +99,9 @@ async fn validation_error_names_the_field() {
             "unknown field `user`; allowed fields: `userId`, `ttl`, `sessionID`",
         ),
     ] {
-        let (status, response) = node.api("POST", "/api/v1/sessions", body.clone()).await;
+        let (status, response) = node
+            .api_request("POST", "/api/v1/sessions", body.clone())
+            .await;
         assert_eq!(status, 400, "{body}");
         assert_eq!(response["error"]["code"], "invalid_params", "{body}");
         assert_eq!(response["error"]["message"], message, "{body}");

@@ -7,8 +7,8 @@ use super::*;
 
 #[tokio::test]
 async fn stream_responds_to_each_line_immediately() {
-    let node = Node::new().start().await;
-    let mut stream = TcpStream::connect(node.private())
+    let node = NodeBuilder::new().start().await;
+    let mut stream = TcpStream::connect(node.private_address())
         .await
         .expect("TCP connect");
     let head = format!(

@@ -4,9 +4,9 @@ use super::*;
 
 #[tokio::test]
 async fn trading_routes_emit_to_their_rooms() {
-    let node = Node::new().start().await;
-    let mut alice = node.connect_new_session("alice").await;
-    let mut bob = node.connect_new_session("bob").await;
+    let node = NodeBuilder::new().start().await;
+    let mut alice = node.connect_with_new_session("alice").await;
+    let mut bob = node.connect_with_new_session("bob").await;
     for channel in ["portfolio", "trades"] {
         let response = alice
             .emit_with_ack(&format!("subscribe:{channel}"), json!([]))
@@ -47,23 +47,24 @@ async fn trading_routes_emit_to_their_rooms() {
     ] {
         let path = format!("/api/v1/{path}");
         let response = node
-            .request_with_key(API_KEY, "POST", &path, &body.to_string())
+            .request_with_api_key(API_KEY, "POST", &path, &body.to_string())
             .await;
         assert_eq!(response.status, 202, "{path}: {}", response.text());
         assert_eq!(response.json()["offset"].is_string(), offset, "{path}");
-        assert_eq!(alice.expect(event).await.args[0], argument, "{path}");
+        assert_eq!(alice.expect_event(event).await.args[0], argument, "{path}");
     }
-    let quote = node.request_with_key(API_KEY, "POST", "/api/v1/quotes/eur%2fusd", r#"{"bid":3}"#);
+    let quote =
+        node.request_with_api_key(API_KEY, "POST", "/api/v1/quotes/eur%2fusd", r#"{"bid":3}"#);
     assert_eq!(quote.await.status, 202);
-    let received = bob.expect("watchlist:quote").await;
+    let received = bob.expect_event("watchlist:quote").await;
     assert_eq!(received.args[0], json!({"symbol": "EUR/USD", "bid": 3}));
-    alice.assert_silent_for(SILENCE_PERIOD).await;
+    alice.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn trading_routes_reject_missing_channels_and_invalid_input() {
-    let node = Node::new()
-        .tables("[channels.news]\nrooms = [\"news\"]")
+    let node = NodeBuilder::new()
+        .toml_tables("[channels.news]\nrooms = [\"news\"]")
         .start()
         .await;
     for (path, body, status) in [
@@ -72,10 +73,12 @@ async fn trading_routes_reject_missing_channels_and_invalid_input() {
         ("users/a%0Ab/portfolio", "{}", 400),
     ] {
         let path = format!("/api/v1/{path}");
-        let response = node.request_with_key(API_KEY, "POST", &path, body).await;
+        let response = node
+            .request_with_api_key(API_KEY, "POST", &path, body)
+            .await;
         assert_eq!(response.status, status, "{path}: {}", response.text());
     }
-    let node = Node::new().start().await;
+    let node = NodeBuilder::new().start().await;
     for (path, body) in [
         ("quotes/A", "[]"),
         ("quotes/A", ""),
@@ -84,7 +87,9 @@ async fn trading_routes_reject_missing_channels_and_invalid_input() {
         ("users/alice/portfolio", "nothing"),
     ] {
         let path = format!("/api/v1/{path}");
-        let response = node.request_with_key(API_KEY, "POST", &path, body).await;
+        let response = node
+            .request_with_api_key(API_KEY, "POST", &path, body)
+            .await;
         assert_eq!(response.status, 400, "{path} {body}: {}", response.text());
     }
 }

@@ -7,15 +7,17 @@ use mongodb::bson::{Document, doc};
 use serde_json::json;
 use tidings_tests::mongod::FailPoint;
 use tidings_tests::node::SessionCreds;
-use tidings_tests::sio::{ConnectFailure, SocketEnd};
+use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
-    ExpressApp, Mongod, RunningNode, SILENCE_PERIOD, SioClient, assert_within, eventually,
+    EXPECT_NOTHING_DURATION, ExpressApp, Mongod, RunningNode, SioClient, assert_elapsed_within,
+    eventually,
 };
 
 use super::support::{
-    connect_error_code, delete_session, log_in_alice_and_bob, metric_value, mongodb_health,
-    node_with_mongodb, start_with_existing_sessions, start_with_own_mongod,
-    start_with_shared_mongod, store_session, store_session_with_ttl, wait_for_logout_detection,
+    build_node_with_mongodb, connect_expecting_error_code, delete_session, fetch_metric_value,
+    fetch_mongodb_health, start_node_with_existing_sessions, start_node_with_own_mongod,
+    start_node_with_shared_mongod, store_session, store_session_with_ttl,
+    store_two_sessions_and_connect_alice, wait_for_logout_detection_method,
     wait_for_mongodb_health,
 };
 
@@ -26,111 +28,131 @@ const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
 /// acknowledged the change, so that write latency is not counted.
 async fn expect_disconnect(client: &mut SioClient) {
     let start = Instant::now();
-    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    assert_eq!(
+        client.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
     let took = start.elapsed();
     assert!(took < MAX_LOGOUT_DELAY, "disconnect took {took:?}");
 }
 
-async fn delete_and_expect_disconnect(client: &mut SioClient, database: &Database, session: &str) {
+async fn delete_session_and_expect_disconnect(
+    client: &mut SioClient,
+    database: &Database,
+    session: &str,
+) {
     delete_session(database, session).await;
     expect_disconnect(client).await;
 }
 
 #[tokio::test]
 async fn express_logout_closes_only_its_sockets() {
-    let mongo = Mongod::shared().await;
-    let node = node_with_mongodb(mongo.uri()).start();
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let node = build_node_with_mongodb(mongo.uri()).start();
     let (node, express) = tokio::join!(node, ExpressApp::start(mongo.uri(), &[]));
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     let (alice, other) = (express.login("alice").await, express.login("alice").await);
-    let mut client = node.connect(&alice.session).await;
-    let mut others = node.connect(&other.session).await;
+    let mut client = node.connect_client(&alice.session).await;
+    let mut others = node.connect_client(&other.session).await;
     // A visit extends the session and closes nothing.
-    express.touch_session(&alice).await;
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    express.extend_session_expiry(&alice).await;
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     express.logout(&alice).await;
     expect_disconnect(&mut client).await;
     assert_eq!(
-        connect_error_code(&node, &alice.session).await,
+        connect_expecting_error_code(&node, &alice.session).await,
         "invalid_session"
     );
     express.clear_session_user(&other).await;
     expect_disconnect(&mut others).await;
     assert_eq!(
-        connect_error_code(&node, &other.session).await,
+        connect_expecting_error_code(&node, &other.session).await,
         "invalid_session"
     );
 }
 
 #[tokio::test]
 async fn standalone_server_detects_logout_by_polling() {
-    let mongod = Mongod::standalone().await;
+    let mongod = Mongod::start_standalone().await;
     let database = mongod.database("app").await;
-    let node = node_with_mongodb(&mongod.uri("app")).start().await;
-    let mut embedded = node.connect_new_session("alice").await;
+    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
+    let mut embedded = node.connect_with_new_session("alice").await;
     let alice = store_session(&database, "a", "alice").await;
     let bob = store_session(&database, "b", "bob").await;
-    let mut client = node.connect(&alice).await;
-    let mut bob_client = node.connect(&bob).await;
-    wait_for_logout_detection(&node, "recheck").await;
-    let message = mongodb_health(&node).await["logout"]["message"].clone();
+    let mut client = node.connect_client(&alice).await;
+    let mut bob_client = node.connect_client(&bob).await;
+    wait_for_logout_detection_method(&node, "recheck").await;
+    let message = fetch_mongodb_health(&node).await["logout"]["message"].clone();
     assert!(
         message.to_string().contains("not a replica set"),
         "{message}"
     );
-    delete_and_expect_disconnect(&mut client, &database, "a").await;
-    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
+    delete_session_and_expect_disconnect(&mut client, &database, "a").await;
+    assert_eq!(
+        connect_expecting_error_code(&node, &alice).await,
+        "invalid_session"
+    );
     // Reusing the session id for another user ends Bob's session.
     store_session(&database, "b", "mallory").await;
     expect_disconnect(&mut bob_client).await;
-    embedded.assert_silent_for(SILENCE_PERIOD).await;
+    embedded.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn relogin_with_same_session_id_is_accepted_promptly() {
-    let (database, node) = start_with_shared_mongod().await;
-    wait_for_logout_detection(&node, "changeStream").await;
+    let (database, node) = start_node_with_shared_mongod().await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     let alice = store_session(&database, "a", "alice").await;
-    let mut client = node.connect(&alice).await;
-    delete_and_expect_disconnect(&mut client, &database, "a").await;
-    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
+    let mut client = node.connect_client(&alice).await;
+    delete_session_and_expect_disconnect(&mut client, &database, "a").await;
+    assert_eq!(
+        connect_expecting_error_code(&node, &alice).await,
+        "invalid_session"
+    );
     store_session(&database, "a", "alice").await;
     let start = Instant::now();
     eventually("the new login is accepted", async || {
-        node.client().auth(alice.auth()).connect().await.is_ok()
+        node.client_builder()
+            .auth(alice.auth_payload())
+            .connect()
+            .await
+            .is_ok()
     })
     .await;
-    assert_within(MAX_LOGOUT_DELAY, start);
+    assert_elapsed_within(MAX_LOGOUT_DELAY, start);
 }
 
 #[tokio::test]
 async fn session_expiry_and_extension_are_tracked() {
-    let (database, node) = start_with_shared_mongod().await;
+    let (database, node) = start_node_with_shared_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     let ttl = Duration::from_secs(6);
     let longer = store_session_with_ttl(&database, "b", "alice", ttl).await;
-    let mut longer = node.connect(&longer).await;
+    let mut longer = node.connect_client(&longer).await;
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
     let touch = doc! { "$set": { "expires": end } };
     let result = sessions.update_one(doc! { "_id": "b" }, touch).await;
     result.expect("a session can be touched");
     let short = store_session_with_ttl(&database, "a", "alice", ttl).await;
     let start = Instant::now();
-    let mut short = node.connect(&short).await;
-    assert_eq!(short.wait_for_end().await, SocketEnd::Disconnected);
+    let mut short = node.connect_client(&short).await;
+    assert_eq!(
+        short.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
     let took = start.elapsed();
     assert!(took < ttl + MAX_LOGOUT_DELAY, "{took:?}");
-    longer.assert_silent_for(Duration::from_secs(1)).await;
+    longer.assert_no_event_for(Duration::from_secs(1)).await;
 }
 
-/// The bulk update overflows the node's change queue, mostly with sessions that have no socket
-/// here.
+/// Checks that logouts are detected when a bulk update overflows the node's queue of session
+/// changes, mostly with sessions that have no socket on the node.
 #[tokio::test]
 async fn logouts_are_detected_during_and_after_bulk_update() {
-    let (database, node) = start_with_shared_mongod().await;
+    let (database, node) = start_node_with_shared_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     let login = json!({"cookie": {"originalMaxAge": null}, "userId": "alice"}).to_string();
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
     let all = (0..3000).map(|n| doc! { "_id": n.to_string(), "session": &login, "expires": end });
@@ -142,7 +164,7 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
             session_id: (n * 130).to_string(),
             user_id: "alice".to_owned(),
         };
-        clients.push(node.connect(&session).await);
+        clients.push(node.connect_client(&session).await);
     }
     let mut unaffected = clients.pop().expect("at least one client");
     let mut later = clients.pop().expect("at least one client");
@@ -160,7 +182,10 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
         "all sessions must be modified"
     );
     for client in &mut clients {
-        assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+        assert_eq!(
+            client.wait_for_disconnect().await,
+            DisconnectKind::ServerDisconnect
+        );
     }
     let took = start.elapsed();
     assert!(took < Duration::from_secs(10), "disconnects took {took:?}");
@@ -171,20 +196,25 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
         1,
         "one session must be modified"
     );
-    assert_eq!(later.wait_for_end().await, SocketEnd::Disconnected);
-    unaffected.assert_silent_for(SILENCE_PERIOD).await;
+    assert_eq!(
+        later.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
+    unaffected
+        .assert_no_event_for(EXPECT_NOTHING_DURATION)
+        .await;
 }
 
 #[tokio::test]
 async fn logout_during_read_failure_is_applied_later() {
-    let (mongod, database, node) = start_with_own_mongod().await;
+    let (mongod, database, node) = start_node_with_own_mongod().await;
     let sessions = database.collection::<Document>("sessions");
-    let (alice, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
-    let mut others = node.connect(&bob).await;
+    let (alice, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
+    let mut others = node.connect_client(&bob).await;
     let failed = "tidings_mongodb_operations_total{outcome=\"failed\"}";
-    let before = metric_value(&node, failed).await;
+    let before = fetch_metric_value(&node, failed).await;
     mongod
-        .fail(FailPoint::commands(["find"]).with_code(8))
+        .enable_fail_point(FailPoint::commands(["find"]).with_error_code(8))
         .await;
     let visitor = json!({"cookie": {"originalMaxAge": null}}).to_string();
     let change = doc! { "$set": { "session": visitor } };
@@ -195,100 +225,110 @@ async fn logout_during_read_failure_is_applied_later() {
         "one session must be modified"
     );
     eventually("rereading the session fails", async || {
-        metric_value(&node, failed).await >= before + 2.0
+        fetch_metric_value(&node, failed).await >= before + 2.0
     })
     .await;
     mongod.clear_fail_point().await;
-    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
-    assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
-    others.assert_silent_for(SILENCE_PERIOD).await;
+    assert_eq!(
+        client.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
+    assert_eq!(
+        connect_expecting_error_code(&node, &alice).await,
+        "invalid_session"
+    );
+    others.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn resumed_change_stream_misses_no_logout() {
-    let (mongod, database, node, [alice, _]) = start_with_existing_sessions().await;
-    let mut client = node.connect(&alice).await;
-    let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
+    let (mongod, database, node, [alice, _]) = start_node_with_existing_sessions().await;
+    let mut client = node.connect_client(&alice).await;
+    let rounds = fetch_metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     // The change stream can be neither read nor reopened while Alice logs out.
     mongod
-        .fail(FailPoint::commands(["getMore", "aggregate"]).close_connection())
+        .enable_fail_point(FailPoint::commands(["getMore", "aggregate"]).with_connection_drop())
         .await;
-    wait_for_logout_detection(&node, "nothing").await;
+    wait_for_logout_detection_method(&node, "nothing").await;
     delete_session(&database, "a").await;
-    client.assert_silent_for(SILENCE_PERIOD).await;
+    client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
     mongod.clear_fail_point().await;
     expect_disconnect(&mut client).await;
     // The stream resumed from its token, so no full recheck was needed.
-    let after = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
+    let after = fetch_metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     assert_eq!(after, rounds);
 }
 
 #[tokio::test]
 async fn lost_resume_token_rechecks_all_sessions() {
-    let (mongod, database, node) = start_with_own_mongod().await;
-    let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
-    let mut others = node.connect(&bob).await;
-    let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
+    let (mongod, database, node) = start_node_with_own_mongod().await;
+    let (_, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
+    let mut others = node.connect_client(&bob).await;
+    let rounds = fetch_metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     // Fail every `getMore` with ChangeStreamHistoryLost.
     mongod
-        .fail(FailPoint::commands(["getMore"]).with_code(286))
+        .enable_fail_point(FailPoint::commands(["getMore"]).with_error_code(286))
         .await;
     eventually("all sessions are rechecked", async || {
-        metric_value(&node, "tidings_mongodb_session_rounds_total").await > rounds
+        fetch_metric_value(&node, "tidings_mongodb_session_rounds_total").await > rounds
     })
     .await;
-    delete_and_expect_disconnect(&mut client, &database, "a").await;
+    delete_session_and_expect_disconnect(&mut client, &database, "a").await;
     mongod.clear_fail_point().await;
     wait_for_mongodb_health(&node, true).await;
-    others.assert_silent_for(SILENCE_PERIOD).await;
+    others.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
 }
 
 #[tokio::test]
 async fn falls_back_to_polling_without_change_stream_privilege() {
-    let mongod = Mongod::with_users().await;
+    let mongod = Mongod::start_with_auth().await;
     let role = doc! { "role": "read", "db": "app" };
     mongod.add_user("app", "tidings", "pw", vec![role]).await;
     let database = mongod.database("app").await;
     let uri = format!("mongodb://tidings:pw@{}/app", mongod.address());
-    let node = node_with_mongodb(&uri).start().await;
+    let node = build_node_with_mongodb(&uri).start().await;
     let alice = store_session(&database, "a", "alice").await;
-    let mut client = node.connect(&alice).await;
-    wait_for_logout_detection(&node, "recheck").await;
-    delete_and_expect_disconnect(&mut client, &database, "a").await;
+    let mut client = node.connect_client(&alice).await;
+    wait_for_logout_detection_method(&node, "recheck").await;
+    delete_session_and_expect_disconnect(&mut client, &database, "a").await;
     node.emit(json!({"broadcast": true, "event": "e"})).await;
 }
 
 #[tokio::test]
 async fn falls_back_to_polling_when_change_streams_are_rejected() {
-    let mongod = Mongod::replica_set().await;
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
     // Error codes for Atlas' small tiers and for a lost oplog position.
     for code in [8000, 136] {
-        let refused = FailPoint::commands(["aggregate"]).with_code(code);
-        mongod.fail(refused).await;
-        let node = node_with_mongodb(&mongod.uri("app")).start().await;
+        let refused = FailPoint::commands(["aggregate"]).with_error_code(code);
+        mongod.enable_fail_point(refused).await;
+        let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
         let alice = store_session(&database, "a", "alice").await;
-        let mut client = node.connect(&alice).await;
-        wait_for_logout_detection(&node, "recheck").await;
-        delete_and_expect_disconnect(&mut client, &database, "a").await;
+        let mut client = node.connect_client(&alice).await;
+        wait_for_logout_detection_method(&node, "recheck").await;
+        delete_session_and_expect_disconnect(&mut client, &database, "a").await;
         mongod.clear_fail_point().await;
     }
 }
 
-/// The primary still accepts writes, but change streams stall until the secondary catches up.
+/// Checks that a logout is detected while the replica set's secondary is down. The primary still
+/// accepts writes, but change streams stall until the secondary catches up.
 #[tokio::test]
-async fn logout_is_detected_while_majority_lags() {
-    let [mongod, mut secondary, _arbiter] = Mongod::with_arbiter().await;
+async fn logout_is_detected_while_replica_set_majority_lags() {
+    let [mongod, mut secondary, _arbiter] = Mongod::start_replica_set_with_arbiter().await;
     let database = mongod.database("app").await;
-    let node = node_with_mongodb(&mongod.uri("app")).start().await;
-    let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
-    let mut others = node.connect(&bob).await;
-    secondary.kill9();
+    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
+    let (_, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
+    let mut others = node.connect_client(&bob).await;
+    secondary.force_kill();
     delete_session(&database, "a").await;
-    assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
+    assert_eq!(
+        client.wait_for_disconnect().await,
+        DisconnectKind::ServerDisconnect
+    );
     wait_for_mongodb_health(&node, false).await;
-    wait_for_logout_detection(&node, "recheck").await;
-    delete_and_expect_disconnect(&mut others, &database, "b").await;
+    wait_for_logout_detection_method(&node, "recheck").await;
+    delete_session_and_expect_disconnect(&mut others, &database, "b").await;
 }
 
 /// Connects, retrying while the node closes connections because the session's new owner is still
@@ -296,9 +336,14 @@ async fn logout_is_detected_while_majority_lags() {
 async fn connect_with_retry(node: &RunningNode, session: &SessionCreds) -> SioClient {
     let start = Instant::now();
     loop {
-        match node.client().auth(session.auth()).connect().await {
+        match node
+            .client_builder()
+            .auth(session.auth_payload())
+            .connect()
+            .await
+        {
             Ok(client) => return client,
-            Err(ConnectFailure::Closed(_)) if start.elapsed() < MAX_LOGOUT_DELAY => {
+            Err(ConnectFailure::TransportClosed(_)) if start.elapsed() < MAX_LOGOUT_DELAY => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(failure) => panic!("{failure:?}"),
@@ -308,9 +353,12 @@ async fn connect_with_retry(node: &RunningNode, session: &SessionCreds) -> SioCl
 
 #[tokio::test]
 async fn session_id_can_be_reused_by_another_user() {
-    for mongod in [Mongod::replica_set().await, Mongod::standalone().await] {
+    for mongod in [
+        Mongod::start_replica_set().await,
+        Mongod::start_standalone().await,
+    ] {
         let database = mongod.database("app").await;
-        let node = node_with_mongodb(&mongod.uri("app")).start().await;
+        let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
         for round in 0..5 {
             let (before, after) = (format!("admin{round}"), format!("customer{round}"));
             let admin = store_session(&database, "a", &before).await;
@@ -320,7 +368,7 @@ async fn session_id_can_be_reused_by_another_user() {
                 connect_with_retry(&node, &customer),
                 expect_disconnect(&mut first)
             );
-            second.assert_silent_for(SILENCE_PERIOD).await;
+            second.assert_no_event_for(EXPECT_NOTHING_DURATION).await;
         }
     }
 }

@@ -3,34 +3,34 @@
 use mongodb::bson::{Document, doc};
 use mongodb::{Database, IndexModel};
 use serde_json::Value;
-use tidings_tests::{Mongod, Node};
+use tidings_tests::{Mongod, NodeBuilder};
 
-async fn indexes(database: &Database, collection: &str) -> Vec<String> {
+async fn list_index_names(database: &Database, collection: &str) -> Vec<String> {
     let collection = database.collection::<Document>(collection);
     collection.list_index_names().await.unwrap_or_default()
 }
 
 #[tokio::test]
 async fn migrate_creates_missing_indexes_and_reports_existing() {
-    let mongo = Mongod::shared().await;
+    let mongo = Mongod::new_database_on_shared_server().await;
     let database = mongo.database();
     // Creating a collection can be slow on a busy MongoDB.
-    let node = Node::new()
-        .config("mongodb.uri", mongo.uri())
-        .config("mongodb.timeout", "15s");
+    let node = NodeBuilder::new()
+        .with_setting("mongodb.uri", mongo.uri())
+        .with_setting("mongodb.timeout", "15s");
 
-    let (status, output, error) = node.command(&["migrate", "--dry-run"], "");
+    let (status, output, error) = node.run_cli(&["migrate", "--dry-run"], "");
     assert!(status.success(), "{error}");
     assert!(output.contains("would be created"), "{output}");
     assert!(
         output.contains("WARNING: sessions has no TTL index"),
         "{output}"
     );
-    assert!(indexes(&database, "trades").await.is_empty());
+    assert!(list_index_names(&database, "trades").await.is_empty());
 
     // Run two migrations concurrently. One waits for the other.
     let (first, second) = std::thread::scope(|scope| {
-        let migrate = || node.command(&["migrate"], "");
+        let migrate = || node.run_cli(&["migrate"], "");
         let other = scope.spawn(migrate);
         (migrate(), other.join().expect("task does not panic"))
     });
@@ -38,10 +38,13 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
         assert!(status.success(), "{output}{error}");
     }
     assert_eq!(
-        indexes(&database, "trades").await,
+        list_index_names(&database, "trades").await,
         ["_id_", "userId_1__id_-1"]
     );
-    assert_eq!(indexes(&database, "portfolios").await, ["_id_", "userId_1"]);
+    assert_eq!(
+        list_index_names(&database, "portfolios").await,
+        ["_id_", "userId_1"]
+    );
 
     let expire = mongodb::options::IndexOptions::builder()
         .expire_after(std::time::Duration::ZERO)
@@ -52,7 +55,7 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
     let sessions = database.collection::<Document>("sessions");
     let created = sessions.create_index(model.build()).await;
     created.expect("create index");
-    let output = node.run_ok(&["migrate"], "");
+    let output = node.run_cli_expecting_success(&["migrate"], "");
     assert!(output.contains("exists: userId_1__id_-1"), "{output}");
     assert!(!output.contains("WARNING"), "{output}");
 
@@ -60,7 +63,7 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
     let rows = database.collection::<Document>("tidings_migrations");
     let changed = rows.update_one(doc! { "_id": "schema", "version": 1_i64 }, newer);
     assert_eq!(changed.await.expect("MongoDB writes").modified_count, 1);
-    let (status, _, error) = node.command(&["migrate"], "");
+    let (status, _, error) = node.run_cli(&["migrate"], "");
     assert_eq!(status.code(), Some(1));
     assert!(
         error.contains("the database is at migration version 99"),
@@ -70,12 +73,12 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
 
 #[tokio::test]
 async fn migrate_reports_unconfigured_or_unreachable_mongodb() {
-    let output = Node::new().run_ok(&["migrate"], "");
+    let output = NodeBuilder::new().run_cli_expecting_success(&["migrate"], "");
     assert!(output.contains("nothing to migrate"), "{output}");
-    let node = Node::new()
-        .config("mongodb.uri", "mongodb://127.0.0.1:9/app")
-        .config("mongodb.timeout", "300ms");
-    let (status, _, error) = node.command(&["migrate"], "");
+    let node = NodeBuilder::new()
+        .with_setting("mongodb.uri", "mongodb://127.0.0.1:9/app")
+        .with_setting("mongodb.timeout", "300ms");
+    let (status, _, error) = node.run_cli(&["migrate"], "");
     assert_eq!(status.code(), Some(69), "{error}");
 }
 
@@ -83,7 +86,7 @@ async fn migrate_reports_unconfigured_or_unreachable_mongodb() {
 /// Also checks that an unreadable collection is logged only once.
 #[tokio::test]
 async fn migrate_needs_no_index_privilege_on_sessions() {
-    let mongod = Mongod::with_users().await;
+    let mongod = Mongod::start_with_auth().await;
     let database = mongod.database("app").await;
     let privilege = |collection: &str, actions: &[&str]| {
         doc! {
@@ -113,21 +116,26 @@ async fn migrate_needs_no_index_privilege_on_sessions() {
         )
         .await;
     let uri = format!("mongodb://tidings:pw@{}/app", mongod.address());
-    let node = Node::new()
-        .config("mongodb.uri", uri)
-        .config("mongodb.timeout", "15s");
-    let (status, output, error) = node.command(&["migrate"], "");
+    let node = NodeBuilder::new()
+        .with_setting("mongodb.uri", uri)
+        .with_setting("mongodb.timeout", "15s");
+    let (status, output, error) = node.run_cli(&["migrate"], "");
     assert!(status.success(), "{error}");
     assert!(output.contains("cannot check whether"), "{output}");
-    assert!(indexes(&database, "trades").await.len() == 2, "{output}");
+    assert!(
+        list_index_names(&database, "trades").await.len() == 2,
+        "{output}"
+    );
 
     let node = node.start().await;
-    let mut alice = node.connect_new_session("alice").await;
+    let mut alice = node.connect_with_new_session("alice").await;
     for _ in 0..2 {
-        let ack = alice.call("subscribe:trades", Value::Null).await;
+        let ack = alice
+            .emit_and_await_reply("subscribe:trades", Value::Null)
+            .await;
         assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     }
-    let log = node.log();
+    let log = node.log_output();
     assert_eq!(
         log.matches("may not read this collection").count(),
         1,

@@ -6,75 +6,85 @@ use std::time::{Duration, Instant};
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{Mongod, RunningNode, assert_within, eventually};
+use tidings_tests::{Mongod, RunningNode, assert_elapsed_within, eventually};
 
 use super::support::{
-    assert_connect_unavailable, log_in_alice_and_bob, metric_value, mongodb_health, node_status,
-    node_with_mongodb, start_with_existing_sessions, start_with_own_mongod,
-    start_with_shared_mongod, store_session, upsert_session, wait_for_logout_detection,
+    assert_connect_fails_retryably, build_node_with_mongodb, fetch_health_status,
+    fetch_metric_value, fetch_mongodb_health, start_node_with_existing_sessions,
+    start_node_with_own_mongod, start_node_with_shared_mongod, store_session,
+    store_two_sessions_and_connect_alice, upsert_session, wait_for_logout_detection_method,
     wait_for_mongodb_health,
 };
 use tidings_tests::node::SessionCreds;
 
 /// Asserts that a connected client still receives events promptly.
-async fn assert_not_blocked(node: &RunningNode, client: &mut tidings_tests::SioClient) {
+async fn assert_client_gets_events_promptly(
+    node: &RunningNode,
+    client: &mut tidings_tests::SioClient,
+) {
     let start = Instant::now();
     node.emit(json!({"broadcast": true, "event": "still here", "args": [1]}))
         .await;
-    client.expect("still here").await;
-    assert_within(Duration::from_secs(1), start);
+    client.expect_event("still here").await;
+    assert_elapsed_within(Duration::from_secs(1), start);
 }
 
 /// Retries until `session` connects, as a reconnecting client would.
-async fn wait_until_connectable(node: &RunningNode, session: &SessionCreds) {
+async fn wait_until_session_connects(node: &RunningNode, session: &SessionCreds) {
     eventually("the session can connect", async || {
-        node.client().auth(session.auth()).connect().await.is_ok()
+        node.client_builder()
+            .auth(session.auth_payload())
+            .connect()
+            .await
+            .is_ok()
     })
     .await;
 }
 
 #[tokio::test]
 async fn node_starts_without_mongodb_and_reports_outage() {
-    let mut mongod = Mongod::standalone().await;
-    mongod.kill9();
-    let node = node_with_mongodb(&mongod.uri("app")).start().await;
+    let mut mongod = Mongod::start_standalone().await;
+    mongod.force_kill();
+    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
     wait_for_mongodb_health(&node, false).await;
-    let first = mongodb_health(&node).await;
-    assert_eq!(node_status(&node).await, "degraded");
+    let first = fetch_mongodb_health(&node).await;
+    assert_eq!(fetch_health_status(&node).await, "degraded");
     let message = first["message"].as_str().expect("a reason");
     assert!(message.contains("cannot be reached"), "{message}");
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    let later = mongodb_health(&node).await;
+    let later = fetch_mongodb_health(&node).await;
     assert_eq!(
         later["since"], first["since"],
         "the start of the outage must not change"
     );
-    mongod.start_again().await;
+    mongod.start_after_stop().await;
     wait_for_mongodb_health(&node, true).await;
-    assert_eq!(node_status(&node).await, "ok");
-    assert_eq!(mongodb_health(&node).await["since"], Value::Null);
+    assert_eq!(fetch_health_status(&node).await, "ok");
+    assert_eq!(fetch_mongodb_health(&node).await["since"], Value::Null);
 }
 
 #[tokio::test]
 async fn mongodb_crash_affects_only_uncached_sessions() {
-    let mut mongod = Mongod::replica_set().await;
+    let mut mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
     // Make cached sessions go stale immediately.
-    let node = node_with_mongodb(&mongod.uri("app")).config("session.cache", "1ms");
-    let mut node = node.config("session.recheck", "1ms").start().await;
-    let (alice, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
-    mongod.kill9();
-    node.connect(&alice).await;
-    assert_connect_unavailable(&node, &bob).await;
+    let node = build_node_with_mongodb(&mongod.uri("app")).with_setting("session.cache", "1ms");
+    let mut node = node.with_setting("session.recheck", "1ms").start().await;
+    let (alice, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
+    mongod.force_kill();
+    node.connect_client(&alice).await;
+    assert_connect_fails_retryably(&node, &bob).await;
     wait_for_mongodb_health(&node, false).await;
-    assert_not_blocked(&node, &mut client).await;
-    assert!(metric_value(&node, "tidings_mongodb_sessions_total{source=\"stale\"}").await >= 1.0);
-    let refused = metric_value(
+    assert_client_gets_events_promptly(&node, &mut client).await;
+    assert!(
+        fetch_metric_value(&node, "tidings_mongodb_sessions_total{source=\"stale\"}").await >= 1.0
+    );
+    let refused = fetch_metric_value(
         &node,
         "tidings_mongodb_sessions_total{source=\"unavailable\"}",
     );
     assert!(refused.await >= 1.0);
-    let unreachable = metric_value(
+    let unreachable = fetch_metric_value(
         &node,
         "tidings_mongodb_operations_total{outcome=\"unreachable\"}",
     );
@@ -82,77 +92,87 @@ async fn mongodb_crash_affects_only_uncached_sessions() {
     drop(client);
     // The session cache survives a restart of the node.
     node.restart().await;
-    let mut client = node.connect(&alice).await;
-    mongod.start_again().await;
-    wait_until_connectable(&node, &bob).await;
+    let mut client = node.connect_client(&alice).await;
+    mongod.start_after_stop().await;
+    wait_until_session_connects(&node, &bob).await;
     wait_for_mongodb_health(&node, true).await;
-    wait_for_logout_detection(&node, "changeStream").await;
-    assert_not_blocked(&node, &mut client).await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
+    assert_client_gets_events_promptly(&node, &mut client).await;
 }
 
 #[tokio::test]
 async fn slow_mongodb_times_out_without_blocking_others() {
-    let mongod = Mongod::replica_set().await;
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = node_with_mongodb(&mongod.uri("app")).config("mongodb.timeout", "500ms");
+    let node = build_node_with_mongodb(&mongod.uri("app")).with_setting("mongodb.timeout", "500ms");
     let node = node.start().await;
-    let (alice, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
+    let (alice, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
     mongod
-        .fail(FailPoint::commands(["find"]).with_delay(Duration::from_secs(10)))
+        .enable_fail_point(FailPoint::commands(["find"]).with_delay(Duration::from_secs(10)))
         .await;
     let start = Instant::now();
-    let refused = assert_connect_unavailable(&node, &bob);
-    let (_, ()) = tokio::join!(refused, assert_not_blocked(&node, &mut client));
-    assert_within(Duration::from_secs(3), start);
-    node.connect(&alice).await;
+    let refused = assert_connect_fails_retryably(&node, &bob);
+    let (_, ()) = tokio::join!(
+        refused,
+        assert_client_gets_events_promptly(&node, &mut client)
+    );
+    assert_elapsed_within(Duration::from_secs(3), start);
+    node.connect_client(&alice).await;
     // MongoDB still answers pings, so only the slow queries can mark it degraded.
     wait_for_mongodb_health(&node, false).await;
-    let message = mongodb_health(&node).await["message"].to_string();
+    let message = fetch_mongodb_health(&node).await["message"].to_string();
     assert!(message.contains("no answer within 500ms"), "{message}");
-    assert!(metric_value(&node, "tidings_mongodb_operations_total{outcome=\"late\"}").await >= 1.0);
+    assert!(
+        fetch_metric_value(&node, "tidings_mongodb_operations_total{outcome=\"late\"}").await
+            >= 1.0
+    );
     mongod.clear_fail_point().await;
-    wait_until_connectable(&node, &bob).await;
+    wait_until_session_connects(&node, &bob).await;
     wait_for_mongodb_health(&node, true).await;
 }
 
 #[tokio::test]
 async fn frozen_mongodb_is_detected_and_recovers() {
-    let mongod = Mongod::replica_set().await;
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = node_with_mongodb(&mongod.uri("app")).config("mongodb.timeout", "500ms");
+    let node = build_node_with_mongodb(&mongod.uri("app")).with_setting("mongodb.timeout", "500ms");
     let node = node.start().await;
-    let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
-    mongod.freeze();
-    assert_connect_unavailable(&node, &bob).await;
+    let (_, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
+    mongod.suspend_process();
+    assert_connect_fails_retryably(&node, &bob).await;
     wait_for_mongodb_health(&node, false).await;
-    wait_for_logout_detection(&node, "nothing").await;
-    assert_not_blocked(&node, &mut client).await;
-    mongod.thaw();
-    wait_until_connectable(&node, &bob).await;
+    wait_for_logout_detection_method(&node, "nothing").await;
+    assert_client_gets_events_promptly(&node, &mut client).await;
+    mongod.resume_process();
+    wait_until_session_connects(&node, &bob).await;
     wait_for_mongodb_health(&node, true).await;
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
 }
 
 #[tokio::test]
 async fn server_errors_do_not_invalidate_sessions() {
-    let (mongod, database, node) = start_with_own_mongod().await;
+    let (mongod, database, node) = start_node_with_own_mongod().await;
     let bob = store_session(&database, "b", "bob").await;
     // Error codes ShutdownInProgress and InternalError.
     for code in [91, 1] {
         mongod
-            .fail(FailPoint::commands(["find"]).with_code(code))
+            .enable_fail_point(FailPoint::commands(["find"]).with_error_code(code))
             .await;
-        assert_connect_unavailable(&node, &bob).await;
+        assert_connect_fails_retryably(&node, &bob).await;
         mongod.clear_fail_point().await;
-        wait_until_connectable(&node, &bob).await;
+        wait_until_session_connects(&node, &bob).await;
         let sessions = database.collection::<Document>("sessions");
         let deleted = sessions.delete_many(doc! {}).await;
         deleted.expect("sessions can be deleted");
-        wait_for_logout_detection(&node, "changeStream").await;
+        wait_for_logout_detection_method(&node, "changeStream").await;
         eventually(
             "the deleted session is evicted from the cache",
             async || {
-                let refused = node.client().auth(bob.auth()).connect().await;
+                let refused = node
+                    .client_builder()
+                    .auth(bob.auth_payload())
+                    .connect()
+                    .await;
                 matches!(
                     refused,
                     Err(tidings_tests::sio::ConnectFailure::ConnectError(_))
@@ -166,66 +186,67 @@ async fn server_errors_do_not_invalidate_sessions() {
 
 #[tokio::test]
 async fn node_survives_primary_step_down() {
-    let (mongod, _, node, [alice, bob]) = start_with_existing_sessions().await;
-    let mut client = node.connect(&alice).await;
-    mongod.step_down(Duration::from_secs(3)).await;
-    assert_connect_unavailable(&node, &bob).await;
-    node.connect(&alice).await;
-    assert_not_blocked(&node, &mut client).await;
-    wait_until_connectable(&node, &bob).await;
+    let (mongod, _, node, [alice, bob]) = start_node_with_existing_sessions().await;
+    let mut client = node.connect_client(&alice).await;
+    mongod.step_down_from_primary(Duration::from_secs(3)).await;
+    assert_connect_fails_retryably(&node, &bob).await;
+    node.connect_client(&alice).await;
+    assert_client_gets_events_promptly(&node, &mut client).await;
+    wait_until_session_connects(&node, &bob).await;
     wait_for_mongodb_health(&node, true).await;
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
 }
 
 #[tokio::test]
 async fn wrong_password_is_reported_but_not_logged() {
-    let mongod = Mongod::with_users().await;
+    let mongod = Mongod::start_with_auth().await;
     let read = doc! { "role": "read", "db": "app" };
     let database = mongod.database("app").await;
     let bob = store_session(&database, "b", "bob").await;
     let uri = format!("mongodb://tidings:hunter2@{}/app", mongod.address());
-    let node = node_with_mongodb(&uri).start().await;
+    let node = build_node_with_mongodb(&uri).start().await;
     wait_for_mongodb_health(&node, false).await;
-    assert_connect_unavailable(&node, &bob).await;
-    let message = mongodb_health(&node).await["message"].to_string();
+    assert_connect_fails_retryably(&node, &bob).await;
+    let message = fetch_mongodb_health(&node).await["message"].to_string();
     assert!(message.contains("access was refused"), "{message}");
-    assert!(!message.contains("hunter2") && !node.log().contains("hunter2"));
+    assert!(!message.contains("hunter2") && !node.log_output().contains("hunter2"));
     mongod
         .add_user("app", "tidings", "hunter2", vec![read])
         .await;
-    wait_until_connectable(&node, &bob).await;
+    wait_until_session_connects(&node, &bob).await;
     wait_for_mongodb_health(&node, true).await;
 }
 
 #[tokio::test]
 async fn malformed_session_is_reported_until_fixed() {
-    let (database, node) = start_with_shared_mongod().await;
+    let (database, node) = start_node_with_shared_mongod().await;
     let bob = store_session(&database, "b", "bob").await;
     for session in [json!("{"), json!(5), json!({"userId": [1]})] {
         let session = mongodb::bson::serialize_to_bson(&session).expect("convert JSON to BSON");
         upsert_session(&database, doc! { "_id": "b", "session": session }).await;
-        assert_connect_unavailable(&node, &bob).await;
+        assert_connect_fails_retryably(&node, &bob).await;
     }
-    let message = mongodb_health(&node).await["message"].to_string();
+    let message = fetch_mongodb_health(&node).await["message"].to_string();
     assert!(message.contains("user id is not a string"), "{message}");
-    assert_eq!(node_status(&node).await, "degraded");
+    assert_eq!(fetch_health_status(&node).await, "degraded");
     // A change event can cause extra reads, so this is a lower bound.
-    let malformed = metric_value(&node, "tidings_mongodb_sessions_malformed_total").await;
+    let malformed = fetch_metric_value(&node, "tidings_mongodb_sessions_malformed_total").await;
     assert!(malformed >= 3.0, "{malformed}");
     store_session(&database, "b", "bob").await;
-    node.connect(&bob).await;
+    node.connect_client(&bob).await;
     wait_for_mongodb_health(&node, true).await;
 }
 
-/// Each user needs a separate read, and together they exceed the limit on concurrent operations.
+/// Checks that a thousand users can connect at once, although their session reads together exceed
+/// the limit on concurrent MongoDB operations.
 #[tokio::test]
 async fn thousand_simultaneous_users_all_connect() {
-    let mongo = Mongod::shared().await;
+    let mongo = Mongod::new_database_on_shared_server().await;
     let database = mongo.database();
     // Allow for a debug build that shares the machine with other tests.
-    let node = node_with_mongodb(mongo.uri()).config("mongodb.timeout", "10s");
+    let node = build_node_with_mongodb(mongo.uri()).with_setting("mongodb.timeout", "10s");
     let node = node.start().await;
-    wait_for_logout_detection(&node, "changeStream").await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
     let session = |n: usize| {
         let session = json!({"cookie": {"originalMaxAge": null}, "userId": format!("u{n}")});
@@ -240,7 +261,12 @@ async fn thousand_simultaneous_users_all_connect() {
     });
     let connect = creds.map(|creds| {
         let node = &node;
-        async move { node.client().auth(creds.auth()).connect().await }
+        async move {
+            node.client_builder()
+                .auth(creds.auth_payload())
+                .connect()
+                .await
+        }
     });
     let clients = futures_util::future::join_all(connect).await;
     let refused: Vec<_> = clients.iter().filter_map(|it| it.as_ref().err()).collect();
@@ -250,15 +276,16 @@ async fn thousand_simultaneous_users_all_connect() {
         refused.len(),
         refused.first()
     );
-    assert_eq!(node_status(&node).await, "ok");
+    assert_eq!(fetch_health_status(&node).await, "ok");
     let busy = "tidings_mongodb_operations_total{outcome=\"busy\"}";
-    assert_eq!(metric_value(&node, busy).await, 0.0);
+    assert_eq!(fetch_metric_value(&node, busy).await, 0.0);
 }
 
+/// Checks that the node connects to MongoDB over TLS only if it trusts the server's certificate.
 /// The CA file and the credentials both come from the connection string.
 #[tokio::test]
 async fn tls_connection_requires_trusted_certificate() {
-    let mongod = Mongod::with_users_over_tls().await;
+    let mongod = Mongod::start_with_auth_and_tls().await;
     let roles = vec![doc! { "role": "read", "db": "app" }];
     mongod
         .add_user("app", "tidings", "its-password", roles)
@@ -268,19 +295,19 @@ async fn tls_connection_requires_trusted_certificate() {
     let uri = mongod.uri("app");
     let uri = uri.replace("mongodb://", "mongodb://tidings:its-password@");
     // The TLS handshake and authentication are slow on a busy machine.
-    let node = node_with_mongodb(&uri)
-        .config("mongodb.timeout", "10s")
+    let node = build_node_with_mongodb(&uri)
+        .with_setting("mongodb.timeout", "10s")
         .start()
         .await;
-    node.connect(&alice).await;
+    node.connect_client(&alice).await;
     wait_for_mongodb_health(&node, true).await;
-    assert!(!node.log().contains("its-password"));
+    assert!(!node.log_output().contains("its-password"));
 
     let untrusted = uri.split("&tlsCAFile").next().expect("URI prefix");
-    let node = node_with_mongodb(untrusted)
-        .config("mongodb.timeout", "1s")
+    let node = build_node_with_mongodb(untrusted)
+        .with_setting("mongodb.timeout", "1s")
         .start()
         .await;
     wait_for_mongodb_health(&node, false).await;
-    assert_connect_unavailable(&node, &alice).await;
+    assert_connect_fails_retryably(&node, &alice).await;
 }

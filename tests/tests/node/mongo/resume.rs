@@ -1,5 +1,5 @@
-//! Tests that filtered change streams lose nothing across restarts, elections and bulk writes.
-//! MongoDB's own queries are the oracle for what a filter matches.
+//! Tests that filtered change streams lose nothing across restarts, elections and bulk writes. What
+//! a filter should match is taken from MongoDB's own queries.
 
 use std::time::Duration;
 
@@ -8,25 +8,31 @@ use mongodb::Database;
 use mongodb::bson::{Bson, Decimal128, Document, doc};
 use serde_json::Value;
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{Mongod, Node, RunningNode, eventually_within};
+use tidings_tests::{Mongod, NodeBuilder, RunningNode, eventually_within};
 
-use super::support::{insert_documents, mongodb_health};
+use super::support::{fetch_mongodb_health, insert_documents};
 
-const STREAM_TIMEOUT: Duration = Duration::from_secs(90);
+const CHANGE_STREAM_TIMEOUT: Duration = Duration::from_secs(90);
 
-fn stream(operation: &str, filter: &str) -> String {
+fn change_stream_toml(operation: &str, filter: &str) -> String {
     format!(
         "[[mongodb.streams]]\nname = 's'\ncollection = 'trades'\noperations = ['{operation}']\n\
          filter = ['{filter}']\nevent = 'e'\nroom = 'trades:ann'\nfields = ['_id']"
     )
 }
 
-async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
-    let node = Node::new().config("mongodb.uri", uri).tables(stream);
+async fn start_node_with_change_stream(
+    uri: &str,
+    stream: &str,
+    database: &Database,
+) -> RunningNode {
+    let node = NodeBuilder::new()
+        .with_setting("mongodb.uri", uri)
+        .toml_tables(stream);
     let node = node.start().await;
     let leases = database.collection::<Document>("tidings_leases");
     eventually_within(
-        STREAM_TIMEOUT,
+        CHANGE_STREAM_TIMEOUT,
         "the stream has a resume token",
         async || {
             let started = leases.find_one(doc! { "token": { "$exists": true } }).await;
@@ -42,36 +48,39 @@ async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
 async fn expect_emitted_ids(node: &RunningNode, expected: &[i64]) {
     let ids = async || {
         let history = node
-            .get("/api/v1/rooms/trades:ann/history?limit=1000")
+            .api_get("/api/v1/rooms/trades:ann/history?limit=1000")
             .await;
         let events = history["events"].as_array().into_iter().flatten();
         let id = |event: &Value| event["args"][0]["_id"].as_i64();
         events.filter_map(id).collect::<Vec<_>>()
     };
-    eventually_within(STREAM_TIMEOUT, "the last change is emitted", async || {
-        ids().await.last() == expected.last()
-    })
+    eventually_within(
+        CHANGE_STREAM_TIMEOUT,
+        "the last change is emitted",
+        async || ids().await.last() == expected.last(),
+    )
     .await;
     assert_eq!(ids().await, expected);
-    assert_eq!(mongodb_health(node).await["streams"][0]["lost"], 0);
+    assert_eq!(fetch_mongodb_health(node).await["streams"][0]["lost"], 0);
 }
 
-async fn set_status(database: &Database, filter: Document, status: &str) {
+async fn set_trade_status(database: &Database, filter: Document, status: &str) {
     let trades = database.collection::<Document>("trades");
     let change = doc! { "$set": { "status": status } };
     // An election may interrupt the update. It is idempotent, so retry.
-    eventually_within(STREAM_TIMEOUT, "MongoDB writes", async || {
+    eventually_within(CHANGE_STREAM_TIMEOUT, "MongoDB writes", async || {
         let written = trades.update_many(filter.clone(), change.clone()).await;
         written.is_ok()
     })
     .await;
 }
 
-/// MongoDB cannot resume after a change that the stream's pipeline no longer matches
-/// (SERVER-67677).
+/// Checks that a filtered change stream emits every matching change across elections, node restarts
+/// and bulk writes. MongoDB cannot resume after a change that the stream's pipeline no longer
+/// matches (SERVER-67677).
 #[tokio::test]
 async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
-    let members = Mongod::three_members().await;
+    let members = Mongod::start_three_member_replica_set().await;
     let hosts = members.each_ref().map(Mongod::address).join(",");
     let uri = format!("mongodb://{hosts}/app?replicaSet=rs0");
     let client = mongodb::Client::with_uri_str(&uri).await;
@@ -80,28 +89,33 @@ async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
     // Options in the application's connection string must not break the stream.
     let options =
         "compressors=zlib&w=0&readConcernLevel=linearizable&readPreference=secondary&maxPoolSize=1";
-    let stream = stream("update", "status=executed");
-    let mut node = start(&format!("{uri}&{options}"), &stream, &database).await;
+    let stream = change_stream_toml("update", "status=executed");
+    let mut node =
+        start_node_with_change_stream(&format!("{uri}&{options}"), &stream, &database).await;
     let mut executed = Vec::new();
     for (round, member) in members.iter().rev().enumerate() {
         let is_restart = round != 1;
         if is_restart {
-            assert!(node.term().await.success(), "{}", node.log());
+            assert!(
+                node.terminate_and_wait().await.success(),
+                "{}",
+                node.log_output()
+            );
         }
         let next = executed.len() as i64;
-        set_status(&database, doc! { "_id": { "$lt": next } }, "settled").await;
+        set_trade_status(&database, doc! { "_id": { "$lt": next } }, "settled").await;
         let writing = async {
-            set_status(
+            set_trade_status(
                 &database,
                 doc! { "_id": { "$gte": 100 } },
                 &format!("bulk {round}"),
             )
             .await;
             for id in next..next + 10 {
-                set_status(&database, doc! { "_id": id }, "executed").await;
+                set_trade_status(&database, doc! { "_id": id }, "executed").await;
             }
         };
-        tokio::join!(writing, member.step_up());
+        tokio::join!(writing, member.step_up_to_primary());
         executed.extend(next..next + 10);
         if is_restart {
             node.start_again().await;
@@ -111,16 +125,25 @@ async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
 }
 
 #[tokio::test]
-async fn stream_resumes_from_change_excluded_by_new_filter() {
-    let mongo = Mongod::shared().await;
+async fn stream_resumes_even_if_new_filter_excludes_last_change() {
+    let mongo = Mongod::new_database_on_shared_server().await;
     let database = mongo.database();
     let trade = |id: i32| doc! { "_id": id, "status": "executed" };
-    let mut node = start(mongo.uri(), &stream("insert", "status=executed"), &database).await;
+    let mut node = start_node_with_change_stream(
+        mongo.uri(),
+        &change_stream_toml("insert", "status=executed"),
+        &database,
+    )
+    .await;
     let inserts = database.collection::<Document>("trades");
     let mut inserts = inserts.watch().await.expect("a stream");
     insert_documents(&database, "trades", [trade(1)]).await;
     expect_emitted_ids(&node, &[1]).await;
-    assert!(node.term().await.success(), "{}", node.log());
+    assert!(
+        node.terminate_and_wait().await.success(),
+        "{}",
+        node.log_output()
+    );
     // Store the resume token as if the node had stopped right after that change.
     let token = inserts
         .try_next()
@@ -133,45 +156,58 @@ async fn stream_resumes_from_change_excluded_by_new_filter() {
     let stored = leases.update_one(doc! {}, doc! { "$set": { "token": token } });
     stored.await.expect("MongoDB writes");
     insert_documents(&database, "trades", [doc! { "_id": 2 }]).await;
-    set_status(&database, doc! { "_id": 2 }, "executed").await;
-    node.replace_tables(&stream("update", "status=executed"));
+    set_trade_status(&database, doc! { "_id": 2 }, "executed").await;
+    node.replace_toml_tables(&change_stream_toml("update", "status=executed"));
     node.start_again().await;
     expect_emitted_ids(&node, &[1, 2]).await;
 }
 
-/// The fail point simulates a long scan over unrelated writes, during which `getMore` runs but
-/// returns nothing.
+/// Checks that the node waits for a slow change stream read and reports it as lag. A MongoDB fail
+/// point simulates a long scan over unrelated writes, during which `getMore` runs but returns
+/// nothing.
 #[tokio::test]
-async fn slow_get_more_is_awaited_and_reported_as_lag() {
-    let mongod = Mongod::replica_set().await;
+async fn slow_change_stream_read_is_awaited_and_reported_as_lag() {
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = start(&mongod.uri("app"), &stream("insert", "n=1"), &database).await;
+    let node = start_node_with_change_stream(
+        &mongod.uri("app"),
+        &change_stream_toml("insert", "n=1"),
+        &database,
+    )
+    .await;
     let slow = FailPoint::commands(["getMore"]).with_delay(Duration::from_secs(8));
-    mongod.fail(slow).await;
-    let lag = async || mongodb_health(&node).await["streams"][0]["lagSeconds"].as_u64();
-    eventually_within(STREAM_TIMEOUT, "the stream reports lag", async || {
-        lag().await >= Some(7)
-    })
+    mongod.enable_fail_point(slow).await;
+    let lag = async || fetch_mongodb_health(&node).await["streams"][0]["lagSeconds"].as_u64();
+    eventually_within(
+        CHANGE_STREAM_TIMEOUT,
+        "the stream reports lag",
+        async || lag().await >= Some(7),
+    )
     .await;
     insert_documents(&database, "trades", [doc! { "_id": 1, "n": 1 }]).await;
     mongod.clear_fail_point().await;
     expect_emitted_ids(&node, &[1]).await;
-    eventually_within(STREAM_TIMEOUT, "the stream catches up", async || {
+    eventually_within(CHANGE_STREAM_TIMEOUT, "the stream catches up", async || {
         lag().await <= Some(3)
     })
     .await;
     assert!(
-        !node.log().contains("the stream broke off"),
+        !node.log_output().contains("the stream broke off"),
         "{}",
-        node.log()
+        node.log_output()
     );
 }
 
 #[tokio::test]
 async fn stream_filter_agrees_with_mongodb_find() {
-    let mongo = Mongod::shared().await;
+    let mongo = Mongod::new_database_on_shared_server().await;
     let database = mongo.database();
-    let node = start(mongo.uri(), &stream("insert", "a.0.b:int=7"), &database).await;
+    let node = start_node_with_change_stream(
+        mongo.uri(),
+        &change_stream_toml("insert", "a.0.b:int=7"),
+        &database,
+    )
+    .await;
     let decimal: Decimal128 = "7.00".parse().expect("a decimal");
     let leaves: [Bson; 8] = [
         7.into(),

@@ -7,53 +7,57 @@ use mongodb::bson::{DateTime, Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::ConnectFailure;
-use tidings_tests::{Mongod, Node, RunningNode, SioClient, eventually};
+use tidings_tests::{Mongod, NodeBuilder, RunningNode, SioClient, eventually};
 
 /// Returns a node configured to check sessions in the Express application's MongoDB.
-pub(crate) fn node_with_mongodb(uri: &str) -> Node {
-    Node::new().config("mongodb.uri", uri).config(
-        "auth.secrets",
-        json!(tidings_tests::express::COOKIE_SECRETS),
-    )
+pub(crate) fn build_node_with_mongodb(uri: &str) -> NodeBuilder {
+    NodeBuilder::new()
+        .with_setting("mongodb.uri", uri)
+        .with_setting(
+            "auth.secrets",
+            json!(tidings_tests::express::COOKIE_SECRETS),
+        )
 }
 
 /// Starts a node on a fresh database of the MongoDB server that all tests share.
-pub(crate) async fn start_with_shared_mongod() -> (Database, RunningNode) {
-    let mongo = Mongod::shared().await;
-    let node = node_with_mongodb(mongo.uri()).start().await;
+pub(crate) async fn start_node_with_shared_mongod() -> (Database, RunningNode) {
+    let mongo = Mongod::new_database_on_shared_server().await;
+    let node = build_node_with_mongodb(mongo.uri()).start().await;
     (mongo.database(), node)
 }
 
 /// Starts a node on a dedicated replica set, which the test may kill or inject faults into.
-pub(crate) async fn start_with_own_mongod() -> (Mongod, Database, RunningNode) {
-    let mongod = Mongod::replica_set().await;
+pub(crate) async fn start_node_with_own_mongod() -> (Mongod, Database, RunningNode) {
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = node_with_mongodb(&mongod.uri("app")).start().await;
+    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
     (mongod, database, node)
 }
 
-/// Like `start_with_own_mongod`, with sessions for Alice and Bob that predate the node's change
-/// stream. This avoids the second read that a late change event would cause.
-pub(crate) async fn start_with_existing_sessions()
+/// Starts a node on a dedicated replica set that already holds sessions for Alice and Bob. Storing
+/// them before the node's change stream starts avoids the second read that a late change event
+/// would cause.
+pub(crate) async fn start_node_with_existing_sessions()
 -> (Mongod, Database, RunningNode, [SessionCreds; 2]) {
-    let mongod = Mongod::replica_set().await;
+    let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
     let alice = store_session(&database, "a", "alice").await;
     let bob = store_session(&database, "b", "bob").await;
-    let node = node_with_mongodb(&mongod.uri("app")).start().await;
-    wait_for_logout_detection(&node, "changeStream").await;
+    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
+    wait_for_logout_detection_method(&node, "changeStream").await;
     (mongod, database, node, [alice, bob])
 }
 
-/// Waits for the change stream, stores sessions for Alice and Bob, and connects Alice.
-pub(crate) async fn log_in_alice_and_bob(
+/// Waits until the node watches MongoDB for logouts, stores sessions for Alice and Bob, and
+/// connects Alice.
+pub(crate) async fn store_two_sessions_and_connect_alice(
     node: &RunningNode,
     database: &Database,
 ) -> (SessionCreds, SessionCreds, SioClient) {
-    wait_for_logout_detection(node, "changeStream").await;
+    wait_for_logout_detection_method(node, "changeStream").await;
     let alice = store_session(database, "a", "alice").await;
     let bob = store_session(database, "b", "bob").await;
-    let client = node.connect(&alice).await;
+    let client = node.connect_client(&alice).await;
     (alice, bob, client)
 }
 
@@ -107,14 +111,14 @@ pub(crate) async fn delete_session(database: &Database, id: &str) {
 }
 
 /// Returns the `mongodb` section of the detailed health report.
-pub(crate) async fn mongodb_health(node: &RunningNode) -> Value {
-    let health = node.health().await;
+pub(crate) async fn fetch_mongodb_health(node: &RunningNode) -> Value {
+    let health = node.fetch_health_report().await;
     health["mongodb"].clone()
 }
 
 /// Returns the overall status from `/health`.
-pub(crate) async fn node_status(node: &RunningNode) -> Value {
-    let health = node.get("/health").await;
+pub(crate) async fn fetch_health_status(node: &RunningNode) -> Value {
+    let health = node.api_get("/health").await;
     health["status"].clone()
 }
 
@@ -123,38 +127,50 @@ pub(crate) async fn wait_for_mongodb_health(node: &RunningNode, healthy: bool) {
     let expected = if healthy { "ok" } else { "degraded" };
     let description = format!("MongoDB is {expected}");
     eventually(&description, async || {
-        mongodb_health(node).await["status"] == expected
+        fetch_mongodb_health(node).await["status"] == expected
     })
     .await;
 }
 
 /// Waits until the node detects logouts by `method`: `changeStream`, `recheck` or `nothing`.
-pub(crate) async fn wait_for_logout_detection(node: &RunningNode, method: &str) {
+pub(crate) async fn wait_for_logout_detection_method(node: &RunningNode, method: &str) {
     let description = format!("logouts are detected by {method}");
     eventually(&description, async || {
-        mongodb_health(node).await["logout"]["by"] == method
+        fetch_mongodb_health(node).await["logout"]["by"] == method
     })
     .await;
 }
 
 /// Returns the value of a metric. `name` includes the labels, if any.
-pub(crate) async fn metric_value(node: &RunningNode, name: &str) -> f64 {
-    let text = node.metrics().await;
+pub(crate) async fn fetch_metric_value(node: &RunningNode, name: &str) -> f64 {
+    let text = node.fetch_metrics_page().await;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let value = line.unwrap_or_else(|| panic!("no {name} in {text}"));
     value.trim().parse().expect("numeric metric value")
 }
 
 /// Returns the code of the CONNECT_ERROR with which `session` is rejected.
-pub(crate) async fn connect_error_code(node: &RunningNode, session: &SessionCreds) -> String {
-    let error = node.client().auth(session.auth()).connect_error().await;
+pub(crate) async fn connect_expecting_error_code(
+    node: &RunningNode,
+    session: &SessionCreds,
+) -> String {
+    let error = node
+        .client_builder()
+        .auth(session.auth_payload())
+        .expect_connect_error()
+        .await;
     error["data"]["code"].as_str().expect("a code").to_owned()
 }
 
 /// Asserts that the connection is closed without a CONNECT_ERROR, so that the client would retry.
-pub(crate) async fn assert_connect_unavailable(node: &RunningNode, session: &SessionCreds) {
-    match node.client().auth(session.auth()).connect().await {
-        Err(ConnectFailure::Closed(_)) => {}
+pub(crate) async fn assert_connect_fails_retryably(node: &RunningNode, session: &SessionCreds) {
+    match node
+        .client_builder()
+        .auth(session.auth_payload())
+        .connect()
+        .await
+    {
+        Err(ConnectFailure::TransportClosed(_)) => {}
         Err(other) => panic!("expected a retryable close, got {other:?}"),
         Ok(_) => panic!("expected a retryable close, but the client connected"),
     }

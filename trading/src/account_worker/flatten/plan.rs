@@ -5,27 +5,27 @@ use rust_decimal::Decimal;
 
 use crate::{
     broker::Position,
-    instrument::{AssetClass, Instrument, OptionRight, is_option_on, option_right},
+    instrument::{AssetClass, Instrument, OptionRight, is_option_on_stock, parse_option_right},
     order_types::Side,
 };
 
 /// Shares per option contract, unless the broker reports otherwise.
-const OPTION_MULTIPLIER: Decimal = Decimal::ONE_HUNDRED;
+const DEFAULT_SHARES_PER_CONTRACT: Decimal = Decimal::ONE_HUNDRED;
 
 /// A position and the quantity of it to close.
 #[derive(Debug)]
-pub(super) struct CloseTarget {
+pub(super) struct PlannedPositionClose {
     pub(super) position: Position,
     /// Quantity to close; never negative.
-    pub(super) closable: Decimal,
+    pub(super) closable_quantity: Decimal,
     /// Reason why the position cannot be closed in full. Its protective orders are then kept.
-    pub(super) obstacle: Option<&'static str>,
+    pub(super) keep_open_reason: Option<&'static str>,
 }
 
-impl CloseTarget {
+impl PlannedPositionClose {
     /// Returns whether an order would reduce the position. An order with an unknown side is assumed
     /// to.
-    pub(super) fn is_reduced_by(
+    pub(super) fn is_reduced_by_order(
         &self,
         symbol: &str,
         instrument: &Instrument,
@@ -33,16 +33,19 @@ impl CloseTarget {
     ) -> bool {
         let position = &self.position;
         side.is_none_or(|side| side == position.closing_side())
-            && instrument.may_be_same(symbol, &position.instrument, &position.symbol)
+            && instrument.may_be_same_instrument(symbol, &position.instrument, &position.symbol)
     }
 }
 
 /// Plans the closing of all positions. `lot` is the smallest quantity that the broker trades.
-pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarget> {
+pub(super) fn plan_position_closes(
+    positions: &[Position],
+    lot: Decimal,
+) -> Vec<PlannedPositionClose> {
     let target = |position: &Position| {
         let (held, cover) = (
             position.quantity.abs(),
-            option_cover_shares(position, positions),
+            shares_covering_written_options(position, positions),
         );
         let free = (held - cover).max(Decimal::ZERO);
         let free = if lot == Decimal::ONE {
@@ -50,7 +53,7 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
         } else {
             free
         };
-        let (closable, obstacle) = if !position.instrument.is_tradable() {
+        let (closable_quantity, keep_open_reason) = if !position.instrument.is_tradable() {
             (Decimal::ZERO, Some("only US stocks are supported"))
         } else if !cover.is_zero() {
             (free, Some("they cover a written option"))
@@ -59,10 +62,10 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
         } else {
             (free, None)
         };
-        CloseTarget {
+        PlannedPositionClose {
             position: position.clone(),
-            closable,
-            obstacle,
+            closable_quantity,
+            keep_open_reason,
         }
     };
     let open = positions.iter().filter(|it| !it.quantity.is_zero());
@@ -71,19 +74,23 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
 
 /// Returns the shares of a position that cover written options: calls if it is long, puts if it is
 /// short.
-fn option_cover_shares(stock: &Position, positions: &[Position]) -> Decimal {
+fn shares_covering_written_options(stock: &Position, positions: &[Position]) -> Decimal {
     let covered = match stock.closing_side() {
         Side::Sell => OptionRight::Call,
         Side::Buy => OptionRight::Put,
     };
     let written = positions.iter().filter(|it| {
-        it.instrument.class == AssetClass::Option
+        it.instrument.asset_class == AssetClass::Option
             && it.quantity < Decimal::ZERO
-            && is_option_on(&it.symbol, &stock.symbol)
-            && option_right(&it.symbol).is_none_or(|right| right == covered)
+            && is_option_on_stock(&it.symbol, &stock.symbol)
+            && parse_option_right(&it.symbol).is_none_or(|right| right == covered)
     });
-    let shares =
-        |it: &Position| -it.quantity * it.instrument.multiplier.unwrap_or(OPTION_MULTIPLIER);
+    let shares = |it: &Position| {
+        -it.quantity
+            * it.instrument
+                .contract_multiplier
+                .unwrap_or(DEFAULT_SHARES_PER_CONTRACT)
+    };
     written.map(shares).sum()
 }
 
@@ -91,12 +98,12 @@ fn option_cover_shares(stock: &Position, positions: &[Position]) -> Decimal {
 mod tests {
     use super::*;
 
-    fn position(symbol: &str, class: AssetClass, quantity: &str) -> Position {
+    fn build_position(symbol: &str, asset_class: AssetClass, quantity: &str) -> Position {
         Position {
             symbol: symbol.into(),
             quantity: quantity.parse().unwrap(),
             instrument: Instrument {
-                class,
+                asset_class,
                 ..Instrument::default()
             },
             ..Position::default()
@@ -118,19 +125,19 @@ mod tests {
             ("0.5", put, "1", 0, false),
         ] {
             let positions = [
-                position("AAPL", AssetClass::Stock, shares),
-                position(option, AssetClass::Option, contracts),
+                build_position("AAPL", AssetClass::Stock, shares),
+                build_position(option, AssetClass::Option, contracts),
             ];
-            let [stock, option] = &plan_closes(&positions, Decimal::ONE)[..] else {
+            let [stock, option] = &plan_position_closes(&positions, Decimal::ONE)[..] else {
                 panic!("a position is missing")
             };
-            let planned = (stock.closable, stock.obstacle.is_none());
+            let planned = (stock.closable_quantity, stock.keep_open_reason.is_none());
             assert_eq!(
                 planned,
                 (closable.into(), is_fully_closable),
                 "{positions:?}"
             );
-            assert!(option.closable.is_zero() && option.obstacle.is_some());
+            assert!(option.closable_quantity.is_zero() && option.keep_open_reason.is_some());
         }
     }
 }

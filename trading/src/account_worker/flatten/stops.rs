@@ -3,54 +3,59 @@
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-use super::{FlattenJob, ORDER_VALIDITY_MS};
+use super::{FlattenJob, ORDER_SEND_TIMEOUT_MS};
 use crate::{
     account_worker::{AccountWorker, OrderError, now_ms},
     book::OrderBook,
     broker::Position,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
-    order_types::{OrderType, Side, TimeInForce, stop_at},
+    order_types::{OrderType, Side, TimeInForce, stop_order_with_price},
 };
 
 /// Time to wait for the broker to accept a restored stop.
-const RESPONSE_TIMEOUT_MS: u64 = 20_000;
+const STOP_RESTORE_TIMEOUT_MS: u64 = 20_000;
 
-/// Terms of a stop before it was canceled.
+/// Terms of a stop order that a flatten job cancels, saved so that it can be placed again.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(super) struct SavedStop {
+pub(super) struct SavedStopOrder {
     /// Our order id, or the broker's id for an external order.
-    pub(super) id: String,
+    #[serde(rename = "id")]
+    pub(super) order_id: String,
     pub(super) symbol: String,
     side: Side,
-    /// `None` if the broker does not report the stop price.
-    kind: Option<OrderType>,
+    /// Type and prices of the stop. `None` if the broker does not report the stop price.
+    #[serde(rename = "kind")]
+    order_type: Option<OrderType>,
     time_in_force: TimeInForce,
     quantity: Decimal,
 }
 
 /// Result of restoring the stops of a position that stays open.
-pub(super) enum RestoreOutcome {
+pub(super) enum StopRestoreOutcome {
     /// No stop had to be restored.
     NotNeeded,
     Pending,
-    Working,
+    Restored,
     Failed,
 }
 
-impl SavedStop {
+impl SavedStopOrder {
     pub(super) fn from_own_order(order: &Order, book: &OrderBook) -> Option<Self> {
         let request = &order.request;
         // A bracket's stop protects only what its entry has filled.
-        let entry = order.id.strip_suffix(".loss").and_then(|id| book.order(id));
+        let entry = order
+            .id
+            .strip_suffix(".loss")
+            .and_then(|id| book.find_order(id));
         let bought = entry
-            .filter(|it| it.request.exits.is_some())
-            .map(|it| it.filled);
-        (request.kind.is_stop() && request.exits.is_none()).then(|| Self {
-            id: order.id.clone(),
+            .filter(|it| it.request.bracket_exits.is_some())
+            .map(|it| it.filled_quantity);
+        (request.order_type.is_stop() && request.bracket_exits.is_none()).then(|| Self {
+            order_id: order.id.clone(),
             symbol: request.symbol.clone(),
             side: request.side,
-            kind: Some(request.kind),
+            order_type: Some(request.order_type),
             time_in_force: request.time_in_force,
             quantity: bought.map_or(order.remaining_quantity(), |bought| {
                 bought.min(order.remaining_quantity())
@@ -58,43 +63,54 @@ impl SavedStop {
         })
     }
 
-    /// Saves an external stop. A trailing stop becomes a plain stop at its current price.
+    /// Captures the terms of an external order, if it is a stop. A trailing stop becomes a plain
+    /// stop at its current price.
     pub(super) fn from_external_order(order: &ListedOrder) -> Option<Self> {
-        let has_word = |words: &[&str]| words.iter().any(|word| order.kind.contains(word));
+        let has_word = |words: &[&str]| words.iter().any(|word| order.order_type.contains(word));
         if !has_word(&["stop", "stp", "trail"]) {
             return None;
         }
-        let kind = match (order.stop, order.limit, has_word(&["limit", "lmt"])) {
-            (Some(stop), Some(limit), true) => Some(OrderType::StopLimit { stop, limit }),
-            (Some(stop), ..) => Some(stop_at(stop)),
+        let order_type = match (
+            order.stop_price,
+            order.limit_price,
+            has_word(&["limit", "lmt"]),
+        ) {
+            (Some(stop_price), Some(limit_price), true) => Some(OrderType::StopLimit {
+                stop_price,
+                limit_price,
+            }),
+            (Some(stop), ..) => Some(stop_order_with_price(stop)),
             // Interactive Brokers puts a plain stop's price in the limit price field.
-            (None, Some(stop), false) if !has_word(&["trail"]) => Some(stop_at(stop)),
+            (None, Some(stop), false) if !has_word(&["trail"]) => Some(stop_order_with_price(stop)),
             (None, ..) => None,
         };
         Some(Self {
-            id: order.report.id.clone(),
+            order_id: order.report.id.clone(),
             symbol: order.symbol.clone(),
-            side: order.known_side()?,
-            kind,
+            side: order.parsed_side()?,
+            order_type,
             time_in_force: match &*order.time_in_force {
                 // Interactive Brokers lists a day order as `CLOSE`.
                 "day" | "close" => TimeInForce::Day,
                 _ => TimeInForce::GoodTillCanceled,
             },
-            quantity: order.quantity - order.report.filled,
+            quantity: order.quantity - order.report.filled_quantity,
         })
     }
 }
 
 impl FlattenJob {
     /// Returns the saved stops that have not been restored.
-    pub(super) fn unrestored_stops(&self, book: &OrderBook) -> Vec<SavedStop> {
-        let stops = self.stops.iter().enumerate();
-        let stops = stops.filter(|(at, stop)| book.order(&self.restored_id(*at, stop)).is_none());
+    pub(super) fn unrestored_stop_orders(&self, book: &OrderBook) -> Vec<SavedStopOrder> {
+        let stops = self.saved_stops.iter().enumerate();
+        let stops = stops.filter(|(at, stop)| {
+            book.find_order(&self.restored_stop_order_id(*at, stop))
+                .is_none()
+        });
         stops.map(|(_, stop)| stop.clone()).collect()
     }
 
-    fn restored_id(&self, index: usize, stop: &SavedStop) -> String {
+    fn restored_stop_order_id(&self, index: usize, stop: &SavedStopOrder) -> String {
         format!("{}stop-{}-{}", self.order_id_prefix, stop.symbol, index + 1)
     }
 
@@ -108,42 +124,43 @@ impl FlattenJob {
 impl AccountWorker {
     /// Restores a position's saved stops, up to the quantity held without another stop. Idempotent.
     /// `external` holds the open external orders.
-    pub(super) async fn restore_stops(
+    pub(super) async fn restore_stop_orders(
         &self,
         job: &FlattenJob,
         position: &Position,
         external: &[ListedOrder],
-    ) -> Result<RestoreOutcome, JournalWriteError> {
+    ) -> Result<StopRestoreOutcome, JournalWriteError> {
         let side = position.closing_side();
         let is_for_position =
-            |stop: &SavedStop| stop.symbol == position.symbol && stop.side == side;
+            |stop: &SavedStopOrder| stop.symbol == position.symbol && stop.side == side;
         let orders = self.orders_for_symbol(&position.symbol);
         // The broker's positions may not include the closing fill yet.
         if (orders.iter()).any(|it| job.is_closing_order(&it.id) && it.state == OrderState::Filled)
         {
-            return Ok(RestoreOutcome::NotNeeded);
+            return Ok(StopRestoreOutcome::NotNeeded);
         }
-        let open: Vec<SavedStop> = {
-            let book = self.book();
+        let open: Vec<SavedStopOrder> = {
+            let book = self.order_book();
             let own = orders
                 .iter()
                 .filter(|it| !it.state.is_final() && !it.id.starts_with(&job.order_id_prefix));
             let external = external.iter().filter(|it| it.instrument.is_tradable());
-            let own = own.filter_map(|it| SavedStop::from_own_order(it, &book));
-            own.chain(external.filter_map(SavedStop::from_external_order))
+            let own = own.filter_map(|it| SavedStopOrder::from_own_order(it, &book));
+            own.chain(external.filter_map(SavedStopOrder::from_external_order))
                 .filter(is_for_position)
                 .collect()
         };
         let protected: Decimal = open.iter().map(|stop| stop.quantity).sum();
         let (mut unprotected, mut states) = (position.quantity.abs() - protected, Vec::new());
-        let stops = job.stops.iter().enumerate();
-        let stops = stops
-            .filter(|(_, stop)| is_for_position(stop) && !open.iter().any(|it| it.id == stop.id));
+        let stops = job.saved_stops.iter().enumerate();
+        let stops = stops.filter(|(_, stop)| {
+            is_for_position(stop) && !open.iter().any(|it| it.order_id == stop.order_id)
+        });
         for (index, stop) in stops {
             // The stop may have triggered before the cancel arrived.
             let left = orders
                 .iter()
-                .find(|it| it.id == stop.id)
+                .find(|it| it.id == stop.order_id)
                 .map(Order::remaining_quantity);
             let quantity = left
                 .unwrap_or(stop.quantity)
@@ -153,37 +170,45 @@ impl AccountWorker {
                 continue;
             }
             unprotected -= quantity;
-            let Some(kind) = stop.kind else {
-                states.push(OrderState::Refused);
+            let Some(kind) = stop.order_type else {
+                states.push(OrderState::RefusedByTrader);
                 continue;
             };
-            let id = job.restored_id(index, stop);
+            let id = job.restored_stop_order_id(index, stop);
             let request = OrderRequest {
                 time_in_force: stop.time_in_force,
                 close_only: Some(true),
-                valid_until: now_ms() + ORDER_VALIDITY_MS,
+                send_deadline_ms: now_ms() + ORDER_SEND_TIMEOUT_MS,
                 ..OrderRequest::new(&stop.symbol, side, kind, quantity)
             };
             // A retry with another quantity is rejected as a duplicate id, and the first order
             // stands.
-            if let Err(OrderError::Journal(error)) = self.place(&id, request).await {
+            if let Err(OrderError::JournalWriteFailed(error)) = self.place_order(&id, request).await
+            {
                 return Err(error);
             }
-            states.push(self.book().order(&id).map_or(OrderState::Refused, |order| {
-                let is_overdue = now_ms() > order.created_at + RESPONSE_TIMEOUT_MS;
-                match order.state {
-                    OrderState::Queued | OrderState::Unknown if is_overdue => OrderState::Refused,
-                    state => state,
-                }
-            }));
+            states.push(self.order_book().find_order(&id).map_or(
+                OrderState::RefusedByTrader,
+                |order| {
+                    let is_overdue = now_ms() > order.created_at + STOP_RESTORE_TIMEOUT_MS;
+                    match order.state {
+                        OrderState::Queued | OrderState::SentUnconfirmed if is_overdue => {
+                            OrderState::RefusedByTrader
+                        }
+                        state => state,
+                    }
+                },
+            ));
         }
         let is_pending =
-            |state: &OrderState| matches!(state, OrderState::Queued | OrderState::Unknown);
+            |state: &OrderState| matches!(state, OrderState::Queued | OrderState::SentUnconfirmed);
         Ok(match &states[..] {
-            [] => RestoreOutcome::NotNeeded,
-            states if states.iter().any(is_pending) => RestoreOutcome::Pending,
-            states if states.iter().all(|it| *it == OrderState::Working) => RestoreOutcome::Working,
-            _ => RestoreOutcome::Failed,
+            [] => StopRestoreOutcome::NotNeeded,
+            states if states.iter().any(is_pending) => StopRestoreOutcome::Pending,
+            states if states.iter().all(|it| *it == OrderState::Working) => {
+                StopRestoreOutcome::Restored
+            }
+            _ => StopRestoreOutcome::Failed,
         })
     }
 }
@@ -195,26 +220,36 @@ mod tests {
     #[test]
     fn external_stop_is_saved_with_its_prices() {
         let stop_limit = OrderType::StopLimit {
-            stop: 90.into(),
-            limit: 89.into(),
+            stop_price: 90.into(),
+            limit_price: 89.into(),
         };
         for (kind, stop, limit, saved) in [
             ("limit", None, Some(110), None),
-            ("stop", Some(90), None, Some(Some(stop_at(90)))),
-            ("stp", None, Some(90), Some(Some(stop_at(90)))),
+            (
+                "stop",
+                Some(90),
+                None,
+                Some(Some(stop_order_with_price(90))),
+            ),
+            ("stp", None, Some(90), Some(Some(stop_order_with_price(90)))),
             ("stop_limit", Some(90), Some(89), Some(Some(stop_limit))),
-            ("trailing_stop", Some(95), None, Some(Some(stop_at(95)))),
+            (
+                "trailing_stop",
+                Some(95),
+                None,
+                Some(Some(stop_order_with_price(95))),
+            ),
             ("trail", None, Some(5), Some(None)),
         ] {
             let order = ListedOrder {
                 side: "sell".into(),
-                kind: kind.into(),
-                stop: stop.map(Decimal::from),
-                limit: limit.map(Decimal::from),
+                order_type: kind.into(),
+                stop_price: stop.map(Decimal::from),
+                limit_price: limit.map(Decimal::from),
                 ..ListedOrder::default()
             };
             assert_eq!(
-                SavedStop::from_external_order(&order).map(|it| it.kind),
+                SavedStopOrder::from_external_order(&order).map(|it| it.order_type),
                 saved
             );
         }

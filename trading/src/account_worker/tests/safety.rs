@@ -7,25 +7,25 @@ use rust_decimal::Decimal;
 
 use super::super::*;
 use crate::{
-    broker::{Position, UpdateCallback},
+    broker::{OrderUpdateCallback, Position},
     instrument::{AssetClass, Instrument},
-    limits::CheckKind,
-    order::{BrokerStatus, OrderReport},
-    order_types::{OrderType, Side, limit_at, stop_at},
+    limits::RiskCheckKind,
+    order::{BrokerOrderStatus, OrderReport},
+    order_types::{OrderType, Side, limit_order_with_price, stop_order_with_price},
     settings::Settings,
 };
 
 #[derive(Default)]
 struct FakeAccount {
-    funds: AccountSnapshot,
+    account_snapshot: AccountSnapshot,
     net_deposits: Decimal,
     /// Open external orders.
-    external: Vec<ListedOrder>,
-    sent: Vec<OrderRequest>,
-    canceled: Vec<String>,
+    external_orders: Vec<ListedOrder>,
+    sent_orders: Vec<OrderRequest>,
+    canceled_order_ids: Vec<String>,
     rejects_market_orders: bool,
     /// Whether responses to new orders are withheld.
-    stalls: bool,
+    withholds_order_responses: bool,
 }
 
 /// Broker that accepts orders and never fills them. Each symbol's US listing has the id `us`.
@@ -34,12 +34,12 @@ struct FakeBroker(Arc<Mutex<FakeAccount>>);
 
 #[async_trait]
 impl Broker for FakeBroker {
-    async fn ready(&self) {}
+    async fn wait_for_rate_limit(&self) {}
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        lock(&self.0).sent.push(order.request.clone());
-        wait_until(|| !lock(&self.0).stalls).await;
-        if order.request.kind == OrderType::Market && lock(&self.0).rejects_market_orders {
+        lock(&self.0).sent_orders.push(order.request.clone());
+        wait_until(|| !lock(&self.0).withholds_order_responses).await;
+        if order.request.order_type == OrderType::Market && lock(&self.0).rejects_market_orders {
             return Err(BrokerError::Rejected("the stock is halted".into()));
         }
         let id = order.id.clone();
@@ -54,12 +54,12 @@ impl Broker for FakeBroker {
         order: &Order,
         _: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError> {
-        let status = match lock(&self.0).canceled.contains(&order.id) {
-            true => BrokerStatus::Canceled,
-            false => BrokerStatus::Open,
+        let status = match lock(&self.0).canceled_order_ids.contains(&order.id) {
+            true => BrokerOrderStatus::Canceled,
+            false => BrokerOrderStatus::Open,
         };
         Ok(order
-            .last_report
+            .last_broker_report
             .clone()
             .map(|report| OrderReport { status, ..report }))
     }
@@ -70,20 +70,20 @@ impl Broker for FakeBroker {
 
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
         let mut state = lock(&self.0);
-        state.external.retain(|order| order.report.id != id);
-        state.canceled.push(id.to_owned());
+        state.external_orders.retain(|order| order.report.id != id);
+        state.canceled_order_ids.push(id.to_owned());
         Ok(())
     }
 
-    async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
-        Ok(lock(&self.0).funds.clone())
+    async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
+        Ok(lock(&self.0).account_snapshot.clone())
     }
 
-    async fn instrument_id(&self, _: &str) -> Result<Option<String>, BrokerError> {
+    async fn fetch_instrument_id(&self, _: &str) -> Result<Option<String>, BrokerError> {
         Ok(Some("us".into()))
     }
 
-    async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
+    async fn fetch_net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         Ok(lock(&self.0).net_deposits)
     }
 
@@ -92,11 +92,11 @@ impl Broker for FakeBroker {
     }
 
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
-        let external = lock(&self.0).external.clone();
+        let external = lock(&self.0).external_orders.clone();
         Ok(if is_open { external } else { Vec::new() })
     }
 
-    async fn stream_updates(&self, _: &UpdateCallback<'_>) -> Result<(), BrokerError> {
+    async fn stream_order_updates(&self, _: &OrderUpdateCallback<'_>) -> Result<(), BrokerError> {
         std::future::pending().await
     }
 }
@@ -108,7 +108,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 /// Runs a test alongside an account worker with the given limits.
-async fn with_worker(
+async fn run_test_with_worker(
     limits: &str,
     state: FakeAccount,
     test: impl AsyncFnOnce(&AccountWorker, &Mutex<FakeAccount>),
@@ -141,32 +141,32 @@ async fn with_worker(
     }
 }
 
-fn position(symbol: &str, id: &str, class: AssetClass, quantity: i64) -> Position {
+fn build_position(symbol: &str, id: &str, asset_class: AssetClass, quantity: i64) -> Position {
     Position {
         symbol: symbol.into(),
         quantity: quantity.into(),
         instrument: Instrument {
             id: Some(id.into()),
-            class,
+            asset_class,
             ..Instrument::default()
         },
         ..Position::default()
     }
 }
 
-fn stock(symbol: &str, quantity: i64) -> Position {
-    position(symbol, "us", AssetClass::Stock, quantity)
+fn build_stock_position(symbol: &str, quantity: i64) -> Position {
+    build_position(symbol, "us", AssetClass::Stock, quantity)
 }
 
 /// Builds an external stop at 90 for a whole position.
-fn stop_for(position: &Position) -> ListedOrder {
+fn build_stop_order_for_position(position: &Position) -> ListedOrder {
     ListedOrder {
         symbol: position.symbol.clone(),
         instrument: position.instrument.clone(),
         side: position.closing_side().name().into(),
-        kind: "stop".into(),
+        order_type: "stop".into(),
         quantity: position.quantity.abs(),
-        stop: Some(90.into()),
+        stop_price: Some(90.into()),
         report: OrderReport {
             id: format!("stop {}", position.symbol),
             ..OrderReport::default()
@@ -176,10 +176,13 @@ fn stop_for(position: &Position) -> ListedOrder {
 }
 
 /// Builds an account in which each position has a stop.
-fn protected(positions: Vec<Position>) -> FakeAccount {
+fn build_account_with_stops(positions: Vec<Position>) -> FakeAccount {
     FakeAccount {
-        external: positions.iter().map(stop_for).collect(),
-        funds: AccountSnapshot {
+        external_orders: positions
+            .iter()
+            .map(build_stop_order_for_position)
+            .collect(),
+        account_snapshot: AccountSnapshot {
             positions,
             ..AccountSnapshot::default()
         },
@@ -187,28 +190,29 @@ fn protected(positions: Vec<Position>) -> FakeAccount {
     }
 }
 
-async fn flatten(worker: &AccountWorker, cancel_only: bool) -> String {
-    worker.flatten(None, cancel_only).unwrap();
-    wait_until(|| worker.flatten_blocker().is_none()).await;
-    worker.flatten_result().unwrap_or_default()
+async fn flatten_and_wait(worker: &AccountWorker, cancel_only: bool) -> String {
+    worker.start_flatten_job(None, cancel_only).unwrap();
+    wait_until(|| worker.orders_blocked_by_flatten_reason().is_none()).await;
+    worker.describe_unclosed_positions().unwrap_or_default()
 }
 
 #[tokio::test]
 async fn unclosable_position_keeps_its_stop() {
-    let mut in_toronto = position("T", "telus", AssetClass::Stock, 100);
+    let mut in_toronto = build_position("T", "telus", AssetClass::Stock, 100);
     in_toronto.instrument.currency = Some("CAD".into());
-    let mut state = protected(vec![
+    let mut state = build_account_with_stops(vec![
         in_toronto,
-        position("VUSD", "london", AssetClass::Stock, 5),
-        position("BTCUSD", "coin", AssetClass::Crypto, 1),
-        position("AAPL300118C00250000", "call", AssetClass::Option, -1),
-        stock("AAPL", 100),
+        build_position("VUSD", "london", AssetClass::Stock, 5),
+        build_position("BTCUSD", "coin", AssetClass::Crypto, 1),
+        build_position("AAPL300118C00250000", "call", AssetClass::Option, -1),
+        build_stock_position("AAPL", 100),
     ]);
-    let mut purchase = stop_for(&position("ETHUSD", "coin", AssetClass::Crypto, -1));
+    let mut purchase =
+        build_stop_order_for_position(&build_position("ETHUSD", "coin", AssetClass::Crypto, -1));
     purchase.report.id = "purchase".into();
-    state.external.push(purchase);
-    with_worker("", state, async |worker, state| {
-        let left = flatten(worker, false).await;
+    state.external_orders.push(purchase);
+    run_test_with_worker("", state, async |worker, state| {
+        let left = flatten_and_wait(worker, false).await;
         assert!(
             left.contains("100 T are still held: only US stocks"),
             "{left}"
@@ -219,7 +223,7 @@ async fn unclosable_position_keeps_its_stop() {
         );
         let state = lock(state);
         assert_eq!(
-            (&state.sent[..], &state.canceled[..]),
+            (&state.sent_orders[..], &state.canceled_order_ids[..]),
             (&[][..], &["purchase".to_owned()][..])
         );
     })
@@ -227,62 +231,72 @@ async fn unclosable_position_keeps_its_stop() {
 }
 
 #[tokio::test]
-async fn cancel_only_keeps_stop_of_other_listing() {
-    let state = protected(vec![
-        position("VUSD", "london", AssetClass::Stock, 5),
-        stock("AAPL", 1),
+async fn cancel_only_flatten_keeps_stop_order_of_foreign_listing() {
+    let state = build_account_with_stops(vec![
+        build_position("VUSD", "london", AssetClass::Stock, 5),
+        build_stock_position("AAPL", 1),
     ]);
-    with_worker("", state, async |worker, state| {
+    run_test_with_worker("", state, async |worker, state| {
         assert_eq!(
-            flatten(worker, true).await,
+            flatten_and_wait(worker, true).await,
             "order stop VUSD stays open because it protects VUSD"
         );
-        assert_eq!(lock(state).canceled, ["stop AAPL"]);
+        assert_eq!(lock(state).canceled_order_ids, ["stop AAPL"]);
     })
     .await;
 }
 
 #[tokio::test]
 async fn stop_is_restored_if_close_fails_after_abort() {
-    let mut state = protected(vec![stock("AAPL", 10)]);
-    (state.stalls, state.rejects_market_orders) = (true, true);
-    with_worker("", state, async |worker, state| {
-        worker.flatten(None, false).unwrap();
-        wait_until(|| lock(state).sent.len() == 1).await;
+    let mut state = build_account_with_stops(vec![build_stock_position("AAPL", 10)]);
+    (state.withholds_order_responses, state.rejects_market_orders) = (true, true);
+    run_test_with_worker("", state, async |worker, state| {
+        worker.start_flatten_job(None, false).unwrap();
+        wait_until(|| lock(state).sent_orders.len() == 1).await;
         let job = worker.abort_flatten().await.unwrap().unwrap();
         assert_eq!(worker.restore_stops_after_abort(&job).await.unwrap(), None);
-        lock(state).stalls = false;
-        wait_until(|| worker.book().working_count() == 1).await;
-        let stop = lock(state).sent[1].clone();
-        assert_eq!((stop.kind, stop.quantity), (stop_at(90), 10.into()));
+        lock(state).withholds_order_responses = false;
+        wait_until(|| worker.order_book().working_order_count() == 1).await;
+        let stop = lock(state).sent_orders[1].clone();
+        assert_eq!(
+            (stop.order_type, stop.quantity),
+            (stop_order_with_price(90), 10.into())
+        );
     })
     .await;
 }
 
 #[tokio::test]
 async fn stops_are_restored_if_close_is_rejected() {
-    let mut state = protected(vec![stock("AAPL", 10)]);
-    state.external[0].quantity = 6.into();
+    let mut state = build_account_with_stops(vec![build_stock_position("AAPL", 10)]);
+    state.external_orders[0].quantity = 6.into();
     state.rejects_market_orders = true;
-    with_worker("", state, async |worker, state| {
+    run_test_with_worker("", state, async |worker, state| {
         worker
-            .place("own", OrderRequest::new("AAPL", Side::Sell, stop_at(80), 4))
+            .place_order(
+                "own",
+                OrderRequest::new("AAPL", Side::Sell, stop_order_with_price(80), 4),
+            )
             .await
             .unwrap();
-        wait_until(|| worker.book().working_count() == 1).await;
-        let left = flatten(worker, false).await;
+        wait_until(|| worker.order_book().working_order_count() == 1).await;
+        let left = flatten_and_wait(worker, false).await;
         assert_eq!(
             left,
             "10 AAPL are still held: the stock is halted (their stop was restored)"
         );
-        let sent = lock(state).sent.clone();
-        let stops = sent[1..].iter().filter(|it| it.kind != OrderType::Market);
-        let stops: Vec<_> = stops.map(|it| (it.side, it.kind, it.quantity)).collect();
+        let sent = lock(state).sent_orders.clone();
+        let stops = sent[1..]
+            .iter()
+            .filter(|it| it.order_type != OrderType::Market);
+        let stops: Vec<_> = stops
+            .map(|it| (it.side, it.order_type, it.quantity))
+            .collect();
         assert_eq!(
             stops,
             [
-                (Side::Sell, stop_at(80), 4.into()),
-                (Side::Sell, stop_at(90), 6.into())
+                (Side::Sell, stop_order_with_price(80), 4.into()),
+                (Side::Sell, stop_order_with_price(90), 6.into())
             ]
         );
     })
@@ -291,24 +305,34 @@ async fn stops_are_restored_if_close_is_rejected() {
 
 #[tokio::test]
 async fn abort_cancels_unsent_orders_and_restores_stops() {
-    let mut state = protected(vec![stock("AAPL", 10), stock("TSLA", -3)]);
+    let mut state = build_account_with_stops(vec![
+        build_stock_position("AAPL", 10),
+        build_stock_position("TSLA", -3),
+    ]);
     // The fake gives all US listings one id, so symbols must tell them apart.
     state
-        .external
+        .external_orders
         .iter_mut()
         .for_each(|it| it.instrument.id = None);
-    state.stalls = true;
-    with_worker("", state, async |worker, state| {
-        worker.flatten(None, false).unwrap();
-        wait_until(|| worker.book().unfinished().count() == 2 && lock(state).sent.len() == 1).await;
+    state.withholds_order_responses = true;
+    run_test_with_worker("", state, async |worker, state| {
+        worker.start_flatten_job(None, false).unwrap();
+        wait_until(|| {
+            worker.order_book().unfinished_orders().count() == 2
+                && lock(state).sent_orders.len() == 1
+        })
+        .await;
         worker.abort_flatten().await.unwrap();
-        lock(state).stalls = false;
-        wait_until(|| worker.book().working_count() == 2).await;
-        let sent = lock(state).sent.clone();
+        lock(state).withholds_order_responses = false;
+        wait_until(|| worker.order_book().working_order_count() == 2).await;
+        let sent = lock(state).sent_orders.clone();
         let [closing, stop] = &sent[..] else {
             panic!("{sent:?}")
         };
-        assert_eq!((closing.kind, stop.kind), (OrderType::Market, stop_at(90)));
+        assert_eq!(
+            (closing.order_type, stop.order_type),
+            (OrderType::Market, stop_order_with_price(90))
+        );
         assert_ne!(closing.symbol, stop.symbol);
     })
     .await;
@@ -316,42 +340,42 @@ async fn abort_cancels_unsent_orders_and_restores_stops() {
 
 #[tokio::test]
 async fn closable_quantity_excludes_other_open_orders() {
-    let mut state = protected(vec![stock("GME", 20)]);
-    let mut second = state.external[0].clone();
+    let mut state = build_account_with_stops(vec![build_stock_position("GME", 20)]);
+    let mut second = state.external_orders[0].clone();
     second.report.id = "second".into();
-    state.external.push(second);
+    state.external_orders.push(second);
     state
-        .external
+        .external_orders
         .iter_mut()
         .for_each(|it| it.quantity = 5.into());
-    with_worker("no_symbols = ['GME']", state, async |worker, _| {
+    run_test_with_worker("no_symbols = ['GME']", state, async |worker, _| {
         wait_until(|| worker.external_orders().len() == 2).await;
         let sale = |quantity| OrderRequest {
             close_only: Some(false),
-            ..OrderRequest::new("GME", Side::Sell, limit_at(101), quantity)
+            ..OrderRequest::new("GME", Side::Sell, limit_order_with_price(101), quantity)
         };
         assert!(
             worker
-                .check_limits("one", &sale(11), CheckKind::Order)
+                .check_risk_limits("one", &sale(11), RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .is_err()
         );
         assert_eq!(
             worker
-                .check_limits("one", &sale(10), CheckKind::Order)
+                .check_risk_limits("one", &sale(10), RiskCheckKind::NewOrReplacedOrder)
                 .await,
             Ok(())
         );
-        worker.place("one", sale(10)).await.unwrap();
+        worker.place_order("one", sale(10)).await.unwrap();
         assert_eq!(
             worker
-                .check_limits("one", &sale(10), CheckKind::Order)
+                .check_risk_limits("one", &sale(10), RiskCheckKind::NewOrReplacedOrder)
                 .await,
             Ok(())
         );
         assert!(
             worker
-                .check_limits("two", &sale(1), CheckKind::Order)
+                .check_risk_limits("two", &sale(1), RiskCheckKind::NewOrReplacedOrder)
                 .await
                 .is_err()
         );
@@ -360,7 +384,7 @@ async fn closable_quantity_excludes_other_open_orders() {
 }
 
 #[tokio::test]
-async fn day_loss_ignores_deposits_and_fails_closed() {
+async fn daily_loss_limit_ignores_deposits_and_rejects_without_data() {
     for (day_change, net_deposits, expected_error) in [
         (Some(4000), 5000, Some("1000 were lost")),
         (Some(-5000), -5000, None),
@@ -370,12 +394,12 @@ async fn day_loss_ignores_deposits_and_fails_closed() {
             net_deposits: net_deposits.into(),
             ..FakeAccount::default()
         };
-        state.funds.day_change = day_change.unwrap_or_default().into();
-        state.funds.lacks_day_change = day_change.is_none();
-        with_worker("day_loss = 1000", state, async |worker, _| {
+        state.account_snapshot.daily_pnl = day_change.unwrap_or_default().into();
+        state.account_snapshot.is_daily_pnl_missing = day_change.is_none();
+        run_test_with_worker("day_loss = 1000", state, async |worker, _| {
             let purchase = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
             let checked = worker
-                .check_limits("one", &purchase, CheckKind::Order)
+                .check_risk_limits("one", &purchase, RiskCheckKind::NewOrReplacedOrder)
                 .await;
             assert_eq!(checked.is_err(), expected_error.is_some(), "{checked:?}");
             assert!(

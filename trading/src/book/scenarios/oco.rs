@@ -3,23 +3,23 @@
 
 use super::*;
 use crate::{
-    order::ReplaceChain,
-    order_types::{BracketExits, TimeInForce, limit_at, stop_at},
+    order::ReplacementChainTotals,
+    order_types::{BracketExits, TimeInForce, limit_order_with_price, stop_order_with_price},
 };
 
 const SCENARIO_COUNT: u64 = 1_000;
 /// Maximum time until the user is warned of a lost stop.
-const MAX_WARNING_DELAY_MS: u64 = 600_000;
+const MAX_LOST_STOP_WARNING_DELAY_MS: u64 = 600_000;
 /// Maximum time from one exit's fill until the trader cancels the other, if the broker does not.
 const MAX_ORPHAN_CANCEL_DELAY_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum BrokerModel {
+enum SimulatedBrokerKind {
     /// Replaces an order with a new one and links the two. Reduces one exit by the other's fills.
     #[default]
     Alpaca,
     /// Modifies an order in place, and may unlink it from its OCO group in doing so.
-    Interactive,
+    InteractiveBrokers,
     /// Has no client ids, replaces both exits at once without linking old and new, and cancels one
     /// exit on a partial fill of the other.
     Schwab,
@@ -27,144 +27,147 @@ enum BrokerModel {
 
 /// An order as the simulated broker stores it.
 #[derive(Clone, Debug, Default)]
-struct BrokerOrder {
-    name: String,
-    kind: OrderType,
+struct SimulatedBrokerOrder {
+    client_id: String,
+    order_type: OrderType,
     side: Side,
     quantity: i64,
-    filled: i64,
-    status: BrokerStatus,
+    filled_quantity: i64,
+    status: BrokerOrderStatus,
     /// Quantity filled by the orders that this one replaced.
-    predecessor_filled: i64,
+    replaced_orders_filled_quantity: i64,
     /// Index of the order that replaced this one.
-    replaced_by: Option<usize>,
+    replaced_by_order_index: Option<usize>,
     /// Whether this is an exit waiting for its entry order to fill.
-    awaits_entry: bool,
+    is_waiting_for_entry_fill: bool,
 }
 
 #[derive(Default)]
-struct Scenario {
-    broker: BrokerModel,
-    chance: Rng,
-    now: u64,
+struct OcoSimulation {
+    broker_kind: SimulatedBrokerKind,
+    rng: Rng,
+    now_ms: u64,
     book: OrderBook,
     journal: Vec<JournalRecord>,
-    broker_orders: Vec<BrokerOrder>,
-    /// Indices of the current orders: the entry (if any), the take-profit and the stop.
-    group: Vec<usize>,
+    broker_orders: Vec<SimulatedBrokerOrder>,
+    /// Indices into `broker_orders` of the current orders: the entry (if any), the take-profit and
+    /// the stop.
+    current_order_indices: Vec<usize>,
     /// Time since which one exit has been open although the other is filled.
-    orphaned_since: Option<u64>,
+    exit_orphaned_since: Option<u64>,
     /// Whether the broker has lost the OCO link between the exits.
-    is_unlinked: bool,
+    is_oco_link_lost: bool,
     /// Number of shares held.
-    position: i64,
-    unprotected_since: Option<u64>,
-    notified: Vec<OrderNotification>,
+    shares_held: i64,
+    position_unprotected_since: Option<u64>,
+    delivered_notifications: Vec<OrderNotification>,
     faults_disabled: bool,
 }
 
-impl Scenario {
-    fn new(broker: BrokerModel, seed: u64, is_oco: bool) -> Self {
+impl OcoSimulation {
+    fn new(broker_kind: SimulatedBrokerKind, seed: u64, is_oco: bool) -> Self {
         let mut scenario = Self {
-            broker,
-            chance: Rng::with_seed(seed),
-            now: 1_000_000,
-            position: if is_oco { SHARES } else { 0 },
+            broker_kind,
+            rng: Rng::with_seed(seed),
+            now_ms: 1_000_000,
+            shares_held: if is_oco { SHARES_PER_ORDER } else { 0 },
             ..Self::default()
         };
         scenario.crash_and_restart();
-        let (take_profit, stop_loss) = (limit_at(130), stop_at(90));
+        let (take_profit, stop_loss) = (limit_order_with_price(130), stop_order_with_price(90));
         let (side, kind) = match is_oco {
             true => (Side::Sell, take_profit),
             false => (Side::Buy, OrderType::Market),
         };
         let request = OrderRequest {
             time_in_force: TimeInForce::GoodTillCanceled,
-            exits: (!is_oco).then_some(BracketExits {
+            bracket_exits: (!is_oco).then_some(BracketExits {
                 take_profit,
                 stop_loss,
             }),
             oco_stop: is_oco.then_some(stop_loss),
-            valid_until: scenario.now + 100_000,
-            ..OrderRequest::new("AAPL", side, kind, SHARES)
+            send_deadline_ms: scenario.now_ms + 100_000,
+            ..OrderRequest::new("AAPL", side, kind, SHARES_PER_ORDER)
         };
-        scenario.record("x", OrderEvent::Submitted(request));
+        scenario.record_event("x", OrderEvent::Submitted(request));
         scenario
     }
 
-    fn record(&mut self, order: &str, event: OrderEvent) {
+    fn record_event(&mut self, order: &str, event: OrderEvent) {
         let record = JournalRecord {
-            at: self.now,
-            account: String::new(),
-            order: order.to_owned(),
+            recorded_at: self.now_ms,
+            account_name: String::new(),
+            order_id: order.to_owned(),
             event,
         };
-        self.book.apply(&record);
+        self.book.apply_journal_record(&record);
         self.journal.push(record);
     }
 
     fn crash_and_restart(&mut self) {
-        self.book = new_book(self.broker != BrokerModel::Schwab);
-        self.book.capabilities.allows_short_sales = self.broker != BrokerModel::Schwab;
+        self.book = new_order_book(self.broker_kind != SimulatedBrokerKind::Schwab);
+        self.book.broker_capabilities.allows_short_sales =
+            self.broker_kind != SimulatedBrokerKind::Schwab;
         self.journal
             .iter()
-            .for_each(|record| self.book.apply(record));
-        self.book.finish_replay(self.now);
+            .for_each(|record| self.book.apply_journal_record(record));
+        self.book.finish_journal_replay(self.now_ms);
     }
 
-    fn roll_fault(&mut self, one_in: u32) -> bool {
-        !self.faults_disabled && self.chance.u32(0..one_in) == 0
+    fn should_inject_fault(&mut self, one_in: u32) -> bool {
+        !self.faults_disabled && self.rng.u32(0..one_in) == 0
     }
 
     /// Returns the report of a single broker order.
-    fn report(&self, at: usize) -> OrderReport {
+    fn build_order_report(&self, at: usize) -> OrderReport {
         let it = &self.broker_orders[at];
         OrderReport {
             id: at.to_string(),
             status: it.status,
             raw_status: format!("{:?}", it.status),
-            filled: it.filled.into(),
-            cost: (it.filled * 10).into(),
-            current_terms: Some(CurrentTerms {
+            filled_quantity: it.filled_quantity.into(),
+            filled_cost: (it.filled_quantity * 10).into(),
+            current_terms: Some(CurrentOrderTerms {
                 quantity: it.quantity.into(),
-                limit: it.kind.limit(),
-                stop: it.kind.stop(),
+                limit_price: it.order_type.limit_price(),
+                stop_price: it.order_type.stop_price(),
             }),
             ..OrderReport::default()
         }
     }
 
     /// Returns the index of the last order in a chain of replacements.
-    fn latest_replacement(&self, mut at: usize) -> usize {
-        while let Some(next) = self.broker_orders[at].replaced_by {
+    fn latest_replacement_index(&self, mut at: usize) -> usize {
+        while let Some(next) = self.broker_orders[at].replaced_by_order_index {
             at = next;
         }
         at
     }
 
     /// Returns the report that this broker gives when order `at` is polled, following replacements.
-    fn report_with_replacements(&self, at: usize) -> OrderReport {
-        let latest = self.latest_replacement(at);
-        let report = self.report(latest);
+    fn build_report_with_replacements(&self, at: usize) -> OrderReport {
+        let latest = self.latest_replacement_index(at);
+        let report = self.build_order_report(latest);
         let it = &self.broker_orders[latest];
-        match self.broker {
-            _ if latest == at && it.predecessor_filled == 0 => report,
-            BrokerModel::Schwab => OrderReport {
-                predecessor: (latest != at).then(|| self.report(at).into()),
+        match self.broker_kind {
+            _ if latest == at && it.replaced_orders_filled_quantity == 0 => report,
+            SimulatedBrokerKind::Schwab => OrderReport {
+                predecessor: (latest != at).then(|| self.build_order_report(at).into()),
                 ..report
             },
-            BrokerModel::Alpaca | BrokerModel::Interactive => {
+            SimulatedBrokerKind::Alpaca | SimulatedBrokerKind::InteractiveBrokers => {
                 let now = report.current_terms.clone().unwrap();
-                let replaced = ReplaceChain {
-                    filled: it.predecessor_filled.into(),
-                    cost: (it.predecessor_filled * 10).into(),
-                    quantity: now.quantity + Decimal::from(it.predecessor_filled),
-                    limit: now.limit,
-                    stop: now.stop,
+                let replaced = ReplacementChainTotals {
+                    predecessor_filled_quantity: it.replaced_orders_filled_quantity.into(),
+                    predecessor_fill_cost: (it.replaced_orders_filled_quantity * 10).into(),
+                    total_quantity: now.quantity
+                        + Decimal::from(it.replaced_orders_filled_quantity),
+                    limit_price: now.limit_price,
+                    stop_price: now.stop_price,
                 };
                 OrderReport {
-                    filled: report.filled + replaced.filled,
-                    cost: report.cost + replaced.cost,
+                    filled_quantity: report.filled_quantity + replaced.predecessor_filled_quantity,
+                    filled_cost: report.filled_cost + replaced.predecessor_fill_cost,
                     replace_chain: Some(replaced.into()),
                     ..report
                 }
@@ -172,26 +175,30 @@ impl Scenario {
         }
     }
 
-    fn deliver_to_broker(&mut self, name: &str) {
-        if self.broker_orders.iter().any(|it| it.name == name) {
-            assert_ne!(self.broker, BrokerModel::Schwab, "{name} was placed twice");
+    fn deliver_order_to_broker(&mut self, name: &str) {
+        if self.broker_orders.iter().any(|it| it.client_id == name) {
+            assert_ne!(
+                self.broker_kind,
+                SimulatedBrokerKind::Schwab,
+                "{name} was placed twice"
+            );
             return;
         }
-        let order = self.book.order("x").unwrap();
+        let order = self.book.find_order("x").unwrap();
         let (request, quantity) = (order.request.clone(), order.quantity().try_into().unwrap());
-        let new = |kind, side, awaits_entry, name: &str| BrokerOrder {
-            name: name.to_owned(),
-            kind,
+        let new = |order_type, side, is_waiting_for_entry_fill, name: &str| SimulatedBrokerOrder {
+            client_id: name.to_owned(),
+            order_type,
             side,
             quantity,
-            awaits_entry,
-            ..BrokerOrder::default()
+            is_waiting_for_entry_fill,
+            ..SimulatedBrokerOrder::default()
         };
-        let mut group = vec![new(request.kind, request.side, false, name)];
+        let mut group = vec![new(request.order_type, request.side, false, name)];
         if let Some(BracketExits {
             take_profit,
             stop_loss,
-        }) = request.exits
+        }) = request.bracket_exits
         {
             let back = request.side.opposite();
             group.extend([take_profit, stop_loss].map(|kind| new(kind, back, true, "")));
@@ -201,319 +208,366 @@ impl Scenario {
                 .oco_stop
                 .map(|kind| new(kind, request.side, false, "")),
         );
-        self.group = (self.broker_orders.len()..).take(group.len()).collect();
+        self.current_order_indices = (self.broker_orders.len()..).take(group.len()).collect();
         self.broker_orders.extend(group);
-        (self.is_unlinked, self.orphaned_since) = (false, None);
+        (self.is_oco_link_lost, self.exit_orphaned_since) = (false, None);
     }
 
-    fn send(&mut self) {
-        let name = self.book.order("x").unwrap().client_id();
-        self.record("x", OrderEvent::Sending);
-        if self.roll_fault(8) {
+    fn send_order(&mut self) {
+        let name = self.book.find_order("x").unwrap().client_id();
+        self.record_event("x", OrderEvent::AboutToSend);
+        if self.should_inject_fault(8) {
             return self.crash_and_restart();
         }
-        if !self.roll_fault(8) {
-            self.deliver_to_broker(&name);
+        if !self.should_inject_fault(8) {
+            self.deliver_order_to_broker(&name);
         }
-        if self.roll_fault(6) {
+        if self.should_inject_fault(6) {
             return self.crash_and_restart();
         }
-        if !self.roll_fault(4) {
-            self.poll("x");
+        if !self.should_inject_fault(4) {
+            self.poll_order("x");
         }
     }
 
-    fn poll(&mut self, id: &str) {
-        let order = self.book.order(id).unwrap();
-        let known = order.last_report.clone();
+    fn poll_order(&mut self, id: &str) {
+        let order = self.book.find_order(id).unwrap();
+        let known = order.last_broker_report.clone();
         let by_name = || {
             let name = order.client_id();
-            self.broker_orders.iter().position(|it| it.name == name)
+            self.broker_orders
+                .iter()
+                .position(|it| it.client_id == name)
         };
         let at = known.as_ref().map(|report| report.id.parse().unwrap());
         let at: Option<usize> = at.or_else(by_name);
-        let mut report = at.map(|at| self.report_with_replacements(at));
-        if let Some(report) = report.as_mut().filter(|_| order.has_exits()) {
-            let old = known.map(|report| report.legs).unwrap_or_default();
+        let mut report = at.map(|at| self.build_report_with_replacements(at));
+        if let Some(report) = report.as_mut().filter(|_| order.has_exit_legs()) {
+            let old = known.map(|report| report.exit_legs).unwrap_or_default();
             let all: Vec<usize> = match old.is_empty() {
-                true => self.group[1..].to_vec(),
+                true => self.current_order_indices[1..].to_vec(),
                 false => old.iter().map(|leg| leg.id.parse().unwrap()).collect(),
             };
-            let is_old = self.broker == BrokerModel::Interactive && order.request.exits.is_some();
-            report.legs = match is_old && !old.is_empty() {
+            let is_old = self.broker_kind == SimulatedBrokerKind::InteractiveBrokers
+                && order.request.bracket_exits.is_some();
+            report.exit_legs = match is_old && !old.is_empty() {
                 // The exits are polled separately.
                 true => old,
                 false => all
                     .iter()
-                    .map(|at| self.report_with_replacements(*at))
+                    .map(|at| self.build_report_with_replacements(*at))
                     .collect(),
             };
         }
         let is_moved = report
             .as_ref()
             .is_some_and(|report| report.predecessor.is_some());
-        if is_moved && self.roll_fault(3) {
+        if is_moved && self.should_inject_fault(3) {
             // Schwab's order list lags behind.
             return;
         }
-        if let Some(event) = self.book.on_poll_result(id, report, self.now) {
-            self.record(id, event);
+        if let Some(event) = self.book.on_poll_result(id, report, self.now_ms) {
+            self.record_event(id, event);
         }
     }
 
-    fn poll_predecessor(&mut self, id: &str, which: usize) {
-        let predecessor = self.book.order(id).unwrap().as_predecessor(which).unwrap();
-        let at = predecessor.last_report.unwrap().id.parse().unwrap();
-        let report = Some(self.report(at));
-        if let Some(event) = self.book.on_predecessor_poll(id, which, report, self.now) {
-            self.record(id, event);
+    fn poll_replaced_order(&mut self, id: &str, which: usize) {
+        let predecessor = self
+            .book
+            .find_order(id)
+            .unwrap()
+            .clone_as_replaced_order(which)
+            .unwrap();
+        let at = predecessor.last_broker_report.unwrap().id.parse().unwrap();
+        let report = Some(self.build_order_report(at));
+        if let Some(event) = self
+            .book
+            .on_replaced_order_poll(id, which, report, self.now_ms)
+        {
+            self.record_event(id, event);
         }
     }
 
     /// Sends a request to modify an order's price.
-    fn modify(&mut self, id: &str) {
-        let order = self.book.order(id).unwrap();
+    fn modify_order_price(&mut self, id: &str) {
+        let order = self.book.find_order(id).unwrap();
         let (kind, quantity) = (
-            order.pending_replace.as_ref().unwrap().kind,
+            order.pending_replacement.as_ref().unwrap().order_type,
             order.replacement_quantity(),
         );
-        let at: usize = order.last_report.as_ref().unwrap().id.parse().unwrap();
+        let at: usize = order
+            .last_broker_report
+            .as_ref()
+            .unwrap()
+            .id
+            .parse()
+            .unwrap();
         let is_valid = |at: &usize| {
             let it = &self.broker_orders[*at];
-            it.status == BrokerStatus::Open && it.filled == 0
+            it.status == BrokerOrderStatus::Open && it.filled_quantity == 0
         };
-        let group: Vec<usize> = match self.broker {
-            BrokerModel::Schwab => {
+        let group: Vec<usize> = match self.broker_kind {
+            SimulatedBrokerKind::Schwab => {
                 let is_opened =
                     |at: &usize| self.broker_orders[*at].side == Side::Buy && !is_valid(at);
-                let group = self.group.iter().copied();
+                let group = self.current_order_indices.iter().copied();
                 group.filter(|at| !is_opened(at)).collect()
             }
             _ => vec![at],
         };
-        if !group.iter().all(is_valid) || quantity <= Decimal::ZERO || self.roll_fault(6) {
+        if !group.iter().all(is_valid) || quantity <= Decimal::ZERO || self.should_inject_fault(6) {
             return self.book.on_modify_rejected(id, "not now".into());
         }
-        if self.roll_fault(6) {
+        if self.should_inject_fault(6) {
             // The request is lost.
             return;
         }
         for old in group {
             let mut new = self.broker_orders[old].clone();
             if old == at {
-                new.kind = kind;
+                new.order_type = kind;
             }
-            if self.broker == BrokerModel::Interactive {
-                self.is_unlinked |= !new.awaits_entry && self.roll_fault(4);
+            if self.broker_kind == SimulatedBrokerKind::InteractiveBrokers {
+                self.is_oco_link_lost |=
+                    !new.is_waiting_for_entry_fill && self.should_inject_fault(4);
                 self.broker_orders[old] = new;
                 continue;
             }
-            if self.broker == BrokerModel::Schwab {
+            if self.broker_kind == SimulatedBrokerKind::Schwab {
                 new.quantity = quantity.try_into().unwrap();
             }
             let next = self.broker_orders.len();
             self.broker_orders.push(new);
             (
-                self.broker_orders[old].replaced_by,
+                self.broker_orders[old].replaced_by_order_index,
                 self.broker_orders[old].status,
-            ) = (Some(next), BrokerStatus::Replaced);
-            let matching = self.group.iter_mut().filter(|at| **at == old);
+            ) = (Some(next), BrokerOrderStatus::Replaced);
+            let matching = self
+                .current_order_indices
+                .iter_mut()
+                .filter(|at| **at == old);
             matching.for_each(|at| *at = next);
         }
-        if self.roll_fault(6) {
+        if self.should_inject_fault(6) {
             self.crash_and_restart();
         }
     }
 
-    fn finish_order(&mut self, at: usize, status: BrokerStatus) {
-        if self.broker_orders[at].status == BrokerStatus::Open {
+    fn finish_order(&mut self, at: usize, status: BrokerOrderStatus) {
+        if self.broker_orders[at].status == BrokerOrderStatus::Open {
             self.broker_orders[at].status = status;
         }
     }
 
-    fn cancel(&mut self, id: &str) {
-        if self.book.order(id).unwrap().needs_cancel_for_replace() {
-            self.record(id, OrderEvent::CancelingForReplace);
+    fn send_cancel(&mut self, id: &str) {
+        if self.book.find_order(id).unwrap().needs_cancel_for_replace() {
+            self.record_event(id, OrderEvent::CancelingForReplace);
         }
-        if self.roll_fault(4) {
+        if self.should_inject_fault(4) {
             return;
         }
-        let report = self.book.order(id).unwrap().last_report.clone().unwrap();
+        let report = self
+            .book
+            .find_order(id)
+            .unwrap()
+            .last_broker_report
+            .clone()
+            .unwrap();
         let at: usize = report.id.parse().unwrap();
-        let was_open = self.broker_orders[at].status == BrokerStatus::Open;
-        self.finish_order(at, BrokerStatus::Canceled);
-        if was_open && !self.is_unlinked {
+        let was_open = self.broker_orders[at].status == BrokerOrderStatus::Open;
+        self.finish_order(at, BrokerOrderStatus::Canceled);
+        if was_open && !self.is_oco_link_lost {
             let is_entry = self.broker_orders[at].side == Side::Buy;
-            let exits = self.exits();
+            let exits = self.exit_order_indices();
             let others = exits
                 .into_iter()
-                .filter(|it| is_entry || self.group.contains(&at) && *it != at);
+                .filter(|it| is_entry || self.current_order_indices.contains(&at) && *it != at);
             let others: Vec<usize> = others.collect();
             others
                 .into_iter()
-                .for_each(|at| self.finish_order(at, BrokerStatus::Canceled));
+                .for_each(|at| self.finish_order(at, BrokerOrderStatus::Canceled));
         }
     }
 
-    fn exits(&self) -> Vec<usize> {
-        let group = self.group.iter().copied();
+    fn exit_order_indices(&self) -> Vec<usize> {
+        let group = self.current_order_indices.iter().copied();
         group
             .filter(|at| self.broker_orders[*at].side == Side::Sell)
             .collect()
     }
 
-    fn run_market(&mut self) {
-        for at in self.group.clone() {
+    fn simulate_market_step(&mut self) {
+        for at in self.current_order_indices.clone() {
             let it = &self.broker_orders[at];
-            let is_open = it.status == BrokerStatus::Open && !it.awaits_entry;
-            let left = it.quantity - it.filled;
+            let is_open = it.status == BrokerOrderStatus::Open && !it.is_waiting_for_entry_fill;
+            let left = it.quantity - it.filled_quantity;
             let is_due = self
-                .orphaned_since
-                .is_none_or(|since| self.now > since + MAX_ORPHAN_CANCEL_DELAY_MS);
-            let is_now = self.faults_disabled || self.chance.u32(0..12) == 0;
+                .exit_orphaned_since
+                .is_none_or(|since| self.now_ms > since + MAX_ORPHAN_CANCEL_DELAY_MS);
+            let is_now = self.faults_disabled || self.rng.u32(0..12) == 0;
             if !is_open || !is_due || !is_now {
                 continue;
             }
-            let is_full_fill = self.is_unlinked || self.chance.bool();
+            let is_full_fill = self.is_oco_link_lost || self.rng.bool();
             let quantity = if is_full_fill {
                 left
             } else {
-                self.chance.i64(1..=left)
+                self.rng.i64(1..=left)
             };
             let it = &mut self.broker_orders[at];
-            it.filled += quantity;
-            let is_filled = it.filled == it.quantity;
+            it.filled_quantity += quantity;
+            let is_filled = it.filled_quantity == it.quantity;
             if is_filled {
-                it.status = BrokerStatus::Filled;
+                it.status = BrokerOrderStatus::Filled;
             }
             if it.side == Side::Buy {
-                self.position += quantity;
-                for at in self.exits().into_iter().filter(|_| is_filled) {
-                    self.broker_orders[at].awaits_entry = false;
+                self.shares_held += quantity;
+                for at in self.exit_order_indices().into_iter().filter(|_| is_filled) {
+                    self.broker_orders[at].is_waiting_for_entry_fill = false;
                 }
                 continue;
             }
-            self.position -= quantity;
+            self.shares_held -= quantity;
             assert!(
-                self.position >= 0,
+                self.shares_held >= 0,
                 "sold more than was held: {:?}",
                 self.broker_orders
             );
-            for other in self.exits().into_iter().filter(|other| *other != at) {
-                let is_open = self.broker_orders[other].status == BrokerStatus::Open;
-                match self.is_unlinked {
-                    true if is_open => self.orphaned_since = Some(self.now),
-                    _ if is_filled || self.broker == BrokerModel::Schwab => {
-                        self.finish_order(other, BrokerStatus::Canceled);
+            for other in self
+                .exit_order_indices()
+                .into_iter()
+                .filter(|other| *other != at)
+            {
+                let is_open = self.broker_orders[other].status == BrokerOrderStatus::Open;
+                match self.is_oco_link_lost {
+                    true if is_open => self.exit_orphaned_since = Some(self.now_ms),
+                    _ if is_filled || self.broker_kind == SimulatedBrokerKind::Schwab => {
+                        self.finish_order(other, BrokerOrderStatus::Canceled);
                     }
                     _ if is_open => self.broker_orders[other].quantity -= quantity,
                     _ => {}
                 }
             }
         }
-        if self.roll_fault(2_000) {
+        if self.should_inject_fault(2_000) {
             // The market closes.
-            self.exits()
+            self.exit_order_indices()
                 .into_iter()
-                .for_each(|at| self.finish_order(at, BrokerStatus::Expired));
+                .for_each(|at| self.finish_order(at, BrokerOrderStatus::Expired));
         }
     }
 
     /// Cancels or reprices a random leg, as a user might.
-    fn random_user_action(&mut self) {
-        let id = ["x", "x.profit", "x.loss"][self.chance.usize(0..3)];
-        let Some(order) = self.book.order(id).filter(|it| !it.state.is_final()) else {
+    fn perform_random_user_action(&mut self) {
+        let id = ["x", "x.profit", "x.loss"][self.rng.usize(0..3)];
+        let Some(order) = self.book.find_order(id).filter(|it| !it.state.is_final()) else {
             return;
         };
-        let price = self.chance.i64(1..=9);
+        let price = self.rng.i64(1..=9);
         let terms = ReplaceRequest {
-            kind: order
+            order_type: order
                 .request
-                .kind
+                .order_type
                 .with_prices(Some((85 + price).into()), Some((125 + price).into())),
             quantity: order.request.quantity,
-            valid_until: self.now + self.chance.u64(0..100_000),
+            send_deadline_ms: self.now_ms + self.rng.u64(0..100_000),
         };
-        match self.chance.u32(0..12) {
-            0 => self.record(id, OrderEvent::CancelRequested),
-            _ if order.already_targets(&terms) || order.replace_blocker(&terms).is_some() => {}
-            _ => self.record(id, OrderEvent::ReplaceRequested(terms)),
+        match self.rng.u32(0..12) {
+            0 => self.record_event(id, OrderEvent::CancelRequested),
+            _ if order.is_redundant_replacement(&terms)
+                || order.replace_blocked_reason(&terms).is_some() => {}
+            _ => self.record_event(id, OrderEvent::ReplaceRequested(terms)),
         }
     }
 
-    fn notify(&mut self) {
+    fn deliver_next_notification(&mut self) {
         if let Some(notification) = self.book.next_notification().cloned() {
-            self.notified.push(notification.clone());
-            self.record(&notification.order, OrderEvent::Notified(notification.id));
+            self.delivered_notifications.push(notification.clone());
+            self.record_event(
+                &notification.order_id,
+                OrderEvent::NotificationDelivered(notification.id),
+            );
         }
     }
 
     fn tick(&mut self) {
-        self.run_market();
-        self.notify();
-        match self.book.next_action(self.now) {
-            NextAction::Idle => self.now += 1_000,
-            NextAction::WaitUntil(at) => self.now = at.min(self.now + 5_000),
-            NextAction::Run(id, step) => {
-                self.book.record_attempt(&id, step, self.now);
+        self.simulate_market_step();
+        self.deliver_next_notification();
+        match self.book.next_action(self.now_ms) {
+            NextAction::Idle => self.now_ms += 1_000,
+            NextAction::WaitUntil(at) => self.now_ms = at.min(self.now_ms + 5_000),
+            NextAction::RunNow(id, step) => {
+                self.book.record_action_attempt(&id, step, self.now_ms);
                 match step {
-                    OrderAction::Refuse(reason) => {
-                        self.record(&id, OrderEvent::Refused(reason.into()))
+                    OrderAction::RefuseAfterSendDeadline(reason) => {
+                        self.record_event(&id, OrderEvent::RefusedByTrader(reason.into()))
                     }
-                    OrderAction::CancelOrphan => self.record(&id, OrderEvent::CancelRequested),
+                    OrderAction::CancelOrphanedExitLeg => {
+                        self.record_event(&id, OrderEvent::CancelRequested)
+                    }
                     OrderAction::Send => {
                         assert_eq!(id, "x", "an exit is never sent by itself");
-                        self.send();
+                        self.send_order();
                     }
-                    OrderAction::Cancel => self.cancel(&id),
-                    _ if self.roll_fault(4) => {}
-                    OrderAction::Poll => self.poll(&id),
-                    OrderAction::PollPredecessor(which) => self.poll_predecessor(&id, which),
-                    OrderAction::Modify => self.modify(&id),
-                    OrderAction::CheckCover => {
-                        let position = self.position.into();
-                        let event = self
-                            .book
-                            .check_cover(&id, position, Decimal::ZERO, self.now);
-                        event.into_iter().for_each(|event| self.record(&id, event));
+                    OrderAction::Cancel => self.send_cancel(&id),
+                    _ if self.should_inject_fault(4) => {}
+                    OrderAction::Poll => self.poll_order(&id),
+                    OrderAction::PollReplacedOrder(which) => self.poll_replaced_order(&id, which),
+                    OrderAction::ModifyPricesInPlace => self.modify_order_price(&id),
+                    OrderAction::CheckEnoughSharesToClose => {
+                        let position = self.shares_held.into();
+                        let event = self.book.check_position_covers_order(
+                            &id,
+                            position,
+                            Decimal::ZERO,
+                            self.now_ms,
+                        );
+                        event
+                            .into_iter()
+                            .for_each(|event| self.record_event(&id, event));
                     }
-                    OrderAction::CheckUnprotected(quantity) => {
-                        let position = Some(self.position.into());
-                        let event = self
-                            .book
-                            .on_unprotected_check(&id, quantity, position, self.now);
-                        event.into_iter().for_each(|event| self.record(&id, event));
+                    OrderAction::CheckUnprotectedPosition(quantity) => {
+                        let position = Some(self.shares_held.into());
+                        let event = self.book.on_ended_stop_position_check(
+                            &id,
+                            quantity,
+                            position,
+                            self.now_ms,
+                        );
+                        event
+                            .into_iter()
+                            .for_each(|event| self.record_event(&id, event));
                     }
                 }
-                self.now += self.chance.u64(0..50);
+                self.now_ms += self.rng.u64(0..50);
             }
         }
-        self.assert_protected_or_warned();
+        self.assert_stop_active_or_user_warned();
     }
 
     /// Asserts that a position without its requested stop leads to a warning in time.
-    fn assert_protected_or_warned(&mut self) {
+    fn assert_stop_active_or_user_warned(&mut self) {
         let is_stop = |at: &usize| {
             let it = &self.broker_orders[*at];
-            it.status == BrokerStatus::Open && it.kind.is_stop()
+            it.status == BrokerOrderStatus::Open && it.order_type.is_stop()
         };
         let is_given_up = |record: &JournalRecord| record.event == OrderEvent::CancelRequested;
         let is_warning = |notification: &OrderNotification| {
             matches!(
                 notification.kind,
-                NotificationKind::Unprotected(_) | NotificationKind::Failed(_)
+                NotificationKind::PositionUnprotected(_) | NotificationKind::Failed(_)
             )
         };
-        let is_fine = self.position == 0
+        let is_fine = self.shares_held == 0
             || self.broker_orders.is_empty()
-            || self.group.iter().any(is_stop)
+            || self.current_order_indices.iter().any(is_stop)
             || self.journal.iter().any(is_given_up)
-            || self.notified.iter().any(is_warning);
-        match self.unprotected_since {
-            _ if is_fine => self.unprotected_since = None,
-            None => self.unprotected_since = Some(self.now),
+            || self.delivered_notifications.iter().any(is_warning);
+        match self.position_unprotected_since {
+            _ if is_fine => self.position_unprotected_since = None,
+            None => self.position_unprotected_since = Some(self.now_ms),
             Some(since) => assert!(
-                self.now < since + MAX_WARNING_DELAY_MS,
+                self.now_ms < since + MAX_LOST_STOP_WARNING_DELAY_MS,
                 "no warning about the lost stop: {:?} {:?}",
                 self.broker_orders,
                 self.book
@@ -522,27 +576,30 @@ impl Scenario {
     }
 
     /// Asserts that each filled share was notified exactly once.
-    fn check(&self) {
+    fn assert_fills_notified_once(&self) {
         let mut known = BTreeSet::new();
         let mut sums: BTreeMap<&str, Decimal> = BTreeMap::new();
-        for notification in &self.notified {
+        for notification in &self.delivered_notifications {
             assert!(
                 known.insert(&notification.id),
                 "{notification:?} was notified twice"
             );
             if let NotificationKind::Filled(traded) = notification.kind {
-                let sum = sums.entry(&notification.order).or_default();
+                let sum = sums.entry(&notification.order_id).or_default();
                 *sum += traded.quantity;
-                assert_eq!(*sum, traded.filled, "neither a gap nor an overlap");
+                assert_eq!(
+                    *sum, traded.cumulative_quantity,
+                    "neither a gap nor an overlap"
+                );
             }
         }
-        let filled: i64 = self.broker_orders.iter().map(|it| it.filled).sum();
+        let filled: i64 = self.broker_orders.iter().map(|it| it.filled_quantity).sum();
         let notified: Decimal = sums.values().sum();
         assert_eq!(
             notified,
             filled.into(),
             "{:?} {:?}",
-            self.notified,
+            self.delivered_notifications,
             self.broker_orders
         );
     }
@@ -550,21 +607,21 @@ impl Scenario {
 
 /// Runs all scenarios against one broker. Returns the number of replacements, orphaned exits and
 /// lost-stop warnings.
-fn run_scenarios(broker: BrokerModel) -> [usize; 3] {
+fn run_scenarios(broker: SimulatedBrokerKind) -> [usize; 3] {
     let mut counts = [0; 3];
     for seed in 0..SCENARIO_COUNT {
-        let mut scenario = Scenario::new(broker, seed, seed % 2 == 0);
+        let mut scenario = OcoSimulation::new(broker, seed, seed % 2 == 0);
         for _ in 0..200 {
             scenario.tick();
-            match scenario.chance.u32(0..80) {
+            match scenario.rng.u32(0..80) {
                 0 => scenario.crash_and_restart(),
-                1..5 => scenario.random_user_action(),
+                1..5 => scenario.perform_random_user_action(),
                 _ => {}
             }
         }
         scenario.faults_disabled = true;
-        let is_open = |scenario: &Scenario| {
-            let is_open = |it: &BrokerOrder| it.status == BrokerStatus::Open;
+        let is_open = |scenario: &OcoSimulation| {
+            let is_open = |it: &SimulatedBrokerOrder| it.status == BrokerOrderStatus::Open;
             let mut orders = scenario.book.orders();
             scenario.broker_orders.iter().any(is_open)
                 || scenario.book.next_notification().is_some()
@@ -581,9 +638,9 @@ fn run_scenarios(broker: BrokerModel) -> [usize; 3] {
                 scenario.book
             );
         }
-        scenario.check();
+        scenario.assert_fills_notified_once();
         let notified = |what: &dyn Fn(&NotificationKind) -> bool| {
-            let notified = scenario.notified.iter();
+            let notified = scenario.delivered_notifications.iter();
             notified
                 .filter(|notification| what(&notification.kind))
                 .count()
@@ -591,23 +648,23 @@ fn run_scenarios(broker: BrokerModel) -> [usize; 3] {
         counts[0] += scenario
             .broker_orders
             .iter()
-            .filter(|it| it.replaced_by.is_some())
+            .filter(|it| it.replaced_by_order_index.is_some())
             .count();
-        counts[1] += usize::from(scenario.orphaned_since.is_some());
-        counts[2] += notified(&|what| matches!(what, NotificationKind::Unprotected(_)));
+        counts[1] += usize::from(scenario.exit_orphaned_since.is_some());
+        counts[2] += notified(&|what| matches!(what, NotificationKind::PositionUnprotected(_)));
     }
     counts
 }
 
 #[test]
 fn alpaca_closes_position_once_and_reports_lost_stops() {
-    let [moved, _, unprotected] = run_scenarios(BrokerModel::Alpaca);
+    let [moved, _, unprotected] = run_scenarios(SimulatedBrokerKind::Alpaca);
     assert!(moved > 100 && unprotected > 10, "{moved} {unprotected}");
 }
 
 #[test]
 fn ibkr_closes_position_once_and_reports_lost_stops() {
-    let [_, orphaned, unprotected] = run_scenarios(BrokerModel::Interactive);
+    let [_, orphaned, unprotected] = run_scenarios(SimulatedBrokerKind::InteractiveBrokers);
     assert!(
         orphaned > 10 && unprotected > 10,
         "{orphaned} {unprotected}"
@@ -616,6 +673,6 @@ fn ibkr_closes_position_once_and_reports_lost_stops() {
 
 #[test]
 fn schwab_closes_position_once_and_reports_lost_stops() {
-    let [moved, _, unprotected] = run_scenarios(BrokerModel::Schwab);
+    let [moved, _, unprotected] = run_scenarios(SimulatedBrokerKind::Schwab);
     assert!(moved > 100 && unprotected > 10, "{moved} {unprotected}");
 }

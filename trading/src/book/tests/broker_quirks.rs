@@ -4,14 +4,20 @@ use super::*;
 use crate::order_types::TimeInForce;
 
 /// Creates a book with stop order "s" for five shares working at the broker.
-fn stop_fixture() -> Fixture {
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+fn build_fixture_with_working_stop() -> BookFixture {
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 5, 10, BrokerOrderStatus::Filled),
+    );
     fixture.send_order("s", |request| {
-        (request.side, request.kind, request.time_in_force) =
-            (Side::Sell, stop_at(8), TimeInForce::GoodTillCanceled);
+        (request.side, request.order_type, request.time_in_force) = (
+            Side::Sell,
+            stop_order_with_price(8),
+            TimeInForce::GoodTillCanceled,
+        );
     });
-    fixture.poll("s", report("b", 0, 0, BrokerStatus::Open));
+    fixture.apply_poll_result("s", build_order_report("b", 0, 0, BrokerOrderStatus::Open));
     fixture
 }
 
@@ -19,111 +25,160 @@ fn stop_fixture() -> Fixture {
 /// (alpacahq/alpaca-trade-api-python#595, alpacahq/alpaca-py#400).
 #[test]
 fn stop_is_replaced_after_slow_cancel() {
-    let mut fixture = stop_fixture();
-    fixture.request_replace("s", stop_at(9), 5);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    let mut fixture = build_fixture_with_working_stop();
+    fixture.request_replace("s", stop_order_with_price(9), 5);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::ModifyPricesInPlace
+    );
     fixture.book.on_modify_rejected("s", "not now".into());
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
-    fixture.apply("s", OrderEvent::CancelingForReplace);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Cancel
+    );
+    fixture.apply_event("s", OrderEvent::CancelingForReplace);
     // A weekend passes, during which the trader restarts.
-    fixture.now += 60 * 3_600_000;
-    fixture.book.finish_replay(fixture.now);
-    assert_eq!(fixture.book.next_overdue(fixture.now), None);
-    fixture.poll("s", report("b", 0, 0, BrokerStatus::Canceled));
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    let order = fixture.book.order("s").unwrap();
+    fixture.now_ms += 60 * 3_600_000;
+    fixture.book.finish_journal_replay(fixture.now_ms);
+    assert_eq!(fixture.book.next_overdue_order(fixture.now_ms), None);
+    fixture.apply_poll_result(
+        "s",
+        build_order_report("b", 0, 0, BrokerOrderStatus::Canceled),
+    );
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Send
+    );
+    let order = fixture.book.find_order("s").unwrap();
     assert_eq!(order.client_id().as_str(), "s/2");
-    assert_eq!(order.request.kind, stop_at(9));
+    assert_eq!(order.request.order_type, stop_order_with_price(9));
 
     // The broker releases the shares a moment later (alpacahq/Alpaca-API#282, #276).
-    fixture.apply("s", OrderEvent::Sending);
-    assert!(fixture.book.may_release_shares("s", fixture.now));
-    fixture.apply("s", OrderEvent::Unsent("insufficient qty available".into()));
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    // If the shares are never released, the user must be notified.
-    fixture.notified.clear();
-    fixture.now += 3_600_000;
-    assert!(!fixture.book.may_release_shares("s", fixture.now));
-    fixture.apply("s", OrderEvent::Sending);
-    fixture.apply(
+    fixture.apply_event("s", OrderEvent::AboutToSend);
+    assert!(
+        fixture
+            .book
+            .may_release_reserved_shares("s", fixture.now_ms)
+    );
+    fixture.apply_event(
         "s",
-        OrderEvent::Rejected("insufficient qty available".into()),
+        OrderEvent::SendNotDelivered("insufficient qty available".into()),
+    );
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Send
+    );
+    // If the shares are never released, the user must be notified.
+    fixture.delivered_notifications.clear();
+    fixture.now_ms += 3_600_000;
+    assert!(
+        !fixture
+            .book
+            .may_release_reserved_shares("s", fixture.now_ms)
+    );
+    fixture.apply_event("s", OrderEvent::AboutToSend);
+    fixture.apply_event(
+        "s",
+        OrderEvent::RejectedByBroker("insufficient qty available".into()),
     );
     let notified: Vec<&NotificationKind> = fixture
-        .notified
+        .delivered_notifications
         .iter()
         .map(|notification| &notification.kind)
         .collect();
     let expected = [
         &NotificationKind::Failed("insufficient qty available".into()),
-        &NotificationKind::Unprotected(dec(5)),
+        &NotificationKind::PositionUnprotected(to_decimal(5)),
     ];
     assert_eq!(notified, expected);
 }
 
 #[test]
 fn unsent_replacement_stop_reports_unprotected_position() {
-    let mut fixture = stop_fixture();
-    fixture.request_replace("s", stop_at(9), 5);
-    fixture.poll("s", report("b", 0, 0, BrokerStatus::Canceled));
-    fixture.book.may_send = false;
-    assert_eq!(
-        next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotected(dec(5))
+    let mut fixture = build_fixture_with_working_stop();
+    fixture.request_replace("s", stop_order_with_price(9), 5);
+    fixture.apply_poll_result(
+        "s",
+        build_order_report("b", 0, 0, BrokerOrderStatus::Canceled),
     );
-    let event = fixture
-        .book
-        .on_unprotected_check("s", dec(5), Some(dec(3)), fixture.now);
-    assert_eq!(event, Some(OrderEvent::Unprotected(dec(3))));
+    fixture.book.is_sending_allowed = false;
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotectedPosition(to_decimal(5))
+    );
+    let event = fixture.book.on_ended_stop_position_check(
+        "s",
+        to_decimal(5),
+        Some(to_decimal(3)),
+        fixture.now_ms,
+    );
+    assert_eq!(event, Some(OrderEvent::PositionUnprotected(to_decimal(3))));
 }
 
-/// Alpaca's documents: «if the existing open order is filled before the replacing order reaches the
-/// execution venue, the replacing order is rejected».
+/// Checks that a stop is repriced in place, which Alpaca documents as safe: «if the existing open
+/// order is filled before the replacing order reaches the execution venue, the replacing order is
+/// rejected».
 #[test]
 fn stop_price_is_modified_in_place() {
-    let mut fixture = stop_fixture();
-    fixture.request_replace("s", stop_at(9), 5);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
-    let changed = OrderReport {
-        current_terms: terms_at_broker(5, Some(9)),
-        ..report("b", 0, 0, BrokerStatus::Open)
-    };
-    fixture.poll("s", changed);
-    let order = fixture.book.order("s").unwrap();
+    let mut fixture = build_fixture_with_working_stop();
+    fixture.request_replace("s", stop_order_with_price(9), 5);
     assert_eq!(
-        (order.request.kind, order.pending_replace.is_none()),
-        (stop_at(9), true)
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::ModifyPricesInPlace
+    );
+    let changed = OrderReport {
+        current_terms: build_current_order_terms(5, Some(9)),
+        ..build_order_report("b", 0, 0, BrokerOrderStatus::Open)
+    };
+    fixture.apply_poll_result("s", changed);
+    let order = fixture.book.find_order("s").unwrap();
+    assert_eq!(
+        (
+            order.request.order_type,
+            order.pending_replacement.is_none()
+        ),
+        (stop_order_with_price(9), true)
     );
 
     // Changing the quantity needs a cancel and a new order.
-    fixture.request_replace("s", stop_at(9), 4);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
+    fixture.request_replace("s", stop_order_with_price(9), 4);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Cancel
+    );
 }
 
 /// An exit cannot be canceled and resent, because that would also cancel the other exit.
 #[test]
 fn bracket_stop_is_modified_in_place() {
-    let mut fixture = Fixture::new(None);
-    fixture.send_order("2", |request| request.exits = Some(EXITS));
-    let open = (0, BrokerStatus::Open);
-    fixture.poll("2", bracket_report(open, open));
-    let loss = fixture.book.order("2.loss").unwrap();
+    let mut fixture = BookFixture::new(None);
+    fixture.send_order("2", |request| {
+        request.bracket_exits = Some(SAMPLE_BRACKET_EXITS)
+    });
+    let open = (0, BrokerOrderStatus::Open);
+    fixture.apply_poll_result("2", build_bracket_report(open, open));
+    let loss = fixture.book.find_order("2.loss").unwrap();
     let is_blocked = |quantity| {
-        loss.replace_blocker(&fixture.replace_request(stop_at(9), quantity))
-            .is_some()
+        loss.replace_blocked_reason(
+            &fixture.build_replace_request(stop_order_with_price(9), quantity),
+        )
+        .is_some()
     };
     assert!(is_blocked(4) && !is_blocked(5));
-    fixture.request_replace("2.loss", stop_at(9), 5);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
+    fixture.request_replace("2.loss", stop_order_with_price(9), 5);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::ModifyPricesInPlace
+    );
     fixture.book.on_modify_rejected("2.loss", "not now".into());
     assert_eq!(
-        next_non_poll_action(&mut fixture),
-        OrderAction::Modify,
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::ModifyPricesInPlace,
         "the modification is retried"
     );
     // Once the deadline passes, the stop keeps its old price.
-    fixture.now += 5_000;
-    let (id, reason) = fixture.book.next_overdue(fixture.now).unwrap();
+    fixture.now_ms += 5_000;
+    let (id, reason) = fixture.book.next_overdue_order(fixture.now_ms).unwrap();
     assert_eq!(id, "2.loss");
     assert_eq!(reason, "it could not be replaced in time: not now");
 }
@@ -131,49 +186,73 @@ fn bracket_stop_is_modified_in_place() {
 /// A fill can arrive after the order is reported canceled (alpacahq/Alpaca-API#71,
 /// bennycode/trading-signals#1060).
 #[test]
-fn fill_after_cancel_is_notified_without_overbuying() {
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
-    fixture.apply("1", OrderEvent::CancelRequested);
-    fixture.poll("1", report("a", 0, 0, BrokerStatus::Canceled));
-    assert_eq!(fixture.state("1"), OrderState::Canceled);
-    let ended = fixture.now;
-    assert_eq!(next_action(&mut fixture), ("1".into(), OrderAction::Poll));
+fn fill_after_cancel_notifies_user_and_does_not_overbuy() {
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result("1", build_order_report("a", 0, 0, BrokerOrderStatus::Open));
+    fixture.apply_event("1", OrderEvent::CancelRequested);
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 0, 0, BrokerOrderStatus::Canceled),
+    );
+    assert_eq!(fixture.order_state("1"), OrderState::Canceled);
+    let ended = fixture.now_ms;
+    assert_eq!(
+        advance_to_next_action(&mut fixture),
+        ("1".into(), OrderAction::Poll)
+    );
     assert!(
-        fixture.now < ended + 2_000,
+        fixture.now_ms < ended + 2_000,
         "the order is polled again soon"
     );
-    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 5, 10, BrokerOrderStatus::Filled),
+    );
     assert_eq!(
-        (fixture.state("1"), fixture.notified.len()),
+        (
+            fixture.order_state("1"),
+            fixture.delivered_notifications.len()
+        ),
         (OrderState::Filled, 1)
     );
 
     // The late fill arrives after a replacement has been sent.
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result("1", build_order_report("a", 0, 0, BrokerOrderStatus::Open));
     fixture.request_replace("1", OrderType::Market, 6);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
-    fixture.poll("1", report("a", 0, 0, BrokerStatus::Canceled));
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    fixture.apply("1", OrderEvent::Sending);
-    fixture.poll("1", report("b", 1, 10, BrokerStatus::Open));
-    let late = report("a", 5, 10, BrokerStatus::Filled);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Cancel
+    );
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 0, 0, BrokerOrderStatus::Canceled),
+    );
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Send
+    );
+    fixture.apply_event("1", OrderEvent::AboutToSend);
+    fixture.apply_poll_result("1", build_order_report("b", 1, 10, BrokerOrderStatus::Open));
+    let late = build_order_report("a", 5, 10, BrokerOrderStatus::Filled);
     let event = fixture
         .book
-        .on_predecessor_poll("1", 0, Some(late), fixture.now);
-    fixture.apply("1", event.unwrap());
-    assert_eq!(fixture.notified.last().unwrap().id, "1:6");
+        .on_replaced_order_poll("1", 0, Some(late), fixture.now_ms);
+    fixture.apply_event("1", event.unwrap());
+    assert_eq!(fixture.delivered_notifications.last().unwrap().id, "1:6");
     assert_eq!(
-        next_non_poll_action(&mut fixture),
+        advance_to_next_non_poll_action(&mut fixture),
         OrderAction::Cancel,
         "the requested quantity is filled"
     );
-    fixture.poll("1", report("b", 1, 10, BrokerStatus::Canceled));
-    assert_eq!(fixture.state("1"), OrderState::Filled);
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("b", 1, 10, BrokerOrderStatus::Canceled),
+    );
+    assert_eq!(fixture.order_state("1"), OrderState::Filled);
     assert!(
         fixture
-            .notified
+            .delivered_notifications
             .iter()
             .all(|notification| matches!(notification.kind, NotificationKind::Filled(_)))
     );
@@ -183,124 +262,145 @@ fn fill_after_cancel_is_notified_without_overbuying() {
 /// broker's app.
 #[test]
 fn terms_changed_at_broker_are_adopted() {
-    let mut fixture = stop_fixture();
+    let mut fixture = build_fixture_with_working_stop();
     let split = OrderReport {
-        current_terms: terms_at_broker(50, Some(1)),
-        ..report("b", 0, 0, BrokerStatus::Open)
+        current_terms: build_current_order_terms(50, Some(1)),
+        ..build_order_report("b", 0, 0, BrokerOrderStatus::Open)
     };
-    fixture.poll("s", split);
-    let order = fixture.book.order("s").unwrap();
-    assert_eq!(order.request.quantity, dec(50));
-    assert_eq!(order.request.kind, stop_at(1));
-    assert_eq!(order.original_request().quantity, dec(5));
+    fixture.apply_poll_result("s", split);
+    let order = fixture.book.find_order("s").unwrap();
+    assert_eq!(order.request.quantity, to_decimal(50));
+    assert_eq!(order.request.order_type, stop_order_with_price(1));
+    assert_eq!(order.original_request().quantity, to_decimal(5));
 }
 
 /// Average prices are rounded to a cent: of 1000 shares averaging 10.01, the last one did not cost
 /// 20 dollars (marketcalls/openalgo#1987).
 #[test]
 fn partial_fill_price_is_not_skewed_by_rounded_average() {
-    let mut fixture = Fixture::new(None);
+    let mut fixture = BookFixture::new(None);
     for (filled, price) in [(999, "10.00"), (1_000, "10.01")] {
         let price: Decimal = price.parse().unwrap();
         let part = OrderReport {
-            cost: price * dec(filled),
+            filled_cost: price * to_decimal(filled),
             is_cost_from_average: true,
-            ..report("a", filled, 0, BrokerStatus::Open)
+            ..build_order_report("a", filled, 0, BrokerOrderStatus::Open)
         };
-        fixture.poll("1", part);
+        fixture.apply_poll_result("1", part);
     }
-    let NotificationKind::Filled(part) = &fixture.notified[1].kind else {
-        panic!("{:?}", fixture.notified);
+    let NotificationKind::Filled(part) = &fixture.delivered_notifications[1].kind else {
+        panic!("{:?}", fixture.delivered_notifications);
     };
     let cost = "10.01".parse().unwrap();
-    assert_eq!((part.quantity, part.cost), (dec(1), cost));
+    assert_eq!((part.quantity, part.cost), (to_decimal(1), cost));
 }
 
 /// Selling twice by mistake opens a short position (alpacahq/Alpaca-API#85, #86).
 #[test]
 fn sell_order_does_not_open_short_by_default() {
-    let sells = |fixture: &mut Fixture, id: &str, quantity, close_only| {
+    let sells = |fixture: &mut BookFixture, id: &str, quantity, close_only| {
         let request = OrderRequest {
             side: Side::Sell,
-            quantity: dec(quantity),
+            quantity: to_decimal(quantity),
             close_only,
-            ..fixture.book.order("1").unwrap().request.clone()
+            ..fixture.book.find_order("1").unwrap().request.clone()
         };
-        fixture.apply(id, OrderEvent::Submitted(request));
+        fixture.apply_event(id, OrderEvent::Submitted(request));
     };
-    let mut fixture = Fixture::new(None);
-    fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
+    let mut fixture = BookFixture::new(None);
+    fixture.apply_poll_result(
+        "1",
+        build_order_report("a", 5, 10, BrokerOrderStatus::Filled),
+    );
     sells(&mut fixture, "x", 5, None);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::CheckCover);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::CheckEnoughSharesToClose
+    );
     // The position list lags behind the fill.
-    let covered = fixture.book.check_cover("x", dec(0), dec(0), fixture.now);
+    let covered =
+        fixture
+            .book
+            .check_position_covers_order("x", to_decimal(0), to_decimal(0), fixture.now_ms);
     assert_eq!(covered, None);
-    assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    fixture.apply("x", OrderEvent::Sending);
-    fixture.poll("x", report("b", 0, 0, BrokerStatus::Open));
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::Send
+    );
+    fixture.apply_event("x", OrderEvent::AboutToSend);
+    fixture.apply_poll_result("x", build_order_report("b", 0, 0, BrokerOrderStatus::Open));
 
     // The shares are reserved for order "x".
-    fixture.now += 30_000;
+    fixture.now_ms += 30_000;
     sells(&mut fixture, "y", 1, None);
-    let event = fixture.book.check_cover("y", dec(5), dec(0), fixture.now);
-    let Some(OrderEvent::Refused(reason)) = event else {
+    let event =
+        fixture
+            .book
+            .check_position_covers_order("y", to_decimal(5), to_decimal(0), fixture.now_ms);
+    let Some(OrderEvent::RefusedByTrader(reason)) = event else {
         panic!("{event:?}");
     };
     assert!(
         reason.contains("5 AAPL are held, and other orders are to close 5"),
         "{reason}"
     );
-    fixture.apply("x", OrderEvent::CancelRequested);
-    let covered = fixture.book.check_cover("y", dec(5), dec(0), fixture.now);
+    fixture.apply_event("x", OrderEvent::CancelRequested);
+    let covered =
+        fixture
+            .book
+            .check_position_covers_order("y", to_decimal(5), to_decimal(0), fixture.now_ms);
     assert_eq!(covered, None);
     assert_ne!(
-        next_action(&mut fixture),
+        advance_to_next_action(&mut fixture),
         ("y".into(), OrderAction::Send),
         "not yet"
     );
 
     // Short selling must be requested explicitly.
     sells(&mut fixture, "z", 9, Some(false));
-    assert!(!fixture.book.order("z").unwrap().needs_cover_check());
+    assert!(!fixture.book.find_order("z").unwrap().needs_position_check());
 }
 
 /// The position list lags by about 10 s (alpacahq/Alpaca-API#276).
 #[test]
-fn lost_stop_is_notified_once_position_is_listed() {
-    let mut fixture = Fixture::new(Some(EXITS));
-    let (over, held) = ((0, BrokerStatus::Canceled), dec(5));
-    fixture.apply(
+fn missing_stop_warning_waits_until_broker_lists_position() {
+    let mut fixture = BookFixture::new(Some(SAMPLE_BRACKET_EXITS));
+    let (over, held) = ((0, BrokerOrderStatus::Canceled), to_decimal(5));
+    fixture.apply_event(
         "1",
-        OrderEvent::Reported(bracket_report(over, (0, BrokerStatus::Rejected))),
+        OrderEvent::ReportedByBroker(build_bracket_report(over, (0, BrokerOrderStatus::Rejected))),
     );
     assert_eq!(
-        next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotected(held)
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotectedPosition(held)
     );
-    let check = |held: Option<i64>, fixture: &mut Fixture| {
-        fixture
-            .book
-            .on_unprotected_check("1.loss", dec(5), held.map(dec), fixture.now)
+    let check = |held: Option<i64>, fixture: &mut BookFixture| {
+        fixture.book.on_ended_stop_position_check(
+            "1.loss",
+            to_decimal(5),
+            held.map(to_decimal),
+            fixture.now_ms,
+        )
     };
     assert_eq!(check(Some(0), &mut fixture), None);
-    let before = fixture.now;
+    let before = fixture.now_ms;
     assert_eq!(
-        next_non_poll_action(&mut fixture),
-        OrderAction::CheckUnprotected(held)
+        advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::CheckUnprotectedPosition(held)
     );
-    assert!(fixture.now > before);
+    assert!(fixture.now_ms > before);
     assert_eq!(
         check(Some(5), &mut fixture),
-        Some(OrderEvent::Unprotected(held))
+        Some(OrderEvent::PositionUnprotected(held))
     );
     // No warning if the shares were sold externally, but warn if the broker does not respond.
-    fixture.now += 120_000;
+    fixture.now_ms += 120_000;
     assert_eq!(
         check(Some(0), &mut fixture),
-        Some(OrderEvent::Unprotected(dec(0)))
+        Some(OrderEvent::PositionUnprotected(to_decimal(0)))
     );
     assert_eq!(
         check(None, &mut fixture),
-        Some(OrderEvent::Unprotected(held))
+        Some(OrderEvent::PositionUnprotected(held))
     );
 }

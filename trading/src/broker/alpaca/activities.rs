@@ -5,11 +5,11 @@ use hyper::Method;
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use super::Alpaca;
+use super::AlpacaBroker;
 use crate::{
     broker::{BrokerError, parse_decimal},
     fill::{Fill, FillPage},
-    instrument::{AssetClass, Instrument, US_OPTION_MULTIPLIER, option_right},
+    instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT, parse_option_right},
     order_types::Side,
     timestamp,
 };
@@ -17,17 +17,17 @@ use crate::{
 /// Maximum number of activities in a response.
 const PAGE_SIZE: usize = 100;
 
-impl Alpaca {
+impl AlpacaBroker {
     /// Fetches activities of the given types created after `since_ms`, oldest first. Returns them
     /// with the next page's token.
-    pub(super) async fn activities(
+    pub(super) async fn fetch_activities(
         &self,
         types: &str,
         since_ms: u64,
         page: Option<&str>,
     ) -> Result<(Vec<Value>, Option<String>), BrokerError> {
         // The documentation uses whole seconds and does not say whether the bound is exclusive.
-        let after = timestamp::format_rfc3339(timestamp::from_ms(
+        let after = timestamp::format_rfc3339(timestamp::from_unix_ms(
             since_ms.saturating_sub(1) / 1_000 * 1_000,
         ));
         let query = form_urlencoded::Serializer::new(String::new())
@@ -37,10 +37,10 @@ impl Alpaca {
             .append_pair("page_size", &PAGE_SIZE.to_string())
             .extend_pairs(page.map(|token| ("page_token", token)))
             .finish();
-        self.rate_limiter.ready().await;
+        self.rate_limiter.wait_for_permit().await;
         let path = format!("/v2/account/activities?{query}");
-        let Value::Array(rows) = self.request(Method::GET, &path, None).await? else {
-            return Err(BrokerError::Indeterminate(
+        let Value::Array(rows) = self.send_request(Method::GET, &path, None).await? else {
+            return Err(BrokerError::OutcomeUnknown(
                 "invalid broker response: expected a list of activities".into(),
             ));
         };
@@ -50,14 +50,17 @@ impl Alpaca {
         Ok((rows, next))
     }
 
-    pub(super) async fn fill_page(
+    pub(super) async fn fetch_fill_activities_page(
         &self,
         since_ms: u64,
         page: Option<&str>,
     ) -> Result<FillPage, BrokerError> {
-        let (rows, next) = self.activities("FILL", since_ms, page).await?;
+        let (rows, next_page_token) = self.fetch_activities("FILL", since_ms, page).await?;
         let fills = rows.iter().filter_map(parse_fill).collect();
-        Ok(FillPage { fills, next })
+        Ok(FillPage {
+            fills,
+            next_page_token,
+        })
     }
 }
 
@@ -66,12 +69,12 @@ fn parse_fill(row: &Value) -> Option<Fill> {
     let symbol = text("symbol")?;
     Some(Fill {
         id: text("id")?.to_owned(),
-        order: text("order_id")?.to_owned(),
+        broker_order_id: text("order_id")?.to_owned(),
         client_id: None,
-        at: timestamp::to_ms(timestamp::parse_rfc3339(text("transaction_time")?)?),
+        executed_at: timestamp::to_unix_ms(timestamp::parse_rfc3339(text("transaction_time")?)?),
         symbol: symbol.to_owned(),
         instrument: instrument_from_symbol(symbol),
-        side: Side::from_broker(text("side")?)?,
+        side: Side::parse_any_broker_format(text("side")?)?,
         quantity: parse_decimal(&row["qty"])?.abs(),
         price: parse_decimal(&row["price"])?,
     })
@@ -80,15 +83,15 @@ fn parse_fill(row: &Value) -> Option<Fill> {
 /// Infers the instrument, since fills have no asset class: crypto pairs contain a slash, and
 /// options have an OCC symbol.
 fn instrument_from_symbol(symbol: &str) -> Instrument {
-    match (symbol.split_once('/'), option_right(symbol)) {
+    match (symbol.split_once('/'), parse_option_right(symbol)) {
         (Some((_, currency)), _) => Instrument {
-            class: AssetClass::Crypto,
+            asset_class: AssetClass::Crypto,
             currency: Some(currency.to_owned()),
             ..Instrument::default()
         },
         (None, Some(_)) => Instrument {
-            class: AssetClass::Option,
-            multiplier: Some(Decimal::from(US_OPTION_MULTIPLIER)),
+            asset_class: AssetClass::Option,
+            contract_multiplier: Some(Decimal::from(SHARES_PER_US_OPTION_CONTRACT)),
             ..Instrument::default()
         },
         (None, None) => Instrument::default(),
@@ -111,7 +114,10 @@ mod tests {
             "symbol": "AAPL", "leaves_qty": "0", "cum_qty": "2", "order_id": "b5abe576", "order_status": "filled",
         });
         let read = parse_fill(&row).unwrap();
-        assert_eq!((read.at, read.side), (1_643_828_109_981, Side::Buy));
+        assert_eq!(
+            (read.executed_at, read.side),
+            (1_643_828_109_981, Side::Buy)
+        );
         assert_eq!(read.quantity * read.price, Decimal::new(34_956, 2));
         assert!(read.instrument.is_tradable());
         row["side"] = json!("sell_short");
@@ -122,7 +128,10 @@ mod tests {
         ] {
             row["symbol"] = json!(symbol);
             let read = parse_fill(&row).unwrap();
-            assert_eq!((read.side, read.instrument.class), (Side::Sell, class));
+            assert_eq!(
+                (read.side, read.instrument.asset_class),
+                (Side::Sell, class)
+            );
         }
     }
 }

@@ -4,19 +4,21 @@
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use super::Alpaca;
+use super::AlpacaBroker;
 use crate::{
-    broker::{BrokerError, decimal_or_zero, parse_decimal},
-    fees::{Charge, ChargeKind},
+    broker::{BrokerError, parse_decimal, parse_decimal_or_zero},
+    fees::{BrokerCharge, ChargeKind},
     timestamp,
 };
 
-impl Alpaca {
+impl AlpacaBroker {
     /// Fetches the fees booked since the given time.
-    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
+    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<BrokerCharge>, BrokerError> {
         let (mut all, mut page) = (vec![], None);
         loop {
-            let (rows, next) = self.activities("FEE,CFEE", since, page.as_deref()).await?;
+            let (rows, next) = self
+                .fetch_activities("FEE,CFEE", since, page.as_deref())
+                .await?;
             all.extend(rows.iter().filter_map(parse_charge));
             if next.is_none() {
                 return Ok(all);
@@ -26,7 +28,7 @@ impl Alpaca {
     }
 }
 
-fn parse_charge(row: &Value) -> Option<Charge> {
+fn parse_charge(row: &Value) -> Option<BrokerCharge> {
     let text = |name: &str| row[name].as_str();
     // Either a date or a timestamp at midnight.
     let date = text("date").or_else(|| text("created_at"))?.get(..10)?;
@@ -35,19 +37,21 @@ fn parse_charge(row: &Value) -> Option<Charge> {
     let fee = match text("status") {
         Some("canceled") => Decimal::ZERO,
         // Crypto fees are charged in the coin.
-        _ if paid.is_zero() => -decimal_or_zero(&row["qty"]) * decimal_or_zero(&row["price"]),
+        _ if paid.is_zero() => {
+            -parse_decimal_or_zero(&row["qty"]) * parse_decimal_or_zero(&row["price"])
+        }
         _ => paid,
     };
     // Older rows name the fee type only in the description: "TAF fee for proceed of 56 shares (3
     // trades) on …".
     let description = text("description").and_then(|description| description.split_once(" fee "));
     let kind = text("activity_sub_type").or(description.map(|(kind, _)| kind));
-    Some(Charge {
+    Some(BrokerCharge {
         id: text("id")?.to_owned(),
-        at: timestamp::to_ms(noon),
+        charged_at: timestamp::to_unix_ms(noon),
         fee: Some(fee.normalize()),
-        reason: ChargeKind::Account {
-            kind: kind.or(text("activity_type"))?.to_owned(),
+        kind: ChargeKind::AccountLevel {
+            fee_type: kind.or(text("activity_type"))?.to_owned(),
             symbol: text("symbol").map(str::to_owned),
         },
     })
@@ -59,13 +63,13 @@ mod tests {
 
     use super::*;
 
-    fn read(row: Value) -> (String, String, String) {
+    fn parse_fee_date_type_and_amount(row: Value) -> (String, String, String) {
         let charge = parse_charge(&row).unwrap();
-        let ChargeKind::Account { kind, .. } = charge.reason else {
+        let ChargeKind::AccountLevel { fee_type, .. } = charge.kind else {
             panic!("expected an account-level charge");
         };
-        let day = crate::ledger::trading_day(charge.at).to_string();
-        (day, kind, charge.fee.unwrap().to_string())
+        let day = crate::ledger::new_york_date(charge.charged_at).to_string();
+        (day, fee_type, charge.fee.unwrap().to_string())
     }
 
     /// The first two rows are recordings, from a paper account in November 2026 and from June 2021.
@@ -92,7 +96,10 @@ mod tests {
             (coin, "2026-11-09", "CFEE", "0.5"),
             (canceled, "2026-11-24", "REG", "0"),
         ] {
-            assert_eq!(read(row), (day.into(), kind.into(), fee.into()));
+            assert_eq!(
+                parse_fee_date_type_and_amount(row),
+                (day.into(), kind.into(), fee.into())
+            );
         }
         assert_eq!(
             parse_charge(&json!({"id": "5", "date": "2026-11-24"})),

@@ -5,26 +5,26 @@ use hyper::Method;
 
 use super::parse::parse_response;
 use crate::{
-    broker::{BrokerError, Credentials, TokenError},
+    broker::{BrokerError, Credentials, TokenExchangeError},
     client::HttpClient,
 };
 
 /// OAuth scopes: trading, and market data for the risk limits.
-pub(crate) const SCOPE: &str = "trading data";
+pub(crate) const OAUTH_SCOPES: &str = "trading data";
 
 /// Returns the login page for the API at `api_url`. The simulated exchange serves it from the same
 /// origin.
 pub(crate) fn authorize_url(api_url: &str) -> String {
-    let origin = origin(api_url, "https://app.alpaca.markets");
+    let origin = select_oauth_origin(api_url, "https://app.alpaca.markets");
     format!("{origin}/oauth/authorize")
 }
 
 fn token_url(api_url: &str) -> String {
-    let origin = origin(api_url, "https://api.alpaca.markets");
+    let origin = select_oauth_origin(api_url, "https://api.alpaca.markets");
     format!("{origin}/oauth/token")
 }
 
-fn origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
+fn select_oauth_origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
     match api_url.ends_with(".alpaca.markets") {
         true => at_alpaca,
         false => api_url,
@@ -32,13 +32,13 @@ fn origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
 }
 
 /// Exchanges an authorization code for an access token.
-pub(crate) async fn access_token(
+pub(crate) async fn exchange_code_for_token(
     client: &HttpClient,
     api_url: &str,
     application: &Credentials,
     code: &str,
     redirect: &str,
-) -> Result<String, TokenError> {
+) -> Result<String, TokenExchangeError> {
     let form = [
         ("grant_type", "authorization_code"),
         ("code", code),
@@ -47,7 +47,7 @@ pub(crate) async fn access_token(
         ("redirect_uri", redirect),
     ];
     let response = client.post_form(&token_url(api_url), &[], &form).await;
-    let response = response.map_err(|error| TokenError::Other(error.into()))?;
+    let response = response.map_err(|error| TokenExchangeError::Other(error.into()))?;
     let (status, body) = (response.status, response.json());
     if let Some(token) = body["access_token"]
         .as_str()
@@ -58,23 +58,23 @@ pub(crate) async fn access_token(
     let reason = ["message", "error"].iter().find_map(|it| body[it].as_str());
     let reason = reason.map_or_else(|| status.to_string(), str::to_owned);
     Err(match status.is_client_error() {
-        true => TokenError::Rejected(reason),
-        false => TokenError::Other(BrokerError::Indeterminate(reason)),
+        true => TokenExchangeError::Rejected(reason),
+        false => TokenExchangeError::Other(BrokerError::OutcomeUnknown(reason)),
     })
 }
 
 /// Fetches the number of the account that a token gives access to.
-pub(crate) async fn account_number(
+pub(crate) async fn fetch_account_number(
     client: &HttpClient,
     api_url: &str,
     token: &str,
 ) -> Result<String, BrokerError> {
     let (url, bearer) = (format!("{api_url}/v2/account"), format!("Bearer {token}"));
     let headers = [("Authorization", &*bearer)];
-    let account = parse_response(&client.send(Method::GET, &url, &headers, None).await?)?;
+    let account = parse_response(&client.send_json(Method::GET, &url, &headers, None).await?)?;
     let number = account["account_number"].as_str().map(str::to_owned);
     number.ok_or_else(|| {
-        BrokerError::Indeterminate("invalid broker response: expected an account".into())
+        BrokerError::OutcomeUnknown("invalid broker response: expected an account".into())
     })
 }
 
@@ -84,7 +84,7 @@ mod tests {
 
     /// The URLs are from the guide cited in the module documentation.
     #[test]
-    fn paper_and_live_accounts_log_in_at_the_same_addresses() {
+    fn paper_and_live_accounts_share_oauth_urls() {
         for api in [
             "https://paper-api.alpaca.markets",
             "https://api.alpaca.markets",

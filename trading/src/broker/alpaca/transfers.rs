@@ -5,10 +5,10 @@ use rust_decimal::Decimal;
 use serde_json::Value;
 use time::Date;
 
-use super::Alpaca;
+use super::AlpacaBroker;
 use crate::{
     broker::{BrokerError, parse_decimal},
-    hours::to_new_york,
+    hours::to_new_york_time,
     timestamp,
 };
 
@@ -16,21 +16,24 @@ use crate::{
 const TRANSFERS_PATH: &str =
     "/v2/account/activities?activity_types=CSD,CSW,JNLC,ACATC&direction=desc&page_size=100";
 
-impl Alpaca {
-    pub(super) async fn net_deposits(&self, now_ms: u64) -> Result<Decimal, BrokerError> {
-        self.rate_limiter.ready().await;
-        let activities = self.request(Method::GET, TRANSFERS_PATH, None).await?;
+impl AlpacaBroker {
+    pub(super) async fn fetch_net_deposits(&self, now_ms: u64) -> Result<Decimal, BrokerError> {
+        self.rate_limiter.wait_for_permit().await;
+        let activities = self.send_request(Method::GET, TRANSFERS_PATH, None).await?;
         let unreadable = || {
-            BrokerError::Indeterminate(
+            BrokerError::OutcomeUnknown(
                 "invalid broker response: expected a list of transfers".into(),
             )
         };
-        net_amount(&activities, to_new_york(timestamp::from_ms(now_ms)).date())
-            .ok_or_else(unreadable)
+        sum_transfers_on_day(
+            &activities,
+            to_new_york_time(timestamp::from_unix_ms(now_ms)).date(),
+        )
+        .ok_or_else(unreadable)
     }
 }
 
-fn net_amount(activities: &Value, day: Date) -> Option<Decimal> {
+fn sum_transfers_on_day(activities: &Value, day: Date) -> Option<Decimal> {
     let day = day.to_string();
     let booked = activities.as_array()?.iter().filter(|row| {
         let date = row["date"].as_str().unwrap_or_default();
@@ -57,11 +60,14 @@ mod tests {
             row("2026-03-03", "70", "canceled"),
             row("2026-03-02", "9000", "executed"),
         ]);
-        assert_eq!(net_amount(&rows, day), Some(Decimal::new(47_995, 1)));
         assert_eq!(
-            net_amount(&json!([row("2026-03-03", "", "executed")]), day),
+            sum_transfers_on_day(&rows, day),
+            Some(Decimal::new(47_995, 1))
+        );
+        assert_eq!(
+            sum_transfers_on_day(&json!([row("2026-03-03", "", "executed")]), day),
             None
         );
-        assert_eq!(net_amount(&Value::Null, day), None);
+        assert_eq!(sum_transfers_on_day(&Value::Null, day), None);
     }
 }

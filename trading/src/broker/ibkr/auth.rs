@@ -30,53 +30,53 @@ pub(crate) struct IbkrCredentials {
     pub(crate) private_key: String,
     pub(crate) key_id: String,
     /// The user's IBKR username.
-    pub(crate) user: String,
+    pub(crate) username: String,
     /// IP address that the trader's requests come from.
-    pub(crate) ip: String,
+    pub(crate) source_ip: String,
 }
 
 pub(super) struct Authenticator {
     client: HttpClient,
     /// Origin of the two token endpoints.
-    origin: String,
-    /// `None` if a person logs in at the Client Portal gateway instead.
+    token_endpoint_origin: String,
+    /// OAuth client credentials. `None` if a person logs in at the Client Portal gateway instead.
     credentials: Option<IbkrCredentials>,
-    token: Mutex<Option<(String, Instant)>>,
+    bearer_token: Mutex<Option<(String, Instant)>>,
     /// The broker's clock, against which JWT expiry is checked.
-    clock: BrokerClock,
+    broker_clock: BrokerClock,
 }
 
 impl Authenticator {
     pub(super) fn new(client: HttpClient, url: &str, credentials: Option<IbkrCredentials>) -> Self {
         Self {
             client,
-            origin: url.trim_end_matches("/v1/api").to_owned(),
+            token_endpoint_origin: url.trim_end_matches("/v1/api").to_owned(),
             credentials,
-            token: Mutex::default(),
-            clock: BrokerClock::default(),
+            bearer_token: Mutex::default(),
+            broker_clock: BrokerClock::default(),
         }
     }
 
     /// Returns the bearer token, or `None` when using the gateway. Logs in again if the cached
     /// token is `rejected_token` or has expired.
-    pub(super) async fn token(
+    pub(super) async fn bearer_token(
         &self,
         rejected_token: Option<&str>,
     ) -> Result<Option<String>, BrokerError> {
         let Some(credentials) = &self.credentials else {
             return Ok(None);
         };
-        let mut token = self.token.lock().await;
+        let mut token = self.bearer_token.lock().await;
         if let Some((token, until)) = &*token
             && *until > Instant::now()
             && rejected_token != Some(token)
         {
             return Ok(Some(token.clone()));
         }
-        let knew_skew = self.clock.is_skewed();
+        let knew_skew = self.broker_clock.is_skewed();
         let new = match self.log_in(credentials).await {
             // The response revealed clock skew, so retry with corrected times.
-            Err(BrokerError::Unauthorized(_)) if !knew_skew && self.clock.is_skewed() => {
+            Err(BrokerError::Unauthorized(_)) if !knew_skew && self.broker_clock.is_skewed() => {
                 self.log_in(credentials).await?
             }
             new => new?,
@@ -87,7 +87,7 @@ impl Authenticator {
 
     async fn log_in(&self, credentials: &IbkrCredentials) -> Result<String, BrokerError> {
         let key = parse_private_key(&credentials.private_key).map_err(BrokerError::Unauthorized)?;
-        let now = self.clock.now() / 1_000;
+        let now = self.broker_clock.now_ms() / 1_000;
         let sign = |claims: Value| {
             sign_jwt(&key, &credentials.key_id, &claims).map_err(BrokerError::Unauthorized)
         };
@@ -109,7 +109,7 @@ impl Authenticator {
             .request_token("/oauth2/api/v1/token", kind, form, None)
             .await?;
         let user = sign(json!({
-            "ip": credentials.ip, "credential": credentials.user, "iss": credentials.client_id, "iat": now, "exp": now + JWT_LIFETIME_SECS,
+            "ip": credentials.source_ip, "credential": credentials.username, "iss": credentials.client_id, "iat": now, "exp": now + JWT_LIFETIME_SECS,
         }))?;
         let path = "/gw/api/v1/sso-sessions";
         self.request_token(path, "application/jwt", user, Some(&first))
@@ -123,16 +123,17 @@ impl Authenticator {
         body: String,
         token: Option<&str>,
     ) -> Result<String, BrokerError> {
-        let mut request = Request::post(format!("{}{path}", self.origin));
+        let mut request = Request::post(format!("{}{path}", self.token_endpoint_origin));
         request = request.header(header::CONTENT_TYPE, kind);
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Full::new(Bytes::from(body)));
-        let request = request.map_err(|error| BrokerError::Indeterminate(error.to_string()))?;
+        let request = request.map_err(|error| BrokerError::OutcomeUnknown(error.to_string()))?;
         let sent_at = now_ms();
         let response = self.client.execute(request).await?;
-        self.clock.observe(&response.headers, sent_at);
+        self.broker_clock
+            .update_from_date_header(&response.headers, sent_at);
         let payload = response.json();
         let token = payload["access_token"].as_str().map(str::to_owned);
         token.ok_or_else(|| {
@@ -144,7 +145,7 @@ impl Authenticator {
 
 fn parse_private_key(pem: &str) -> Result<RsaKeyPair, String> {
     let rsa_key =
-        tidings_common::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
+        tidings_common::pem::parse_private_key(pem).map_err(|error| format!("secret: {error}"))?;
     let pair = match &rsa_key {
         PrivateKeyDer::Pkcs1(rsa_key) => RsaKeyPair::from_der(rsa_key.secret_pkcs1_der()),
         rsa_key => RsaKeyPair::from_pkcs8(rsa_key.secret_der()),

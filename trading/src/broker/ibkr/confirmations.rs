@@ -6,17 +6,17 @@ use crate::limits::RiskLimits;
 
 /// Ids of the prompts that may be confirmed automatically. They concern market data, price
 /// percentages, order size and how stops work.
-const AUTO_CONFIRMED_IDS: [&str; 10] = [
+const AUTO_CONFIRMED_WARNING_IDS: [&str; 10] = [
     "o163", "o354", "o382", "o383", "o403", "o451", "o10151", "o10152", "o10153", "o10331",
 ];
 
 /// A prompt that must be confirmed before IBKR accepts the order.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConfirmationPrompt {
-    /// Id to reply to.
+    /// Id of the prompt, used in the path of the reply request.
     pub(super) id: String,
     /// IBKR's ids for the kinds of warning in the prompt.
-    pub(super) message_ids: Vec<String>,
+    pub(super) warning_type_ids: Vec<String>,
     pub(super) text: String,
 }
 
@@ -28,18 +28,19 @@ impl ConfirmationPrompt {
         };
         Some(Self {
             id: prompt["id"].as_str()?.to_owned(),
-            message_ids: strings("messageIds").collect(),
+            warning_type_ids: strings("messageIds").collect(),
             text: strings("message").collect::<Vec<_>>().join(" "),
         })
     }
 
-    /// Returns whether to confirm, given the account's risk limits and whether the order only
-    /// closes a position.
+    /// Returns whether to confirm the prompt, given the account's risk limits and whether the order
+    /// only closes a position.
     pub(super) fn should_confirm(&self, limits: &RiskLimits, only_closes: bool) -> bool {
         let is_harmless = |kind: &String| {
-            AUTO_CONFIRMED_IDS.contains(&&**kind) && limits.allows_confirmation(kind, only_closes)
+            AUTO_CONFIRMED_WARNING_IDS.contains(&&**kind)
+                && limits.may_confirm_broker_prompt(kind, only_closes)
         };
-        !self.message_ids.is_empty() && self.message_ids.iter().all(is_harmless)
+        !self.warning_type_ids.is_empty() && self.warning_type_ids.iter().all(is_harmless)
     }
 }
 

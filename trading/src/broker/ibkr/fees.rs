@@ -4,23 +4,23 @@
 use serde_json::Value;
 
 use crate::{
-    broker::{BrokerError, decimal_or_zero, parse_decimal, parse_id},
-    fees::{Charge, ChargeKind},
+    broker::{BrokerError, parse_decimal, parse_decimal_or_zero, parse_id},
+    fees::{BrokerCharge, ChargeKind},
 };
 
 /// Age until which a commission of 0 may mean "not known yet", unless another execution of the
 /// order has one (the first pays the order's minimum).
-const COMMISSION_FINAL_AFTER_MS: u64 = 24 * 3_600_000;
+const MAX_COMMISSION_REPORT_DELAY_MS: u64 = 24 * 3_600_000;
 
 /// Extracts the commissions from an account's trades.
 pub(super) fn parse_charges(
     trades: &Value,
     account: &str,
     now: u64,
-) -> Result<Vec<Charge>, BrokerError> {
+) -> Result<Vec<BrokerCharge>, BrokerError> {
     let rows = trades.as_array().ok_or_else(|| {
         let reason = "invalid broker response: expected a list of trades";
-        BrokerError::Indeterminate(reason.into())
+        BrokerError::OutcomeUnknown(reason.into())
     })?;
     // A login may have several accounts.
     let own = rows
@@ -33,22 +33,22 @@ pub(super) fn parse_charges(
     named.sort_by_key(|(id, _)| *id);
     let paid = named
         .iter()
-        .filter(|(_, row)| !decimal_or_zero(&row["commission"]).is_zero());
+        .filter(|(_, row)| !parse_decimal_or_zero(&row["commission"]).is_zero());
     let paid: Vec<&Value> = paid.map(|(_, row)| &row["order_id"]).collect();
     let charges = named.iter().map(|(id, row)| {
-        let at = row["trade_time_r"].as_u64().unwrap_or_default();
+        let charged_at = row["trade_time_r"].as_u64().unwrap_or_default();
         let order = &row["order_id"];
-        let is_final =
-            at + COMMISSION_FINAL_AFTER_MS < now || !order.is_null() && paid.contains(&order);
+        let is_final = charged_at + MAX_COMMISSION_REPORT_DELAY_MS < now
+            || !order.is_null() && paid.contains(&order);
         let fee = parse_decimal(&row["commission"]);
-        Charge {
+        BrokerCharge {
             id: base_execution_id(id).to_owned(),
-            at,
+            charged_at,
             fee: fee.filter(|fee| !fee.is_zero() || is_final),
-            reason: ChargeKind::Execution {
-                order: parse_id(order),
+            kind: ChargeKind::PerExecution {
+                broker_order_id: parse_id(order),
                 client_id: row["order_ref"].as_str().map(str::to_owned),
-                quantity: decimal_or_zero(&row["size"]),
+                quantity: parse_decimal_or_zero(&row["size"]),
             },
         }
     });
@@ -82,17 +82,17 @@ mod tests {
             "order_id": 17_437_897_932_u64,
         });
         let read = |rows: Value, days: u64| {
-            let now = 1_702_317_649_000 + days * COMMISSION_FINAL_AFTER_MS;
+            let now = 1_702_317_649_000 + days * MAX_COMMISSION_REPORT_DELAY_MS;
             parse_charges(&rows, "U1234567", now).unwrap()
         };
         let known = read(json!([trade]), 0).remove(0);
         assert_eq!(known.id, "0000e0d5.6576fd38.01");
-        let reason = ChargeKind::Execution {
-            order: Some("17437897932".into()),
+        let reason = ChargeKind::PerExecution {
+            broker_order_id: Some("17437897932".into()),
             client_id: Some("Order123".into()),
             quantity: 5.into(),
         };
-        assert_eq!(known.reason, reason);
+        assert_eq!(known.kind, reason);
         let with = |commission: Value| {
             let mut trade = trade.clone();
             trade["commission"] = commission;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{Ibkr, fees::base_execution_id, portfolio::parse_instrument};
+use super::{IbkrBroker, fees::base_execution_id, portfolio::parse_instrument};
 use crate::{
     broker::{BrokerError, parse_decimal, parse_id},
     fill::Fill,
@@ -13,14 +13,15 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// Time for which a fill's contract lookup is retried before the fill counts as another listing's.
-const LOOKUP_RETRY_MS: u64 = 24 * 3_600_000;
+/// Time for which the lookup of a fill's contract id is retried. After that, the fill is assumed
+/// not to be in the US stock with its symbol.
+const CONTRACT_LOOKUP_RETRY_WINDOW_MS: u64 = 24 * 3_600_000;
 
-impl Ibkr {
-    pub(super) async fn recent_fills(&self) -> Result<Vec<Fill>, BrokerError> {
-        let account = &self.account().await?.0;
-        let Value::Array(rows) = self.trades().await? else {
-            return Err(BrokerError::Indeterminate(
+impl IbkrBroker {
+    pub(super) async fn fetch_recent_fills(&self) -> Result<Vec<Fill>, BrokerError> {
+        let account = &self.account_number_and_paper_flag().await?.0;
+        let Value::Array(rows) = self.fetch_recent_trades().await? else {
+            return Err(BrokerError::OutcomeUnknown(
                 "invalid broker response: expected a list of trades".into(),
             ));
         };
@@ -33,20 +34,22 @@ impl Ibkr {
         let symbols: HashSet<String> = symbols.map(|fill| fill.symbol.clone()).collect();
         for symbol in symbols {
             let is_of_symbol = |fill: &Fill| fill.symbol == symbol && fill.instrument.is_tradable();
-            let contract = match self.contract_id(&symbol).await {
+            let contract = match self.resolve_contract_id(&symbol).await {
                 Err(BrokerError::Rejected(_)) => None,
                 // IBKR omits delisted symbols permanently, and others temporarily.
-                Err(BrokerError::Indeterminate(_)) => {
-                    fills
-                        .retain(|fill| !is_of_symbol(fill) || fill.at + LOOKUP_RETRY_MS < now_ms());
+                Err(BrokerError::OutcomeUnknown(_)) => {
+                    fills.retain(|fill| {
+                        !is_of_symbol(fill)
+                            || fill.executed_at + CONTRACT_LOOKUP_RETRY_WINDOW_MS < now_ms()
+                    });
                     None
                 }
                 found => Some(found?.to_string()),
             };
             for fill in fills.iter_mut().filter(|fill| is_of_symbol(fill)) {
                 match &contract {
-                    Some(contract) => fill.instrument.compare_listing(Some(contract)),
-                    None => fill.instrument.is_other_listing = true,
+                    Some(contract) => fill.instrument.mark_if_different_listing(Some(contract)),
+                    None => fill.instrument.is_different_listing = true,
                 }
             }
         }
@@ -60,17 +63,17 @@ fn parse_fill(row: &Value) -> Option<Fill> {
     let instrument = parse_instrument(row);
     Some(Fill {
         id: id.to_owned(),
-        order: parse_id(&row["order_id"]).unwrap_or_default(),
+        broker_order_id: parse_id(&row["order_id"]).unwrap_or_default(),
         client_id: text("order_ref").map(str::to_owned),
-        at: row["trade_time_r"].as_u64()?,
-        symbol: match (instrument.class, text("contract_description_2")) {
+        executed_at: row["trade_time_r"].as_u64()?,
+        symbol: match (instrument.asset_class, text("contract_description_2")) {
             (AssetClass::Stock, _) => symbol.replace(' ', "."),
             // An option's `symbol` is that of its underlying.
             (_, Some(contract)) => format!("{symbol} {contract}"),
             (_, None) => format!("{symbol} {}", text("sec_type")?),
         },
         instrument,
-        side: Side::from_broker(text("side")?)?,
+        side: Side::parse_any_broker_format(text("side")?)?,
         quantity: parse_decimal(&row["size"])?.abs(),
         price: parse_decimal(&row["price"])?,
     })
@@ -93,7 +96,7 @@ mod tests {
         let stock = parse_fill(&row).unwrap();
         assert_eq!((&*stock.symbol, stock.side), ("AAPL", Side::Sell));
         assert_eq!(
-            (&*stock.order, stock.at),
+            (&*stock.broker_order_id, stock.executed_at),
             ("17437897932", 1_702_317_649_000)
         );
         row["sec_type"] = json!("OPT");

@@ -7,48 +7,48 @@ use serde_json::Value;
 use time::{Date, OffsetDateTime, Time};
 use tokio::time::sleep;
 
-use super::Ibkr;
+use super::IbkrBroker;
 use crate::{
-    broker::{BrokerError, decimal_or_zero, parse_decimal},
-    hours::{MarketHours, TradingSession, from_new_york},
+    broker::{BrokerError, parse_decimal, parse_decimal_or_zero},
+    hours::{MarketHours, TradingSession, from_new_york_time},
 };
 
 /// Number of days to search for the next session. The market is never closed for longer.
-const MAX_CLOSED_DAYS: i64 = 8;
+const MAX_MARKET_CLOSED_DAYS: i64 = 8;
 const EXCHANGE_TIME_ZONE: &str = "America/New_York";
 
-const LAST_PRICE_FIELD: &str = "31";
+const LAST_PRICE_FIELD_ID: &str = "31";
 /// Maximum number of snapshot requests for one price. The first request for a contract only starts
 /// collecting data.
-const MAX_SNAPSHOT_ATTEMPTS: u32 = 4;
+const MAX_PRICE_SNAPSHOT_ATTEMPTS: u32 = 4;
 /// Delay between snapshot requests.
-const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
+const PRICE_SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-impl Ibkr {
+impl IbkrBroker {
     /// Fetches a stock's last trade price.
     pub(super) async fn fetch_last_price(
         &self,
         symbol: &str,
     ) -> Result<Option<Decimal>, BrokerError> {
         // Market data requires that the session has listed its accounts.
-        self.account().await?;
-        let contract = self.contract_id(symbol).await?;
+        self.account_number_and_paper_flag().await?;
+        let contract = self.resolve_contract_id(symbol).await?;
         let path =
-            format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST_PRICE_FIELD}");
-        for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
+            format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST_PRICE_FIELD_ID}");
+        for _ in 0..MAX_PRICE_SNAPSHOT_ATTEMPTS {
             let found = self.client.get(&path).await?;
             if let Some(price) = parse_last_price(&found[0]) {
                 return Ok(Some(price));
             }
-            sleep(SNAPSHOT_RETRY_DELAY).await;
-            self.client.rate_limiter.ready().await;
+            sleep(PRICE_SNAPSHOT_RETRY_DELAY).await;
+            self.client.rate_limiter.wait_for_permit().await;
         }
         Ok(None)
     }
 
     /// Fetches the buying power, or `None` if IBKR does not report it.
-    pub(super) async fn buying_power(&self, account: &str) -> Option<Decimal> {
-        self.client.rate_limiter.ready().await;
+    pub(super) async fn fetch_buying_power(&self, account: &str) -> Option<Decimal> {
+        self.client.rate_limiter.wait_for_permit().await;
         let summary = self
             .client
             .get(&format!("/portfolio/{account}/summary"))
@@ -62,7 +62,7 @@ impl Ibkr {
         let found = self.client.get(path).await?;
         let now = OffsetDateTime::now_utc();
         Ok(MarketHours::from_sessions(
-            parse_sessions(&found, now.date()),
+            parse_trading_sessions(&found, now.date()),
             now,
         ))
     }
@@ -70,7 +70,7 @@ impl Ibkr {
 
 /// Parses the sessions starting at `from`. A date in January 2000 is the default for its weekday;
 /// any other date is an exception, such as a holiday or half day.
-fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
+fn parse_trading_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
     let venues = found.as_array().into_iter().flatten();
     let mut own = venues.filter(|it| {
         it["timezone"]
@@ -79,12 +79,12 @@ fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
     });
     let all = own.next().and_then(|venue| venue["schedules"].as_array());
     let all = all.map(Vec::as_slice).unwrap_or_default();
-    let number = |value: &Value| decimal_or_zero(value).to_u32();
+    let number = |value: &Value| parse_decimal_or_zero(value).to_u32();
     let named = |number_: u32| {
         all.iter()
             .find(|it| number(&it["tradingScheduleDate"]) == Some(number_))
     };
-    let days = (0..MAX_CLOSED_DAYS).map(|day| from + time::Duration::days(day));
+    let days = (0..MAX_MARKET_CLOSED_DAYS).map(|day| from + time::Duration::days(day));
     let trading_sessions = days.filter_map(|date| {
         let (year, month, day) = date.to_calendar_date();
         let exact_date =
@@ -107,19 +107,24 @@ fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
             Time::from_hms(part(clock / 100)?, part(clock % 100)?, 0).ok()
         };
         let (opens, closes) = (time("openingTime")?, time("closingTime")?);
-        (opens < closes).then(|| (from_new_york(date, opens), from_new_york(date, closes)))
+        (opens < closes).then(|| {
+            (
+                from_new_york_time(date, opens),
+                from_new_york_time(date, closes),
+            )
+        })
     });
     trading_sessions.collect()
 }
 
 /// Parses the last price. A letter prefix marks yesterday's close or a trading halt.
 fn parse_last_price(found: &Value) -> Option<Decimal> {
-    let price = match &found[LAST_PRICE_FIELD] {
+    let price = match &found[LAST_PRICE_FIELD_ID] {
         Value::String(text) => {
             let text = text.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-            decimal_or_zero(&Value::String(text.replace(',', "")))
+            parse_decimal_or_zero(&Value::String(text.replace(',', "")))
         }
-        other => decimal_or_zero(other),
+        other => parse_decimal_or_zero(other),
     };
     Some(price).filter(|price| *price > Decimal::ZERO)
 }
@@ -145,7 +150,7 @@ mod tests {
         all.push(day(20_261_225, "0000", "0000"));
         let found = json!([{"id": "p102082", "tradeVenueId": "v13133", "timezone": EXCHANGE_TIME_ZONE, "schedules": all}]);
         let from = Date::from_calendar_date(2026, time::Month::December, 23).unwrap();
-        let closes: Vec<String> = parse_sessions(&found, from)
+        let closes: Vec<String> = parse_trading_sessions(&found, from)
             .iter()
             .map(|it| it.1.to_string())
             .collect();
@@ -158,11 +163,11 @@ mod tests {
             "12-30 21:00",
         ];
         assert_eq!(closes, expected);
-        assert_eq!(parse_sessions(&Value::Null, from), []);
+        assert_eq!(parse_trading_sessions(&Value::Null, from), []);
     }
 
     #[test]
-    fn last_price_may_be_prefixed_or_absent() {
+    fn last_price_parsing_handles_letter_prefix_and_missing_field() {
         let price = |text: &str| parse_last_price(&json!({"conid": 265_598, "31": text}));
         assert_eq!(price("C1,150.25"), Some(Decimal::new(115_025, 2)));
         assert_eq!(price("150.25"), Some(Decimal::new(15_025, 2)));

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     broker::{
-        AccountSnapshot, BrokerError, Position, decimal_or_zero, parse_decimal, parse_id,
+        AccountSnapshot, BrokerError, Position, parse_decimal, parse_decimal_or_zero, parse_id,
         parse_price,
     },
     instrument::{AssetClass, Instrument, USD},
@@ -17,19 +17,19 @@ pub(super) fn parse_daily_pnl(number: &str, profits: &Value) -> Option<Decimal> 
     let matching = parts.filter(|(part, _)| part.split('.').next() == Some(number));
     let matching = matching.filter(|(_, profit)| profit["dpl"].is_number());
     matching
-        .map(|(_, profit)| decimal_or_zero(&profit["dpl"]))
+        .map(|(_, profit)| parse_decimal_or_zero(&profit["dpl"]))
         .reduce(|sum, profit| sum + profit)
 }
 
 /// Parses the account's balances. A missing balance is an error rather than 0.
-pub(super) fn parse_ledger(ledger: &Value) -> Result<AccountSnapshot, BrokerError> {
+pub(super) fn parse_ledger_balances(ledger: &Value) -> Result<AccountSnapshot, BrokerError> {
     let sum = |name: &str| {
         let reason = format!("the broker did not report {name}");
-        parse_decimal(&ledger["BASE"][name]).ok_or(BrokerError::Indeterminate(reason))
+        parse_decimal(&ledger["BASE"][name]).ok_or(BrokerError::OutcomeUnknown(reason))
     };
     Ok(AccountSnapshot {
-        currency: base_currency(ledger),
-        usd_rate: parse_price(&ledger[USD]["exchangerate"]),
+        currency: infer_base_currency(ledger),
+        usd_exchange_rate: parse_price(&ledger[USD]["exchangerate"]),
         cash: sum("cashbalance")?,
         total_value: sum("netliquidationvalue")?,
         ..AccountSnapshot::default()
@@ -37,7 +37,7 @@ pub(super) fn parse_ledger(ledger: &Value) -> Result<AccountSnapshot, BrokerErro
 }
 
 /// Infers the base currency from the ledger: it is the only one with an exchange rate of 1.
-fn base_currency(ledger: &Value) -> Option<String> {
+fn infer_base_currency(ledger: &Value) -> Option<String> {
     let all = ledger.as_object()?.iter();
     let own = all.filter(|(name, sums)| {
         *name != "BASE" && parse_decimal(&sums["exchangerate"]) == Some(Decimal::ONE)
@@ -57,7 +57,7 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
     let symbol = symbol.into_iter().flatten().next();
     let (Some(symbol), Some(quantity)) = (symbol, parse_decimal(&row["position"])) else {
         let reason = "the broker reported a position without a symbol or quantity";
-        return Err(BrokerError::Indeterminate(reason.into()));
+        return Err(BrokerError::OutcomeUnknown(reason.into()));
     };
     let worth = (
         any(["marketPrice", "mktPrice"]),
@@ -68,26 +68,26 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
         (Some(price), Some(value), Some(change)) => Some((price, value, change)),
         _ => None,
     };
-    let (price, value, unrealized_pnl) = known.unwrap_or_default();
+    let (price, market_value, unrealized_pnl) = known.unwrap_or_default();
     let instrument = parse_instrument(row);
     Ok(Position {
-        symbol: match instrument.class {
+        symbol: match instrument.asset_class {
             AssetClass::Stock => symbol.replace(' ', "."),
             _ => symbol.to_owned(),
         },
         quantity,
         price,
-        value,
+        market_value,
         unrealized_pnl,
         instrument,
-        lacks_price: known.is_none(),
+        is_price_missing: known.is_none(),
     })
 }
 
 /// Parses the instrument of a position, order or fill.
 pub(super) fn parse_instrument(row: &Value) -> Instrument {
     let any = |names: &[&str]| names.iter().find_map(|name| row[*name].as_str());
-    let class = match any(&["secType", "assetClass", "sec_type"]) {
+    let asset_class = match any(&["secType", "assetClass", "sec_type"]) {
         None | Some("STK") => AssetClass::Stock,
         Some("OPT") => AssetClass::Option,
         Some("CRYPTO") => AssetClass::Crypto,
@@ -95,9 +95,9 @@ pub(super) fn parse_instrument(row: &Value) -> Instrument {
     };
     Instrument {
         id: parse_id(&row["conid"]),
-        class,
+        asset_class,
         currency: any(&["currency", "cashCcy"]).map(str::to_owned),
-        multiplier: parse_price(&row["multiplier"]),
+        contract_multiplier: parse_price(&row["multiplier"]),
         ..Instrument::default()
     }
 }
@@ -123,10 +123,10 @@ mod tests {
     fn missing_numbers_are_not_read_as_zero() {
         let ledger = json!({"BASE": {"cashbalance": 1.0, "netliquidationvalue": 2.5}});
         assert_eq!(
-            parse_ledger(&ledger).unwrap().total_value,
+            parse_ledger_balances(&ledger).unwrap().total_value,
             Decimal::new(25, 1)
         );
-        assert!(parse_ledger(&json!({})).is_err());
+        assert!(parse_ledger_balances(&json!({})).is_err());
         // Recorded on a paper account, from the paginated and the uncached endpoint.
         for recorded in [
             json!({"contractDesc": "BRK B", "position": 3.0, "mktPrice": 584.68, "mktValue": 1754.04,
@@ -136,19 +136,19 @@ mod tests {
         ] {
             let row = parse_position(&recorded).unwrap();
             assert_eq!((row.quantity, &*row.symbol), (3.into(), "BRK.B"));
-            assert_eq!(row.value, Decimal::new(175_404, 2));
-            assert!(!row.lacks_price);
+            assert_eq!(row.market_value, Decimal::new(175_404, 2));
+            assert!(!row.is_price_missing);
         }
         // Price fields are sometimes missing.
         let unpriced = json!({"contractDesc": "QQQ", "position": 3.0});
-        assert!(parse_position(&unpriced).unwrap().lacks_price);
+        assert!(parse_position(&unpriced).unwrap().is_price_missing);
         assert!(parse_position(&json!({"contractDesc": "QQQ"})).is_err());
     }
 
     #[test]
     fn base_currency_has_exchange_rate_of_one() {
         let ledger = |own: f64| json!({"BASE": {"exchangerate": 1}, "ILS": {"exchangerate": own}, "USD": {"exchangerate": 3.7}});
-        assert_eq!(base_currency(&ledger(1.0)).as_deref(), Some("ILS"));
-        assert_eq!(base_currency(&ledger(0.9)), None);
+        assert_eq!(infer_base_currency(&ledger(1.0)).as_deref(), Some("ILS"));
+        assert_eq!(infer_base_currency(&ledger(0.9)), None);
     }
 }

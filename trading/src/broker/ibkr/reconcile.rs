@@ -5,99 +5,114 @@ use std::{collections::HashSet, sync::Arc};
 
 use serde_json::Value;
 
-use super::orders::{OrderList, merge_reports, parse_report, report_from_trades};
+use super::orders::{
+    OrderList, build_order_report_from_trades, merge_status_and_list_reports, parse_order_report,
+};
 use crate::{
     broker::BrokerError,
-    order::{BrokerStatus, Order, OrderReport},
+    order::{BrokerOrderStatus, Order, OrderReport},
 };
 
-/// The responses collected so far about one order.
-pub(super) struct OrderEvidence<'a> {
-    pub(super) order: &'a Order,
+/// IBKR's responses collected so far about one order, from which its state is derived.
+pub(super) struct OrderLookupResponses<'a> {
+    pub(super) order_to_find: &'a Order,
     /// Result of the single-order status request.
     pub(super) status_report: Option<OrderReport>,
     /// The order list, once fetched.
-    pub(super) orders: Option<Arc<OrderList>>,
-    pub(super) trades: Option<Value>,
+    pub(super) order_list: Option<Arc<OrderList>>,
+    pub(super) trade_list: Option<Value>,
     /// Broker ids known to belong to other orders.
-    pub(super) claimed: &'a HashSet<String>,
+    pub(super) other_orders_broker_ids: &'a HashSet<String>,
     /// Rejection reasons of the order's exits.
-    pub(super) leg_errors: Vec<String>,
+    pub(super) exit_rejection_reasons: Vec<String>,
     /// Whether IBKR has had enough time to list the exits.
-    pub(super) are_exits_overdue: bool,
+    pub(super) are_exit_legs_overdue: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum LookupResult {
+pub(super) enum OrderLookupResult {
     Found(OrderReport),
     /// The order exists, but its exits are not listed yet.
-    FoundWithoutExits(OrderReport),
+    FoundWithoutExitLegs(OrderReport),
     /// The broker does not have the order, or no longer has it.
-    Absent,
+    NotAtBroker,
     /// The order list must be fetched to decide.
     NeedsOrderList,
     /// The trade list must be fetched to decide.
-    NeedsTrades,
-    /// The responses prove nothing.
+    NeedsTradeList,
+    /// The responses do not show whether the broker has the order.
     Inconclusive,
 }
 
-impl OrderEvidence<'_> {
-    pub(super) fn evaluate(&self) -> Result<LookupResult, BrokerError> {
-        self.evaluate_with(self.orders.as_deref())
+impl OrderLookupResponses<'_> {
+    pub(super) fn determine_result(&self) -> Result<OrderLookupResult, BrokerError> {
+        self.determine_result_from_list(self.order_list.as_deref())
     }
 
     /// Evaluates the evidence using the given order list.
-    pub(super) fn evaluate_with(
+    pub(super) fn determine_result_from_list(
         &self,
         orders: Option<&OrderList>,
-    ) -> Result<LookupResult, BrokerError> {
-        let report = self.order.last_report.as_ref();
-        let legs = report.map(|report| report.legs.clone()).unwrap_or_default();
-        let lacks_exits = self.order.has_exits() && legs.is_empty();
+    ) -> Result<OrderLookupResult, BrokerError> {
+        let report = self.order_to_find.last_broker_report.as_ref();
+        let exit_legs = report
+            .map(|report| report.exit_legs.clone())
+            .unwrap_or_default();
+        let lacks_exits = self.order_to_find.has_exit_legs() && exit_legs.is_empty();
         // The single-order status has no prices.
-        let lacks_prices = |report: &OrderReport| self.order.is_modifying() && report.is_open();
+        let lacks_prices =
+            |report: &OrderReport| self.order_to_find.is_modifying_in_place() && report.is_open();
         let Some(orders) = orders else {
             // Only the list may have the rejection reason.
             let is_clear = |report: &&OrderReport| {
-                !lacks_exits && !lacks_prices(report) && report.status != BrokerStatus::Rejected
+                !lacks_exits
+                    && !lacks_prices(report)
+                    && report.status != BrokerOrderStatus::Rejected
             };
             let status_report = self.status_report.as_ref().filter(is_clear);
             return Ok(
-                status_report.map_or(LookupResult::NeedsOrderList, |report| {
+                status_report.map_or(OrderLookupResult::NeedsOrderList, |report| {
                     let report = report.clone();
-                    LookupResult::Found(OrderReport { legs, ..report })
+                    OrderLookupResult::Found(OrderReport {
+                        exit_legs,
+                        ..report
+                    })
                 }),
             );
         };
-        let listed = orders.find(self.order).map(parse_report).transpose()?;
-        let Some(found) = merge_reports(self.status_report.clone(), listed) else {
-            return Ok(match &self.trades {
-                _ if !orders.is_complete => LookupResult::Inconclusive,
-                None => LookupResult::NeedsTrades,
-                Some(trades) => report_from_trades(trades, self.order)
-                    .map_or(LookupResult::Absent, LookupResult::Found),
+        let listed = orders
+            .find_order_row(self.order_to_find)
+            .map(parse_order_report)
+            .transpose()?;
+        let Some(found) = merge_status_and_list_reports(self.status_report.clone(), listed) else {
+            return Ok(match &self.trade_list {
+                _ if !orders.is_complete => OrderLookupResult::Inconclusive,
+                None => OrderLookupResult::NeedsTradeList,
+                Some(trades) => build_order_report_from_trades(trades, self.order_to_find)
+                    .map_or(OrderLookupResult::NotAtBroker, OrderLookupResult::Found),
             });
         };
         if !lacks_exits {
-            return Ok(LookupResult::Found(OrderReport { legs, ..found }));
+            return Ok(OrderLookupResult::Found(OrderReport { exit_legs, ..found }));
         }
-        let exits = orders.find_exits(
-            self.order,
+        let exits = orders.find_exit_leg_reports(
+            self.order_to_find,
             &found.id,
-            self.claimed,
-            &self.leg_errors,
-            self.are_exits_overdue,
+            self.other_orders_broker_ids,
+            &self.exit_rejection_reasons,
+            self.are_exit_legs_overdue,
         );
         Ok(match exits? {
-            Some(legs) => LookupResult::Found(OrderReport { legs, ..found }),
+            Some(exit_legs) => OrderLookupResult::Found(OrderReport { exit_legs, ..found }),
             // Report it as open, so that it is polled until the exits protecting its fills are
             // known.
-            None if !found.filled.is_zero() => LookupResult::FoundWithoutExits(OrderReport {
-                status: BrokerStatus::Open,
-                ..found
-            }),
-            None => LookupResult::FoundWithoutExits(found),
+            None if !found.filled_quantity.is_zero() => {
+                OrderLookupResult::FoundWithoutExitLegs(OrderReport {
+                    status: BrokerOrderStatus::Open,
+                    ..found
+                })
+            }
+            None => OrderLookupResult::FoundWithoutExitLegs(found),
         })
     }
 }

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use super::{
     confirmations::ConfirmationPrompt,
-    orders::{NO_REASON, unfilled_report},
+    orders::{DEFAULT_REJECTION_REASON, build_unfilled_report},
 };
 use crate::{
     broker::{BrokerError, parse_id},
-    order::{BrokerStatus, Order, OrderReport},
+    order::{BrokerOrderStatus, Order, OrderReport},
 };
 
 #[derive(Debug, PartialEq, Eq)]
@@ -22,12 +22,12 @@ pub(super) enum OrderResponse {
 }
 
 /// Returns the order rows of a response, or the rejection or prompt that it contains instead.
-fn order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, BrokerError> {
+fn extract_order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, BrokerError> {
     if let Some(error) = response["error"].as_str() {
         // The order already exists, or another request invalidated the prompt. Either way, poll.
         let is_unclear = ["already registered", "reply id not found"];
         return match is_unclear.iter().any(|text| error.contains(text)) {
-            true => Err(BrokerError::Indeterminate(error.to_owned())),
+            true => Err(BrokerError::OutcomeUnknown(error.to_owned())),
             false => Ok(Err(OrderResponse::Rejected(error.to_owned()))),
         };
     }
@@ -46,28 +46,28 @@ fn order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, Br
     Ok(Ok(order_rows.iter().filter(is_order).collect()))
 }
 
-fn unidentified_order() -> BrokerError {
-    BrokerError::Indeterminate("invalid broker response: expected an order id".into())
+fn missing_order_id_error() -> BrokerError {
+    BrokerError::OutcomeUnknown("invalid broker response: expected an order id".into())
 }
 
 /// Builds the report of an accepted order from its response row.
-fn accepted_report(row: &Value) -> OrderReport {
+fn build_accepted_order_report(row: &Value) -> OrderReport {
     let id = parse_id(&row["order_id"]).unwrap_or_default();
     let status = row["order_status"].as_str().unwrap_or("taken");
-    unfilled_report(id, BrokerStatus::Open, status)
+    build_unfilled_report(id, BrokerOrderStatus::Open, status)
 }
 
 /// Parses the response to a modification.
-pub(super) fn modify_outcome(response: &Value) -> Result<OrderResponse, BrokerError> {
-    let rows = match order_rows(response)? {
+pub(super) fn parse_modify_response(response: &Value) -> Result<OrderResponse, BrokerError> {
+    let rows = match extract_order_rows(response)? {
         Ok(rows) => rows,
         Err(outcome) => return Ok(outcome),
     };
-    let row = rows.first().ok_or_else(unidentified_order)?;
+    let row = rows.first().ok_or_else(missing_order_id_error)?;
     Ok(match rejection_reason(row) {
-        Some("") => OrderResponse::Rejected(NO_REASON.to_owned()),
+        Some("") => OrderResponse::Rejected(DEFAULT_REJECTION_REASON.to_owned()),
         Some(reason) => OrderResponse::Rejected(reason.to_owned()),
-        None => OrderResponse::Accepted(accepted_report(row).into(), vec![]),
+        None => OrderResponse::Accepted(build_accepted_order_report(row).into(), vec![]),
     })
 }
 
@@ -77,11 +77,11 @@ pub(super) fn parse_order_response(
     response: &Value,
     order: &Order,
 ) -> Result<OrderResponse, BrokerError> {
-    let rows = match order_rows(response)? {
+    let rows = match extract_order_rows(response)? {
         Ok(rows) => rows,
         Err(outcome) => return Ok(outcome),
     };
-    let entry = find_entry_row(&rows, order).ok_or_else(unidentified_order)?;
+    let entry = find_entry_order_row(&rows, order).ok_or_else(missing_order_id_error)?;
     let mut exits = rows.iter().filter(|row| !std::ptr::eq(**row, entry));
     let rejected: Vec<&str> = exits
         .clone()
@@ -94,8 +94,8 @@ pub(super) fn parse_order_response(
             // The OCO stop was accepted without its take-profit.
             let id = parse_id(&entry["order_id"]).unwrap_or_default();
             let report = OrderReport {
-                legs: vec![accepted_report(stop)],
-                ..unfilled_report(id, BrokerStatus::Rejected, reason)
+                exit_legs: vec![build_accepted_order_report(stop)],
+                ..build_unfilled_report(id, BrokerOrderStatus::Rejected, reason)
             };
             return Ok(OrderResponse::Accepted(report.into(), vec![]));
         }
@@ -103,19 +103,26 @@ pub(super) fn parse_order_response(
         let mut reasons = [reason].into_iter().chain(rejected);
         let reason = reasons.find(|reason| !reason.is_empty());
         return Ok(OrderResponse::Rejected(
-            reason.unwrap_or(NO_REASON).to_owned(),
+            reason.unwrap_or(DEFAULT_REJECTION_REASON).to_owned(),
         ));
     }
-    let reason = |reason: &str| if reason.is_empty() { NO_REASON } else { reason }.to_owned();
+    let reason = |reason: &str| {
+        if reason.is_empty() {
+            DEFAULT_REJECTION_REASON
+        } else {
+            reason
+        }
+        .to_owned()
+    };
     Ok(OrderResponse::Accepted(
-        accepted_report(entry).into(),
+        build_accepted_order_report(entry).into(),
         rejected.into_iter().map(reason).collect(),
     ))
 }
 
 /// Finds the entry order's row. Row order is undocumented (exits came first in all recordings), so
 /// match by client id, or else by the absence of a parent id.
-fn find_entry_row<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
+fn find_entry_order_row<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
     let name = json!(order.client_id());
     let mut all = rows.iter().copied();
     if let Some(named) = all.find(|row| row["local_order_id"] == name) {
@@ -142,25 +149,25 @@ fn rejection_reason(row: &Value) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::orders::tests::{oco_order, order},
+        super::orders::tests::{build_market_order, build_oco_order},
         *,
     };
 
-    fn accepted(response: &Value) -> (String, Vec<String>) {
-        match parse_order_response(response, &order("one", 5)) {
+    fn parse_accepted_response(response: &Value) -> (String, Vec<String>) {
+        match parse_order_response(response, &build_market_order("one", 5)) {
             Ok(OrderResponse::Accepted(report, rejected)) => (report.id, rejected),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn response_is_order_prompt_or_rejection() {
-        let order = order("one", 5);
+    fn order_response_parses_as_accepted_rejected_or_prompt() {
+        let order = build_market_order("one", 5);
         let plain =
             json!([{"order_id": "1", "order_status": "PreSubmitted", "encrypt_message": "1"}]);
-        assert_eq!(accepted(&plain), ("1".into(), vec![]));
+        assert_eq!(parse_accepted_response(&plain), ("1".into(), vec![]));
         // The documentation also shows a single row without an array.
-        assert_eq!(accepted(&plain[0]), ("1".into(), vec![]));
+        assert_eq!(parse_accepted_response(&plain[0]), ("1".into(), vec![]));
         let prompt = json!([{"id": "q", "message": ["Are you sure?"], "messageIds": ["o354"]}]);
         assert!(matches!(
             parse_order_response(&prompt, &order),
@@ -174,7 +181,7 @@ mod tests {
             assert!(
                 matches!(
                     parse_order_response(&response, &order),
-                    Err(BrokerError::Indeterminate(_))
+                    Err(BrokerError::OutcomeUnknown(_))
                 ),
                 "{response}"
             );
@@ -183,21 +190,21 @@ mod tests {
 
     /// Rows recorded on paper accounts in July 2026, with the exits first.
     #[test]
-    fn entry_is_identified_by_client_id_not_position() {
+    fn entry_order_is_found_by_client_id_not_row_index() {
         let recorded = json!([
             {"order_id": "2", "order_status": "PendingSubmit", "parent_order_id": "1"},
             {"order_id": "3", "order_status": "PendingSubmit", "parent_order_id": "1"},
             {"order_id": "1", "order_status": "PreSubmitted", "local_order_id": "one"},
         ]);
-        assert_eq!(accepted(&recorded).0, "1");
+        assert_eq!(parse_accepted_response(&recorded).0, "1");
         let mut nameless = recorded.clone();
         nameless[2]
             .as_object_mut()
             .unwrap()
             .remove("local_order_id");
-        assert_eq!(accepted(&nameless).0, "1");
+        assert_eq!(parse_accepted_response(&nameless).0, "1");
         let alike = json!([{"order_id": "1"}, {"order_id": "2"}, {"order_id": "3"}]);
-        assert!(parse_order_response(&alike, &order("one", 5)).is_err());
+        assert!(parse_order_response(&alike, &build_market_order("one", 5)).is_err());
     }
 
     /// The rows carry the client ids that were sent (paper account, 2026).
@@ -209,38 +216,41 @@ mod tests {
                 {"order_id": "1", "order_status": profit, "local_order_id": "one", "oca_group_id": "oco-1"},
             ])
         };
-        let outcome = |profit| match parse_order_response(&rows(profit), &oco_order()) {
+        let outcome = |profit| match parse_order_response(&rows(profit), &build_oco_order()) {
             Ok(OrderResponse::Accepted(report, rejected)) if rejected.is_empty() => report,
             other => panic!("{other:?}"),
         };
         let both = outcome("Submitted");
         assert_eq!(&*both.id, "1");
-        assert_eq!(both.status, BrokerStatus::Open);
-        assert_eq!(both.legs.len(), 0);
+        assert_eq!(both.status, BrokerOrderStatus::Open);
+        assert_eq!(both.exit_legs.len(), 0);
         let alone = outcome("Inactive");
-        assert_eq!(alone.status, BrokerStatus::Rejected);
-        assert_eq!((&*alone.legs[0].id, alone.legs[0].is_open()), ("2", true));
+        assert_eq!(alone.status, BrokerOrderStatus::Rejected);
+        assert_eq!(
+            (&*alone.exit_legs[0].id, alone.exit_legs[0].is_open()),
+            ("2", true)
+        );
     }
 
     #[test]
-    fn modify_response_is_accepted_prompt_or_rejected() {
+    fn modify_response_parses_as_accepted_rejected_or_prompt() {
         let accepted_row =
             json!([{"order_id": "2", "order_status": "PreSubmitted", "parent_order_id": "1"}]);
         assert!(matches!(
-            modify_outcome(&accepted_row),
+            parse_modify_response(&accepted_row),
             Ok(OrderResponse::Accepted(..))
         ));
         let prompt = json!([{"id": "q", "message": ["Are you sure?"], "messageIds": ["o10331"]}]);
         assert!(matches!(
-            modify_outcome(&prompt),
+            parse_modify_response(&prompt),
             Ok(OrderResponse::NeedsConfirmation(_))
         ));
         let gone = json!({"error": "OrderID 2 doesn't exist"});
         assert!(matches!(
-            modify_outcome(&gone),
+            parse_modify_response(&gone),
             Ok(OrderResponse::Rejected(_))
         ));
-        assert!(modify_outcome(&json!([])).is_err());
+        assert!(parse_modify_response(&json!([])).is_err());
     }
 
     #[test]
@@ -252,9 +262,9 @@ mod tests {
             ])
         };
         // From a recording: the entry is rejected because of its exit.
-        let outcome = parse_order_response(&row("Inactive"), &order("one", 5));
+        let outcome = parse_order_response(&row("Inactive"), &build_market_order("one", 5));
         assert_eq!(outcome, Ok(OrderResponse::Rejected("Invalid price".into())));
-        let (entry, rejected) = accepted(&row("PreSubmitted"));
+        let (entry, rejected) = parse_accepted_response(&row("PreSubmitted"));
         assert_eq!(&*entry, "1760268467");
         assert_eq!(&*rejected, &["Invalid price".to_owned()][..]);
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     json_fields::decimal_to_json,
     order::Order,
-    order_types::{OrderType, Side, TimeInForce, TrailOffset},
+    order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
 };
 
 /// Maximum length of an order id. IBKR allows client ids of 64 characters, and replacements add a
@@ -15,7 +15,11 @@ const MAX_ORDER_ID_LENGTH: usize = 60;
 const MAX_OCO_ORDER_ID_LENGTH: usize = 55;
 
 /// Builds the body for a new order and its exits. Fails if IBKR does not support such an order.
-pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<Value, String> {
+pub(super) fn build_order_body(
+    order: &Order,
+    account: &str,
+    contract: u64,
+) -> Result<Value, String> {
     let request = &order.request;
     let max_length = match request.oco_stop {
         None => MAX_ORDER_ID_LENGTH,
@@ -26,10 +30,10 @@ pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<
             "the id of such an order may have at most {max_length} characters at this broker"
         ));
     }
-    let ticket = |side, kind| ticket(order, side, kind, account, contract);
-    let mut all = vec![ticket(request.side, request.kind)?];
+    let ticket = |side, kind| build_order_ticket(order, side, kind, account, contract);
+    let mut all = vec![ticket(request.side, request.order_type)?];
     all[0]["cOID"] = json!(order.client_id());
-    let exits = request.exits.into_iter();
+    let exits = request.bracket_exits.into_iter();
     for kind in exits.flat_map(|exits| [exits.take_profit, exits.stop_loss]) {
         let mut exit = ticket(request.side.opposite(), kind)?;
         exit["parentId"] = json!(order.client_id());
@@ -55,16 +59,16 @@ pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<
 /// other API report that including the group fails with «OCA group revision is not allowed»
 /// (nautechsystems/nautilus_trader#2978), and that a filled parent is not found
 /// (erdewit/ib_insync#647).
-pub(super) fn modify_body(
+pub(super) fn build_modify_body(
     order: &Order,
     kind: OrderType,
     account: &str,
     contract: u64,
 ) -> Result<Value, String> {
-    ticket(order, order.request.side, kind, account, contract)
+    build_order_ticket(order, order.request.side, kind, account, contract)
 }
 
-fn ticket(
+fn build_order_ticket(
     order: &Order,
     side: Side,
     kind: OrderType,
@@ -91,19 +95,22 @@ fn ticket(
     });
     let (price, other) = match kind {
         OrderType::Market | OrderType::TrailingStop(_) => (None, None),
-        OrderType::Limit { limit } => (Some(limit), None),
-        OrderType::Stop { stop } => (Some(stop), None),
-        OrderType::StopLimit { stop, limit } => (Some(limit), Some(stop)),
+        OrderType::Limit { limit_price } => (Some(limit_price), None),
+        OrderType::Stop { stop_price } => (Some(stop_price), None),
+        OrderType::StopLimit {
+            stop_price,
+            limit_price,
+        } => (Some(limit_price), Some(stop_price)),
     };
     for (name, price) in [("price", price), ("auxPrice", other)] {
         if let Some(price) = price {
             ticket[name] = decimal_to_json(price);
         }
     }
-    if let Some(trail) = kind.trail() {
+    if let Some(trail) = kind.trail_offset() {
         let (name, distance) = match trail {
-            TrailOffset::Amount(distance) => ("amt", distance),
-            TrailOffset::Percent(distance) => ("%", distance),
+            TrailingStopOffset::Amount(distance) => ("amt", distance),
+            TrailingStopOffset::Percent(distance) => ("%", distance),
         };
         ticket["trailingType"] = json!(name);
         ticket["trailingAmt"] = decimal_to_json(distance);
@@ -122,7 +129,7 @@ fn order_type_name(kind: OrderType) -> &'static str {
 }
 
 /// Returns the contract id of the US stock with this symbol. Foreign listings may share the symbol.
-pub(super) fn find_us_contract(symbol: &str, companies: &Value) -> Result<u64, String> {
+pub(super) fn find_us_contract_id(symbol: &str, companies: &Value) -> Result<u64, String> {
     let companies = companies.as_array().into_iter().flatten();
     let shares =
         companies.filter(|company| company["assetClass"].as_str().unwrap_or("STK") == "STK");
@@ -152,14 +159,14 @@ mod tests {
     use rust_decimal::Decimal;
 
     use super::{
-        super::orders::tests::{oco_order, order},
+        super::orders::tests::{build_market_order, build_oco_order},
         *,
     };
-    use crate::order_types::stop_at;
+    use crate::order_types::stop_order_with_price;
 
     #[test]
     fn symbol_must_match_exactly_one_us_stock() {
-        let contract = |companies: Value| super::find_us_contract("AAPL", &companies);
+        let contract = |companies: Value| super::find_us_contract_id("AAPL", &companies);
         // Recorded on a paper account in 2026.
         let real = json!([
             {"name": "APPLE INC", "assetClass": "STK", "contracts": [
@@ -178,16 +185,17 @@ mod tests {
         assert!(contract(foreign).is_err());
     }
 
-    /// The documentation requires both fields.
+    /// Checks that both `trailingType` and `trailingAmt` are sent, as IBKR's documentation
+    /// requires.
     #[test]
     fn trailing_stop_has_type_and_amount() {
         for (trail, kind, distance) in [
-            (TrailOffset::Amount(Decimal::new(25, 1)), "amt", 2.5),
-            (TrailOffset::Percent(3.into()), "%", 3.0),
+            (TrailingStopOffset::Amount(Decimal::new(25, 1)), "amt", 2.5),
+            (TrailingStopOffset::Percent(3.into()), "%", 3.0),
         ] {
-            let mut order = order("one", 1);
-            order.request.kind = OrderType::TrailingStop(trail);
-            let ticket = order_body(&order, "U1", 1).unwrap()["orders"][0].take();
+            let mut order = build_market_order("one", 1);
+            order.request.order_type = OrderType::TrailingStop(trail);
+            let ticket = build_order_body(&order, "U1", 1).unwrap()["orders"][0].take();
             assert_eq!(ticket["orderType"], "TRAIL");
             assert_eq!(ticket["trailingType"], kind);
             assert_eq!(ticket["trailingAmt"], distance);
@@ -197,11 +205,11 @@ mod tests {
 
     #[test]
     fn overlong_client_id_is_rejected() {
-        for (order, max_length) in [(order("", 1), 60), (oco_order(), 55)] {
+        for (order, max_length) in [(build_market_order("", 1), 60), (build_oco_order(), 55)] {
             let order_body = |length| {
                 let mut order = order.clone();
                 order.id = "x".repeat(length);
-                order_body(&order, "U1", 1)
+                build_order_body(&order, "U1", 1)
             };
             assert!(order_body(max_length).is_ok() && order_body(max_length + 1).is_err());
         }
@@ -210,7 +218,7 @@ mod tests {
     /// Matches two orders that rested together on a paper account in 2026.
     #[test]
     fn oco_legs_are_sent_as_one_group() {
-        let sent = order_body(&oco_order(), "U1", 7).unwrap();
+        let sent = build_order_body(&build_oco_order(), "U1", 7).unwrap();
         let ticket = |kind, name, price| {
             json!({"acctId": "U1", "conid": 7, "orderType": kind, "side": "SELL", "tif": "GTC", "quantity": 5,
                    "price": price, "cOID": name, "isSingleGroup": true})
@@ -224,9 +232,9 @@ mod tests {
 
     #[test]
     fn modify_body_omits_client_id_and_group() {
-        let stop = stop_at(160);
-        let order = oco_order().exit_orders(0).remove(0);
-        let sent = modify_body(&order, stop, "U1", 7).unwrap();
+        let stop = stop_order_with_price(160);
+        let order = build_oco_order().build_exit_orders(0).remove(0);
+        let sent = build_modify_body(&order, stop, "U1", 7).unwrap();
         let expected = json!({"acctId": "U1", "conid": 7, "orderType": "STP", "side": "SELL", "tif": "GTC",
                               "quantity": 5, "price": 160.0});
         assert_eq!(sent, expected);

@@ -3,26 +3,26 @@
 use rust_decimal::Decimal;
 use serde_json::Value;
 
-use super::{Schwab, parse};
+use super::{SchwabBroker, parse};
 use crate::{
-    broker::{BrokerError, decimal_or_zero},
-    fees::{Charge, ChargeKind},
+    broker::{BrokerError, parse_decimal_or_zero},
+    fees::{BrokerCharge, ChargeKind},
 };
 
-impl Schwab {
+impl SchwabBroker {
     /// Fetches the trade fees since the given time, as far back as Schwab reports them.
-    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
-        let (mut all, mut next) = (vec![], Some(self.client.clock.to_broker_time(since)));
+    pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<BrokerCharge>, BrokerError> {
+        let (mut all, mut next) = (vec![], Some(self.client.broker_clock.to_broker_time(since)));
         while let Some(from_ms) = next {
             let rows;
-            (rows, next) = self.trade_rows(from_ms).await?;
+            (rows, next) = self.fetch_trade_rows(from_ms).await?;
             all.extend(rows.iter().filter_map(parse_charge));
         }
         Ok(all)
     }
 }
 
-fn parse_charge(transaction: &Value) -> Option<Charge> {
+fn parse_charge(transaction: &Value) -> Option<BrokerCharge> {
     let name = |name: &str| match &transaction[name] {
         Value::Number(number) => Some(number.to_string()),
         other => other.as_str().map(str::to_owned),
@@ -36,15 +36,15 @@ fn parse_charge(transaction: &Value) -> Option<Charge> {
         Some("INVALID") => return None,
         status => status != Some("PENDING"),
     };
-    Some(Charge {
+    Some(BrokerCharge {
         id: name("activityId")?,
-        at: parse::parse_time(&transaction["time"])?,
+        charged_at: parse::parse_timestamp_ms(&transaction["time"])?,
         fee: is_final.then(|| fees.into_iter().map(fee_amount).sum()),
-        reason: ChargeKind::Execution {
-            order: Some(name("orderId")?),
+        kind: ChargeKind::PerExecution {
+            broker_order_id: Some(name("orderId")?),
             client_id: None,
             quantity: shares
-                .map(|item| decimal_or_zero(&item["amount"]).abs())
+                .map(|item| parse_decimal_or_zero(&item["amount"]).abs())
                 .sum(),
         },
     })
@@ -52,9 +52,9 @@ fn parse_charge(transaction: &Value) -> Option<Charge> {
 
 /// Returns the amount of a fee item. Its `cost` field is the signed change to the account.
 fn fee_amount(item: &Value) -> Decimal {
-    let fee_amount = decimal_or_zero(&item["cost"]);
+    let fee_amount = parse_decimal_or_zero(&item["cost"]);
     match fee_amount.is_zero() {
-        true => decimal_or_zero(&item["amount"]).abs(),
+        true => parse_decimal_or_zero(&item["amount"]).abs(),
         false => -fee_amount,
     }
 }
@@ -82,13 +82,16 @@ mod tests {
         });
         let read = parse_charge(&sale).unwrap();
         assert_eq!(read.fee, Some("0.67".parse().unwrap()));
-        assert_eq!((&*read.id, read.at), ("80963406939", 1_714_762_639_000));
-        let reason = ChargeKind::Execution {
-            order: Some("1000450380337".into()),
+        assert_eq!(
+            (&*read.id, read.charged_at),
+            ("80963406939", 1_714_762_639_000)
+        );
+        let reason = ChargeKind::PerExecution {
+            broker_order_id: Some("1000450380337".into()),
             client_id: None,
             quantity: Decimal::ONE,
         };
-        assert_eq!(read.reason, reason);
+        assert_eq!(read.kind, reason);
         sale["status"] = json!("PENDING");
         assert_eq!(parse_charge(&sale).unwrap().fee, None);
         sale["status"] = json!("INVALID");

@@ -4,17 +4,17 @@ use rust_decimal::Decimal;
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 
-use super::{Schwab, tickets::to_schwab_symbol};
+use super::{SchwabBroker, tickets::to_schwab_symbol};
 use crate::{
-    broker::{BrokerError, decimal_or_zero},
+    broker::{BrokerError, parse_decimal_or_zero},
     hours::{MarketHours, TradingSession},
     timestamp,
 };
 
 /// Number of days to search for the next session. The market is never closed for longer.
-const MAX_CLOSED_DAYS: i64 = 8;
+const MAX_MARKET_CLOSED_DAYS: i64 = 8;
 
-impl Schwab {
+impl SchwabBroker {
     /// Fetches a stock's last trade price.
     pub(super) async fn fetch_last_price(
         &self,
@@ -35,21 +35,21 @@ impl Schwab {
     /// Fetches the market hours. Schwab returns one day per request.
     pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let now = OffsetDateTime::now_utc();
-        for day in 0..MAX_CLOSED_DAYS {
+        for day in 0..MAX_MARKET_CLOSED_DAYS {
             let date = (now + Duration::days(day)).date();
             let path = format!("/marketdata/v1/markets?markets=equity&date={date}");
             let found = self.client.get_json(&path).await?;
-            if let Some(hours) = MarketHours::from_sessions(parse_sessions(&found), now) {
+            if let Some(hours) = MarketHours::from_sessions(parse_trading_sessions(&found), now) {
                 return Ok(Some(hours));
             }
-            self.client.rate_limiter.ready().await;
+            self.client.rate_limiter.wait_for_permit().await;
         }
         Ok(None)
     }
 }
 
 /// Parses one day's regular sessions, which are the same for all equity products.
-fn parse_sessions(found: &Value) -> Vec<TradingSession> {
+fn parse_trading_sessions(found: &Value) -> Vec<TradingSession> {
     let products = found["equity"].as_object().into_iter().flatten();
     let open = products.filter(|(_, product)| product["isOpen"] == true);
     let regular = open.filter_map(|(_, it)| it["sessionHours"]["regularMarket"].as_array());
@@ -60,7 +60,7 @@ fn parse_sessions(found: &Value) -> Vec<TradingSession> {
 
 fn parse_quote_price(found: &Value) -> Option<Decimal> {
     let quote = &found["quote"];
-    let prices = [&quote["lastPrice"], &quote["mark"]].map(decimal_or_zero);
+    let prices = [&quote["lastPrice"], &quote["mark"]].map(parse_decimal_or_zero);
     prices.into_iter().find(|price| *price > Decimal::ZERO)
 }
 
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_regular_session_of_open_day_counts() {
+    fn market_hours_include_only_regular_sessions_of_open_days() {
         let day = |is_open: bool| {
             json!({"equity": {"EQ": {
                 "date": "2026-12-24", "marketType": "EQUITY", "product": "EQ", "isOpen": is_open,
@@ -83,11 +83,11 @@ mod tests {
         };
         let at = |text| timestamp::parse_rfc3339(text).unwrap();
         let session = (at("2026-12-24T14:30:00Z"), at("2026-12-24T18:00:00Z"));
-        assert_eq!(parse_sessions(&day(true)), [session]);
-        assert_eq!(parse_sessions(&day(false)), []);
+        assert_eq!(parse_trading_sessions(&day(true)), [session]);
+        assert_eq!(parse_trading_sessions(&day(false)), []);
         // The response for a holiday has no product entry.
         let holiday = json!({"equity": {"equity": {"isOpen": false}}});
-        assert_eq!(parse_sessions(&holiday), []);
+        assert_eq!(parse_trading_sessions(&holiday), []);
     }
 
     #[test]

@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use crate::{
     broker::{
-        AccountSnapshot, BrokerError, Position, SIMULATED_HEADER, decimal_or_zero, parse_decimal,
-        parse_id, parse_price,
+        AccountSnapshot, BrokerError, Position, SIMULATED_EXCHANGE_HEADER, parse_decimal,
+        parse_decimal_or_zero, parse_id, parse_price,
     },
     client::ClientResponse,
     instrument::{AssetClass, Instrument},
-    order::{BrokerStatus, CurrentTerms, ListedOrder, OrderReport},
+    order::{BrokerOrderStatus, CurrentOrderTerms, ListedOrder, OrderReport},
     timestamp,
 };
 
@@ -55,19 +55,19 @@ pub(super) fn parse_error(response: &ClientResponse) -> BrokerError {
         {
             BrokerError::Rejected(text)
         }
-        _ => BrokerError::Indeterminate(text),
+        _ => BrokerError::OutcomeUnknown(text),
     }
 }
 
 /// Returns an order's broker id.
-pub(super) fn order_id(order: &Value) -> Option<String> {
+pub(super) fn parse_order_id(order: &Value) -> Option<String> {
     let order_id = &order["orderId"];
     let number = || Some(order_id.as_u64()?.to_string());
     order_id.as_str().map(str::to_owned).or_else(number)
 }
 
 /// Returns whether a node is an OCO container, which has no status of its own.
-pub(super) fn is_oco(order: &Value) -> bool {
+pub(super) fn is_oco_container(order: &Value) -> bool {
     order["orderStrategyType"] == "OCO"
 }
 
@@ -80,65 +80,67 @@ pub(super) fn oco_legs(pair: &Value) -> Vec<&Value> {
 }
 
 /// Returns the take-profit leg of an OCO container, or else the order itself.
-pub(super) fn primary_order(order: &Value) -> &Value {
-    let first = is_oco(order).then(|| oco_legs(order).into_iter().next());
+pub(super) fn take_profit_leg_or_self(order: &Value) -> &Value {
+    let first = is_oco_container(order).then(|| oco_legs(order).into_iter().next());
     first.flatten().unwrap_or(order)
 }
 
 /// Parses an order report. Requires only the fields that are used, because brokers drop fields.
-pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
-    if is_oco(order) {
+pub(super) fn parse_order_report(order: &Value) -> Result<OrderReport, BrokerError> {
+    if is_oco_container(order) {
         let mut parts = oco_legs(order).into_iter();
-        let first = parse_report(parts.next().unwrap_or(&Value::Null))?;
-        let legs = parts.map(parse_report).collect::<Result<_, _>>()?;
-        return Ok(OrderReport { legs, ..first });
+        let first = parse_order_report(parts.next().unwrap_or(&Value::Null))?;
+        let exit_legs = parts.map(parse_order_report).collect::<Result<_, _>>()?;
+        return Ok(OrderReport { exit_legs, ..first });
     }
-    let (Some(id), Some(status)) = (order_id(order), order["status"].as_str()) else {
-        return Err(BrokerError::Indeterminate(
+    let (Some(id), Some(status)) = (parse_order_id(order), order["status"].as_str()) else {
+        return Err(BrokerError::OutcomeUnknown(
             "invalid broker response: expected an order".into(),
         ));
     };
-    let filled = decimal_or_zero(&order["filledQuantity"]);
+    let filled_quantity = parse_decimal_or_zero(&order["filledQuantity"]);
     let reason = order["statusDescription"].as_str();
     let exits = oco_legs(&order["childOrderStrategies"][0]);
     Ok(OrderReport {
         id,
         status: match status {
-            "FILLED" if filled >= decimal_or_zero(&order["quantity"]) => BrokerStatus::Filled,
-            "CANCELED" => BrokerStatus::Canceled,
-            "REPLACED" => BrokerStatus::Replaced,
-            "EXPIRED" => BrokerStatus::Expired,
-            "REJECTED" => BrokerStatus::Rejected,
-            _ => BrokerStatus::Open,
+            "FILLED" if filled_quantity >= parse_decimal_or_zero(&order["quantity"]) => {
+                BrokerOrderStatus::Filled
+            }
+            "CANCELED" => BrokerOrderStatus::Canceled,
+            "REPLACED" => BrokerOrderStatus::Replaced,
+            "EXPIRED" => BrokerOrderStatus::Expired,
+            "REJECTED" => BrokerOrderStatus::Rejected,
+            _ => BrokerOrderStatus::Open,
         },
         raw_status: reason
             .map_or_else(|| status.to_owned(), |reason| format!("{status}: {reason}")),
-        filled,
-        cost: filled_cost(order),
-        filled_at: executions(order)
-            .filter_map(|leg| parse_time(&leg["time"]))
+        filled_quantity,
+        filled_cost: total_fill_cost(order),
+        filled_at: executions_excluding_cancels(order)
+            .filter_map(|leg| parse_timestamp_ms(&leg["time"]))
             .max(),
-        current_terms: parse_terms(order),
-        legs: exits
+        current_terms: parse_quantity_and_prices(order),
+        exit_legs: exits
             .into_iter()
-            .map(parse_report)
+            .map(parse_order_report)
             .collect::<Result<_, _>>()?,
         ..OrderReport::default()
     })
 }
 
 /// Parses an order's quantity and prices. Returns `None` if it has no quantity.
-fn parse_terms(order: &Value) -> Option<CurrentTerms> {
-    let quantity = decimal_or_zero(&order["quantity"]);
-    (!quantity.is_zero()).then(|| CurrentTerms {
+fn parse_quantity_and_prices(order: &Value) -> Option<CurrentOrderTerms> {
+    let quantity = parse_decimal_or_zero(&order["quantity"]);
+    (!quantity.is_zero()).then(|| CurrentOrderTerms {
         quantity,
-        limit: parse_price(&order["price"]),
-        stop: parse_price(&order["stopPrice"]),
+        limit_price: parse_price(&order["price"]),
+        stop_price: parse_price(&order["stopPrice"]),
     })
 }
 
 /// Returns an order's executions, skipping cancellations, which Schwab lists as executions too.
-fn executions(order: &Value) -> impl Iterator<Item = &Value> {
+fn executions_excluding_cancels(order: &Value) -> impl Iterator<Item = &Value> {
     let activities = order["orderActivityCollection"].as_array();
     let fills = activities.into_iter().flatten();
     let fills = fills.filter(|it| it["executionType"].as_str().is_none_or(|it| it == "FILL"));
@@ -147,29 +149,32 @@ fn executions(order: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the total cost of an order's fills.
-fn filled_cost(order: &Value) -> Decimal {
-    let costs = executions(order)
-        .map(|leg| decimal_or_zero(&leg["quantity"]) * decimal_or_zero(&leg["price"]));
+fn total_fill_cost(order: &Value) -> Decimal {
+    let costs = executions_excluding_cancels(order)
+        .map(|leg| parse_decimal_or_zero(&leg["quantity"]) * parse_decimal_or_zero(&leg["price"]));
     costs.fold(Decimal::ZERO, Decimal::saturating_add)
 }
 
 /// Returns an order and all its descendants, without OCO containers.
-pub(super) fn flatten_orders(order: &Value) -> Vec<&Value> {
+pub(super) fn flatten_without_oco_containers(order: &Value) -> Vec<&Value> {
     let children = order["childOrderStrategies"].as_array();
-    let children = children.into_iter().flatten().flat_map(flatten_orders);
+    let children = children
+        .into_iter()
+        .flatten()
+        .flat_map(flatten_without_oco_containers);
     // Containers have no status.
     let this = order["status"].is_string().then_some(order);
     this.into_iter().chain(children).collect()
 }
 
 /// Parses an order and its descendants as listed orders of one group.
-pub(super) fn parse_listed_group(root: &Value) -> Result<Vec<ListedOrder>, BrokerError> {
-    let orders = flatten_orders(root);
-    let group = orders.first().and_then(|first| order_id(first));
+pub(super) fn parse_listed_order_group(root: &Value) -> Result<Vec<ListedOrder>, BrokerError> {
+    let orders = flatten_without_oco_containers(root);
+    let group = orders.first().and_then(|first| parse_order_id(first));
     let in_group = |order| {
-        let group = group.clone();
+        let oco_group_id = group.clone();
         Ok(ListedOrder {
-            group,
+            oco_group_id,
             ..parse_listed_order(order)?
         })
     };
@@ -182,20 +187,20 @@ fn parse_listed_order(order: &Value) -> Result<ListedOrder, BrokerError> {
     Ok(ListedOrder {
         symbol: from_schwab_symbol(leg["instrument"]["symbol"].as_str().unwrap_or_default()),
         instrument: parse_instrument(&leg["instrument"]),
-        is_spread: !order["orderLegCollection"][1].is_null(),
+        is_multi_instrument: !order["orderLegCollection"][1].is_null(),
         side: text(&leg["instruction"]),
-        kind: text(&order["orderType"]),
+        order_type: text(&order["orderType"]),
         time_in_force: text(&order["duration"]),
-        quantity: decimal_or_zero(&order["quantity"]),
-        limit: parse_price(&order["price"]),
-        stop: parse_price(&order["stopPrice"]),
-        report: parse_report(order)?,
+        quantity: parse_decimal_or_zero(&order["quantity"]),
+        limit_price: parse_price(&order["price"]),
+        stop_price: parse_price(&order["stopPrice"]),
+        report: parse_order_report(order)?,
         ..ListedOrder::default()
     })
 }
 
 /// Parses a Schwab timestamp such as `2024-09-16T15:12:14+0000` into Unix ms.
-pub(super) fn parse_time(time: &Value) -> Option<u64> {
+pub(super) fn parse_timestamp_ms(time: &Value) -> Option<u64> {
     let text = time.as_str()?;
     let text = match text.split_at_checked(text.len().checked_sub(5)?) {
         Some((at, zone)) if zone.starts_with(['+', '-']) => {
@@ -203,19 +208,19 @@ pub(super) fn parse_time(time: &Value) -> Option<u64> {
         }
         _ => text.to_owned(),
     };
-    timestamp::parse_rfc3339(&text).map(timestamp::to_ms)
+    timestamp::parse_rfc3339(&text).map(timestamp::to_unix_ms)
 }
 
 pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot, BrokerError> {
     let found = response.json();
     let account = &found["securitiesAccount"];
     let Some(number) = account["accountNumber"].as_str() else {
-        return Err(BrokerError::Indeterminate(
+        return Err(BrokerError::OutcomeUnknown(
             "invalid broker response: expected an account".into(),
         ));
     };
     let balances = &account["currentBalances"];
-    let total_value = decimal_or_zero(&found["aggregatedBalance"]["liquidationValue"]);
+    let total_value = parse_decimal_or_zero(&found["aggregatedBalance"]["liquidationValue"]);
     let positions: Vec<Position> = account["positions"]
         .as_array()
         .into_iter()
@@ -230,29 +235,29 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
     Ok(AccountSnapshot {
         account_number: number.to_owned(),
         // Schwab has no paper accounts.
-        is_live: !response.headers.contains_key(SIMULATED_HEADER),
-        is_simulated: response.headers.contains_key(SIMULATED_HEADER),
-        cash: decimal_or_zero(&balances["cashBalance"]),
+        is_live: !response.headers.contains_key(SIMULATED_EXCHANGE_HEADER),
+        is_simulated: response.headers.contains_key(SIMULATED_EXCHANGE_HEADER),
+        cash: parse_decimal_or_zero(&balances["cashBalance"]),
         // Cash accounts report `cashAvailableForTrading` instead.
         buying_power: parse_decimal(&balances["buyingPower"])
             .or_else(|| parse_decimal(&balances["cashAvailableForTrading"])),
         total_value,
-        day_change: day_change.unwrap_or_default(),
-        lacks_day_change: day_change.is_none(),
+        daily_pnl: day_change.unwrap_or_default(),
+        is_daily_pnl_missing: day_change.is_none(),
         positions,
         ..AccountSnapshot::default()
     })
 }
 
 /// Returns the account's trading restriction, if any.
-pub(super) fn parse_restriction(found: &Value) -> Option<String> {
+pub(super) fn parse_trading_restriction(found: &Value) -> Option<String> {
     let is_closing = found["securitiesAccount"]["isClosingOnlyRestricted"] == true;
     is_closing.then(|| "only orders that close a position are accepted".into())
 }
 
 fn parse_position(position: &Value) -> Position {
-    let number = |name: &str| decimal_or_zero(&position[name]);
-    let (quantity, value) = (
+    let number = |name: &str| parse_decimal_or_zero(&position[name]);
+    let (quantity, market_value) = (
         number("longQuantity") - number("shortQuantity"),
         number("marketValue"),
     );
@@ -260,16 +265,19 @@ fn parse_position(position: &Value) -> Position {
     Position {
         symbol: from_schwab_symbol(symbol.unwrap_or_default()),
         quantity,
-        price: value.checked_div(quantity).unwrap_or_default().round_dp(6),
-        value,
+        price: market_value
+            .checked_div(quantity)
+            .unwrap_or_default()
+            .round_dp(6),
+        market_value,
         unrealized_pnl: number("currentDayProfitLoss"),
         instrument: parse_instrument(&position["instrument"]),
-        lacks_price: parse_decimal(&position["marketValue"]).is_none(),
+        is_price_missing: parse_decimal(&position["marketValue"]).is_none(),
     }
 }
 
 pub(super) fn parse_instrument(instrument: &Value) -> Instrument {
-    let class = match instrument["assetType"].as_str() {
+    let asset_class = match instrument["assetType"].as_str() {
         // Exchange-traded funds are collective investments.
         None | Some("EQUITY" | "COLLECTIVE_INVESTMENT") => AssetClass::Stock,
         Some("OPTION") => AssetClass::Option,
@@ -277,8 +285,8 @@ pub(super) fn parse_instrument(instrument: &Value) -> Instrument {
     };
     Instrument {
         id: parse_id(&instrument["cusip"]),
-        class,
-        multiplier: parse_price(&instrument["optionMultiplier"])
+        asset_class,
+        contract_multiplier: parse_price(&instrument["optionMultiplier"])
             .or(parse_price(&instrument["optionPremiumMultiplier"])),
         ..Instrument::default()
     }
@@ -302,7 +310,7 @@ mod tests {
         ] {
             let error = parse_error(&ClientResponse::new(status, &[], body));
             assert!(
-                matches!(error, BrokerError::Indeterminate(_)),
+                matches!(error, BrokerError::OutcomeUnknown(_)),
                 "{status} {body}"
             );
         }
@@ -320,8 +328,8 @@ mod tests {
         }
         assert_eq!(from_schwab_symbol("/ES"), "/ES");
         let account = json!({"securitiesAccount": {"isClosingOnlyRestricted": true}});
-        assert!(parse_restriction(&account).is_some_and(|reason| reason.contains("close")));
-        assert_eq!(parse_restriction(&json!({})), None);
+        assert!(parse_trading_restriction(&account).is_some_and(|reason| reason.contains("close")));
+        assert_eq!(parse_trading_restriction(&json!({})), None);
     }
 
     #[test]
@@ -334,13 +342,13 @@ mod tests {
             "childOrderStrategies": [{"orderStrategyType": "OCO",
                                       "childOrderStrategies": [exit(3, "STOP"), exit(2, "LIMIT")]}],
         });
-        let report = parse_report(&order).unwrap();
-        assert_eq!(report.status, BrokerStatus::Open);
-        assert_eq!(report.cost, "31.25".parse().unwrap());
-        let ids: Vec<&str> = report.legs.iter().map(|leg| leg.id.as_str()).collect();
+        let report = parse_order_report(&order).unwrap();
+        assert_eq!(report.status, BrokerOrderStatus::Open);
+        assert_eq!(report.filled_cost, "31.25".parse().unwrap());
+        let ids: Vec<&str> = report.exit_legs.iter().map(|leg| leg.id.as_str()).collect();
         assert_eq!(ids, ["2", "3"]);
-        assert_eq!(flatten_orders(&order).len(), 3);
-        let at = parse_time(&json!("2024-09-16T15:12:14+0000"));
+        assert_eq!(flatten_without_oco_containers(&order).len(), 3);
+        let at = parse_timestamp_ms(&json!("2024-09-16T15:12:14+0000"));
         assert_eq!(at, Some(1_726_499_534_000));
     }
 }

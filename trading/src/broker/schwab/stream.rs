@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{BrokerError, api_client::SchwabClient, seen_orders::SeenOrders};
-use crate::{broker::UpdateCallback, order::StreamUpdate};
+use crate::{broker::OrderUpdateCallback, order::OrderStreamUpdate};
 
 /// Idle time after which the stream is considered dead. Heartbeats come every ten seconds.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -17,12 +17,12 @@ const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) async fn stream_updates(
     client: &SchwabClient,
     seen_orders: &SeenOrders,
-    on_update: &UpdateCallback<'_>,
+    on_update: &OrderUpdateCallback<'_>,
 ) -> Result<(), BrokerError> {
     let found = client.get_json("/trader/v1/userPreference").await?;
     let info = &found["streamerInfo"][0];
     let url = info["streamerSocketUrl"].as_str().unwrap_or_default();
-    let mut stream = client.http.connect_websocket(url, None).await?;
+    let mut stream = client.http_client.connect_websocket(url, None).await?;
     let request = |number: u32, service: &str, command: &str, parameters: Value| {
         let request = json!({
             "requestid": number.to_string(),
@@ -61,11 +61,11 @@ pub(super) async fn stream_updates(
             for event in event["content"].as_array().into_iter().flatten() {
                 let details = event["3"].as_str().unwrap_or_default();
                 let details: Value = serde_json::from_str(details).unwrap_or_default();
-                let broker_id = details["SchwabOrderID"].as_str().unwrap_or_default();
-                seen_orders.record_streamed(broker_id);
-                on_update(Some(StreamUpdate {
+                let broker_order_id = details["SchwabOrderID"].as_str().unwrap_or_default();
+                seen_orders.record_streamed_order(broker_order_id);
+                on_update(Some(OrderStreamUpdate {
                     client_id: "",
-                    broker_id,
+                    broker_order_id,
                 }));
             }
         }

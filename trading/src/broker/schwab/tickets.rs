@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     json_fields::decimal_to_json,
     order::{Order, OrderRequest},
-    order_types::{OrderType, Side, TimeInForce, TrailOffset},
+    order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
 };
 
 /// Converts our symbol (`BRK.B`) to Schwab's (`BRK/B`), as several public clients of its API do.
@@ -14,7 +14,7 @@ pub(super) fn to_schwab_symbol(symbol: &str) -> String {
 }
 
 /// Builds the body for a new order. Fails if Schwab does not support such an order.
-pub(super) fn order_body(order: &Order) -> Result<Value, String> {
+pub(super) fn build_order_body(order: &Order) -> Result<Value, String> {
     let request = &order.request;
     let single = |side: Side, kind: OrderType| -> Result<Value, String> {
         let quantity = order.quantity();
@@ -22,26 +22,29 @@ pub(super) fn order_body(order: &Order) -> Result<Value, String> {
             return Err("this broker trades whole shares only".into());
         }
         let leg = json!({
-            "instruction": instruction(request, side),
+            "instruction": buy_or_sell_instruction(request, side),
             "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
             "instrument": {"symbol": to_schwab_symbol(&request.symbol), "assetType": "EQUITY"},
         });
         let mut all = json!({
             "orderType": kind.name().to_uppercase(),
             "session": "NORMAL",
-            "duration": schwab_duration(request.time_in_force),
+            "duration": time_in_force_to_schwab(request.time_in_force),
             "orderStrategyType": "SINGLE",
             "orderLegCollection": [leg],
         });
-        for (name, price) in [("price", kind.limit()), ("stopPrice", kind.stop())] {
+        for (name, price) in [
+            ("price", kind.limit_price()),
+            ("stopPrice", kind.stop_price()),
+        ] {
             if let Some(price) = price {
                 all[name] = json!(price.to_string());
             }
         }
-        if let Some(trail) = kind.trail() {
+        if let Some(trail) = kind.trail_offset() {
             let (kind, offset) = match trail {
-                TrailOffset::Amount(amount) => ("VALUE", amount),
-                TrailOffset::Percent(percent) => ("PERCENT", percent),
+                TrailingStopOffset::Amount(amount) => ("VALUE", amount),
+                TrailingStopOffset::Percent(percent) => ("PERCENT", percent),
             };
             all["stopPriceLinkType"] = json!(kind);
             all["stopPriceOffset"] = decimal_to_json(offset);
@@ -58,10 +61,10 @@ pub(super) fn order_body(order: &Order) -> Result<Value, String> {
         Ok(json!({"orderStrategyType": "OCO", "childOrderStrategies": [profit?, loss?]}))
     };
     if let Some(stop) = request.oco_stop {
-        return oco(request.side, [request.kind, stop]);
+        return oco(request.side, [request.order_type, stop]);
     }
-    let mut all = single(request.side, request.kind)?;
-    if let Some(exits) = request.exits {
+    let mut all = single(request.side, request.order_type)?;
+    if let Some(exits) = request.bracket_exits {
         let exits = oco(
             request.side.opposite(),
             [exits.take_profit, exits.stop_loss],
@@ -73,7 +76,7 @@ pub(super) fn order_body(order: &Order) -> Result<Value, String> {
 }
 
 /// Returns the instruction for an order or its exit. `BUY` does not close a short position.
-fn instruction(request: &OrderRequest, side: Side) -> &'static str {
+fn buy_or_sell_instruction(request: &OrderRequest, side: Side) -> &'static str {
     let closes =
         side != request.side || request.close_only == Some(true) || request.oco_stop.is_some();
     match side {
@@ -84,7 +87,7 @@ fn instruction(request: &OrderRequest, side: Side) -> &'static str {
 }
 
 /// Returns Schwab's `duration` value for a time in force.
-pub(crate) fn schwab_duration(ticket_duration: TimeInForce) -> &'static str {
+pub(crate) fn time_in_force_to_schwab(ticket_duration: TimeInForce) -> &'static str {
     match ticket_duration {
         TimeInForce::Day => "DAY",
         TimeInForce::GoodTillCanceled => "GOOD_TILL_CANCEL",
@@ -98,7 +101,7 @@ mod tests {
     use rust_decimal::Decimal;
 
     use super::*;
-    use crate::order_types::{limit_at, stop_at};
+    use crate::order_types::{limit_order_with_price, stop_order_with_price};
 
     /// Matches `equity_buy_to_cover_market` in schwab-py 1.5.1.
     #[test]
@@ -108,7 +111,7 @@ mod tests {
                 close_only,
                 ..OrderRequest::new("TSLA", Side::Buy, OrderType::Market, 30)
             };
-            let sent = order_body(&Order::new("one", request, 0)).unwrap();
+            let sent = build_order_body(&Order::new("one", request, 0)).unwrap();
             assert_eq!(sent["orderLegCollection"][0]["instruction"], expected);
         }
     }
@@ -117,10 +120,10 @@ mod tests {
     #[test]
     fn oco_legs_are_sent_together() {
         let request = OrderRequest {
-            oco_stop: Some(stop_at(90)),
-            ..OrderRequest::new("AAPL", Side::Sell, limit_at(130), 10)
+            oco_stop: Some(stop_order_with_price(90)),
+            ..OrderRequest::new("AAPL", Side::Sell, limit_order_with_price(130), 10)
         };
-        let sent = order_body(&Order::new("one", request, 0)).unwrap();
+        let sent = build_order_body(&Order::new("one", request, 0)).unwrap();
         assert_eq!(sent["orderStrategyType"], "OCO");
         assert!(sent["orderType"].is_null() && sent["orderLegCollection"].is_null());
         let [profit, loss] = [0, 1].map(|at| &sent["childOrderStrategies"][at]);
@@ -138,10 +141,10 @@ mod tests {
     fn trailing_stop_tracks_bid_or_ask_by_side() {
         let order = |side, trail| {
             let request = OrderRequest::new("AAPL", side, OrderType::TrailingStop(trail), 10);
-            order_body(&Order::new("one", request, 0)).unwrap()
+            build_order_body(&Order::new("one", request, 0)).unwrap()
         };
         // As in Schwab's own example.
-        let sale = order(Side::Sell, TrailOffset::Amount(Decimal::TEN));
+        let sale = order(Side::Sell, TrailingStopOffset::Amount(Decimal::TEN));
         for (name, value) in [
             ("orderType", json!("TRAILING_STOP")),
             ("stopPriceLinkBasis", json!("BID")),
@@ -151,7 +154,7 @@ mod tests {
         ] {
             assert_eq!(sale[name], value, "{name}");
         }
-        let purchase = order(Side::Buy, TrailOffset::Percent(Decimal::ONE));
+        let purchase = order(Side::Buy, TrailingStopOffset::Percent(Decimal::ONE));
         assert_eq!(purchase["stopPriceLinkBasis"], "ASK");
         assert_eq!(purchase["stopPriceLinkType"], "PERCENT");
     }

@@ -3,10 +3,10 @@
 use rust_decimal::Decimal;
 use time::Time;
 
-use super::{Schwab, format_query_time};
+use super::{SchwabBroker, format_query_time};
 use crate::{
     broker::{BrokerError, parse_decimal},
-    hours::to_new_york,
+    hours::to_new_york_time,
     timestamp,
 };
 
@@ -14,14 +14,15 @@ use crate::{
 /// API.
 const TRANSFER_TYPES: &str = "ACH_RECEIPT,ACH_DISBURSEMENT,CASH_RECEIPT,CASH_DISBURSEMENT,ELECTRONIC_FUND,WIRE_IN,WIRE_OUT,JOURNAL";
 
-impl Schwab {
-    pub(super) async fn net_deposits(&self) -> Result<Decimal, BrokerError> {
-        self.client.rate_limiter.ready().await;
-        let account = self.account_path().await?;
-        let now_ms = self.client.clock.now();
-        let midnight = to_new_york(timestamp::from_ms(now_ms)).replace_time(Time::MIDNIGHT);
+impl SchwabBroker {
+    pub(super) async fn fetch_net_deposits(&self) -> Result<Decimal, BrokerError> {
+        self.client.rate_limiter.wait_for_permit().await;
+        let account = self.resolve_account_path().await?;
+        let now_ms = self.client.broker_clock.now_ms();
+        let midnight =
+            to_new_york_time(timestamp::from_unix_ms(now_ms)).replace_time(Time::MIDNIGHT);
         let (from, to) = (
-            format_query_time(timestamp::to_ms(midnight)),
+            format_query_time(timestamp::to_unix_ms(midnight)),
             format_query_time(now_ms + 1_000),
         );
         let path =
@@ -32,7 +33,7 @@ impl Schwab {
             valid.map(|row| parse_decimal(&row["netAmount"])).sum()
         });
         net_amount.ok_or_else(|| {
-            BrokerError::Indeterminate(
+            BrokerError::OutcomeUnknown(
                 "invalid broker response: expected a list of transfers".into(),
             )
         })

@@ -8,7 +8,7 @@ use std::sync::{
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Exit code after a second signal: the conventional one for SIGINT.
-const EXIT_INTERRUPTED: i32 = 130;
+const INTERRUPTED_EXIT_CODE: i32 = 130;
 
 /// Flag that is set when a stop signal arrives.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct StopSignal(Arc<AtomicBool>);
 
 impl StopSignal {
     /// Installs the signal handlers.
-    pub(super) fn install() -> Result<Self, String> {
+    pub(super) fn install_handlers() -> Result<Self, String> {
         let failed = |error: std::io::Error| error.to_string();
         let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -29,7 +29,7 @@ impl StopSignal {
                     _ = terminate.recv() => {}
                 }
                 if flag.0.swap(true, Relaxed) {
-                    std::process::exit(EXIT_INTERRUPTED);
+                    std::process::exit(INTERRUPTED_EXIT_CODE);
                 }
                 outln!(
                     "stopping: cleaning up trial orders; interrupt again to exit without cleanup"
@@ -39,7 +39,7 @@ impl StopSignal {
         Ok(stop)
     }
 
-    pub(super) fn is_requested(&self) -> bool {
+    pub(super) fn is_stop_requested(&self) -> bool {
         self.0.load(Relaxed)
     }
 }

@@ -16,38 +16,42 @@ use super::stop_signal::StopSignal;
 use crate::{
     broker::{Broker, BrokerError},
     locks::lock,
-    order::{BrokerStatus, Order, OrderReport, OrderRequest, ReplaceRequest},
-    order_types::{BracketExits, OrderType, Side, limit_at, stop_at},
+    order::{BrokerOrderStatus, Order, OrderReport, OrderRequest, ReplaceRequest},
+    order_types::{BracketExits, OrderType, Side, limit_order_with_price, stop_order_with_price},
     timestamp::now_ms,
 };
 
 /// Time that the broker may take for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct TrialOrder<'a> {
+pub(super) struct TrialOrderRunner<'a> {
     broker: &'a dyn Broker,
     symbol: &'a str,
-    stop: &'a StopSignal,
+    stop_signal: &'a StopSignal,
     /// Orders that may have reached the broker, for cleanup after a failure.
-    sent: Mutex<Vec<Order>>,
+    sent_orders: Mutex<Vec<Order>>,
     /// Whether cleanup is running. A stop signal does not interrupt it.
     is_cleaning_up: AtomicBool,
 }
 
-impl<'a> TrialOrder<'a> {
-    pub(super) fn new(broker: &'a dyn Broker, symbol: &'a str, stop: &'a StopSignal) -> Self {
+impl<'a> TrialOrderRunner<'a> {
+    pub(super) fn new(
+        broker: &'a dyn Broker,
+        symbol: &'a str,
+        stop_signal: &'a StopSignal,
+    ) -> Self {
         Self {
             broker,
             symbol,
-            stop,
-            sent: Mutex::default(),
+            stop_signal,
+            sent_orders: Mutex::default(),
             is_cleaning_up: AtomicBool::new(false),
         }
     }
 
     /// Fails if a stop was requested. Requests in flight are still awaited.
     fn ensure_not_stopped(&self) -> Result<(), String> {
-        match self.stop.is_requested() && !self.is_cleaning_up.load(Relaxed) {
+        match self.stop_signal.is_stop_requested() && !self.is_cleaning_up.load(Relaxed) {
             true => Err("stopped".into()),
             false => Ok(()),
         }
@@ -67,7 +71,7 @@ impl<'a> TrialOrder<'a> {
         }
         let price = price.ok_or("no reference price, because the market order failed")?;
         if order_type == "pair" {
-            return self.run_oco(price).await;
+            return self.run_oco_trial(price).await;
         }
         // Use prices far from the market, so that the order rests.
         let (half, more) = (
@@ -75,30 +79,40 @@ impl<'a> TrialOrder<'a> {
             (price * Decimal::new(15, 1)).round_dp(2),
         );
         let kind = match order_type {
-            "stop" => stop_at(more),
+            "stop" => stop_order_with_price(more),
             "stop_limit" => OrderType::StopLimit {
-                stop: more,
-                limit: more,
+                stop_price: more,
+                limit_price: more,
             },
-            _ => limit_at(half),
+            _ => limit_order_with_price(half),
         };
-        let exits = (order_type == "bracket").then(|| BracketExits {
-            take_profit: limit_at(price),
-            stop_loss: stop_at((half / Decimal::TWO).round_dp(2)),
+        let bracket_exits = (order_type == "bracket").then(|| BracketExits {
+            take_profit: limit_order_with_price(price),
+            stop_loss: stop_order_with_price((half / Decimal::TWO).round_dp(2)),
         });
-        let request = self.one_share_request(Side::Buy, kind);
-        let order = self.send(OrderRequest { exits, ..request }).await?;
-        let report = self
-            .poll_until(&order, |report| report.status == BrokerStatus::Open)
+        let request = self.build_one_share_request(Side::Buy, kind);
+        let order = self
+            .send_order(OrderRequest {
+                bracket_exits,
+                ..request
+            })
             .await?;
-        if exits.is_some() && report.legs.len() != 2 {
-            return Err(format!("expected 2 exits, found {}", report.legs.len()));
+        let report = self
+            .poll_order_until(&order, |report| report.status == BrokerOrderStatus::Open)
+            .await?;
+        if bracket_exits.is_some() && report.exit_legs.len() != 2 {
+            return Err(format!(
+                "expected 2 exits, found {}",
+                report.exit_legs.len()
+            ));
         }
-        self.broker.ready().await;
+        self.broker.wait_for_rate_limit().await;
         let canceled = self.broker.cancel_order(&report.id).await;
         canceled.map_err(|error| error.to_string())?;
         let report = self
-            .poll_until(&order, |report| report.status == BrokerStatus::Canceled)
+            .poll_order_until(&order, |report| {
+                report.status == BrokerOrderStatus::Canceled
+            })
             .await?;
         Ok(format!(
             "rested at the broker, and was canceled ({})",
@@ -107,43 +121,49 @@ impl<'a> TrialOrder<'a> {
     }
 
     /// Buys a share, places a distant OCO order for it, moves the stop, then cancels and sells.
-    async fn run_oco(&self, price: Decimal) -> Result<String, String> {
+    async fn run_oco_trial(&self, price: Decimal) -> Result<String, String> {
         self.fill_market_order(Side::Buy).await?;
         let at = |part: Decimal| (price * part).round_dp(2);
         let (low, high) = (at(Decimal::new(3, 1)), at(Decimal::new(5, 1)));
         let request = OrderRequest {
-            oco_stop: Some(stop_at(low)),
-            ..self.one_share_request(Side::Sell, limit_at(at(Decimal::new(15, 1))))
+            oco_stop: Some(stop_order_with_price(low)),
+            ..self.build_one_share_request(
+                Side::Sell,
+                limit_order_with_price(at(Decimal::new(15, 1))),
+            )
         };
-        let mut order = self.send(request).await?;
-        let has_stop_leg = |report: &OrderReport| report.is_open() && report.legs.len() == 1;
-        let report = self.poll_until(&order, has_stop_leg).await?;
-        let mut stop = order.exit_orders(now_ms()).remove(0);
-        stop.last_report = report.legs.first().cloned();
-        let kind = stop_at(high);
-        stop.pending_replace = Some(ReplaceRequest {
-            kind,
+        let mut order = self.send_order(request).await?;
+        let has_stop_leg = |report: &OrderReport| report.is_open() && report.exit_legs.len() == 1;
+        let report = self.poll_order_until(&order, has_stop_leg).await?;
+        let mut stop = order.build_exit_orders(now_ms()).remove(0);
+        stop.last_broker_report = report.exit_legs.first().cloned();
+        let order_type = stop_order_with_price(high);
+        stop.pending_replacement = Some(ReplaceRequest {
+            order_type,
             quantity: Decimal::ONE,
-            valid_until: u64::MAX,
+            send_deadline_ms: u64::MAX,
         });
-        order.last_report = Some(report);
-        self.broker.ready().await;
-        let changed = self.broker.modify_order(&stop, kind).await;
+        order.last_broker_report = Some(report);
+        self.broker.wait_for_rate_limit().await;
+        let changed = self.broker.modify_order(&stop, order_type).await;
         changed.map_err(|error| format!("failed to move the stop: {error}"))?;
         let is_moved = |report: &OrderReport| {
             let now = report.current_terms.as_ref();
-            report.is_open() && now.and_then(|now| now.stop) == Some(high)
+            report.is_open() && now.and_then(|now| now.stop_price) == Some(high)
         };
-        stop.last_report = Some(self.poll_until(&stop, is_moved).await?);
-        stop.pending_replace = None;
+        stop.last_broker_report = Some(self.poll_order_until(&stop, is_moved).await?);
+        stop.pending_replacement = None;
         // Moving the stop may have replaced the take-profit too.
-        order.last_report = Some(self.poll_until(&order, OrderReport::is_open).await?);
+        order.last_broker_report = Some(self.poll_order_until(&order, OrderReport::is_open).await?);
         for part in [&order, &stop] {
-            let id = part.last_report.as_ref().map(|report| report.id.clone());
-            self.broker.ready().await;
+            let id = part
+                .last_broker_report
+                .as_ref()
+                .map(|report| report.id.clone());
+            self.broker.wait_for_rate_limit().await;
             // One leg may have been canceled with the other; the poll below decides.
             let _ = self.broker.cancel_order(&id.unwrap_or_default()).await;
-            self.poll_until(part, |report| report.status == BrokerStatus::Canceled)
+            self.poll_order_until(part, |report| report.status == BrokerOrderStatus::Canceled)
                 .await?;
         }
         let sold = self.fill_market_order(Side::Sell).await?;
@@ -154,42 +174,43 @@ impl<'a> TrialOrder<'a> {
 
     async fn fill_market_order(&self, side: Side) -> Result<Decimal, String> {
         let order = self
-            .send(self.one_share_request(side, OrderType::Market))
+            .send_order(self.build_one_share_request(side, OrderType::Market))
             .await?;
         let report = self
-            .poll_until(&order, |report| report.status == BrokerStatus::Filled)
+            .poll_order_until(&order, |report| report.status == BrokerOrderStatus::Filled)
             .await?;
-        let price = report.cost.checked_div(report.filled);
+        let price = report.filled_cost.checked_div(report.filled_quantity);
         Ok(price.unwrap_or_default().round_dp(4).normalize())
     }
 
-    fn one_share_request(&self, side: Side, kind: OrderType) -> OrderRequest {
+    fn build_one_share_request(&self, side: Side, kind: OrderType) -> OrderRequest {
         OrderRequest::new(self.symbol, side, kind, 1)
     }
 
     /// Sends an order, and returns it with the broker's report.
-    async fn send(&self, request: OrderRequest) -> Result<Order, String> {
+    async fn send_order(&self, request: OrderRequest) -> Result<Order, String> {
         let id = format!("validate-{}", Uuid::from_u128(fastrand::u128(..)));
         let mut order = Order::new(&id, request, now_ms());
         order.sent_at = now_ms();
-        self.broker.ready().await;
+        self.broker.wait_for_rate_limit().await;
         self.ensure_not_stopped()?;
-        lock(&self.sent).push(order.clone());
+        lock(&self.sent_orders).push(order.clone());
         let report = self.broker.send_order(&order).await;
         let is_indeterminate = |error| {
             matches!(
                 error,
-                &BrokerError::Indeterminate(_) | &BrokerError::Ambiguous(_)
+                &BrokerError::OutcomeUnknown(_) | &BrokerError::AmbiguousOrderMatch(_)
             )
         };
         if report.as_ref().is_err_and(|error| !is_indeterminate(error)) {
             // The order certainly was not placed.
-            lock(&self.sent).pop();
+            lock(&self.sent_orders).pop();
         }
         let report = report.map_err(|error| error.to_string())?;
-        order.last_report = Some(report);
-        if let Some(last) = lock(&self.sent).last_mut() {
-            last.last_report.clone_from(&order.last_report);
+        order.last_broker_report = Some(report);
+        if let Some(last) = lock(&self.sent_orders).last_mut() {
+            last.last_broker_report
+                .clone_from(&order.last_broker_report);
         }
         Ok(order)
     }
@@ -197,32 +218,32 @@ impl<'a> TrialOrder<'a> {
     /// Cancels open orders and sells any remaining shares. Returns a summary.
     pub(super) async fn clean_up(&self) -> String {
         self.is_cleaning_up.store(true, Relaxed);
-        let sent = lock(&self.sent).clone();
+        let sent = lock(&self.sent_orders).clone();
         let (mut held, mut leftovers) = (Decimal::ZERO, Vec::new());
         for order in &sent {
             let is_over = |report: &OrderReport| !report.is_open();
             // An order whose response was lost may appear late.
-            let Ok(report) = self.poll_until(order, |_| true).await else {
+            let Ok(report) = self.poll_order_until(order, |_| true).await else {
                 leftovers.push(format!("order {} may be open at the broker", order.id));
                 continue;
             };
             if report.is_open() {
-                self.broker.ready().await;
+                self.broker.wait_for_rate_limit().await;
                 // The poll below shows the result.
                 let _ = self.broker.cancel_order(&report.id).await;
-                for leg in report.legs.iter().filter(|leg| leg.is_open()) {
-                    self.broker.ready().await;
+                for leg in report.exit_legs.iter().filter(|leg| leg.is_open()) {
+                    self.broker.wait_for_rate_limit().await;
                     let _ = self.broker.cancel_order(&leg.id).await;
                 }
             }
-            let ended = self.poll_until(order, is_over).await;
+            let ended = self.poll_order_until(order, is_over).await;
             let Ok(ended) = ended else {
                 leftovers.push(format!("order {} is open at the broker", order.id));
                 continue;
             };
             held += match order.request.side {
-                Side::Buy => ended.filled,
-                Side::Sell => -ended.filled,
+                Side::Buy => ended.filled_quantity,
+                Side::Sell => -ended.filled_quantity,
             };
         }
         if held > Decimal::ZERO
@@ -237,14 +258,14 @@ impl<'a> TrialOrder<'a> {
         }
     }
 
-    async fn poll_until(
+    async fn poll_order_until(
         &self,
         order: &Order,
         condition: impl Fn(&OrderReport) -> bool,
     ) -> Result<OrderReport, String> {
         let started_at = Instant::now();
         loop {
-            self.broker.ready().await;
+            self.broker.wait_for_rate_limit().await;
             self.ensure_not_stopped()?;
             let report = self.broker.poll_order(order, &HashSet::new()).await;
             let last = match report {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use rust_decimal::Decimal;
 
 use super::{
-    super::order::{Order, OrderLink, Quote, Status},
+    super::order::{Order, OrderGroupRole, OrderStatus, Quote},
     Account, OrderError,
 };
 use crate::order_types::{OrderType, Side};
@@ -19,7 +19,7 @@ impl Account {
         quote: Quote,
         now: SystemTime,
     ) -> Result<Decimal, OrderError> {
-        if matches!(order.link, OrderLink::Exit { .. }) {
+        if matches!(order.group_role, OrderGroupRole::Exit { .. }) {
             return Ok(Decimal::ZERO);
         }
         let held = self
@@ -36,10 +36,10 @@ impl Account {
             let competing = self
                 .orders
                 .iter()
-                .filter(|other| self.competes_for_shares(other, order, now));
+                .filter(|other| self.reserves_same_shares(other, order, now));
             let held = held.quantity.abs();
-            let available =
-                (held - competing.map(Order::remaining).sum::<Decimal>()).max(Decimal::ZERO);
+            let available = (held - competing.map(Order::remaining_quantity).sum::<Decimal>())
+                .max(Decimal::ZERO);
             return match requested > available {
                 true => Err(OrderError::InsufficientShares {
                     symbol: order.symbol.clone(),
@@ -50,10 +50,12 @@ impl Account {
                 false => Ok(Decimal::ZERO),
             };
         }
-        let price = match order.kind {
-            OrderType::Limit { limit } | OrderType::StopLimit { limit, .. } => limit,
-            OrderType::Stop { stop } => stop,
-            OrderType::Market | OrderType::TrailingStop(_) => quote.taker_price(order.side),
+        let price = match order.order_type {
+            OrderType::Limit { limit_price } | OrderType::StopLimit { limit_price, .. } => {
+                limit_price
+            }
+            OrderType::Stop { stop_price } => stop_price,
+            OrderType::Market | OrderType::TrailingStop(_) => quote.market_order_price(order.side),
         };
         let (available, required) = (self.buying_power(), price * requested);
         match required > available {
@@ -66,17 +68,17 @@ impl Account {
     }
 
     /// Returns whether `order` reserves shares that `candidate` would need.
-    fn competes_for_shares(&self, order: &Order, candidate: &Order, now: SystemTime) -> bool {
-        let is_open = matches!(order.status, Status::Working | Status::PartlyFilled)
+    fn reserves_same_shares(&self, order: &Order, candidate: &Order, now: SystemTime) -> bool {
+        let is_open = matches!(order.status, OrderStatus::Open | OrderStatus::PartlyFilled)
             // A canceled order may release its shares late.
-            || order.status == Status::Canceled && order.delays.shares_released_at.is_some_and(|at| now < at);
+            || order.status == OrderStatus::Canceled && order.injected_delays.shares_released_at.is_some_and(|at| now < at);
         // Only one of two exits can fill, so count them once.
-        let is_counted = match order.link {
-            OrderLink::Exit { sibling, .. } => {
-                let other = self.order(sibling);
+        let is_counted = match order.group_role {
+            OrderGroupRole::Exit { sibling_id, .. } => {
+                let other = self.find_order(sibling_id);
                 other.is_none_or(|other| other.status.is_final() || order.id < other.id)
             }
-            OrderLink::Standalone | OrderLink::Entry { .. } => true,
+            OrderGroupRole::Standalone | OrderGroupRole::Entry { .. } => true,
         };
         is_open && is_counted && order.symbol == candidate.symbol && order.side == candidate.side
     }
@@ -84,20 +86,20 @@ impl Account {
     /// Returns the cash available for new positions.
     pub(in super::super) fn buying_power(&self) -> Decimal {
         let opens = |order: &&Order| {
-            !order.status.is_final() && !matches!(order.link, OrderLink::Exit { .. })
+            !order.status.is_final() && !matches!(order.group_role, OrderGroupRole::Exit { .. })
         };
         let reserved: Decimal = self
             .orders
             .iter()
             .filter(opens)
-            .map(|order| order.remaining() * order.reserved_per_share)
+            .map(|order| order.remaining_quantity() * order.reserved_cash_per_share)
             .sum();
         // A short sale ties up its proceeds, plus the same amount as margin.
         let short = self
             .positions
             .values()
             .filter(|held| held.quantity < Decimal::ZERO);
-        let short: Decimal = short.map(|held| held.cost).sum();
+        let short: Decimal = short.map(|held| held.cost_basis).sum();
         self.cash + short * Decimal::TWO - reserved
     }
 }

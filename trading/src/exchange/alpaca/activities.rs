@@ -11,13 +11,16 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{FeeSchedule, cat_fee, finra_taf_fee, round_up_to_cent, sec_section_31_fee},
+        fees::{
+            FeeChargeTimes, consolidated_audit_trail_fee, finra_taf_fee, round_up_to_cent,
+            sec_section_31_fee,
+        },
         order::Order,
-        query_time,
+        parse_query_time,
     },
     ApiError,
 };
-use crate::{hours::to_new_york, http, order_types::Side, timestamp::format_rfc3339};
+use crate::{hours::to_new_york_time, http, order_types::Side, timestamp::format_rfc3339};
 
 const MAX_PAGE_SIZE: usize = 100;
 /// All activity types that Alpaca documents. Only FILL, FEE, CSD and CSW occur here.
@@ -26,10 +29,10 @@ const ACTIVITY_TYPES: &str = "FILL FEE CFEE TRANS MISC ACATC ACATS CGD CSD CSW D
 
 pub(super) struct ActivityQuery {
     /// Activity types to return; `None` for all.
-    kinds: Option<Vec<String>>,
-    after: Option<SystemTime>,
-    until: Option<SystemTime>,
-    size: usize,
+    activity_types: Option<Vec<String>>,
+    created_after: Option<SystemTime>,
+    created_before: Option<SystemTime>,
+    page_size: usize,
     is_oldest_first: bool,
     /// Id of the last activity on the previous page.
     page_token: Option<String>,
@@ -37,10 +40,11 @@ pub(super) struct ActivityQuery {
 
 /// An entry in the activity list.
 struct Activity {
-    /// Also the sort key: it starts with the New York time, or with the date for a fee.
+    /// Activity id, which is also the sort key: it starts with the New York time, or with the date
+    /// for a fee.
     id: String,
     created_at: SystemTime,
-    kind: &'static str,
+    activity_type: &'static str,
     body: Value,
 }
 
@@ -50,30 +54,30 @@ impl ActivityQuery {
         let kinds = match kind {
             [] => text("activity_types")?,
             [kind] => Some((*kind).to_owned()),
-            _ => return Err(ApiError::NoRoute),
+            _ => return Err(ApiError::RouteNotFound),
         };
-        let kinds: Option<Vec<String>> =
+        let activity_types: Option<Vec<String>> =
             kinds.map(|kinds| kinds.split(',').map(str::to_owned).collect());
         let is_unknown = |kind: &&String| !ACTIVITY_TYPES.split(' ').any(|known| known == **kind);
-        if let Some(kind) = kinds.iter().flatten().find(is_unknown) {
+        if let Some(kind) = activity_types.iter().flatten().find(is_unknown) {
             return Err(ApiError::UnknownActivityType(kind.clone()));
         }
         // A date without a time means midnight.
         let time = |text: String| match text.len() {
-            10 => query_time(&format!("{text}T00:00:00Z")),
-            _ => query_time(&text),
+            10 => parse_query_time(&format!("{text}T00:00:00Z")),
+            _ => parse_query_time(&text),
         };
-        let size = request.query("page_size")?.unwrap_or(MAX_PAGE_SIZE);
-        if !(1..=MAX_PAGE_SIZE).contains(&size) {
+        let page_size = request.query("page_size")?.unwrap_or(MAX_PAGE_SIZE);
+        if !(1..=MAX_PAGE_SIZE).contains(&page_size) {
             return Err(ApiError::InvalidRequest(format!(
-                "invalid page_size: {size}"
+                "invalid page_size: {page_size}"
             )));
         }
         Ok(Self {
-            kinds,
-            after: text("after")?.map(time).transpose()?,
-            until: text("until")?.map(time).transpose()?,
-            size,
+            activity_types,
+            created_after: text("after")?.map(time).transpose()?,
+            created_before: text("until")?.map(time).transpose()?,
+            page_size,
             is_oldest_first: text("direction")?.as_deref() == Some("asc"),
             page_token: text("page_token")?,
         })
@@ -82,19 +86,24 @@ impl ActivityQuery {
     pub(super) fn execute(
         &self,
         account: &Account,
-        fee_schedule: &FeeSchedule,
+        fee_schedule: &FeeChargeTimes,
         now: SystemTime,
     ) -> Value {
         let mut all: Vec<Activity> = account
             .trades
             .iter()
-            .filter_map(|trade| Some(fill_activity(account.order(trade.order_id)?, trade)))
-            .chain(fee_activities(account, fee_schedule, now))
+            .filter_map(|trade| {
+                Some(activity_for_fill(
+                    account.find_order(trade.order_id)?,
+                    trade,
+                ))
+            })
+            .chain(build_daily_fee_activities(account, fee_schedule, now))
             .chain(
                 account
                     .deposits
                     .iter()
-                    .map(|(at, cash)| transfer_activity(*at, *cash)),
+                    .map(|(at, cash)| activity_for_transfer(*at, *cash)),
             )
             .filter(|activity| self.matches(activity))
             .collect();
@@ -103,26 +112,30 @@ impl ActivityQuery {
             false => other.id.cmp(&one.id),
         });
         all.into_iter()
-            .take(self.size)
+            .take(self.page_size)
             .map(|activity| activity.body)
             .collect()
     }
 
     fn matches(&self, activity: &Activity) -> bool {
-        let kinds = self.kinds.as_ref();
+        let kinds = self.activity_types.as_ref();
         let is_next = |page_token: &String| match self.is_oldest_first {
             true => activity.id > *page_token,
             false => activity.id < *page_token,
         };
-        kinds.is_none_or(|kinds| kinds.iter().any(|kind| kind == activity.kind))
-            && self.after.is_none_or(|after| activity.created_at > after)
-            && self.until.is_none_or(|until| activity.created_at < until)
+        kinds.is_none_or(|kinds| kinds.iter().any(|kind| kind == activity.activity_type))
+            && self
+                .created_after
+                .is_none_or(|after| activity.created_at > after)
+            && self
+                .created_before
+                .is_none_or(|until| activity.created_at < until)
             && self.page_token.as_ref().is_none_or(is_next)
     }
 }
 
 /// Formats a New York time as the prefix of an activity id.
-fn id_timestamp(at: OffsetDateTime) -> String {
+fn format_activity_id_timestamp(at: OffsetDateTime) -> String {
     let ((hour, minute, second, ms), date) = (at.time().as_hms_milli(), at.date());
     let (month, day) = (u8::from(date.month()), date.day());
     format!(
@@ -131,9 +144,9 @@ fn id_timestamp(at: OffsetDateTime) -> String {
     )
 }
 
-fn fill_activity(order: &Order, trade: &Trade) -> Activity {
+fn activity_for_fill(order: &Order, trade: &Trade) -> Activity {
     let left = order.quantity - trade.cumulative_quantity;
-    let id = activity_id(to_new_york(trade.executed_at.into()), trade.id);
+    let id = activity_id(to_new_york_time(trade.executed_at.into()), trade.id);
     let body = json!({
         "id": id,
         "activity_type": "FILL",
@@ -150,25 +163,25 @@ fn fill_activity(order: &Order, trade: &Trade) -> Activity {
     Activity {
         id,
         created_at: trade.executed_at,
-        kind: "FILL",
+        activity_type: "FILL",
         body,
     }
 }
 
-fn transfer_activity(at: SystemTime, cash: Decimal) -> Activity {
-    let kind = if cash.is_sign_negative() {
+fn activity_for_transfer(at: SystemTime, cash: Decimal) -> Activity {
+    let activity_type = if cash.is_sign_negative() {
         "CSW"
     } else {
         "CSD"
     };
-    let midnight = to_new_york(at.into()).replace_time(Time::MIDNIGHT);
+    let midnight = to_new_york_time(at.into()).replace_time(Time::MIDNIGHT);
     let unique = OffsetDateTime::from(at)
         .unix_timestamp_nanos()
         .unsigned_abs();
     let id = activity_id(midnight, Uuid::from_u128(unique));
     let body = json!({
         "id": id,
-        "activity_type": kind,
+        "activity_type": activity_type,
         "date": midnight.date().to_string(),
         "created_at": format_rfc3339(at),
         "net_amount": cash,
@@ -177,62 +190,76 @@ fn transfer_activity(at: SystemTime, cash: Decimal) -> Activity {
     Activity {
         id,
         created_at: at,
-        kind,
+        activity_type,
         body,
     }
 }
 
 /// Totals of one day's trades, on which fees are based.
 #[derive(Default)]
-struct DailyTotals {
-    trades: usize,
-    shares: Decimal,
-    sales: usize,
-    sold: Decimal,
-    value: Decimal,
+struct DailyTradeTotals {
+    trade_count: usize,
+    shares_traded: Decimal,
+    sale_count: usize,
+    shares_sold: Decimal,
+    sale_proceeds: Decimal,
 }
 
 /// Returns the fees charged so far: one sum per day and fee type, "rounded up to the nearest
 /// penny".
-fn fee_activities(account: &Account, fee_schedule: &FeeSchedule, now: SystemTime) -> Vec<Activity> {
-    let mut days: BTreeMap<SystemTime, DailyTotals> = BTreeMap::new();
+fn build_daily_fee_activities(
+    account: &Account,
+    fee_schedule: &FeeChargeTimes,
+    now: SystemTime,
+) -> Vec<Activity> {
+    let mut days: BTreeMap<SystemTime, DailyTradeTotals> = BTreeMap::new();
     for trade in &account.trades {
         let day = days
-            .entry(fee_schedule.booking_time(trade.executed_at))
+            .entry(fee_schedule.daily_fee_booking_time(trade.executed_at))
             .or_default();
-        day.trades += 1;
-        day.shares += trade.quantity;
-        let order = account.order(trade.order_id);
+        day.trade_count += 1;
+        day.shares_traded += trade.quantity;
+        let order = account.find_order(trade.order_id);
         if order.is_some_and(|order| order.side == Side::Sell) {
-            day.sales += 1;
-            day.sold += trade.quantity;
-            day.value += trade.quantity * trade.price;
+            day.sale_count += 1;
+            day.shares_sold += trade.quantity;
+            day.sale_proceeds += trade.quantity * trade.price;
         }
     }
     let charged = days.into_iter().filter(|(at, _)| *at <= now);
     let all = charged.flat_map(|(at, day)| {
-        let DailyTotals {
-            trades,
-            shares,
-            sales,
-            sold,
-            value,
+        let DailyTradeTotals {
+            trade_count,
+            shares_traded,
+            sale_count,
+            shares_sold,
+            sale_proceeds,
         } = day;
         let kinds = [
-            ("REG", sec_section_31_fee(value), format!("${value}")),
+            (
+                "REG",
+                sec_section_31_fee(sale_proceeds),
+                format!("${sale_proceeds}"),
+            ),
             (
                 "TAF",
-                finra_taf_fee(sold),
-                format!("{sold} shares ({sales} trades)"),
+                finra_taf_fee(shares_sold),
+                format!("{shares_sold} shares ({sale_count} trades)"),
             ),
-            ("CAT", cat_fee(shares), format!("{trades} trades")),
+            (
+                "CAT",
+                consolidated_audit_trail_fee(shares_traded),
+                format!("{trade_count} trades"),
+            ),
         ];
-        kinds.map(|(kind, fee, base)| fee_activity(account, at, kind, round_up_to_cent(fee), &base))
+        kinds.map(|(kind, fee, base)| {
+            build_fee_activity(account, at, kind, round_up_to_cent(fee), &base)
+        })
     });
     all.flatten().collect()
 }
 
-fn fee_activity(
+fn build_fee_activity(
     account: &Account,
     at: SystemTime,
     kind: &str,
@@ -242,7 +269,7 @@ fn fee_activity(
     if fee.is_zero() {
         return None;
     }
-    let midnight = to_new_york(at.into()).replace_time(Time::MIDNIGHT);
+    let midnight = to_new_york_time(at.into()).replace_time(Time::MIDNIGHT);
     // Derive the id from a hash, so that it is stable across requests.
     let digest = Sha256::digest(format!("{} {kind} {}", account.id, format_rfc3339(at)));
     let unique: [u8; 16] = std::array::from_fn(|at| digest[at]);
@@ -263,11 +290,11 @@ fn fee_activity(
     Some(Activity {
         id,
         created_at: at,
-        kind: "FEE",
+        activity_type: "FEE",
         body,
     })
 }
 
 fn activity_id(at: OffsetDateTime, unique: Uuid) -> String {
-    format!("{}::{unique}", id_timestamp(at))
+    format!("{}::{unique}", format_activity_id_timestamp(at))
 }

@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::{
     super::{
         account::Account,
-        order::{Order, OrderLink},
-        query_time,
+        order::{Order, OrderGroupRole},
+        parse_query_time,
     },
     render,
 };
@@ -18,15 +18,15 @@ const MAX_PAGE_SIZE: usize = 500;
 
 pub(super) struct OrderQuery {
     /// Selects only open or only closed orders; `None` for both.
-    is_open: Option<bool>,
-    after: Option<SystemTime>,
-    until: Option<SystemTime>,
+    is_open_filter: Option<bool>,
+    created_after: Option<SystemTime>,
+    created_before: Option<SystemTime>,
     symbols: Vec<String>,
     side: Option<Side>,
     limit: usize,
     is_oldest_first: bool,
     /// Whether legs are listed under their parent order.
-    is_nested: bool,
+    nests_legs_under_parent: bool,
 }
 
 impl OrderQuery {
@@ -34,14 +34,20 @@ impl OrderQuery {
         let text = |name| request.query::<String>(name);
         let symbols = text("symbols")?.unwrap_or_default();
         Ok(Self {
-            is_open: match text("status")?.as_deref() {
+            is_open_filter: match text("status")?.as_deref() {
                 None | Some("open") => Some(true),
                 Some("closed") => Some(false),
                 Some("all") => None,
                 Some(other) => return Err(format!("invalid status: {other}")),
             },
-            after: text("after")?.as_deref().map(query_time).transpose()?,
-            until: text("until")?.as_deref().map(query_time).transpose()?,
+            created_after: text("after")?
+                .as_deref()
+                .map(parse_query_time)
+                .transpose()?,
+            created_before: text("until")?
+                .as_deref()
+                .map(parse_query_time)
+                .transpose()?,
             symbols: symbols
                 .split(',')
                 .filter(|one| !one.is_empty())
@@ -55,7 +61,7 @@ impl OrderQuery {
             },
             limit: request.query("limit")?.unwrap_or(50).min(MAX_PAGE_SIZE),
             is_oldest_first: text("direction")?.as_deref() == Some("asc"),
-            is_nested: request
+            nests_legs_under_parent: request
                 .query::<String>("nested")?
                 .is_some_and(|is| is.eq_ignore_ascii_case("true")),
         })
@@ -63,9 +69,9 @@ impl OrderQuery {
 
     pub(super) fn execute(&self, account: &Account) -> Value {
         let orders = account.orders().iter().filter(|order| self.matches(order));
-        let to_json = |order: &Order| match self.is_nested {
-            true => render::order(account, order.id),
-            false => render::order_without_legs(order),
+        let to_json = |order: &Order| match self.nests_legs_under_parent {
+            true => render::order_json(account, order.id),
+            false => render::order_json_without_legs(order),
         };
         match self.is_oldest_first {
             true => orders.take(self.limit).map(to_json).collect(),
@@ -75,12 +81,17 @@ impl OrderQuery {
 
     fn matches(&self, order: &Order) -> bool {
         // In an OCO pair, the stop is a leg of the take-profit.
-        let is_leg = |part| matches!(part, OrderLink::Exit { entry, .. } if entry != order.id);
-        let is_nested_leg = self.is_nested && is_leg(order.link);
-        self.is_open
+        let is_leg =
+            |part| matches!(part, OrderGroupRole::Exit { entry_id, .. } if entry_id != order.id);
+        let is_nested_leg = self.nests_legs_under_parent && is_leg(order.group_role);
+        self.is_open_filter
             .is_none_or(|is_open| is_open != order.status.is_final())
-            && self.after.is_none_or(|after| order.created_at > after)
-            && self.until.is_none_or(|until| order.created_at < until)
+            && self
+                .created_after
+                .is_none_or(|after| order.created_at > after)
+            && self
+                .created_before
+                .is_none_or(|until| order.created_at < until)
             && (self.symbols.is_empty() || self.symbols.contains(&order.symbol))
             && self.side.is_none_or(|side| side == order.side)
             && !is_nested_leg

@@ -3,11 +3,13 @@
 use serde::Deserialize;
 
 use super::super::{
-    account::{OrderRequest, ReplaceRequest as Changed},
+    account::{OrderRequest, ReplaceRequest as OrderChanges},
     order::Quote,
 };
 use crate::{
-    json_fields::{self, JsonDecimal, PriceField, order_type, parse_price, parse_time_in_force},
+    json_fields::{
+        self, JsonDecimal, PriceField, parse_order_type, parse_price, parse_time_in_force,
+    },
     order_types::{OrderType, Side, TimeInForce},
 };
 
@@ -26,14 +28,14 @@ pub(super) struct OrderBody {
     trail_percent: Option<JsonDecimal>,
     client_order_id: Option<String>,
     order_class: Option<String>,
-    take_profit: Option<ExitBody>,
-    stop_loss: Option<ExitBody>,
+    take_profit: Option<ExitLegBody>,
+    stop_loss: Option<ExitLegBody>,
     #[serde(default)]
     extended_hours: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-struct ExitBody {
+struct ExitLegBody {
     limit_price: Option<JsonDecimal>,
     stop_price: Option<JsonDecimal>,
 }
@@ -64,37 +66,39 @@ impl OrderBody {
         // An OCO order has its limit price in `take_profit`.
         let profit = self.take_profit.filter(|_| is_oco);
         let limit = self.limit_price.or(profit.and_then(|it| it.limit_price));
-        let kind = match self.kind.as_str() {
-            "trailing_stop" => json_fields::trailing_stop(
+        let order_type = match self.kind.as_str() {
+            "trailing_stop" => json_fields::parse_trailing_stop(
                 PriceField::new("trail_price", self.trail_price),
                 PriceField::new("trail_percent", self.trail_percent),
             )?,
-            other => order_type(
+            other => parse_order_type(
                 other,
                 PriceField::new("limit_price", limit),
                 PriceField::new("stop_price", self.stop_price),
             )?,
         };
         // Alpaca also rejects superfluous prices (alpacahq/Alpaca-API#80).
-        if self.limit_price.is_some() && kind.limit().is_none()
-            || self.stop_price.is_some() && kind.stop().is_none()
+        if self.limit_price.is_some() && order_type.limit_price().is_none()
+            || self.stop_price.is_some() && order_type.stop_price().is_none()
         {
-            let name = kind.name();
+            let name = order_type.name();
             return Err(format!("{name} orders require no such limit or stop price"));
         }
-        if let (Side::Sell, OrderType::Stop { stop } | OrderType::StopLimit { stop, .. }) =
-            (side, kind)
-            && stop >= quote.mid()
+        if let (
+            Side::Sell,
+            OrderType::Stop { stop_price } | OrderType::StopLimit { stop_price, .. },
+        ) = (side, order_type)
+            && stop_price >= quote.mid_price()
         {
             return Err("stop price must be less than current price".into());
         }
         let brackets = match self.order_class.as_deref() {
             None | Some("" | "simple") => None,
-            Some("oco") if kind.name() != "limit" => {
+            Some("oco") if order_type.name() != "limit" => {
                 return Err("oco orders must be limit orders".into());
             }
             Some("oco") => None,
-            Some("bracket") => Some(parse_exits(
+            Some("bracket") => Some(parse_bracket_exits(
                 self.take_profit,
                 self.stop_loss,
                 side,
@@ -104,7 +108,7 @@ impl OrderBody {
         };
         let loss = match is_oco {
             true => Some(
-                parse_exits(
+                parse_bracket_exits(
                     self.take_profit,
                     self.stop_loss,
                     side.opposite(),
@@ -116,45 +120,47 @@ impl OrderBody {
         };
         let quantity = match (self.qty, self.notional) {
             (Some(quantity), None) => quantity,
-            (None, Some(JsonDecimal(dollars))) => {
-                JsonDecimal((dollars / quote.taker_price(side)).round_dp(9).normalize())
-            }
+            (None, Some(JsonDecimal(dollars))) => JsonDecimal(
+                (dollars / quote.market_order_price(side))
+                    .round_dp(9)
+                    .normalize(),
+            ),
             _ => return Err("qty or notional is required, and not both".into()),
         };
         let quantity = json_fields::parse_quantity("qty", quantity)?;
         check_client_order_id(self.client_order_id.as_deref())?;
         Ok(OrderRequest {
-            client_id: self.client_order_id.filter(|name| !name.is_empty()),
+            client_order_id: self.client_order_id.filter(|name| !name.is_empty()),
             symbol: self.symbol,
             side,
-            kind,
+            order_type,
             time_in_force,
             quantity,
-            exits: brackets,
-            oco_stop: loss.map(|loss| (loss, None)),
+            bracket_exits: brackets,
+            oco_stop_leg: loss.map(|loss| (loss, None)),
         })
     }
 }
 
 impl ReplaceBody {
-    pub(super) fn into_request(self) -> Result<Changed, String> {
+    pub(super) fn into_request(self) -> Result<OrderChanges, String> {
         let price = |name, value: Option<JsonDecimal>| {
             value
                 .map(|one| parse_price(PriceField::new(name, Some(one))))
                 .transpose()
         };
-        let limit = price("limit_price", self.limit_price)?;
-        let stop = price("stop_price", self.stop_price)?;
+        let limit_price = price("limit_price", self.limit_price)?;
+        let stop_price = price("stop_price", self.stop_price)?;
         let quantity = self
             .qty
             .map(|quantity| json_fields::parse_quantity("qty", quantity))
             .transpose()?;
         check_client_order_id(self.client_order_id.as_deref())?;
-        Ok(Changed {
-            client_id: self.client_order_id.filter(|name| !name.is_empty()),
+        Ok(OrderChanges {
+            client_order_id: self.client_order_id.filter(|name| !name.is_empty()),
             quantity,
-            limit,
-            stop,
+            limit_price,
+            stop_price,
             time_in_force: self
                 .time_in_force
                 .as_deref()
@@ -164,9 +170,9 @@ impl ReplaceBody {
     }
 }
 
-fn parse_exits(
-    profit: Option<ExitBody>,
-    loss: Option<ExitBody>,
+fn parse_bracket_exits(
+    profit: Option<ExitLegBody>,
+    loss: Option<ExitLegBody>,
     side: Side,
     time_in_force: TimeInForce,
 ) -> Result<(OrderType, OrderType), String> {
@@ -179,7 +185,7 @@ fn parse_exits(
     ) {
         return Err("bracket orders must be day or gtc".into());
     }
-    let exits = json_fields::bracket_exits(
+    let exits = json_fields::parse_bracket_exits(
         side,
         PriceField::new("take_profit.limit_price", profit.limit_price),
         PriceField::new("stop_loss.stop_price", loss.stop_price),
@@ -202,7 +208,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::order_types::limit_at;
+    use crate::order_types::limit_order_with_price;
 
     const QUOTE: Quote = Quote {
         bid: Decimal::ONE_HUNDRED,
@@ -227,8 +233,8 @@ mod tests {
             let request =
                 parse_order(&json!({"type": "limit", "qty": qty, "limit_price": price})).unwrap();
             assert_eq!(
-                (request.quantity, request.kind),
-                (Decimal::TWO, limit_at(limit))
+                (request.quantity, request.order_type),
+                (Decimal::TWO, limit_order_with_price(limit))
             );
         }
         let half = parse_order(&json!({"qty": null, "notional": "50"})).unwrap();

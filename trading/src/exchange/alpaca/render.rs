@@ -10,91 +10,97 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, OrderError, OrderEvent, OrderUpdate, Position},
-        instrument::{InstrumentKind, multiplier},
+        instrument::{InstrumentKind, contract_multiplier},
         market::Market,
-        order::{Order, OrderLink, Quote, Status},
+        order::{Order, OrderGroupRole, OrderStatus, Quote},
     },
     ApiError,
 };
 use crate::{
-    order_types::{OrderType, TrailOffset},
+    order_types::{OrderType, TrailingStopOffset},
     timestamp,
 };
 
 /// Renders an order with its legs.
-pub(super) fn order(account: &Account, id: Uuid) -> Value {
-    let Some(order) = account.order(id) else {
+pub(super) fn order_json(account: &Account, id: Uuid) -> Value {
+    let Some(order) = account.find_order(id) else {
         return Value::Null;
     };
-    let mut body = order_without_legs(order);
-    let legs = match order.link {
-        OrderLink::Entry { profit, loss } => vec![profit, loss],
-        OrderLink::Exit { entry, sibling } if entry == id => vec![sibling],
+    let mut body = order_json_without_legs(order);
+    let legs = match order.group_role {
+        OrderGroupRole::Entry {
+            take_profit_id,
+            stop_loss_id,
+        } => vec![take_profit_id, stop_loss_id],
+        OrderGroupRole::Exit {
+            entry_id,
+            sibling_id,
+        } if entry_id == id => vec![sibling_id],
         _ => vec![],
     };
     if !legs.is_empty() {
-        let legs = legs.into_iter().filter_map(|id| account.order(id));
-        body["legs"] = legs.map(order_without_legs).collect();
+        let legs = legs.into_iter().filter_map(|id| account.find_order(id));
+        body["legs"] = legs.map(order_json_without_legs).collect();
     }
     body
 }
 
-pub(super) fn order_without_legs(order: &Order) -> Value {
-    let kind = order.kind.name();
+pub(super) fn order_json_without_legs(order: &Order) -> Value {
+    let kind = order.order_type.name();
     let ended =
         |status| (order.status == status).then(|| timestamp::format_rfc3339(order.updated_at));
     json!({
         "id": order.id,
-        "client_order_id": order.client_id,
+        "client_order_id": order.client_order_id,
         "created_at": timestamp::format_rfc3339(order.created_at),
         "updated_at": timestamp::format_rfc3339(order.updated_at),
         "submitted_at": timestamp::format_rfc3339(order.created_at),
-        "filled_at": ended(Status::Filled),
+        "filled_at": ended(OrderStatus::Filled),
         "expired_at": null,
-        "canceled_at": ended(Status::Canceled),
-        "failed_at": ended(Status::Rejected),
-        "replaced_at": ended(Status::Replaced),
+        "canceled_at": ended(OrderStatus::Canceled),
+        "failed_at": ended(OrderStatus::Rejected),
+        "replaced_at": ended(OrderStatus::Replaced),
         "replaced_by": order.replaced_by,
-        "replaces": order.replaces,
+        "replaces": order.replaced_order_id,
         "asset_id": asset_id(&order.symbol),
         "symbol": order.symbol,
         "asset_class": asset_class(&order.symbol),
         "notional": null,
         "qty": order.quantity,
-        "filled_qty": order.filled,
+        "filled_qty": order.filled_quantity,
         "filled_avg_price": order.average_price(),
-        "order_class": match order.link {
-            OrderLink::Standalone => "",
-            OrderLink::Exit { entry, sibling } if entry == order.id || entry == sibling => "oco",
-            OrderLink::Entry { .. } | OrderLink::Exit { .. } => "bracket",
+        "order_class": match order.group_role {
+            OrderGroupRole::Standalone => "",
+            OrderGroupRole::Exit { entry_id, sibling_id } if entry_id == order.id || entry_id == sibling_id => "oco",
+            OrderGroupRole::Entry { .. } | OrderGroupRole::Exit { .. } => "bracket",
         },
         "order_type": kind,
         "type": kind,
         "side": order.side.name(),
         "time_in_force": order.time_in_force.name(),
-        "limit_price": order.kind.limit(),
+        "limit_price": order.order_type.limit_price(),
         "stop_price": order.stop_price(),
-        "status": status(order),
+        "status": order_status_name(order),
         "extended_hours": false,
         "legs": null,
-        "trail_percent": match order.kind.trail() {
-            Some(TrailOffset::Percent(percent)) => Some(percent),
+        "trail_percent": match order.order_type.trail_offset() {
+            Some(TrailingStopOffset::Percent(percent)) => Some(percent),
             _ => None,
         },
-        "trail_price": match order.kind.trail() {
-            Some(TrailOffset::Amount(amount)) => Some(amount),
+        "trail_price": match order.order_type.trail_offset() {
+            Some(TrailingStopOffset::Amount(amount)) => Some(amount),
             _ => None,
         },
-        "hwm": order.best_price,
+        "hwm": order.trailing_best_price,
         "subtag": null,
         "source": null,
     })
 }
 
-pub(super) fn account(account: &Account, market: &mut Market) -> Value {
+pub(super) fn account_json(account: &Account, market: &mut Market) -> Value {
     let (mut long, mut short) = (Decimal::ZERO, Decimal::ZERO);
     for (symbol, position) in &account.positions {
-        let value = market.value(symbol, position.quantity);
+        let value = market.position_value(symbol, position.quantity);
         *(if value < Decimal::ZERO {
             &mut short
         } else {
@@ -127,10 +133,10 @@ pub(super) fn account(account: &Account, market: &mut Market) -> Value {
     })
 }
 
-pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value {
-    let price = quote.mid();
-    let value = position.quantity * price * multiplier(symbol);
-    let cost = position.cost * multiplier(symbol);
+pub(super) fn position_json(symbol: &str, position: Position, quote: Quote) -> Value {
+    let price = quote.mid_price();
+    let value = position.quantity * price * contract_multiplier(symbol);
+    let cost = position.cost_basis * contract_multiplier(symbol);
     let gain = value - cost;
     let gained = gain
         .checked_div(cost.abs())
@@ -160,7 +166,7 @@ pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value 
 }
 
 /// Renders a quote. Unlike elsewhere in this API, prices are JSON numbers.
-pub(super) fn quote(quote: Quote, now: SystemTime) -> Value {
+pub(super) fn quote_json(quote: Quote, now: SystemTime) -> Value {
     let number = |price: Decimal| price.to_string().parse::<f64>().ok();
     json!({
         "ap": number(quote.ask), "as": 1, "ax": "V",
@@ -170,12 +176,12 @@ pub(super) fn quote(quote: Quote, now: SystemTime) -> Value {
 }
 
 /// Renders an order update for the `trade_updates` stream.
-pub(super) fn update(order_update: &OrderUpdate) -> Value {
+pub(super) fn order_update_json(order_update: &OrderUpdate) -> Value {
     let order = &order_update.order;
     let event = match order_update.event {
         OrderEvent::New => "new",
-        OrderEvent::Held => "held",
-        OrderEvent::Filled { .. } if order.status == Status::Filled => "fill",
+        OrderEvent::AwaitingEntryFill => "held",
+        OrderEvent::Filled { .. } if order.status == OrderStatus::Filled => "fill",
         OrderEvent::Filled { .. } => "partial_fill",
         OrderEvent::Canceled => "canceled",
         OrderEvent::Replaced => "replaced",
@@ -184,7 +190,7 @@ pub(super) fn update(order_update: &OrderUpdate) -> Value {
     let mut update = json!({
         "event": event,
         "execution_id": order_update.id,
-        "order": order_without_legs(order),
+        "order": order_json_without_legs(order),
         "timestamp": timestamp::format_rfc3339(order.updated_at),
     });
     if let OrderEvent::Filled { quantity, price } = order_update.event {
@@ -196,7 +202,7 @@ pub(super) fn update(order_update: &OrderUpdate) -> Value {
 }
 
 /// Returns the HTTP status and body for an error.
-pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
+pub(super) fn error_status_and_body(api_error: &ApiError) -> (StatusCode, Value) {
     let plain = |status: u16, message: &str| {
         let code = u32::from(status) * 100_000 + 10_000;
         let status = StatusCode::from_u16(status).unwrap_or_default();
@@ -208,21 +214,21 @@ pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
     };
     match api_error {
         ApiError::Unauthorized => plain(401, "request is not authorized"),
-        ApiError::NoRoute => plain(404, "endpoint not found"),
-        ApiError::NoPosition => plain(404, "position does not exist"),
+        ApiError::RouteNotFound => plain(404, "endpoint not found"),
+        ApiError::PositionNotFound => plain(404, "position does not exist"),
         ApiError::RateLimited => plain(429, "rate limit exceeded"),
-        ApiError::Injected(status) => plain(status.as_u16(), "injected failure"),
+        ApiError::InjectedFault(status) => plain(status.as_u16(), "injected failure"),
         ApiError::InvalidRequest(message) => plain(422, message),
         ApiError::UnknownActivityType(kind) => {
             unprocessable(&format!("invalid activity type: {kind}"))
         }
-        ApiError::Order(order_error) => match order_error {
+        ApiError::OrderOperationFailed(order_error) => match order_error {
             OrderError::DuplicateClientId => unprocessable("client_order_id must be unique"),
-            OrderError::QuantityAlreadyFilled => {
+            OrderError::NewQuantityNotAboveFilled => {
                 plain(422, "qty must be greater than the filled qty")
             }
-            OrderError::AlreadyFinal(order) => {
-                let status = status(order);
+            OrderError::AlreadyInFinalState(order) => {
+                let status = order_status_name(order);
                 plain(422, &format!("order is already in \"{status}\" state"))
             }
             OrderError::NotFound(id) => plain(404, &format!("order not found for {id}")),
@@ -255,31 +261,33 @@ pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
     }
 }
 
-fn status(order: &Order) -> &'static str {
-    let is_bracket_stop = matches!(order.link, OrderLink::Exit { .. })
+fn order_status_name(order: &Order) -> &'static str {
+    let is_bracket_stop = matches!(order.group_role, OrderGroupRole::Exit { .. })
         && matches!(
-            order.kind,
+            order.order_type,
             OrderType::Stop { .. } | OrderType::StopLimit { .. }
         );
     match order.status {
         // The stop leg of a bracket is reported as held until it triggers.
-        Status::Working | Status::PartlyFilled if order.delays.cancel_at.is_some() => {
+        OrderStatus::Open | OrderStatus::PartlyFilled
+            if order.injected_delays.cancel_at.is_some() =>
+        {
             "pending_cancel"
         }
-        Status::Working if is_bracket_stop && !order.is_triggered => "held",
-        Status::Working => "new",
-        Status::Held => "held",
-        Status::PartlyFilled => "partially_filled",
-        Status::Filled => "filled",
-        Status::Canceled => "canceled",
-        Status::Replaced => "replaced",
-        Status::Rejected => "rejected",
+        OrderStatus::Open if is_bracket_stop && !order.is_stop_triggered => "held",
+        OrderStatus::Open => "new",
+        OrderStatus::AwaitingEntryFill => "held",
+        OrderStatus::PartlyFilled => "partially_filled",
+        OrderStatus::Filled => "filled",
+        OrderStatus::Canceled => "canceled",
+        OrderStatus::Replaced => "replaced",
+        OrderStatus::Rejected => "rejected",
     }
 }
 
 /// Returns the asset class of a symbol. Alpaca has no foreign listings.
 fn asset_class(symbol: &str) -> &'static str {
-    match InstrumentKind::of(symbol) {
+    match InstrumentKind::from_symbol(symbol) {
         InstrumentKind::UsStock | InstrumentKind::ForeignStock => "us_equity",
         InstrumentKind::Option => "us_option",
         InstrumentKind::Crypto => "crypto",

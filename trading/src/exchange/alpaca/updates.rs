@@ -12,14 +12,14 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{
     super::{
         account::OrderUpdate,
-        socket::{self, Socket},
-        venue::{Venue, next_update},
+        socket::{self, UpgradedWebSocket},
+        venue::{SimulatedExchange, next_order_update},
     },
     render,
 };
 use crate::http::HttpResponse;
 
-const UPDATES_STREAM: &str = "trade_updates";
+const TRADE_UPDATES_STREAM_NAME: &str = "trade_updates";
 
 /// A message from the client. The `auth` form has the credentials at the top level, the
 /// `authenticate` form in `data`.
@@ -27,13 +27,13 @@ const UPDATES_STREAM: &str = "trade_updates";
 struct ClientMessage {
     action: String,
     #[serde(default)]
-    data: MessageData,
+    data: ClientMessageData,
     key: Option<String>,
     secret: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
-struct MessageData {
+struct ClientMessageData {
     key_id: Option<String>,
     secret_key: Option<String>,
     oauth_token: Option<String>,
@@ -42,7 +42,7 @@ struct MessageData {
 }
 
 impl ClientMessage {
-    fn credentials(self) -> (String, String) {
+    fn into_credentials(self) -> (String, String) {
         let key = self.data.key_id.or(self.data.oauth_token).or(self.key);
         let secret = self.data.secret_key.or(self.secret);
         (key.unwrap_or_default(), secret.unwrap_or_default())
@@ -50,18 +50,26 @@ impl ClientMessage {
 }
 
 /// Upgrades a request to a WebSocket and serves the stream on it.
-pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
-    socket::accept_upgrade(request, async move |socket| serve(&venue, socket).await)
+pub(in super::super) fn accept_websocket(
+    venue: Arc<SimulatedExchange>,
+    request: &mut Request<Incoming>,
+) -> HttpResponse {
+    socket::accept_upgrade(request, async move |socket| {
+        serve_websocket(&venue, socket).await
+    })
 }
 
 /// Authentication and subscription state of one connection.
 #[derive(Default)]
 struct Subscriber {
-    account: Option<Receiver<OrderUpdate>>,
+    order_updates: Option<Receiver<OrderUpdate>>,
     is_subscribed: bool,
 }
 
-async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
+async fn serve_websocket(
+    venue: &SimulatedExchange,
+    mut socket: UpgradedWebSocket,
+) -> Result<(), Error> {
     let mut subscriber = Subscriber::default();
     loop {
         let outgoing = tokio::select! {
@@ -72,8 +80,8 @@ async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
                 }
                 Some(_) => continue,
             },
-            update = next_update(subscriber.account.as_mut().filter(|_| subscriber.is_subscribed)) => {
-                json!({"stream": UPDATES_STREAM, "data": render::update(&update)})
+            update = next_order_update(subscriber.order_updates.as_mut().filter(|_| subscriber.is_subscribed)) => {
+                json!({"stream": TRADE_UPDATES_STREAM_NAME, "data": render::order_update_json(&update)})
             }
         };
         // Alpaca sends its JSON in binary frames.
@@ -82,7 +90,7 @@ async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
 }
 
 impl Subscriber {
-    fn handle_message(&mut self, venue: &Venue, incoming: &[u8]) -> Value {
+    fn handle_message(&mut self, venue: &SimulatedExchange, incoming: &[u8]) -> Value {
         let syntax_error = json!({"stream": "error", "data": {"message": "invalid syntax"}});
         let Ok(incoming) = serde_json::from_slice::<ClientMessage>(incoming) else {
             return syntax_error;
@@ -91,20 +99,21 @@ impl Subscriber {
             "authenticate" | "auth" => {
                 let mut state = venue.lock();
                 let (key, secret) = state
-                    .resolve_token(incoming.credentials())
+                    .resolve_alpaca_token(incoming.into_credentials())
                     .unwrap_or_default();
                 let customer = state
                     .authenticate(&key, &secret)
                     .filter(|_| !key.is_empty());
-                self.account = customer.map(|(_, customer)| customer.updates.subscribe());
-                let status = match self.account.is_some() {
+                self.order_updates =
+                    customer.map(|(_, customer)| customer.order_update_tx.subscribe());
+                let status = match self.order_updates.is_some() {
                     true => "authorized",
                     false => "unauthorized",
                 };
                 let data = json!({"status": status, "action": "authenticate"});
                 json!({"stream": "authorization", "data": data})
             }
-            "listen" if self.account.is_none() => {
+            "listen" if self.order_updates.is_none() => {
                 let data = json!({"status": "unauthorized", "action": "listen"});
                 json!({"stream": "authorization", "data": data})
             }
@@ -113,9 +122,9 @@ impl Subscriber {
                     .data
                     .streams
                     .iter()
-                    .any(|name| name == UPDATES_STREAM);
+                    .any(|name| name == TRADE_UPDATES_STREAM_NAME);
                 let streams: &[&str] = if self.is_subscribed {
-                    &[UPDATES_STREAM]
+                    &[TRADE_UPDATES_STREAM_NAME]
                 } else {
                     &[]
                 };

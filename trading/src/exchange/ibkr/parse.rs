@@ -8,21 +8,21 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce},
 };
 
-/// Maximum length of `cOID`, according to the 2026 documentation.
+/// Maximum length of a client order id (`cOID`), according to IBKR's 2026 documentation.
 const MAX_CLIENT_ID_LEN: usize = 64;
 
 /// Body of a placement request: one order, a bracket, or an OCO pair.
 #[derive(Debug, Deserialize)]
-pub(super) struct OrdersBody {
-    orders: Vec<Ticket>,
+pub(super) struct PlaceOrdersBody {
+    orders: Vec<OrderTicket>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Ticket {
+struct OrderTicket {
     conid: JsonDecimal,
     #[serde(rename = "cOID")]
-    name: Option<String>,
+    client_order_id: Option<String>,
     parent_id: Option<String>,
     /// Marks the orders of the request as a one-cancels-other group.
     #[serde(default)]
@@ -37,15 +37,15 @@ struct Ticket {
     quantity: JsonDecimal,
 }
 
-impl Ticket {
-    fn kind(&self) -> Result<OrderType, String> {
+impl OrderTicket {
+    fn parse_order_type(&self) -> Result<OrderType, String> {
         let price = PriceField::new("price", self.price);
         match self.order_type.as_str() {
-            "MKT" => json_fields::order_type("market", price, price),
-            "LMT" => json_fields::order_type("limit", price, price),
+            "MKT" => json_fields::parse_order_type("market", price, price),
+            "LMT" => json_fields::parse_order_type("limit", price, price),
             // For a stop order, `price` is the stop price.
-            "STP" => json_fields::order_type("stop", price, price),
-            "STOP_LIMIT" | "STP LMT" => json_fields::order_type(
+            "STP" => json_fields::parse_order_type("stop", price, price),
+            "STOP_LIMIT" | "STP LMT" => json_fields::parse_order_type(
                 "stop_limit",
                 price,
                 PriceField::new("auxPrice", self.aux_price),
@@ -56,8 +56,8 @@ impl Ticket {
                     PriceField::new("trailingAmt", None),
                 );
                 match self.trailing_type.as_deref() {
-                    Some("amt") => json_fields::trailing_stop(amount, none),
-                    Some("%") => json_fields::trailing_stop(none, amount),
+                    Some("amt") => json_fields::parse_trailing_stop(amount, none),
+                    Some("%") => json_fields::parse_trailing_stop(none, amount),
                     _ => Err("trailingType must be amt or %".into()),
                 }
             }
@@ -69,11 +69,16 @@ impl Ticket {
         json_fields::parse_side(&self.side.to_lowercase())
     }
 
-    fn order_request(&self, exits: Option<(OrderType, OrderType)>) -> Result<OrderRequest, String> {
+    fn to_order_request(
+        &self,
+        bracket_exits: Option<(OrderType, OrderType)>,
+    ) -> Result<OrderRequest, String> {
         let JsonDecimal(conid) = self.conid;
-        let symbol = u64::try_from(conid).ok().and_then(render::symbol);
+        let symbol = u64::try_from(conid)
+            .ok()
+            .and_then(render::symbol_for_contract_id);
         if self
-            .name
+            .client_order_id
             .as_ref()
             .is_some_and(|name| name.len() > MAX_CLIENT_ID_LEN)
         {
@@ -86,10 +91,10 @@ impl Ticket {
             return Err("quantity must be whole".into());
         }
         Ok(OrderRequest {
-            client_id: self.name.clone(),
+            client_order_id: self.client_order_id.clone(),
             symbol: symbol.ok_or_else(|| format!("no contract {conid}"))?,
             side: self.side()?,
-            kind: self.kind()?,
+            order_type: self.parse_order_type()?,
             time_in_force: match self.tif.as_str() {
                 "DAY" => TimeInForce::Day,
                 "GTC" => TimeInForce::GoodTillCanceled,
@@ -97,33 +102,34 @@ impl Ticket {
                 other => return Err(format!("unsupported tif {other}")),
             },
             quantity: json_fields::parse_quantity("quantity", self.quantity)?,
-            exits,
-            oco_stop: None,
+            bracket_exits,
+            oco_stop_leg: None,
         })
     }
 }
 
-impl Ticket {
+impl OrderTicket {
     /// Combines two tickets, a take-profit and a stop for the same shares, into an OCO request.
     fn to_oco_request(&self, other: &Self) -> Result<OrderRequest, String> {
         if self.parent_id.is_some() || other.parent_id.is_some() {
             return Err("a group without an entry order must not have a parentId".into());
         }
-        let (profit, loss) = match self.kind()? {
+        let (profit, loss) = match self.parse_order_type()? {
             OrderType::Limit { .. } => (self, other),
             _ => (other, self),
         };
-        let (profit, loss) = (profit.order_request(None)?, loss.order_request(None)?);
+        let (profit, loss) = (profit.to_order_request(None)?, loss.to_order_request(None)?);
         let shares =
             |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
-        let is_pair = matches!(profit.kind, OrderType::Limit { .. }) && loss.kind.is_stop();
+        let is_pair =
+            matches!(profit.order_type, OrderType::Limit { .. }) && loss.order_type.is_stop();
         if !is_pair || shares(&profit) != shares(&loss) {
             return Err(
                 "a group must be a limit order and a stop order for the same shares".into(),
             );
         }
         Ok(OrderRequest {
-            oco_stop: Some((loss.kind, loss.client_id)),
+            oco_stop_leg: Some((loss.order_type, loss.client_order_id)),
             ..profit
         })
     }
@@ -131,13 +137,13 @@ impl Ticket {
 
 /// A parsed request to place or modify an order.
 #[derive(Clone, Debug)]
-pub(super) enum Submission {
+pub(super) enum OrderSubmission {
     New(OrderRequest),
     /// Modifies the prices or quantity of the order with this id.
     Modify(String, OrderRequest),
 }
 
-impl Submission {
+impl OrderSubmission {
     pub(super) fn order_request(&self) -> &OrderRequest {
         let (Self::New(request) | Self::Modify(_, request)) = self;
         request
@@ -147,12 +153,12 @@ impl Submission {
 /// Body of a request to modify an order.
 #[derive(Debug, Deserialize)]
 #[serde(transparent)]
-pub(super) struct ModifyBody(Ticket);
+pub(super) struct ModifyOrderBody(OrderTicket);
 
-impl ModifyBody {
+impl ModifyOrderBody {
     /// Converts the body to a modification of order `id`. Rejects what users report that IBKR's
     /// other API rejects (nautechsystems/nautilus_trader#2978, erdewit/ib_insync#647).
-    pub(super) fn into_submission(self, id: &str) -> Result<Submission, String> {
+    pub(super) fn into_submission(self, id: &str) -> Result<OrderSubmission, String> {
         let Self(ticket) = self;
         if ticket.is_single_group {
             return Err("OCA group revision is not allowed".into());
@@ -160,14 +166,14 @@ impl ModifyBody {
         if let Some(parent) = ticket.parent_id {
             return Err(format!("Can't find order with id ={parent}"));
         }
-        Ok(Submission::Modify(
+        Ok(OrderSubmission::Modify(
             id.to_owned(),
-            ticket.order_request(None)?,
+            ticket.to_order_request(None)?,
         ))
     }
 }
 
-impl OrdersBody {
+impl PlaceOrdersBody {
     /// Validates the tickets and converts them to an `OrderRequest`.
     pub(super) fn into_request(self) -> Result<OrderRequest, String> {
         let [entry, exits @ ..] = &self.orders[..] else {
@@ -184,18 +190,20 @@ impl OrdersBody {
                 return Err(message.into());
             }
             [one, other] => {
-                let is_exit = |exit: &&Ticket| exit.parent_id == entry.name && exit.name.is_none();
-                if entry.name.is_none() || ![one, other].iter().all(is_exit) {
+                let is_exit = |exit: &&OrderTicket| {
+                    exit.parent_id == entry.client_order_id && exit.client_order_id.is_none()
+                };
+                if entry.client_order_id.is_none() || ![one, other].iter().all(is_exit) {
                     return Err("exits must have their entry order as parentId, and no cOID".into());
                 }
-                match (one.kind()?, other.kind()?) {
+                match (one.parse_order_type()?, other.parse_order_type()?) {
                     (profit @ OrderType::Limit { .. }, loss) => Some((profit, loss)),
                     (loss, profit) => Some((profit, loss)),
                 }
             }
             _ => return Err("an order must have two exits or none".into()),
         };
-        entry.order_request(exits)
+        entry.to_order_request(exits)
     }
 }
 
@@ -206,10 +214,10 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::order_types::stop_at;
+    use crate::order_types::stop_order_with_price;
 
-    fn ticket(kind: &str, more: &Value) -> Value {
-        let mut ticket = json!({"conid": render::conid("AAPL"), "orderType": kind, "side": "SELL", "tif": "GTC",
+    fn ticket_json(kind: &str, more: &Value) -> Value {
+        let mut ticket = json!({"conid": render::contract_id_for_symbol("AAPL"), "orderType": kind, "side": "SELL", "tif": "GTC",
                                 "quantity": 5});
         for (name, value) in more.as_object().into_iter().flatten() {
             ticket[name] = value.clone();
@@ -219,42 +227,51 @@ mod tests {
 
     fn parse_orders(orders: &[&Value]) -> Result<OrderRequest, String> {
         let orders = json!({ "orders": orders });
-        from_value::<OrdersBody>(orders).unwrap().into_request()
+        from_value::<PlaceOrdersBody>(orders)
+            .unwrap()
+            .into_request()
     }
 
     #[test]
     fn exits_attach_to_parent_by_client_id() {
-        let entry = ticket("MKT", &json!({"cOID": "one", "side": "BUY"}));
-        let profit = ticket("LMT", &json!({"parentId": "one", "price": 12.5}));
-        let loss = ticket("STP", &json!({"parentId": "one", "price": 8}));
+        let entry = ticket_json("MKT", &json!({"cOID": "one", "side": "BUY"}));
+        let profit = ticket_json("LMT", &json!({"parentId": "one", "price": 12.5}));
+        let loss = ticket_json("STP", &json!({"parentId": "one", "price": 8}));
         let request = parse_orders(&[&entry, &loss, &profit]).unwrap();
         assert_eq!(request.symbol.as_str(), "AAPL");
-        assert_eq!(request.client_id.as_deref(), Some("one"));
-        let (profit, loss) = request.exits.unwrap();
-        assert_eq!(profit.limit(), Some("12.5".parse().unwrap()));
-        assert_eq!(loss.stop(), Some(Decimal::from(8)));
-        let both = ticket("STOP_LIMIT", &json!({"price": 9.4, "auxPrice": 9.5}));
+        assert_eq!(request.client_order_id.as_deref(), Some("one"));
+        let (profit, loss) = request.bracket_exits.unwrap();
+        assert_eq!(profit.limit_price(), Some("12.5".parse().unwrap()));
+        assert_eq!(loss.stop_price(), Some(Decimal::from(8)));
+        let both = ticket_json("STOP_LIMIT", &json!({"price": 9.4, "auxPrice": 9.5}));
         let request = parse_orders(&[&both]).unwrap();
-        assert_eq!(request.kind.stop(), Some("9.5".parse().unwrap()));
+        assert_eq!(
+            request.order_type.stop_price(),
+            Some("9.5".parse().unwrap())
+        );
     }
 
-    /// On a paper account in 2026, a limit and a stop rested together in this way.
+    /// Parses a limit and a stop marked `isSingleGroup`. An IBKR paper account accepted such a pair
+    /// as an OCO group in 2026.
     #[test]
-    fn single_group_without_entry_parses_as_oco() {
-        let profit = ticket(
+    fn grouped_tickets_without_entry_order_parse_as_oco() {
+        let profit = ticket_json(
             "LMT",
             &json!({"cOID": "one", "isSingleGroup": true, "price": 12}),
         );
-        let loss = ticket(
+        let loss = ticket_json(
             "STP",
             &json!({"cOID": "two", "isSingleGroup": true, "price": 8}),
         );
         for both in [[&profit, &loss], [&loss, &profit]] {
             let request = parse_orders(&both).unwrap();
-            assert_eq!(request.client_id.as_deref(), Some("one"));
-            assert_eq!(request.oco_stop, Some((stop_at(8), Some("two".into()))));
+            assert_eq!(request.client_order_id.as_deref(), Some("one"));
+            assert_eq!(
+                request.oco_stop_leg,
+                Some((stop_order_with_price(8), Some("two".into())))
+            );
         }
-        let alone = ticket("STP", &json!({"cOID": "two", "price": 8}));
+        let alone = ticket_json("STP", &json!({"cOID": "two", "price": 8}));
         assert!(
             parse_orders(&[&profit, &alone])
                 .unwrap_err()
@@ -265,15 +282,18 @@ mod tests {
     #[test]
     fn modify_rejects_group_and_parent_fields() {
         let stop = |more: &Value| {
-            let ticket = ticket("STP", more);
-            from_value::<ModifyBody>(ticket)
+            let ticket = ticket_json("STP", more);
+            from_value::<ModifyOrderBody>(ticket)
                 .unwrap()
                 .into_submission("7")
         };
-        let Ok(Submission::Modify(id, request)) = stop(&json!({"price": 9})) else {
+        let Ok(OrderSubmission::Modify(id, request)) = stop(&json!({"price": 9})) else {
             panic!("expected a modification");
         };
-        assert_eq!((&*id, request.kind.stop()), ("7", Some(9.into())));
+        assert_eq!(
+            (&*id, request.order_type.stop_price()),
+            ("7", Some(9.into()))
+        );
         assert!(stop(&json!({"price": 9, "isSingleGroup": true})).is_err());
         assert!(stop(&json!({"price": 9, "parentId": "one"})).is_err());
     }
@@ -283,14 +303,14 @@ mod tests {
         fn never_panics_on_arbitrary_fields(kind: String, price: f64, quantity: i64, conid: i64, tif: String) {
             let ticket = json!({"conid": conid, "orderType": kind, "price": price, "auxPrice": price,
                                 "side": "BUY", "tif": tif, "quantity": quantity});
-            if let Ok(orders) = from_value::<OrdersBody>(json!({"orders": [ticket]})) {
+            if let Ok(orders) = from_value::<PlaceOrdersBody>(json!({"orders": [ticket]})) {
                 let _ = orders.into_request();
             }
         }
 
         #[test]
         fn never_panics_on_arbitrary_bytes(bytes in any::<Vec<u8>>()) {
-            let _ = serde_json::from_slice::<OrdersBody>(&bytes).map(OrdersBody::into_request);
+            let _ = serde_json::from_slice::<PlaceOrdersBody>(&bytes).map(PlaceOrdersBody::into_request);
         }
     }
 }

@@ -7,9 +7,9 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, OrderError},
-        instrument::{InstrumentKind, multiplier, ticker},
+        instrument::{InstrumentKind, base_ticker, contract_multiplier},
         market::Market,
-        order::{Order, OrderLink, Status},
+        order::{Order, OrderGroupRole, OrderStatus},
     },
     Credentials,
 };
@@ -20,12 +20,16 @@ use crate::{
 
 /// An account's order ids count up from this value plus one.
 const ORDER_ID_BASE: usize = 1_700_000_000;
-/// Characters that `conid` can encode.
-const SYMBOL_ALPHABET: &[u8; 37] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 ";
+/// Characters that a symbol may contain to be encoded as a contract id.
+const CONTRACT_ID_SYMBOL_CHARS: &[u8; 37] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 ";
 
 /// Encodes a symbol as a contract id, in base 38.
-pub(super) fn conid(symbol: &str) -> u64 {
-    let at = |letter: u8| SYMBOL_ALPHABET.iter().position(|one| *one == letter);
+pub(super) fn contract_id_for_symbol(symbol: &str) -> u64 {
+    let at = |letter: u8| {
+        CONTRACT_ID_SYMBOL_CHARS
+            .iter()
+            .position(|one| *one == letter)
+    };
     let letters = symbol
         .bytes()
         .map(|letter| 1 + at(letter).unwrap_or(36) as u64);
@@ -33,11 +37,11 @@ pub(super) fn conid(symbol: &str) -> u64 {
 }
 
 /// Decodes a contract id to its symbol.
-pub(super) fn symbol(mut conid: u64) -> Option<String> {
+pub(super) fn symbol_for_contract_id(mut conid: u64) -> Option<String> {
     let mut letters = Vec::new();
     while conid > 0 {
         let letter = (conid % 38).checked_sub(1)?;
-        letters.push(SYMBOL_ALPHABET[letter as usize]);
+        letters.push(CONTRACT_ID_SYMBOL_CHARS[letter as usize]);
         conid /= 38;
     }
     letters.reverse();
@@ -47,7 +51,7 @@ pub(super) fn symbol(mut conid: u64) -> Option<String> {
 }
 
 pub(super) fn security_type(symbol: &str) -> &'static str {
-    match InstrumentKind::of(symbol) {
+    match InstrumentKind::from_symbol(symbol) {
         InstrumentKind::UsStock | InstrumentKind::ForeignStock => "STK",
         InstrumentKind::Option => "OPT",
         InstrumentKind::Crypto => "CRYPTO",
@@ -56,9 +60,9 @@ pub(super) fn security_type(symbol: &str) -> &'static str {
 
 /// Returns the contract description. For an option it has the OCC symbol and multiplier in
 /// brackets, as in recorded positions.
-fn description(symbol: &str) -> String {
-    let ticker = ticker(symbol);
-    match InstrumentKind::of(symbol) {
+fn contract_description(symbol: &str) -> String {
+    let ticker = base_ticker(symbol);
+    match InstrumentKind::from_symbol(symbol) {
         InstrumentKind::Option => format!("{ticker:6} [{ticker:6}{} 100]", &symbol[ticker.len()..]),
         _ => ticker.replace('.', " "),
     }
@@ -70,85 +74,85 @@ pub(super) fn account_number(account: &Account) -> String {
     format!("DU{:07}", sum % 10_000_000)
 }
 
-pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
+pub(super) fn ibkr_order_id(account: &Account, id: Uuid) -> usize {
     let at = account.orders().iter().position(|order| order.id == id);
     ORDER_ID_BASE + 1 + at.unwrap_or_default()
 }
 
 /// Converts an IBKR order id to an index into the account's orders.
-pub(super) fn order_index(number: &str) -> Option<usize> {
+pub(super) fn order_index_from_ibkr_id(number: &str) -> Option<usize> {
     number.parse::<usize>().ok()?.checked_sub(ORDER_ID_BASE + 1)
 }
 
 /// Looks up an order by its IBKR order id.
 pub(super) fn find_order<'a>(account: &'a Account, number: &str) -> Option<&'a Order> {
-    account.orders().get(order_index(number)?)
+    account.orders().get(order_index_from_ibkr_id(number)?)
 }
 
 /// Renders the authentication status. `is_competing` means that the user has logged in elsewhere.
-pub(super) fn auth_status(is_competing: bool) -> Value {
+pub(super) fn auth_status_json(is_competing: bool) -> Value {
     json!({"authenticated": !is_competing, "established": !is_competing, "competing": is_competing, "connected": true,
            "message": "", "MAC": "00:00:00:00:00:00", "serverInfo": {"serverName": "play", "serverVersion": "1"},
            "fail": ""})
 }
 
-pub(super) fn tickle(login: &Credentials) -> Value {
+pub(super) fn keepalive_response_json(login: &Credentials) -> Value {
     json!({"session": login.0, "ssoExpires": 551_247, "collission": false, "userId": 1,
-           "hmds": {"error": "no bridge"}, "iserver": {"authStatus": auth_status(false)}})
+           "hmds": {"error": "no bridge"}, "iserver": {"authStatus": auth_status_json(false)}})
 }
 
-pub(super) fn accounts(number: &str) -> Value {
+pub(super) fn accounts_json(number: &str) -> Value {
     json!({"accounts": [number], "selectedAccount": number, "isFT": false, "isPaper": true,
            "sessionId": "play", "serverInfo": {"serverName": "play", "serverVersion": "1"}})
 }
 
-pub(super) fn portfolio_account(number: &str) -> Value {
+pub(super) fn portfolio_account_json(number: &str) -> Value {
     json!({"id": number, "accountId": number, "accountTitle": "", "currency": "USD", "type": "DEMO",
            "tradingType": "STKNOPT", "covestor": false})
 }
 
 /// Returns the client order id. The exits of a bracket have none.
-pub(super) fn order_ref(order: &Order) -> Option<&String> {
-    (!order.is_exit() || order.is_oco_leg()).then_some(&order.client_id)
+pub(super) fn reported_client_order_id(order: &Order) -> Option<&String> {
+    (!order.is_exit_leg() || order.is_oco_leg()).then_some(&order.client_order_id)
 }
 
 /// Renders a row of the day's live order list.
-pub(super) fn live_order(account: &Account, order: &Order) -> Value {
+pub(super) fn live_order_json(account: &Account, order: &Order) -> Value {
     let contract = order.symbol.replace('.', " ");
-    let kind = kind(order.kind);
+    let kind = order_type_name(order.order_type);
     // Undocumented, but present in recorded rows.
-    let parent = match order.link {
-        OrderLink::Exit { entry, .. } if !order.is_oco_leg() => {
-            Some(order_number(account, entry).to_string())
+    let parent = match order.group_role {
+        OrderGroupRole::Exit { entry_id, .. } if !order.is_oco_leg() => {
+            Some(ibkr_order_id(account, entry_id).to_string())
         }
         _ => None,
     };
     let mut row = json!({
         "acct": account_number(account),
         "account": account_number(account),
-        "conid": conid(&contract),
-        "conidex": conid(&contract).to_string(),
-        "orderId": order_number(account, order.id),
-        "cashCcy": InstrumentKind::of(&order.symbol).currency(),
-        "ticker": ticker(&order.symbol).replace('.', " "),
+        "conid": contract_id_for_symbol(&contract),
+        "conidex": contract_id_for_symbol(&contract).to_string(),
+        "orderId": ibkr_order_id(account, order.id),
+        "cashCcy": InstrumentKind::from_symbol(&order.symbol).currency(),
+        "ticker": base_ticker(&order.symbol).replace('.', " "),
         "secType": security_type(&order.symbol),
-        "remainingQuantity": decimal_to_json(order.remaining()),
-        "filledQuantity": decimal_to_json(order.filled),
+        "remainingQuantity": decimal_to_json(order.remaining_quantity()),
+        "filledQuantity": decimal_to_json(order.filled_quantity),
         "totalSize": decimal_to_json(order.quantity),
-        "status": status_name(order),
+        "status": order_status_name(order),
         "order_ccp_status": match order.status {
-            Status::Rejected => "Rejected",
-            _ => status_name(order),
+            OrderStatus::Rejected => "Rejected",
+            _ => order_status_name(order),
         },
         "avgPrice": order.average_price().map(|price| price.to_string()),
         "origOrderType": kind,
         "orderType": kind,
-        "order_ref": order_ref(order),
-        "timeInForce": time_in_force(order.time_in_force),
+        "order_ref": reported_client_order_id(order),
+        "timeInForce": time_in_force_name(order.time_in_force),
         "side": order.side.name().to_uppercase(),
-        "price": order.kind.limit().map(|price| price.to_string()).unwrap_or_default(),
+        "price": order.order_type.limit_price().map(|price| price.to_string()).unwrap_or_default(),
     });
-    if let Some(stop) = order.kind.stop() {
+    if let Some(stop) = order.order_type.stop_price() {
         // As recorded on a paper account in 2026.
         row["stop_price"] = json!(stop.to_string());
     }
@@ -159,47 +163,47 @@ pub(super) fn live_order(account: &Account, order: &Order) -> Value {
 }
 
 /// Renders the response of the order status endpoint.
-pub(super) fn order_status(account: &Account, order: &Order) -> Value {
+pub(super) fn order_status_json(account: &Account, order: &Order) -> Value {
     json!({
-        "order_id": order_number(account, order.id),
-        "conid": conid(&order.symbol.replace('.', " ")),
+        "order_id": ibkr_order_id(account, order.id),
+        "conid": contract_id_for_symbol(&order.symbol.replace('.', " ")),
         "symbol": order.symbol.replace('.', " "),
         "side": match order.side {
             Side::Buy => "B",
             Side::Sell => "S",
         },
-        "size": order.remaining().to_string(),
+        "size": order.remaining_quantity().to_string(),
         "total_size": order.quantity.to_string(),
-        "cum_fill": order.filled.to_string(),
+        "cum_fill": order.filled_quantity.to_string(),
         "currency": "USD",
         "account": account_number(account),
-        "order_type": kind(order.kind),
-        "order_status": status_name(order),
-        "tif": time_in_force(order.time_in_force),
+        "order_type": order_type_name(order.order_type),
+        "order_status": order_status_name(order),
+        "tif": time_in_force_name(order.time_in_force),
         "average_price": order.average_price().map(|price| price.to_string()),
-        "order_ref": order_ref(order),
+        "order_ref": reported_client_order_id(order),
     })
 }
 
-fn status_name(order: &Order) -> &'static str {
+fn order_status_name(order: &Order) -> &'static str {
     match order.status {
-        Status::Held => "PreSubmitted",
+        OrderStatus::AwaitingEntryFill => "PreSubmitted",
         // IBKR has no status for a partial fill.
-        Status::Working | Status::PartlyFilled => "Submitted",
-        Status::Filled => "Filled",
-        Status::Canceled | Status::Replaced => "Cancelled",
-        Status::Rejected => "Inactive",
+        OrderStatus::Open | OrderStatus::PartlyFilled => "Submitted",
+        OrderStatus::Filled => "Filled",
+        OrderStatus::Canceled | OrderStatus::Replaced => "Cancelled",
+        OrderStatus::Rejected => "Inactive",
     }
 }
 
-fn kind(kind: OrderType) -> String {
+fn order_type_name(kind: OrderType) -> String {
     match kind {
         OrderType::TrailingStop(_) => "TRAIL".into(),
         kind => kind.name().to_uppercase(),
     }
 }
 
-fn time_in_force(time_in_force: TimeInForce) -> &'static str {
+fn time_in_force_name(time_in_force: TimeInForce) -> &'static str {
     match time_in_force {
         TimeInForce::Day => "DAY",
         TimeInForce::GoodTillCanceled => "GTC",
@@ -207,7 +211,7 @@ fn time_in_force(time_in_force: TimeInForce) -> &'static str {
     }
 }
 
-pub(super) fn order_error(order_error: &OrderError) -> String {
+pub(super) fn order_error_message(order_error: &OrderError) -> String {
     match order_error {
         OrderError::InsufficientFunds { .. } => {
             "We cannot accept your order. Your available funds are insufficient.".into()
@@ -217,18 +221,18 @@ pub(super) fn order_error(order_error: &OrderError) -> String {
         } => {
             format!("You can sell {available} shares of {symbol} now.")
         }
-        OrderError::AlreadyFinal(_) => "The order cannot be changed any more.".into(),
-        OrderError::QuantityAlreadyFilled => "More than that is filled already.".into(),
+        OrderError::AlreadyInFinalState(_) => "The order cannot be changed any more.".into(),
+        OrderError::NewQuantityNotAboveFilled => "More than that is filled already.".into(),
         OrderError::DuplicateClientId | OrderError::NotFound(_) => "There is no such order.".into(),
     }
 }
 
 /// Renders the contracts that match a symbol, including foreign ones that clients must skip.
-pub(super) fn stock_contracts(symbol: &str) -> Value {
+pub(super) fn stock_contracts_json(symbol: &str) -> Value {
     let contract = |conid: u64, exchange: &str, is_us: bool| json!({"conid": conid, "exchange": exchange, "isUS": is_us});
-    let foreign = conid(&format!("{symbol} F"));
+    let foreign = contract_id_for_symbol(&format!("{symbol} F"));
     let contracts = [
-        contract(conid(symbol), "NASDAQ", true),
+        contract(contract_id_for_symbol(symbol), "NASDAQ", true),
         contract(foreign, "MEXI", false),
     ];
     json!([
@@ -237,37 +241,37 @@ pub(super) fn stock_contracts(symbol: &str) -> Value {
     ])
 }
 
-pub(super) fn quote(conid: u64, market: &mut Market) -> Value {
-    let quote = market.quote(&symbol(conid).unwrap_or_default());
+pub(super) fn quote_json(conid: u64, market: &mut Market) -> Value {
+    let quote = market.current_quote(&symbol_for_contract_id(conid).unwrap_or_default());
     json!({
         "conid": conid,
         "conidEx": conid.to_string(),
-        "31": quote.mid().to_string(),
+        "31": quote.mid_price().to_string(),
         "84": quote.bid.to_string(),
         "86": quote.ask.to_string(),
     })
 }
 
 /// Renders the positions in the format of the cached, paged endpoint.
-pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
+pub(super) fn position_rows_json(account: &Account, market: &mut Market) -> Vec<Value> {
     let positions = account.positions.iter();
     let rows = positions.map(|(symbol, positions)| {
         let (price, value) = (
-            market.quote(symbol).mid(),
-            market.value(symbol, positions.quantity),
+            market.current_quote(symbol).mid_price(),
+            market.position_value(symbol, positions.quantity),
         );
         json!({
             "acctId": account_number(account),
-            "conid": conid(&symbol.replace('.', " ")),
-            "contractDesc": description(symbol),
+            "conid": contract_id_for_symbol(&symbol.replace('.', " ")),
+            "contractDesc": contract_description(symbol),
             "position": decimal_to_json(positions.quantity),
             "mktPrice": decimal_to_json(price),
             "mktValue": decimal_to_json(value),
-            "currency": InstrumentKind::of(symbol).currency(),
-            "avgCost": decimal_to_json(positions.average_price() * multiplier(symbol)),
+            "currency": InstrumentKind::from_symbol(symbol).currency(),
+            "avgCost": decimal_to_json(positions.average_price() * contract_multiplier(symbol)),
             "avgPrice": decimal_to_json(positions.average_price()),
             "realizedPnl": 0.0,
-            "unrealizedPnl": decimal_to_json(value - positions.cost * multiplier(symbol)),
+            "unrealizedPnl": decimal_to_json(value - positions.cost_basis * contract_multiplier(symbol)),
             "assetClass": security_type(symbol),
         })
     });
@@ -275,13 +279,13 @@ pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
 }
 
 /// Renders the positions in the format of the real-time endpoint, which uses different field names.
-pub(super) fn realtime_positions(account: &Account, market: &mut Market) -> Value {
+pub(super) fn realtime_positions_json(account: &Account, market: &mut Market) -> Value {
     let names = [
         ("contractDesc", "description"),
         ("mktPrice", "marketPrice"),
         ("mktValue", "marketValue"),
     ];
-    let mut all = positions(account, market);
+    let mut all = position_rows_json(account, market);
     for positions in &mut all {
         positions["conid"] = json!(positions["conid"].to_string());
         let Some(positions) = positions.as_object_mut() else {
@@ -296,8 +300,8 @@ pub(super) fn realtime_positions(account: &Account, market: &mut Market) -> Valu
 }
 
 /// Renders the day's profit and loss.
-pub(super) fn daily_pnl(account: &Account, market: &mut Market) -> Value {
-    let total = account.cash + stock_market_value(account, market);
+pub(super) fn daily_pnl_json(account: &Account, market: &mut Market) -> Value {
+    let total = account.cash + positions_market_value(account, market);
     let deposits: Decimal = account.deposits.iter().map(|(_, cash)| cash).sum();
     let parts = json!({"rowType": 1, "dpl": decimal_to_json(total - account.initial_cash - deposits), "nl": decimal_to_json(total)});
     let part = format!("{}.Core", account_number(account));
@@ -305,15 +309,15 @@ pub(super) fn daily_pnl(account: &Account, market: &mut Market) -> Value {
 }
 
 /// Returns the market value of all positions.
-fn stock_market_value(account: &Account, market: &mut Market) -> Decimal {
+fn positions_market_value(account: &Account, market: &mut Market) -> Decimal {
     let positions = account.positions.iter();
     positions
-        .map(|(symbol, positions)| market.value(symbol, positions.quantity))
+        .map(|(symbol, positions)| market.position_value(symbol, positions.quantity))
         .sum()
 }
 
-pub(super) fn ledger(account: &Account, market: &mut Market) -> Value {
-    let positions = stock_market_value(account, market);
+pub(super) fn account_balances_json(account: &Account, market: &mut Market) -> Value {
+    let positions = positions_market_value(account, market);
     let sums = json!({
         "cashbalance": decimal_to_json(account.cash),
         "netliquidationvalue": decimal_to_json(account.cash + positions),
@@ -337,7 +341,7 @@ mod tests {
     proptest! {
         #[test]
         fn conid_round_trips_to_symbol(name in "[A-Z0-9]{1,8}( [A-Z])?") {
-            assert_eq!(symbol(conid(&name)), Some(name.replace(' ', ".")));
+            assert_eq!(symbol_for_contract_id(contract_id_for_symbol(&name)), Some(name.replace(' ', ".")));
         }
     }
 }

@@ -10,38 +10,39 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::{super::venue::Venue, Credentials, parse::Submission};
+use super::{super::venue::SimulatedExchange, Credentials, parse::OrderSubmission};
 use crate::{
     http::{self, HttpRequest, HttpResponse},
     order_types::OrderType,
 };
 
 /// Minimum time between requests for a rate-limited list.
-const MIN_LIST_INTERVAL: Duration = Duration::from_millis(4_900);
+const MIN_LIST_REQUEST_INTERVAL: Duration = Duration::from_millis(4_900);
 /// Time for which pages of positions are cached.
 const POSITION_CACHE_TTL: Duration = Duration::from_secs(60);
-/// User of requests without a token. They are assumed to come through the gateway, where a person
-/// has logged in.
+/// User name assumed for requests without a bearer token. Such requests are treated as coming
+/// through IBKR's gateway, where a person has logged in.
 const GATEWAY_USER: &str = "gateway";
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Sessions {
     /// Maps each bearer token to its user.
-    tokens: BTreeMap<String, String>,
+    user_by_token: BTreeMap<String, String>,
     /// Users who have called `/iserver/accounts` in this session.
-    initialized: BTreeSet<String>,
+    users_with_initialized_session: BTreeSet<String>,
     /// Ids of the confirmation prompts that each user has suppressed.
-    suppressed: BTreeMap<String, BTreeSet<String>>,
+    suppressed_prompts_by_user: BTreeMap<String, BTreeSet<String>>,
     /// Time of the last request for each rate-limited list, by user and path.
-    listed_at: BTreeMap<(String, String), Instant>,
-    /// Lists that each user has requested in this session. The first request returns an empty list.
-    primed: BTreeSet<(String, String)>,
+    last_list_request_times: BTreeMap<(String, String), Instant>,
+    /// Pairs of user and list (`orders` or `trades`) requested in the current session. The first
+    /// request for each returns an empty list.
+    lists_requested_in_session: BTreeSet<(String, String)>,
     /// Number of orders that each user had when the current session began.
-    prior_order_count: BTreeMap<String, usize>,
+    earlier_session_order_count: BTreeMap<String, usize>,
     /// Cached positions of each user, with the time they were read.
     position_cache: BTreeMap<String, (Instant, Vec<Value>)>,
     /// Each user's pending confirmation: its reply id and the order.
-    pending_confirmations: BTreeMap<String, (String, Submission)>,
+    pending_confirmations: BTreeMap<String, (String, OrderSubmission)>,
 }
 
 impl Sessions {
@@ -53,31 +54,35 @@ impl Sessions {
     pub(super) fn credentials_for_token(&self, token: Option<&str>) -> Option<Credentials> {
         let user = match token {
             None => GATEWAY_USER,
-            Some(token) => self.tokens.get(token)?,
+            Some(token) => self.user_by_token.get(token)?,
         };
         Some((user.to_owned(), String::new()))
     }
 
     /// Starts a new session for a user who has `orders` orders so far.
-    pub(super) fn renew(&mut self, user: &str, orders: usize) {
-        self.initialized.remove(user);
-        self.suppressed.remove(user);
+    pub(super) fn start_new_session(&mut self, user: &str, orders: usize) {
+        self.users_with_initialized_session.remove(user);
+        self.suppressed_prompts_by_user.remove(user);
         self.pending_confirmations.remove(user);
-        self.primed.retain(|(owner, _)| owner != user);
-        self.prior_order_count.insert(user.to_owned(), orders);
+        self.lists_requested_in_session
+            .retain(|(owner, _)| owner != user);
+        self.earlier_session_order_count
+            .insert(user.to_owned(), orders);
     }
 
     /// Returns the number of orders placed in earlier sessions.
-    pub(super) fn prior_order_count(&self, user: &str) -> usize {
-        self.prior_order_count
+    pub(super) fn earlier_session_order_count(&self, user: &str) -> usize {
+        self.earlier_session_order_count
             .get(user)
             .copied()
             .unwrap_or_default()
     }
 
     /// Marks a list as requested in this session, and returns whether it had been requested before.
-    pub(super) fn prime_list(&mut self, user: &str, path: &str) -> bool {
-        !self.primed.insert((user.to_owned(), path.to_owned()))
+    pub(super) fn mark_list_requested(&mut self, user: &str, path: &str) -> bool {
+        !self
+            .lists_requested_in_session
+            .insert((user.to_owned(), path.to_owned()))
     }
 
     /// Returns a user's cached positions, calling `load` if the cache has expired.
@@ -94,33 +99,36 @@ impl Sessions {
             .1
     }
 
-    pub(super) fn invalidate_positions(&mut self, user: &str) {
+    pub(super) fn invalidate_position_cache(&mut self, user: &str) {
         self.position_cache.remove(user);
     }
 
     pub(super) fn mark_initialized(&mut self, user: &str) {
-        self.initialized.insert(user.to_owned());
+        self.users_with_initialized_session.insert(user.to_owned());
     }
 
     pub(super) fn is_initialized(&self, user: &str) -> bool {
-        self.initialized.contains(user)
+        self.users_with_initialized_session.contains(user)
     }
 
     /// Returns whether a rate-limited list may be requested now, and if so records the request.
-    pub(super) fn try_acquire_list(&mut self, user: &str, path: &str) -> bool {
+    pub(super) fn try_acquire_list_request_permit(&mut self, user: &str, path: &str) -> bool {
         let key = (user.to_owned(), path.to_owned());
-        let last = self.listed_at.get(&key);
-        let has_waited = last.is_none_or(|last| last.elapsed() >= MIN_LIST_INTERVAL);
+        let last = self.last_list_request_times.get(&key);
+        let has_waited = last.is_none_or(|last| last.elapsed() >= MIN_LIST_REQUEST_INTERVAL);
         if has_waited {
-            self.listed_at.insert(key, Instant::now());
+            self.last_list_request_times.insert(key, Instant::now());
         }
         has_waited
     }
 
-    pub(super) fn suppress(&mut self, user: &str, ids: &Value) {
+    pub(super) fn suppress_prompts(&mut self, user: &str, ids: &Value) {
         let ids = ids.as_array().into_iter().flatten();
         let ids = ids.filter_map(Value::as_str).map(str::to_owned);
-        let suppressed = self.suppressed.entry(user.to_owned()).or_default();
+        let suppressed = self
+            .suppressed_prompts_by_user
+            .entry(user.to_owned())
+            .or_default();
         suppressed.extend(ids);
     }
 
@@ -129,12 +137,12 @@ impl Sessions {
     pub(super) fn request_confirmation(
         &mut self,
         user: &str,
-        submission: &Submission,
+        submission: &OrderSubmission,
     ) -> Option<Value> {
         self.pending_confirmations.remove(user);
         let order = submission.order_request();
-        let stop = order.oco_stop.as_ref().map(|(stop, _)| *stop);
-        let (id, text) = match stop.unwrap_or(order.kind) {
+        let stop = order.oco_stop_leg.as_ref().map(|(stop, _)| *stop);
+        let (id, text) = match stop.unwrap_or(order.order_type) {
             OrderType::Market => return None,
             OrderType::Stop { .. } | OrderType::TrailingStop(_) => (
                 "o10331",
@@ -145,7 +153,7 @@ impl Sessions {
                 "You are submitting an order without market data. Are you sure you want to submit this order?",
             ),
         };
-        let suppressed = self.suppressed.get(user);
+        let suppressed = self.suppressed_prompts_by_user.get(user);
         if suppressed.is_some_and(|suppressed| suppressed.contains(id)) {
             return None;
         }
@@ -162,7 +170,11 @@ impl Sessions {
     }
 
     /// Removes and returns the pending order with this reply id.
-    pub(super) fn take_confirmation(&mut self, user: &str, reply: &str) -> Option<Submission> {
+    pub(super) fn take_unconfirmed_order(
+        &mut self,
+        user: &str,
+        reply: &str,
+    ) -> Option<OrderSubmission> {
         let pending = self.pending_confirmations.get(user);
         pending.filter(|(pending, _)| pending == reply)?;
         self.pending_confirmations
@@ -172,17 +184,17 @@ impl Sessions {
 }
 
 /// Decodes the claims of a JWT without verifying its signature.
-fn unverified_claims(jwt: &str) -> Option<Value> {
+fn decode_unverified_jwt_claims(jwt: &str) -> Option<Value> {
     let body = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&body).ok()
 }
 
 /// Issues the OAuth access token for a client assertion, the first step of a login.
-pub(super) fn token(request: &HttpRequest) -> HttpResponse {
-    let form = request.form();
+pub(super) fn issue_access_token(request: &HttpRequest) -> HttpResponse {
+    let form = request.parse_form_body();
     let jwt = form
         .get("client_assertion")
-        .and_then(|jwt| unverified_claims(jwt));
+        .and_then(|jwt| decode_unverified_jwt_claims(jwt));
     match jwt.is_some_and(|claims| claims["sub"].is_string()) {
         true => {
             let body = json!({
@@ -191,9 +203,9 @@ pub(super) fn token(request: &HttpRequest) -> HttpResponse {
                 "expires_in": 86_399,
                 "scope": "sso-sessions.write",
             });
-            http::json(StatusCode::OK, &body)
+            http::json_response(StatusCode::OK, &body)
         }
-        false => http::json(
+        false => http::json_response(
             StatusCode::UNAUTHORIZED,
             &json!({"error": "invalid_client"}),
         ),
@@ -201,17 +213,21 @@ pub(super) fn token(request: &HttpRequest) -> HttpResponse {
 }
 
 /// Issues the token for a user's SSO session, the second step of a login.
-pub(super) fn open_sso_session(venue: &Venue, request: &HttpRequest) -> HttpResponse {
-    let jwt = unverified_claims(&String::from_utf8_lossy(request.body()));
+pub(super) fn open_sso_session(venue: &SimulatedExchange, request: &HttpRequest) -> HttpResponse {
+    let jwt = decode_unverified_jwt_claims(&String::from_utf8_lossy(request.body()));
     let user = jwt.and_then(|claims| claims["credential"].as_str().map(str::to_owned));
     let Some(user) = user.filter(|_| request.bearer_token().is_some()) else {
-        return http::json(
+        return http::json_response(
             StatusCode::UNAUTHORIZED,
             &json!({"error": "invalid_request"}),
         );
     };
     let token = format!("{:032x}", fastrand::u128(..));
-    venue.lock().ibkr.tokens.insert(token.clone(), user);
+    venue
+        .lock()
+        .ibkr_sessions
+        .user_by_token
+        .insert(token.clone(), user);
     let body = json!({"active": true, "access_token": token, "token_type": "Bearer"});
-    http::json(StatusCode::OK, &body)
+    http::json_response(StatusCode::OK, &body)
 }

@@ -10,8 +10,8 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::{
     super::{
         account::OrderUpdate,
-        socket::{self, Socket},
-        venue::{Venue, next_update},
+        socket::{self, UpgradedWebSocket},
+        venue::{SimulatedExchange, next_order_update},
     },
     Credentials, render,
 };
@@ -19,42 +19,49 @@ use crate::{http::HttpResponse, timestamp::now_ms};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between profit and loss updates.
-const PNL_INTERVAL: Duration = Duration::from_secs(1);
+const PNL_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Upgrades a request to a WebSocket and serves the stream on it.
-pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
+pub(in super::super) fn accept_websocket(
+    venue: Arc<SimulatedExchange>,
+    request: &mut Request<Incoming>,
+) -> HttpResponse {
     let query = request.uri().query().unwrap_or_default();
     let mut query = form_urlencoded::parse(query.as_bytes());
     let token = query.find(|(name, _)| name == "bearer_token");
     let login = venue
         .lock()
-        .ibkr
+        .ibkr_sessions
         .credentials_for_token(token.map(|(_, token)| token).as_deref());
     socket::accept_upgrade(request, async move |socket| match login {
-        Some(login) => serve(&venue, socket, &login).await,
+        Some(login) => serve_websocket(&venue, socket, &login).await,
         None => Ok(()),
     })
 }
 
-async fn serve(venue: &Venue, mut socket: Socket, login: &Credentials) -> Result<(), Error> {
+async fn serve_websocket(
+    venue: &SimulatedExchange,
+    mut socket: UpgradedWebSocket,
+    login: &Credentials,
+) -> Result<(), Error> {
     let updates = {
         let mut state = venue.lock();
         let customer = state.authenticate(&login.0, &login.1);
-        customer.map(|(_, customer)| customer.updates.subscribe())
+        customer.map(|(_, customer)| customer.order_update_tx.subscribe())
     };
     let Some(mut updates) = updates else {
         return Ok(());
     };
     let greeting = [
         json!({"topic": "system", "success": login.0, "isFT": false, "isPaper": true}),
-        json!({"topic": "sts", "args": render::auth_status(false)}),
+        json!({"topic": "sts", "args": render::auth_status_json(false)}),
     ];
     for payload in greeting {
         socket.send(Message::text(payload.to_string())).await?;
     }
     let (mut sends_orders, mut sends_pnl) = (false, false);
     let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
-    let mut pnl_timer = tokio::time::interval(PNL_INTERVAL);
+    let mut pnl_timer = tokio::time::interval(PNL_UPDATE_INTERVAL);
     loop {
         let payload = tokio::select! {
             message = socket.next() => match message.transpose()? {
@@ -72,8 +79,8 @@ async fn serve(venue: &Venue, mut socket: Socket, login: &Credentials) -> Result
                 }
                 Some(_) => continue,
             },
-            update = next_update(Some(&mut updates)) => match sends_orders {
-                true => order_message(venue, login, &update),
+            update = next_order_update(Some(&mut updates)) => match sends_orders {
+                true => order_update_message(venue, login, &update),
                 false => continue,
             },
             _ = pnl_timer.tick(), if sends_pnl => pnl_message(venue, login),
@@ -83,16 +90,21 @@ async fn serve(venue: &Venue, mut socket: Socket, login: &Credentials) -> Result
     }
 }
 
-fn pnl_message(venue: &Venue, login: &Credentials) -> Value {
+fn pnl_message(venue: &SimulatedExchange, login: &Credentials) -> Value {
     let mut state = venue.lock();
     let customer = state.authenticate(&login.0, &login.1);
-    let body = customer.map(|(market, customer)| render::daily_pnl(&customer.account, market));
+    let body = customer.map(|(market, customer)| render::daily_pnl_json(&customer.account, market));
     body.unwrap_or_default()
 }
 
-fn order_message(venue: &Venue, login: &Credentials, update: &OrderUpdate) -> Value {
+fn order_update_message(
+    venue: &SimulatedExchange,
+    login: &Credentials,
+    update: &OrderUpdate,
+) -> Value {
     let mut state = venue.lock();
     let customer = state.authenticate(&login.0, &login.1);
-    let body = customer.map(|(_, customer)| render::live_order(&customer.account, &update.order));
+    let body =
+        customer.map(|(_, customer)| render::live_order_json(&customer.account, &update.order));
     json!({"topic": "sor", "args": [body]})
 }

@@ -8,10 +8,13 @@ use time::OffsetDateTime;
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{FeeSchedule, commission},
-        instrument::ticker,
+        fees::{FeeChargeTimes, ibkr_commission},
+        instrument::base_ticker,
     },
-    render::{account_number, conid, order_number, order_ref, security_type},
+    render::{
+        account_number, contract_id_for_symbol, ibkr_order_id, reported_client_order_id,
+        security_type,
+    },
 };
 use crate::{json_fields::decimal_to_json, order_types::Side, timestamp};
 
@@ -20,9 +23,9 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 const MAX_HISTORY_DAYS: u32 = 7;
 
 /// Renders the trades of the last `days` days (default 1), newest first.
-pub(super) fn list(
+pub(super) fn render_recent_trades(
     account: &Account,
-    fee_schedule: &FeeSchedule,
+    fee_schedule: &FeeChargeTimes,
     days: Option<u32>,
     now: SystemTime,
 ) -> Value {
@@ -31,7 +34,7 @@ pub(super) fn list(
     let trades = trades.take_while(|(_, trade)| trade.executed_at >= since);
     trades
         .filter_map(|(index, trade)| {
-            trade_row(
+            render_trade_row(
                 account,
                 index,
                 trade,
@@ -41,8 +44,13 @@ pub(super) fn list(
         .collect()
 }
 
-fn trade_row(account: &Account, index: usize, trade: &Trade, is_charged: bool) -> Option<Value> {
-    let order = account.order(trade.order_id)?;
+fn render_trade_row(
+    account: &Account,
+    index: usize,
+    trade: &Trade,
+    is_charged: bool,
+) -> Option<Value> {
+    let order = account.find_order(trade.order_id)?;
     let contract = order.symbol.replace('.', " ");
     let (side, verb) = match order.side {
         Side::Buy => ("B", "Bought"),
@@ -53,25 +61,25 @@ fn trade_row(account: &Account, index: usize, trade: &Trade, is_charged: bool) -
     let (quantity, price) = (trade.quantity, trade.price);
     let mut row = json!({
         "execution_id": format!("0000e0d5.{:08x}.01.01", index + 1),
-        "symbol": ticker(&order.symbol).replace('.', " "),
+        "symbol": base_ticker(&order.symbol).replace('.', " "),
         "side": side,
         "order_description": format!("{verb} {quantity} @ {price} on ISLAND"),
         "trade_time": format!("{}-{hour:02}:{minute:02}:{second:02}", date.to_string().replace('-', "")),
-        "trade_time_r": timestamp::to_ms(trade.executed_at),
+        "trade_time_r": timestamp::to_unix_ms(trade.executed_at),
         "size": decimal_to_json(quantity),
         "price": price.to_string(),
-        "order_ref": order_ref(order),
+        "order_ref": reported_client_order_id(order),
         "exchange": "ISLAND",
         "net_amount": decimal_to_json(quantity * price),
         "account": account_number(account),
         "accountCode": account_number(account),
         "sec_type": security_type(&order.symbol),
-        "conid": conid(&contract),
-        "conidEx": conid(&contract).to_string(),
-        "order_id": order_number(account, order.id),
+        "conid": contract_id_for_symbol(&contract),
+        "conidEx": contract_id_for_symbol(&contract).to_string(),
+        "order_id": ibkr_order_id(account, order.id),
     });
     if is_charged {
-        row["commission"] = json!(commission(order, trade).to_string());
+        row["commission"] = json!(ibkr_commission(order, trade).to_string());
     }
     Some(row)
 }

@@ -12,53 +12,54 @@ use serde_json::json;
 use super::{
     super::{
         consent::{self, AuthorizationCodes, Credentials, random_token},
-        venue::{Venue, VenueState},
+        venue::{ExchangeState, SimulatedExchange},
     },
-    quirks::Quirks,
+    quirks::LoginQuirks,
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
-/// Lifetimes of access and refresh tokens.
+/// Lifetime of an access token.
 const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(30 * 60);
 const REFRESH_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 #[derive(Clone, Debug)]
-struct Token {
-    login: Credentials,
+struct IssuedToken {
+    credentials: Credentials,
     /// OAuth client that the token was issued to.
-    client: String,
+    oauth_client_id: String,
     expires_at: Instant,
 }
 
 /// Issued tokens, keyed by their value, and each login's quirks.
 #[derive(Debug, Default)]
-pub(in super::super) struct Logins {
-    access_tokens: BTreeMap<String, Token>,
-    refresh_tokens: BTreeMap<String, Token>,
-    /// Keyed by the login's account key.
-    quirks: BTreeMap<String, Quirks>,
+pub(in super::super) struct OAuthLogins {
+    access_tokens: BTreeMap<String, IssuedToken>,
+    refresh_tokens: BTreeMap<String, IssuedToken>,
+    /// Quirks enabled for each login, keyed by the login's account key.
+    quirks: BTreeMap<String, LoginQuirks>,
 }
 
-impl Logins {
+impl OAuthLogins {
     /// Returns the credentials for a valid access token.
     pub(super) fn credentials_for_token(&self, token: &str) -> Option<Credentials> {
         let found = self.access_tokens.get(token)?;
-        let is_valid = found.expires_at > Instant::now() && !self.quirks(&found.login.0).is_revoked;
-        is_valid.then(|| found.login.clone())
+        let is_valid =
+            found.expires_at > Instant::now() && !self.quirks(&found.credentials.0).is_revoked;
+        is_valid.then(|| found.credentials.clone())
     }
 
     /// Returns the quirks enabled for a login.
-    pub(super) fn quirks(&self, key: &str) -> Quirks {
+    pub(super) fn quirks(&self, key: &str) -> LoginQuirks {
         self.quirks.get(key).cloned().unwrap_or_default()
     }
 
     /// Replaces the quirks of a login.
-    pub(in super::super) fn set_quirks(&mut self, key: &str, quirks: Quirks) {
+    pub(in super::super) fn set_quirks(&mut self, key: &str, quirks: LoginQuirks) {
         self.quirks.insert(key.to_owned(), quirks);
     }
 
     /// Exchanges an authorization code or a refresh token for an access token and a refresh token.
-    fn exchange_grant(
+    fn exchange_grant_for_tokens(
         &mut self,
         codes: &mut AuthorizationCodes,
         grant_type: &str,
@@ -67,16 +68,17 @@ impl Logins {
     ) -> Option<(String, String)> {
         let now = Instant::now();
         let granted = match grant_type {
-            "authorization_code" => Token {
-                login: codes.redeem(grant, client)?,
-                client: client.to_owned(),
+            "authorization_code" => IssuedToken {
+                credentials: codes.redeem(grant, client)?,
+                oauth_client_id: client.to_owned(),
                 expires_at: now,
             },
             "refresh_token" => self.refresh_tokens.get(grant)?.clone(),
             _ => return None,
         };
-        let is_revoked = grant_type == "refresh_token" && self.quirks(&granted.login.0).is_revoked;
-        if is_revoked || granted.expires_at < now || granted.client != client {
+        let is_revoked =
+            grant_type == "refresh_token" && self.quirks(&granted.credentials.0).is_revoked;
+        if is_revoked || granted.expires_at < now || granted.oauth_client_id != client {
             return None;
         }
         let (access, refresh_token) = (format!("I0.{}@", random_token()), grant.to_owned());
@@ -84,24 +86,24 @@ impl Logins {
             // Refreshing does not extend the refresh token's week.
             "refresh_token" => refresh_token,
             _ => {
-                if let Some(quirks) = self.quirks.get_mut(&granted.login.0) {
+                if let Some(quirks) = self.quirks.get_mut(&granted.credentials.0) {
                     quirks.is_revoked = false;
                 }
                 let refresh_token = random_token();
-                let token = Token {
+                let token = IssuedToken {
                     expires_at: now + REFRESH_TOKEN_TTL,
                     ..granted.clone()
                 };
                 // A new login revokes the tokens of the previous one.
                 self.refresh_tokens
-                    .retain(|_, old| old.login != granted.login);
+                    .retain(|_, old| old.credentials != granted.credentials);
                 self.access_tokens
-                    .retain(|_, old| old.login != granted.login);
+                    .retain(|_, old| old.credentials != granted.credentials);
                 self.refresh_tokens.insert(refresh_token.clone(), token);
                 refresh_token
             }
         };
-        let token = Token {
+        let token = IssuedToken {
             expires_at: now + ACCESS_TOKEN_TTL,
             ..granted
         };
@@ -111,32 +113,41 @@ impl Logins {
 }
 
 /// Handles requests to `/v1/oauth/…`.
-pub(super) fn handle_request(venue: &Venue, request: &HttpRequest, endpoint: &str) -> HttpResponse {
+pub(super) fn handle_request(
+    venue: &SimulatedExchange,
+    request: &HttpRequest,
+    endpoint: &str,
+) -> HttpResponse {
     match (request.method.as_str(), endpoint) {
-        (_, "authorize") => consent::authorize(venue, request),
-        ("POST", "token") => token(venue, request),
-        _ => http::empty(StatusCode::NOT_FOUND),
+        (_, "authorize") => consent::handle_authorize_request(venue, request),
+        ("POST", "token") => handle_token_request(venue, request),
+        _ => http::empty_response(StatusCode::NOT_FOUND),
     }
 }
 
-fn token(venue: &Venue, request: &HttpRequest) -> HttpResponse {
+fn handle_token_request(venue: &SimulatedExchange, request: &HttpRequest) -> HttpResponse {
     let basic = request.header("authorization").unwrap_or_default();
     let basic = STANDARD.decode(basic.strip_prefix("Basic ").unwrap_or_default());
     let basic = String::from_utf8(basic.unwrap_or_default()).unwrap_or_default();
     let basic = basic.split_once(':');
     let Some((client, _)) = basic.filter(|(_, secret)| !secret.is_empty()) else {
         let body = json!({"error": "invalid_client"});
-        return http::json(StatusCode::UNAUTHORIZED, &body);
+        return http::json_response(StatusCode::UNAUTHORIZED, &body);
     };
-    let form = request.form();
+    let form = request.parse_form_body();
     let field = |name: &str| form.get(name).cloned().unwrap_or_default();
     let grant_type = field("grant_type");
     let grant = match grant_type.as_str() {
         "refresh_token" => field("refresh_token"),
         _ => field("code"),
     };
-    let VenueState { schwab, codes, .. } = &mut *venue.lock();
-    match schwab.exchange_grant(codes, &grant_type, &grant, client) {
+    let ExchangeState {
+        schwab_logins,
+        authorization_codes,
+        ..
+    } = &mut *venue.lock();
+    match schwab_logins.exchange_grant_for_tokens(authorization_codes, &grant_type, &grant, client)
+    {
         Some((access, refresh_token)) => {
             let body = json!({
                 "expires_in": ACCESS_TOKEN_TTL.as_secs(),
@@ -146,13 +157,13 @@ fn token(venue: &Venue, request: &HttpRequest) -> HttpResponse {
                 "access_token": access,
                 "id_token": random_token(),
             });
-            http::json(StatusCode::OK, &body)
+            http::json_response(StatusCode::OK, &body)
         }
         None => {
             let description =
                 r#"400 Bad Request: "{"error":"refresh_token_authentication_error"}""#;
             let body = json!({"error": "unsupported_token_type", "error_description": description});
-            http::json(StatusCode::BAD_REQUEST, &body)
+            http::json_response(StatusCode::BAD_REQUEST, &body)
         }
     }
 }

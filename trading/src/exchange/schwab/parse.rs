@@ -22,15 +22,16 @@ pub(super) struct OrderBody {
     stop_price_link_basis: Option<String>,
     order_strategy_type: String,
     #[serde(default)]
-    order_leg_collection: Vec<Leg>,
+    order_leg_collection: Vec<OrderLeg>,
     #[serde(default)]
     child_order_strategies: Vec<OrderBody>,
-    /// Parsed only to reject it, as Schwab does.
+    /// Client-chosen order tag. Parsed only so that orders with one can be rejected, as Schwab
+    /// does.
     tag: Option<Value>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Leg {
+struct OrderLeg {
     instruction: String,
     quantity: JsonDecimal,
     instrument: Instrument,
@@ -64,33 +65,34 @@ impl OrderBody {
             .map(Self::into_request);
         let both: Vec<OrderRequest> = both.collect::<Result<_, _>>()?;
         let (profit, loss) = match <[OrderRequest; 2]>::try_from(both) {
-            Ok([one, other]) if matches!(one.kind, OrderType::Limit { .. }) => (one, other),
+            Ok([one, other]) if matches!(one.order_type, OrderType::Limit { .. }) => (one, other),
             Ok([one, other]) => (other, one),
             Err(_) => return Err("an OCO must have two children".into()),
         };
         let shares =
             |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
-        let is_plain =
-            |request: &OrderRequest| request.exits.is_none() && request.oco_stop.is_none();
+        let is_plain = |request: &OrderRequest| {
+            request.bracket_exits.is_none() && request.oco_stop_leg.is_none()
+        };
         if !is_plain(&profit) || !is_plain(&loss) || shares(&profit) != shares(&loss) {
             return Err("both orders of an OCO must be for the same shares".into());
         }
-        if !matches!(profit.kind, OrderType::Limit { .. }) || !loss.kind.is_stop() {
+        if !matches!(profit.order_type, OrderType::Limit { .. }) || !loss.order_type.is_stop() {
             return Err("a standalone OCO must be a LIMIT order and a stop order".into());
         }
         Ok(OrderRequest {
-            oco_stop: Some((loss.kind, None)),
+            oco_stop_leg: Some((loss.order_type, None)),
             ..profit
         })
     }
 
     fn into_single_request(self) -> Result<OrderRequest, String> {
-        let exits = match self.order_strategy_type.as_str() {
+        let bracket_exits = match self.order_strategy_type.as_str() {
             "SINGLE" if self.child_order_strategies.is_empty() => None,
-            "TRIGGER" => Some(self.exits()?),
+            "TRIGGER" => Some(self.parse_bracket_exits()?),
             other => return Err(format!("unsupported orderStrategyType {other}")),
         };
-        let (kind, side) = (self.kind()?, self.side()?);
+        let (order_type, side) = (self.parse_order_type()?, self.parse_side()?);
         let [leg] = &self.order_leg_collection[..] else {
             return Err("orderLegCollection must have exactly one leg".into());
         };
@@ -115,14 +117,14 @@ impl OrderBody {
             return Err("session must be NORMAL".into());
         }
         Ok(OrderRequest {
-            client_id: None,
+            client_order_id: None,
             symbol,
             side,
-            kind,
-            time_in_force: self.time_in_force()?,
+            order_type,
+            time_in_force: self.parse_time_in_force()?,
             quantity: json_fields::parse_quantity("quantity", leg.quantity)?,
-            exits,
-            oco_stop: None,
+            bracket_exits,
+            oco_stop_leg: None,
         })
     }
 
@@ -130,15 +132,15 @@ impl OrderBody {
     pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, String> {
         let request = self.into_request()?;
         Ok(ReplaceRequest {
-            client_id: None,
+            client_order_id: None,
             quantity: Some(request.quantity),
-            limit: request.kind.limit(),
-            stop: request.kind.stop(),
+            limit_price: request.order_type.limit_price(),
+            stop_price: request.order_type.stop_price(),
             time_in_force: Some(request.time_in_force),
         })
     }
 
-    fn side(&self) -> Result<Side, String> {
+    fn parse_side(&self) -> Result<Side, String> {
         let leg = self.order_leg_collection.first();
         match leg.map(|leg| leg.instruction.as_str()) {
             Some("BUY" | "BUY_TO_COVER") => Ok(Side::Buy),
@@ -147,7 +149,7 @@ impl OrderBody {
         }
     }
 
-    fn time_in_force(&self) -> Result<TimeInForce, String> {
+    fn parse_time_in_force(&self) -> Result<TimeInForce, String> {
         match self.duration.as_deref() {
             Some("DAY") => Ok(TimeInForce::Day),
             Some("GOOD_TILL_CANCEL") => Ok(TimeInForce::GoodTillCanceled),
@@ -157,46 +159,46 @@ impl OrderBody {
         }
     }
 
-    fn kind(&self) -> Result<OrderType, String> {
+    fn parse_order_type(&self) -> Result<OrderType, String> {
         let name = match self.order_type.as_deref() {
             Some("MARKET") => "market",
             Some("LIMIT") => "limit",
             Some("STOP") => "stop",
             Some("STOP_LIMIT") => "stop_limit",
-            Some("TRAILING_STOP") => return self.trail(),
+            Some("TRAILING_STOP") => return self.parse_trailing_stop(),
             other => return Err(format!("unsupported orderType {other:?}")),
         };
-        json_fields::order_type(
+        json_fields::parse_order_type(
             name,
             PriceField::new("price", self.price),
             PriceField::new("stopPrice", self.stop_price),
         )
     }
 
-    fn trail(&self) -> Result<OrderType, String> {
+    fn parse_trailing_stop(&self) -> Result<OrderType, String> {
         let offset = PriceField::new("stopPriceOffset", self.stop_price_offset);
         let none = PriceField::new(offset.name, None);
         if !matches!(self.stop_price_link_basis.as_deref(), Some("BID" | "ASK")) {
             return Err("stopPriceLinkBasis must be BID or ASK".into());
         }
         match self.stop_price_link_type.as_deref() {
-            Some("VALUE") => json_fields::trailing_stop(offset, none),
-            Some("PERCENT") => json_fields::trailing_stop(none, offset),
+            Some("VALUE") => json_fields::parse_trailing_stop(offset, none),
+            Some("PERCENT") => json_fields::parse_trailing_stop(none, offset),
             other => Err(format!("unsupported stopPriceLinkType {other:?}")),
         }
     }
 
     /// Returns the two exits that a TRIGGER order activates, the take-profit first.
-    fn exits(&self) -> Result<(OrderType, OrderType), String> {
+    fn parse_bracket_exits(&self) -> Result<(OrderType, OrderType), String> {
         let [oco] = &self.child_order_strategies[..] else {
             return Err("a TRIGGER must have exactly one child".into());
         };
         let [one, other] = &oco.child_order_strategies[..] else {
             return Err("an OCO must have two children".into());
         };
-        let sides = (one.side()?, other.side()?);
-        let closing_side = self.side()?.opposite();
-        match (one.kind()?, other.kind()?) {
+        let sides = (one.parse_side()?, other.parse_side()?);
+        let closing_side = self.parse_side()?.opposite();
+        match (one.parse_order_type()?, other.parse_order_type()?) {
             _ if sides != (closing_side, closing_side) => {
                 Err("exits must close the position that the first order opens".into())
             }
@@ -214,31 +216,37 @@ mod tests {
 
     use super::*;
 
-    fn leg(instruction: &str) -> Value {
+    fn leg_collection_json(instruction: &str) -> Value {
         json!([{"instruction": instruction, "quantity": 5,
                 "instrument": {"symbol": "AAPL", "assetType": "EQUITY"}}])
     }
 
-    fn exit(kind: &str, name: &str, price: &str) -> Value {
+    fn exit_order_json(kind: &str, name: &str, price: &str) -> Value {
         json!({"orderStrategyType": "SINGLE", "session": "NORMAL", "duration": "GOOD_TILL_CANCEL",
-               "orderType": kind, name: price, "orderLegCollection": leg("SELL")})
+               "orderType": kind, name: price, "orderLegCollection": leg_collection_json("SELL")})
     }
 
     #[test]
     fn trigger_with_oco_children_parses_as_bracket() {
-        let exits = [exit("STOP", "stopPrice", "8"), exit("LIMIT", "price", "12")];
+        let exits = [
+            exit_order_json("STOP", "stopPrice", "8"),
+            exit_order_json("LIMIT", "price", "12"),
+        ];
         let order = json!({
             "orderStrategyType": "TRIGGER", "session": "NORMAL", "duration": "DAY", "orderType": "LIMIT",
-            "price": 10.5, "orderLegCollection": leg("BUY"),
+            "price": 10.5, "orderLegCollection": leg_collection_json("BUY"),
             "childOrderStrategies": [{"orderStrategyType": "OCO", "childOrderStrategies": exits}],
         });
         let request = from_value::<OrderBody>(order.clone())
             .unwrap()
             .into_request()
             .unwrap();
-        let (profit, loss) = request.exits.unwrap();
+        let (profit, loss) = request.bracket_exits.unwrap();
         assert_eq!((profit.name(), loss.name()), ("limit", "stop"));
-        assert_eq!(request.kind.limit(), Some("10.5".parse().unwrap()));
+        assert_eq!(
+            request.order_type.limit_price(),
+            Some("10.5".parse().unwrap())
+        );
         let mut tagged = order;
         tagged["tag"] = json!("mine");
         assert!(
@@ -251,15 +259,18 @@ mod tests {
 
     #[test]
     fn oco_requires_limit_and_stop_for_same_shares() {
-        let (profit, stop) = (exit("LIMIT", "price", "12"), exit("STOP", "stopPrice", "8"));
+        let (profit, stop) = (
+            exit_order_json("LIMIT", "price", "12"),
+            exit_order_json("STOP", "stopPrice", "8"),
+        );
         let request = |parts: &[Value]| {
             let pair = json!({"orderStrategyType": "OCO", "childOrderStrategies": parts});
             from_value::<OrderBody>(pair).unwrap().into_request()
         };
         for parts in [[&stop, &profit], [&profit, &stop]] {
             let request = request(&parts.map(Value::clone)).unwrap();
-            assert_eq!(request.kind.limit(), Some(12.into()));
-            assert_eq!(request.oco_stop.unwrap().0.stop(), Some(8.into()));
+            assert_eq!(request.order_type.limit_price(), Some(12.into()));
+            assert_eq!(request.oco_stop_leg.unwrap().0.stop_price(), Some(8.into()));
         }
         let mut other = stop.clone();
         other["orderLegCollection"][0]["quantity"] = json!(4);

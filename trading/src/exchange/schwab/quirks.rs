@@ -7,29 +7,32 @@ use serde::Deserialize;
 /// Quirks enabled for one login.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default, deny_unknown_fields)]
-pub(in super::super) struct Quirks {
+pub(in super::super) struct LoginQuirks {
     /// Seconds by which the broker's clock is ahead.
     #[serde(rename = "clock")]
     pub(super) clock_skew_secs: i64,
     /// Number of additional accounts, listed before the login's own. Users of Schwab-AutoTrader and
     /// schwab-api have accidentally traded their pension accounts this way.
     #[serde(rename = "more_accounts")]
-    pub(super) extra_accounts: u8,
+    pub(super) extra_account_count: u8,
     #[serde(rename = "names")]
-    pub(super) location_header: LocationHeader,
+    pub(super) location_header: LocationHeaderTarget,
     /// Accepts only orders that close a position, like `isClosingOnlyRestricted` in Schwab's
     /// OpenAPI description.
-    pub(super) closing_only: bool,
-    /// The login was revoked before its week was over, as after a password change.
+    #[serde(rename = "closing_only")]
+    pub(super) is_closing_only: bool,
+    /// Whether the login was revoked before its seven-day refresh token expired, as after a
+    /// password change.
     #[serde(rename = "ended")]
     pub(super) is_revoked: bool,
 }
 
-/// Order that the `Location` header of a placement response points to. Both deviations were
-/// reported for the API that Schwab took over (studerw/td-ameritrade-client#54).
+/// Order that the `Location` header of a placement response points to. A missing header and a wrong
+/// order were both reported for the TD Ameritrade API, which Schwab took over
+/// (studerw/td-ameritrade-client#54).
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum LocationHeader {
+pub(super) enum LocationHeaderTarget {
     #[default]
     #[serde(rename = "it")]
     NewOrder,
@@ -41,9 +44,9 @@ pub(super) enum LocationHeader {
     OtherOrder,
 }
 
-impl Quirks {
+impl LoginQuirks {
     /// Converts a time to the broker's skewed clock.
-    pub(super) fn broker_time(&self, at: SystemTime) -> SystemTime {
+    pub(super) fn to_broker_time(&self, at: SystemTime) -> SystemTime {
         let skew = Duration::from_secs(self.clock_skew_secs.unsigned_abs());
         match self.clock_skew_secs < 0 {
             true => at - skew,
@@ -53,7 +56,7 @@ impl Quirks {
 
     /// Returns the keys of all accounts of a login, in the order that the broker lists them.
     pub(super) fn account_keys(&self, key: &str) -> Vec<String> {
-        let more = (1..=self.extra_accounts).map(|number| format!("{key}#{number}"));
+        let more = (1..=self.extra_account_count).map(|number| format!("{key}#{number}"));
         more.chain([key.to_owned()]).collect()
     }
 }

@@ -11,17 +11,17 @@ use uuid::Uuid;
 use super::{
     super::{
         account::{Account, OrderError, Position},
-        instrument::{InstrumentKind, multiplier},
+        instrument::{InstrumentKind, contract_multiplier},
         market::Market,
-        order::{Order, OrderLink, Status},
+        order::{Order, OrderGroupRole, OrderStatus},
     },
     ORDER_ID_BASE,
-    quirks::Quirks,
+    quirks::LoginQuirks,
 };
 use crate::{
-    broker::schwab::schwab_duration,
+    broker::schwab::time_in_force_to_schwab,
     json_fields::decimal_to_json,
-    order_types::{Side, TrailOffset},
+    order_types::{Side, TrailingStopOffset},
     timestamp::{self, now_ms},
 };
 
@@ -38,30 +38,38 @@ pub(super) fn account_hash(account: &Account) -> String {
 }
 
 /// Returns Schwab's sequential id of an order.
-pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
+pub(super) fn schwab_order_id(account: &Account, id: Uuid) -> usize {
     let at = account.orders().iter().position(|order| order.id == id);
     ORDER_ID_BASE + 1 + at.unwrap_or_default()
 }
 
-pub(super) fn order(account: &Account, order: &Order, quirks: &Quirks) -> Value {
-    let render_single = |order: &Order| order_without_children(account, order, quirks);
+pub(super) fn order_json(account: &Account, order: &Order, quirks: &LoginQuirks) -> Value {
+    let render_single = |order: &Order| order_json_without_children(account, order, quirks);
     let mut body = render_single(order);
-    if let OrderLink::Entry { profit, loss } = order.link {
+    if let OrderGroupRole::Entry {
+        take_profit_id,
+        stop_loss_id,
+    } = order.group_role
+    {
         body["orderStrategyType"] = json!("TRIGGER");
-        body["childOrderStrategies"] = json!([oco_order(account, [profit, loss], quirks)]);
+        body["childOrderStrategies"] = json!([oco_order_json(
+            account,
+            [take_profit_id, stop_loss_id],
+            quirks
+        )]);
     }
     body
 }
 
 /// Renders an OCO pair. The container has no status and shares the id of its last leg, as recorded
 /// from the API that Schwab took over (in schwab-py's test data).
-pub(super) fn oco_order(account: &Account, both: [Uuid; 2], quirks: &Quirks) -> Value {
-    let parts = both.into_iter().filter_map(|id| account.order(id));
+pub(super) fn oco_order_json(account: &Account, both: [Uuid; 2], quirks: &LoginQuirks) -> Value {
+    let parts = both.into_iter().filter_map(|id| account.find_order(id));
     let is_open = parts.clone().any(|order| !order.status.is_final());
-    let parts = parts.map(|order| order_without_children(account, order, quirks));
+    let parts = parts.map(|order| order_json_without_children(account, order, quirks));
     json!({
         "orderStrategyType": "OCO",
-        "orderId": order_number(account, both[1]),
+        "orderId": schwab_order_id(account, both[1]),
         "cancelable": is_open,
         "editable": false,
         "accountNumber": account_number(account).parse::<u64>().unwrap_or_default(),
@@ -69,13 +77,13 @@ pub(super) fn oco_order(account: &Account, both: [Uuid; 2], quirks: &Quirks) -> 
     })
 }
 
-fn order_without_children(account: &Account, order: &Order, quirks: &Quirks) -> Value {
-    let broker_timestamp = |at| timestamp(quirks.broker_time(at));
+fn order_json_without_children(account: &Account, order: &Order, quirks: &LoginQuirks) -> Value {
+    let broker_timestamp = |at| format_timestamp(quirks.to_broker_time(at));
     let ended = order
         .status
         .is_final()
         .then(|| broker_timestamp(order.updated_at));
-    let instrument = instrument(&order.symbol);
+    let instrument = instrument_json(&order.symbol);
     let leg = json!({
         "orderLegType": instrument["assetType"],
         "legId": 1,
@@ -87,7 +95,7 @@ fn order_without_children(account: &Account, order: &Order, quirks: &Quirks) -> 
     let execution = order.average_price().map(|price| {
         let leg = json!({
             "legId": 1,
-            "quantity": decimal_to_json(order.filled),
+            "quantity": decimal_to_json(order.filled_quantity),
             "mismarkedQuantity": 0.0,
             "price": decimal_to_json(price),
             "time": broker_timestamp(order.updated_at),
@@ -95,48 +103,54 @@ fn order_without_children(account: &Account, order: &Order, quirks: &Quirks) -> 
         json!({
             "activityType": "EXECUTION",
             "executionType": "FILL",
-            "quantity": decimal_to_json(order.filled),
-            "orderRemainingQuantity": decimal_to_json(order.remaining()),
+            "quantity": decimal_to_json(order.filled_quantity),
+            "orderRemainingQuantity": decimal_to_json(order.remaining_quantity()),
             "executionLegs": [leg],
         })
     });
     let mut all = json!({
         "session": "NORMAL",
-        "duration": schwab_duration(order.time_in_force),
-        "orderType": order.kind.name().to_uppercase(),
+        "duration": time_in_force_to_schwab(order.time_in_force),
+        "orderType": order.order_type.name().to_uppercase(),
         "complexOrderStrategyType": "NONE",
         "quantity": decimal_to_json(order.quantity),
-        "filledQuantity": decimal_to_json(order.filled),
-        "remainingQuantity": decimal_to_json(order.remaining()),
+        "filledQuantity": decimal_to_json(order.filled_quantity),
+        "remainingQuantity": decimal_to_json(order.remaining_quantity()),
         "requestedDestination": "AUTO",
         "orderLegCollection": [leg],
         "orderStrategyType": "SINGLE",
-        "orderId": order_number(account, order.id),
+        "orderId": schwab_order_id(account, order.id),
         "cancelable": !order.status.is_final(),
         "editable": !order.status.is_final(),
-        "status": status(order.status),
+        "status": order_status_name(order.status),
         "enteredTime": broker_timestamp(order.created_at),
         "accountNumber": account_number(account).parse::<u64>().unwrap_or_default(),
     });
     for (name, value) in [
-        ("price", order.kind.limit().map(decimal_to_json)),
-        ("stopPrice", order.kind.stop().map(decimal_to_json)),
+        ("price", order.order_type.limit_price().map(decimal_to_json)),
+        (
+            "stopPrice",
+            order.order_type.stop_price().map(decimal_to_json),
+        ),
         (
             "stopPriceOffset",
             order
-                .kind
-                .trail()
+                .order_type
+                .trail_offset()
                 .map(|trail| decimal_to_json(trail.value())),
         ),
         (
             "stopPriceLinkType",
-            order.kind.trail().map(|trail| match trail {
-                TrailOffset::Amount(_) => json!("VALUE"),
-                TrailOffset::Percent(_) => json!("PERCENT"),
+            order.order_type.trail_offset().map(|trail| match trail {
+                TrailingStopOffset::Amount(_) => json!("VALUE"),
+                TrailingStopOffset::Percent(_) => json!("PERCENT"),
             }),
         ),
         ("closeTime", ended.map(Value::from)),
-        ("statusDescription", order.reason.clone().map(Value::from)),
+        (
+            "statusDescription",
+            order.rejection_reason.clone().map(Value::from),
+        ),
         ("orderActivityCollection", execution.map(|one| json!([one]))),
     ] {
         if let Some(value) = value {
@@ -146,9 +160,9 @@ fn order_without_children(account: &Account, order: &Order, quirks: &Quirks) -> 
     all
 }
 
-pub(super) fn instrument(symbol: &str) -> Value {
+pub(super) fn instrument_json(symbol: &str) -> Value {
     let cusip = format!("{:09X}", crc32fast::hash(symbol.as_bytes()));
-    match InstrumentKind::of(symbol) {
+    match InstrumentKind::from_symbol(symbol) {
         InstrumentKind::Option => {
             // The root is padded to six characters.
             let (root, contract) = symbol
@@ -156,7 +170,7 @@ pub(super) fn instrument(symbol: &str) -> Value {
                 .unwrap_or_default();
             let (symbol, multiplier) = (
                 format!("{root:6}{contract}"),
-                decimal_to_json(multiplier(symbol)),
+                decimal_to_json(contract_multiplier(symbol)),
             );
             json!({"assetType": "OPTION", "cusip": cusip, "symbol": symbol, "optionPremiumMultiplier": multiplier})
         }
@@ -165,24 +179,24 @@ pub(super) fn instrument(symbol: &str) -> Value {
     }
 }
 
-fn status(status: Status) -> &'static str {
+fn order_status_name(status: OrderStatus) -> &'static str {
     match status {
         // Schwab has no status for a partial fill.
-        Status::Working | Status::PartlyFilled => "WORKING",
-        Status::Held => "AWAITING_PARENT_ORDER",
-        Status::Filled => "FILLED",
-        Status::Canceled => "CANCELED",
-        Status::Replaced => "REPLACED",
-        Status::Rejected => "REJECTED",
+        OrderStatus::Open | OrderStatus::PartlyFilled => "WORKING",
+        OrderStatus::AwaitingEntryFill => "AWAITING_PARENT_ORDER",
+        OrderStatus::Filled => "FILLED",
+        OrderStatus::Canceled => "CANCELED",
+        OrderStatus::Replaced => "REPLACED",
+        OrderStatus::Rejected => "REJECTED",
     }
 }
 
-pub(super) fn account(account: &Account, market: &mut Market, quirks: &Quirks) -> Value {
+pub(super) fn account_json(account: &Account, market: &mut Market, quirks: &LoginQuirks) -> Value {
     let positions = account.positions.iter();
-    let positions = positions.map(|(symbol, held)| position(symbol, *held, market));
+    let positions = positions.map(|(symbol, held)| position_json(symbol, *held, market));
     let positions: Vec<Value> = positions.collect();
     let held = account.positions.iter();
-    let held = held.map(|(symbol, held)| market.value(symbol, held.quantity));
+    let held = held.map(|(symbol, held)| market.position_value(symbol, held.quantity));
     let total = decimal_to_json(account.cash + held.sum::<Decimal>());
     json!({
         "securitiesAccount": {
@@ -190,7 +204,7 @@ pub(super) fn account(account: &Account, market: &mut Market, quirks: &Quirks) -
             "accountNumber": account_number(account),
             "roundTrips": 0,
             "isDayTrader": false,
-            "isClosingOnlyRestricted": quirks.closing_only,
+            "isClosingOnlyRestricted": quirks.is_closing_only,
             "pfcbFlag": false,
             "positions": positions,
             "initialBalances": {
@@ -211,23 +225,23 @@ pub(super) fn account(account: &Account, market: &mut Market, quirks: &Quirks) -
     })
 }
 
-fn position(symbol: &str, held: Position, market: &mut Market) -> Value {
-    let value = market.value(symbol, held.quantity);
-    let change = decimal_to_json(value - held.cost * multiplier(symbol));
+fn position_json(symbol: &str, held: Position, market: &mut Market) -> Value {
+    let value = market.position_value(symbol, held.quantity);
+    let change = decimal_to_json(value - held.cost_basis * contract_multiplier(symbol));
     json!({
         "shortQuantity": decimal_to_json((-held.quantity).max(Decimal::ZERO)),
         "longQuantity": decimal_to_json(held.quantity.max(Decimal::ZERO)),
         "averagePrice": decimal_to_json(held.average_price()),
         "currentDayProfitLoss": change,
-        "instrument": instrument(symbol),
+        "instrument": instrument_json(symbol),
         "marketValue": decimal_to_json(value),
         "longOpenProfitLoss": change,
     })
 }
 
-pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
-    let quote = market.quote(&symbol.replace('/', "."));
-    let price = decimal_to_json(quote.mid());
+pub(super) fn quote_json(symbol: &str, market: &mut Market) -> Value {
+    let quote = market.current_quote(&symbol.replace('/', "."));
+    let price = decimal_to_json(quote.mid_price());
     let now = now_ms();
     json!({
         "assetMainType": "EQUITY",
@@ -246,7 +260,7 @@ pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
 }
 
 /// Renders the user preferences, which contain the stream's URL and login parameters.
-pub(super) fn preferences(account: &Account, host: &str) -> Value {
+pub(super) fn user_preferences_json(account: &Account, host: &str) -> Value {
     let number = account_number(account);
     json!({
         "accounts": [{"accountNumber": number, "primaryAccount": true, "type": "BROKERAGE"}],
@@ -261,7 +275,7 @@ pub(super) fn preferences(account: &Account, host: &str) -> Value {
     })
 }
 
-pub(super) fn order_error(order_error: &OrderError) -> String {
+pub(super) fn order_error_message(order_error: &OrderError) -> String {
     match order_error {
         OrderError::InsufficientFunds { .. } => {
             "You do not have enough available cash/buying power for this order.".into()
@@ -271,22 +285,22 @@ pub(super) fn order_error(order_error: &OrderError) -> String {
         } => {
             format!("You can sell {available} shares of {symbol} now.")
         }
-        OrderError::AlreadyFinal(order) => {
-            format!("The order is {} already.", status(order.status))
+        OrderError::AlreadyInFinalState(order) => {
+            format!("The order is {} already.", order_status_name(order.status))
         }
-        OrderError::QuantityAlreadyFilled => "More than that is filled already.".into(),
+        OrderError::NewQuantityNotAboveFilled => "More than that is filled already.".into(),
         OrderError::DuplicateClientId | OrderError::NotFound(_) => "There is no such order.".into(),
     }
 }
 
 /// Formats a timestamp as in Schwab's responses, in whole seconds.
-pub(super) fn timestamp(at: SystemTime) -> String {
-    let truncated = timestamp::from_ms(timestamp::to_ms(at) / 1_000 * 1_000);
+pub(super) fn format_timestamp(at: SystemTime) -> String {
+    let truncated = timestamp::from_unix_ms(timestamp::to_unix_ms(at) / 1_000 * 1_000);
     timestamp::format_rfc3339(truncated).replace('Z', "+0000")
 }
 
 /// Formats a timestamp for the `Date` header.
-pub(super) fn http_date(at: SystemTime) -> String {
+pub(super) fn format_http_date(at: SystemTime) -> String {
     let text = OffsetDateTime::from(at)
         .format(&Rfc2822)
         .unwrap_or_default();
@@ -294,10 +308,12 @@ pub(super) fn http_date(at: SystemTime) -> String {
 }
 
 /// Returns the stream's message type for an order status.
-pub(super) fn activity_type(side: Side, status: Status) -> &'static str {
+pub(super) fn stream_message_type(side: Side, status: OrderStatus) -> &'static str {
     match (status, side) {
-        (Status::Working | Status::Held, _) => "OrderAccepted",
-        (Status::PartlyFilled | Status::Filled, _) => "OrderFillCompleted",
-        (Status::Canceled | Status::Replaced | Status::Rejected, _) => "OrderUROutCompleted",
+        (OrderStatus::Open | OrderStatus::AwaitingEntryFill, _) => "OrderAccepted",
+        (OrderStatus::PartlyFilled | OrderStatus::Filled, _) => "OrderFillCompleted",
+        (OrderStatus::Canceled | OrderStatus::Replaced | OrderStatus::Rejected, _) => {
+            "OrderUROutCompleted"
+        }
     }
 }

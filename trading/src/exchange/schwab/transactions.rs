@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::{
     super::{
         account::{Account, Trade},
-        fees::{FeeSchedule, finra_taf_fee, sec_section_31_fee},
-        instrument::multiplier,
-        query_time,
+        fees::{FeeChargeTimes, finra_taf_fee, sec_section_31_fee},
+        instrument::contract_multiplier,
+        parse_query_time,
     },
-    quirks::Quirks,
-    render::{account_number, instrument, order_number, timestamp},
+    quirks::LoginQuirks,
+    render::{account_number, format_timestamp, instrument_json, schwab_order_id},
 };
 use crate::{http, json_fields::decimal_to_json, order_types::Side};
 
@@ -25,9 +25,9 @@ const MAX_DATE_RANGE: Duration = Duration::from_secs(366 * 24 * 3_600);
 const TRANSACTION_ID_BASE: usize = 80_000_000_000;
 
 pub(super) struct TransactionQuery {
-    from: SystemTime,
-    to: SystemTime,
-    types: Vec<String>,
+    start_time: SystemTime,
+    end_time: SystemTime,
+    transaction_types: Vec<String>,
 }
 
 impl TransactionQuery {
@@ -36,20 +36,20 @@ impl TransactionQuery {
             let text: Option<String> = request.query(name)?;
             text.ok_or_else(|| format!("{name} is required"))
         };
-        let (from, to) = (
-            query_time(&text("startDate")?)?,
-            query_time(&text("endDate")?)?,
+        let (start_time, end_time) = (
+            parse_query_time(&text("startDate")?)?,
+            parse_query_time(&text("endDate")?)?,
         );
-        if to
-            .duration_since(from)
+        if end_time
+            .duration_since(start_time)
             .is_ok_and(|range| range > MAX_DATE_RANGE)
         {
             return Err("the date range is longer than a year".into());
         }
         Ok(Self {
-            from,
-            to,
-            types: text("types")?.split(',').map(str::to_owned).collect(),
+            start_time,
+            end_time,
+            transaction_types: text("types")?.split(',').map(str::to_owned).collect(),
         })
     }
 
@@ -57,21 +57,21 @@ impl TransactionQuery {
     pub(super) fn execute(
         &self,
         account: &Account,
-        fee_schedule: &FeeSchedule,
-        quirks: &Quirks,
+        fee_schedule: &FeeChargeTimes,
+        quirks: &LoginQuirks,
         now: SystemTime,
     ) -> Value {
         let trades = account.trades.iter().enumerate().rev();
         let is_selected = |kind: &str, at| {
-            let is_within = (self.from..=self.to).contains(&quirks.broker_time(at));
-            is_within && self.types.iter().any(|it| it == kind)
+            let is_within = (self.start_time..=self.end_time).contains(&quirks.to_broker_time(at));
+            is_within && self.transaction_types.iter().any(|it| it == kind)
         };
         let trades = trades.filter(|(_, it)| {
             is_selected("TRADE", it.executed_at)
                 && fee_schedule.is_fee_reported(it.executed_at, now)
         });
         let trades = trades.filter_map(|(at, trade)| {
-            trade_transaction(account, TRANSACTION_ID_BASE + at + 1, trade, quirks)
+            render_trade_transaction(account, TRANSACTION_ID_BASE + at + 1, trade, quirks)
         });
         let deposits = account.deposits.iter().enumerate();
         let transfers = deposits.filter_map(|(index, (at, cash))| {
@@ -81,7 +81,7 @@ impl TransactionQuery {
                 "ACH_RECEIPT"
             };
             is_selected(kind, *at).then(|| {
-                let time = timestamp(quirks.broker_time(*at));
+                let time = format_timestamp(quirks.to_broker_time(*at));
                 json!({"activityId": TRANSACTION_ID_BASE - index, "time": time, "type": kind, "status": "VALID",
                        "netAmount": decimal_to_json(*cash), "transferItems": []})
             })
@@ -90,14 +90,14 @@ impl TransactionQuery {
     }
 }
 
-fn trade_transaction(
+fn render_trade_transaction(
     account: &Account,
     id: usize,
     trade: &Trade,
-    quirks: &Quirks,
+    quirks: &LoginQuirks,
 ) -> Option<Value> {
-    let order = account.order(trade.order_id)?;
-    let value = trade.quantity * trade.price * multiplier(&order.symbol);
+    let order = account.find_order(trade.order_id)?;
+    let value = trade.quantity * trade.price * contract_multiplier(&order.symbol);
     let (signed, change, sold) = match order.side {
         Side::Buy => (trade.quantity, -value, Decimal::ZERO),
         Side::Sell => (-trade.quantity, value, trade.quantity),
@@ -118,13 +118,13 @@ fn trade_transaction(
         })
         .collect();
     items.push(json!({
-        "instrument": instrument(&order.symbol),
+        "instrument": instrument_json(&order.symbol),
         "amount": decimal_to_json(signed),
         "cost": decimal_to_json(change),
         "price": decimal_to_json(trade.price),
         "positionEffect": if sold.is_zero() { "OPENING" } else { "CLOSING" },
     }));
-    let at = timestamp(quirks.broker_time(trade.executed_at));
+    let at = format_timestamp(quirks.to_broker_time(trade.executed_at));
     let paid: Decimal = fees.iter().map(|(_, fee)| fee).sum();
     Some(json!({
         "activityId": id,
@@ -135,7 +135,7 @@ fn trade_transaction(
         "subAccount": "MARGIN",
         "tradeDate": at,
         "positionId": id,
-        "orderId": order_number(account, order.id),
+        "orderId": schwab_order_id(account, order.id),
         "netAmount": decimal_to_json(change - paid),
         "transferItems": items,
     }))

@@ -9,36 +9,36 @@ impl World {
     pub(super) fn stop_faults(&mut self) -> CheckResult {
         self.faults_stopped = true;
         self.blocked_links.clear();
-        self.stalled_disks.clear();
-        self.gossip_blocked.clear();
+        self.hosts_with_stalled_disk.clear();
+        self.gossip_blocked_hosts.clear();
         for host in 0..self.hosts.len() {
             let it = &mut self.hosts[host];
             it.is_draining = it
                 .process
                 .as_ref()
                 .is_some_and(|it| it.handover_deadline_ms.is_some());
-            self.start(host)?;
+            self.start_host(host)?;
         }
         Ok(())
     }
 
     /// Checks that each slot has exactly one owner with a quorum-committed epoch and, if possible,
     /// a follower, and that both have finished their backfill.
-    pub(super) fn check_healthy(&self) -> CheckResult {
-        let hosts = self.hosts.iter().filter(|host| !host.is_gone);
+    pub(super) fn check_cluster_healthy(&self) -> CheckResult {
+        let hosts = self.hosts.iter().filter(|host| !host.has_left_permanently);
         let count = hosts.clone().count();
         if !self.blocked_links.is_empty() {
             return Err("links are blocked".into());
         }
-        if self.rates.is_elastic {
-            self.check_roster_settled()?;
+        if self.fault_rates.has_automatic_membership {
+            self.check_roster_converged()?;
         }
         for slot in 0..SLOT_COUNT as u8 {
             let (mut owners, mut replica_count, mut followed) = (0, 0, None);
             let mut following = Vec::new();
             for host in hosts.clone() {
                 let process = host.process.as_ref().ok_or("a host is down")?;
-                let peek = process.core.snapshot(slot);
+                let peek = process.slot_protocol.replica_snapshot(slot);
                 if let Some((epoch, quorum_committed, _)) = peek.owned_epoch {
                     owners += 1;
                     followed = peek.replica_set.get(1).map(|follower| (*follower, epoch));
@@ -46,8 +46,10 @@ impl World {
                     if !quorum_committed {
                         return Err(format!("slot {slot}: {epoch:?} is not quorum-committed"));
                     }
-                    let must_reopen =
-                        !self.rates.is_elastic && self.rules.is_enabled(Rule::ReopenOnGrowth);
+                    let must_reopen = !self.fault_rates.has_automatic_membership
+                        && self
+                            .enabled_rules
+                            .is_enabled(Rule::ReopenSlotOnRosterGrowth);
                     if peek.cluster_size < count as u64 && must_reopen {
                         return Err(format!(
                             "slot {slot}: {epoch:?} was opened for only {} nodes",
@@ -58,10 +60,10 @@ impl World {
                         return Err(format!("slot {slot}: {epoch:?} has no follower"));
                     }
                 }
-                let holds = peek.owned_epoch.is_some() || peek.following.is_some();
-                following.extend(peek.following.map(|epoch| (host.id, epoch)));
-                let lacks = self.profile == FaultProfile::SingleFault
-                    && peek.complete_above > self.lowest_available_seq(slot, &peek.chain);
+                let holds = peek.owned_epoch.is_some() || peek.followed_epoch.is_some();
+                following.extend(peek.followed_epoch.map(|epoch| (host.id, epoch)));
+                let lacks = self.fault_profile == FaultProfile::SingleFault
+                    && peek.complete_above_seq > self.lowest_available_seq(slot, &peek.epoch_chain);
                 if holds && (peek.is_backfilling || lacks) {
                     return Err(format!("slot {slot}: {:?} is still backfilling", host.id));
                 }
@@ -77,22 +79,26 @@ impl World {
     }
 
     /// Returns the commit position of a slot's owner.
-    pub(super) fn head(&self, slot: u8) -> Option<Position> {
+    pub(super) fn owner_commit_position(&self, slot: u8) -> Option<Position> {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
-        let mut open = processes.filter_map(|process| process.core.snapshot(slot).owned_epoch);
+        let mut open = processes
+            .filter_map(|process| process.slot_protocol.replica_snapshot(slot).owned_epoch);
         open.next().map(|(epoch, _, seq)| Position { epoch, seq })
     }
 
     /// Returns the lowest sequence number above which any node has a branch's entries.
     fn lowest_available_seq(&self, slot: u8, chain: &EpochChain) -> u64 {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
-        let peeks = processes.map(|process| process.core.snapshot(slot));
+        let peeks = processes.map(|process| process.slot_protocol.replica_snapshot(slot));
         let of_branch = peeks.filter(|peek| {
-            peek.chain
+            peek.epoch_chain
                 .last_epoch()
                 .is_some_and(|it| chain.contains_epoch(it))
         });
-        of_branch.map(|peek| peek.complete_above).min().unwrap_or(0)
+        of_branch
+            .map(|peek| peek.complete_above_seq)
+            .min()
+            .unwrap_or(0)
     }
 
     pub(super) fn holds_any_slot(&self, host: usize) -> bool {
@@ -100,30 +106,32 @@ impl World {
             return true;
         };
         let holds = |slot| {
-            let peek = process.core.snapshot(slot);
-            peek.owned_epoch.is_some() || peek.following.is_some()
+            let peek = process.slot_protocol.replica_snapshot(slot);
+            peek.owned_epoch.is_some() || peek.followed_epoch.is_some()
         };
         (0..SLOT_COUNT as u8).any(holds)
     }
 
     /// Invariants 3 and 7: every quorum-committed event is on the surviving branch and readable.
-    pub(super) fn check_committed_readable(&self) -> CheckResult {
+    pub(super) fn check_committed_events_readable(&self) -> CheckResult {
         for slot in 0..SLOT_COUNT as u8 {
-            let oracle = &self.oracles[usize::from(slot)];
-            if self.profile == FaultProfile::SingleFault && oracle.history_resets > 0 {
+            let oracle = &self.slot_oracles[usize::from(slot)];
+            if self.fault_profile == FaultProfile::SingleFault && oracle.history_reset_count > 0 {
                 return Err(format!("7: the history of slot {slot} was reset"));
             }
             for host in &self.hosts {
                 let Some(process) = &host.process else {
                     continue;
                 };
-                let peek = process.core.snapshot(slot);
+                let peek = process.slot_protocol.replica_snapshot(slot);
                 let Some((epoch, _, commit)) = peek.owned_epoch else {
                     continue;
                 };
-                let chain = oracle.chain(epoch).ok_or("the owner's epoch is unknown")?;
-                let readable = process.core.readable_seqs(slot);
-                for position in oracle.branch_positions(epoch, commit) {
+                let chain = oracle
+                    .epoch_chain(epoch)
+                    .ok_or("the owner's epoch is unknown")?;
+                let readable = process.slot_protocol.readable_seqs(slot);
+                for position in oracle.entry_positions_on_branch(epoch, commit) {
                     let Some(written) = oracle.entry_at(position) else {
                         continue;
                     };
@@ -131,16 +139,16 @@ impl World {
                         continue;
                     };
                     let trimmed = process
-                        .core
-                        .trim_watermark(slot, room)
-                        .max(peek.complete_above);
-                    let single_fault = self.profile == FaultProfile::SingleFault;
+                        .slot_protocol
+                        .room_trim_watermark(slot, room)
+                        .max(peek.complete_above_seq);
+                    let single_fault = self.fault_profile == FaultProfile::SingleFault;
                     let trimmed = if single_fault { 0 } else { trimmed };
                     if position.seq > trimmed && !readable.contains(&position.seq) {
                         return Err(format!(
                             "7: {position:?} is unreadable on {chain:?}, which is complete above \
                              {}",
-                            peek.complete_above
+                            peek.complete_above_seq
                         ));
                     }
                 }

@@ -3,35 +3,42 @@
 use super::host::Emit;
 use super::{CheckResult, Event, FaultProfile, World};
 use crate::slots::{
-    Action, LogWrite, OwnershipClaim, SlotRequest, SlotResponse, Slots, WriteToken,
+    Action, LogWrite, OwnershipClaim, SlotProtocol, SlotRequest, SlotResponse, WriteToken,
 };
 
 impl World {
     /// Returns a random latency for one disk write.
-    fn disk_latency_ms(&mut self) -> u64 {
-        if self.rng.percent(self.rates.slow_disk_percent) && !self.faults_stopped {
-            self.rng.below(1500)
+    fn random_disk_latency_ms(&mut self) -> u64 {
+        if self
+            .rng
+            .true_with_percent_chance(self.fault_rates.slow_disk_percent)
+            && !self.faults_stopped
+        {
+            self.rng.next_below(1500)
         } else {
-            self.rng.below(8)
+            self.rng.next_below(8)
         }
     }
 
     /// Executes a host's pending actions, immediately or at the end of its turn.
     pub(super) fn schedule_actions(&mut self, host: usize) -> CheckResult {
-        if self.rates.turn_ms == 0 || self.faults_stopped {
+        if self.fault_rates.input_batching_ms == 0 || self.faults_stopped {
             return self.run_actions(host);
         }
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };
-        if !std::mem::replace(&mut process.has_pending_turn, true) {
-            let (boot, after) = (process.boot, self.rng.below(self.rates.turn_ms));
-            self.schedule(after, Event::EndTurn(host, boot));
+        if !std::mem::replace(&mut process.has_batched_actions, true) {
+            let (boot, after) = (
+                process.boot_number,
+                self.rng.next_below(self.fault_rates.input_batching_ms),
+            );
+            self.schedule_event(after, Event::RunBatchedActions(host, boot));
         }
         Ok(())
     }
 
-    pub(super) fn on_turn_end(&mut self, host: usize, boot: u64) -> CheckResult {
+    pub(super) fn on_input_batch_end(&mut self, host: usize, boot: u64) -> CheckResult {
         if !self.is_current_boot(host, boot) {
             return Ok(());
         }
@@ -42,16 +49,19 @@ impl World {
     /// ticks, disk completions and gossip wait until the earlier actions are done.
     pub(super) fn run_actions(&mut self, host: usize) -> CheckResult {
         if let Some(process) = &mut self.hosts[host].process {
-            process.has_pending_turn = false;
+            process.has_batched_actions = false;
         }
         loop {
-            let actions = self.core(host).map(Slots::take_actions).unwrap_or_default();
+            let actions = self
+                .slot_protocol_mut(host)
+                .map(SlotProtocol::take_actions)
+                .unwrap_or_default();
             if actions.is_empty() {
                 let process = self.hosts[host].process.as_mut();
-                if let Some(cause) = process.and_then(|it| it.pending_reset.take()) {
-                    self.reset_identity(host, cause)?;
+                if let Some(cause) = process.and_then(|it| it.pending_identity_reset.take()) {
+                    self.assign_new_node_id(host, cause)?;
                 }
-                return self.check_promises(host);
+                return self.check_promises_never_decrease(host);
             }
             for action in actions {
                 self.run_action(host, action)?;
@@ -60,116 +70,126 @@ impl World {
     }
 
     fn run_action(&mut self, host: usize, action: Action) -> CheckResult {
-        let process_id = (host, self.hosts[host].boot);
+        let process_id = (host, self.hosts[host].boot_number);
         self.trace(|| match &action {
-            Action::Deliver { .. } => String::new(),
+            Action::DeliverEntries { .. } => String::new(),
             other => format!("host{host} {other:?}"),
         });
         match action {
-            Action::Send { to, slot, message } => {
-                self.check_send(host, slot, &message)?;
-                if let Some(to) = self.route(host, to) {
-                    self.send(host, to, slot, message);
+            Action::SendMessage { to, slot, message } => {
+                self.check_outgoing_message(host, slot, &message)?;
+                if let Some(to) = self.destination_host(host, to) {
+                    self.send_message(host, to, slot, message);
                 }
             }
-            Action::StoreLog {
+            Action::StoreLogWrites {
                 slot,
                 writes,
-                token,
+                write_token,
             } => {
                 for write in &writes {
                     if let LogWrite::PutEntry(entry) = write {
-                        let id_ttl_ms = self.id_ttl_ms();
+                        let id_ttl_ms = self.emit_id_ttl_ms();
                         let now_ms = self.now_ms;
-                        self.oracles[usize::from(slot)].record_stored(entry, now_ms, id_ttl_ms)?;
+                        self.slot_oracles[usize::from(slot)]
+                            .record_stored_entry(entry, now_ms, id_ttl_ms)?;
                     }
                 }
-                let up_to = self.hosts[host].disk.write(slot, writes);
-                if let Some(token) = token {
-                    let after = self.disk_latency_ms();
-                    self.schedule(
+                let up_to_batch_no = self.hosts[host].disk.queue_batch(slot, writes);
+                if let Some(write_token) = write_token {
+                    let after = self.random_disk_latency_ms();
+                    self.schedule_event(
                         after,
-                        Event::Flushed {
-                            process: process_id,
-                            up_to,
-                            token,
+                        Event::FlushCompletes {
+                            host_and_boot: process_id,
+                            up_to_batch_no,
+                            write_token,
                         },
                     );
                 }
             }
-            Action::SyncPromise {
+            Action::FsyncEpochPromise {
                 slot,
-                promise,
-                assignment,
-                token,
+                promised_epoch,
+                replica_assignment,
+                write_token,
             } => {
-                if let Some(record) = &assignment {
-                    self.oracles[usize::from(slot)].record_assignment_stored(record.epoch);
+                if let Some(record) = &replica_assignment {
+                    self.slot_oracles[usize::from(slot)].record_assignment_stored(record.epoch);
                 }
                 self.next_id += 1;
-                let up_to = self.next_id;
-                self.hosts[host]
-                    .disk
-                    .pending_syncs
-                    .push((up_to, slot, promise, assignment));
-                let after = self.disk_latency_ms();
-                if self.stalled_disks.contains(&host) {
+                let up_to_fsync_no = self.next_id;
+                self.hosts[host].disk.pending_promise_syncs.push((
+                    up_to_fsync_no,
+                    slot,
+                    promised_epoch,
+                    replica_assignment,
+                ));
+                let after = self.random_disk_latency_ms();
+                if self.hosts_with_stalled_disk.contains(&host) {
                     return Ok(());
                 }
-                self.schedule(
+                self.schedule_event(
                     after,
-                    Event::Synced {
-                        process: process_id,
-                        up_to,
-                        token,
+                    Event::FsyncCompletes {
+                        host_and_boot: process_id,
+                        up_to_fsync_no,
+                        write_token,
                     },
                 );
             }
-            Action::SyncMembership { membership, .. } if !self.rates.is_elastic => {
+            Action::FsyncMembership { membership, .. }
+                if !self.fault_rates.has_automatic_membership =>
+            {
                 self.hosts[host].disk.membership = *membership;
             }
-            Action::SyncMembership { membership, token } => {
-                if let Some(roster) = &membership.agreed {
-                    self.check_roster(roster)?;
+            Action::FsyncMembership {
+                membership,
+                write_token,
+            } => {
+                if let Some(roster) = &membership.agreed_roster {
+                    self.check_roster_change_is_valid(roster)?;
                 }
                 self.next_id += 1;
-                let (up_to, token) = (self.next_id, token.unwrap_or(WriteToken(0)));
+                let (up_to_fsync_no, write_token) =
+                    (self.next_id, write_token.unwrap_or(WriteToken(0)));
                 let disk = &mut self.hosts[host].disk;
-                disk.pending_memberships.push((up_to, *membership));
-                let after = self.disk_latency_ms();
-                self.schedule(
+                disk.pending_membership_syncs
+                    .push((up_to_fsync_no, *membership));
+                let after = self.random_disk_latency_ms();
+                self.schedule_event(
                     after,
-                    Event::Synced {
-                        process: process_id,
-                        up_to,
-                        token,
+                    Event::FsyncCompletes {
+                        host_and_boot: process_id,
+                        up_to_fsync_no,
+                        write_token,
                     },
                 );
             }
-            Action::ResetIdentity { cause } => {
+            Action::ResetNodeIdentity { cause } => {
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.pending_reset = Some(cause);
+                    process.pending_identity_reset = Some(cause);
                 }
             }
-            Action::GapAppended { .. } => self.elastic_stats.gaps_appended += 1,
-            Action::OpenStarted { slot, epoch } => {
+            Action::GapMarkerAppended { .. } => self.membership_stats.gaps_appended += 1,
+            Action::SlotOpenStarted { slot, epoch } => {
                 let id = self.hosts[host].id;
-                self.oracles[usize::from(slot)].record_opening(epoch, id)?;
+                self.slot_oracles[usize::from(slot)].record_epoch_open_started(epoch, id)?;
             }
-            Action::OpenAborted { .. } => self.stats.opens_aborted += 1,
-            Action::Opened {
+            Action::SlotOpenAborted { .. } => self.stats.opens_aborted += 1,
+            Action::SlotOpened {
                 slot,
                 epoch,
                 replica_set,
                 quorum_committed,
-                history_reset,
+                was_history_reset,
             } => {
                 self.stats.epochs_opened += 1;
                 self.stats.epochs_with_quorum += u64::from(quorum_committed);
-                self.stats.history_resets += u64::from(history_reset);
-                self.check_opened(host, slot, epoch, replica_set, quorum_committed)?;
+                self.stats.history_resets += u64::from(was_history_reset);
+                self.check_opened_epoch(host, slot, epoch, replica_set, quorum_committed)?;
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.claims.insert(
+                    process.slot_claims.insert(
                         slot,
                         OwnershipClaim {
                             quorum_committed,
@@ -178,64 +198,72 @@ impl World {
                     );
                 }
             }
-            Action::Demoted { .. } => {}
-            Action::Closed { slot } => {
+            Action::EpochLostQuorum { .. } => {}
+            Action::SlotClosed { slot } => {
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.claims.remove(&slot);
+                    process.slot_claims.remove(&slot);
                 }
             }
-            Action::Committed {
+            Action::LogCommitted {
                 slot,
                 position,
                 quorum_committed,
             } => {
                 self.stats.committed += 1;
-                self.oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
+                self.slot_oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
                 // With an agreed roster, invariant 13 applies instead.
-                if quorum_committed && !self.rates.is_elastic {
-                    self.check_superseded_commit(slot, position)?;
+                if quorum_committed && !self.fault_rates.has_automatic_membership {
+                    self.check_no_commit_in_stale_epoch(slot, position)?;
                 }
             }
-            Action::Respond {
+            Action::CompleteRequest {
                 request_id,
                 response,
             } => self.on_response(host, request_id, response)?,
             Action::EpochChanged { slot, .. } => self.on_epoch_changed(host, slot),
-            Action::RenewRecords { slot } => self.renew_records(host, slot),
-            Action::Joined {
-                request_id, start, ..
-            } => self.on_joined(host, request_id, start)?,
-            Action::Deliver { slot, entries } => self.deliver(host, slot, &entries)?,
-            Action::InterruptFeed { room, .. } => self.interrupt_room(host, &room),
-            Action::RecordEvicted { record_owner, .. } => self.on_evicted(host, record_owner),
+            Action::RenewRecoveryRecords { slot } => self.renew_recovery_records(host, slot),
+            Action::RoomJoined {
+                request_id,
+                start_position,
+                ..
+            } => self.on_room_joined(host, request_id, start_position)?,
+            Action::DeliverEntries { slot, entries } => {
+                self.deliver_entries(host, slot, &entries)?
+            }
+            Action::InterruptRoomFeed { room, .. } => self.close_sockets_in_room(host, &room),
+            Action::RecoveryRecordTakenOver {
+                evicted_connection, ..
+            } => self.close_replaced_socket(host, evicted_connection),
         }
         Ok(())
     }
 
     /// Returns the time for which emit ids must be deduplicated, or `None` if clocks jump.
-    fn id_ttl_ms(&self) -> Option<u64> {
-        match self.profile {
+    fn emit_id_ttl_ms(&self) -> Option<u64> {
+        match self.fault_profile {
             FaultProfile::ClockSkew => None,
-            FaultProfile::TightLimits => Some(2500),
-            _ => Some(super::ID_TTL_MS - 1000),
+            FaultProfile::TightLogLimits => Some(2500),
+            _ => Some(super::EMIT_ID_TTL_MS - 1000),
         }
     }
 
-    pub(super) fn emit(&mut self, host: usize, emit: Emit) -> CheckResult {
-        let now = self.now(host);
+    pub(super) fn submit_emit(&mut self, host: usize, emit: Emit) -> CheckResult {
+        let now = self.host_clock(host);
         let Some(process) = &mut self.hosts[host].process else {
-            self.unresolved_emits.push(emit);
+            self.emits_with_unknown_outcome.push(emit);
             return Ok(());
         };
         let request_id = process.next_id();
         let request = SlotRequest::Emit {
             room: emit.room.clone(),
-            id: emit.id.clone(),
+            emit_id: emit.id.clone(),
             payload: emit.id.clone(),
         };
         let slot = emit.slot;
-        process.emits.insert(request_id, emit);
-        process.core.request(request_id, slot, request, now);
+        process.pending_emits.insert(request_id, emit);
+        process
+            .slot_protocol
+            .submit_request(request_id, slot, request, now);
         self.schedule_actions(host)
     }
 
@@ -246,7 +274,7 @@ impl World {
         if let Some(purpose) = process.request_purposes.remove(&request_id) {
             return self.on_gateway_response(host, purpose, response);
         }
-        let Some(emit) = process.emits.remove(&request_id) else {
+        let Some(emit) = process.pending_emits.remove(&request_id) else {
             return Ok(());
         };
         match response {
@@ -256,15 +284,16 @@ impl World {
                 ..
             } => {
                 self.stats.emitted += 1;
-                if !quorum_committed && self.rates.is_elastic {
+                if !quorum_committed && self.fault_rates.has_automatic_membership {
                     self.emits_without_quorum.push((emit.clone(), position));
                 }
-                let oracle = &self.oracles[usize::from(emit.slot)];
+                let oracle = &self.slot_oracles[usize::from(emit.slot)];
                 let written = oracle.entry_at(position);
-                if written.is_none_or(|it| (&it.room, &it.id) != (&Some(emit.room), &emit.id)) {
+                if written.is_none_or(|it| (&it.room, &it.emit_id) != (&Some(emit.room), &emit.id))
+                {
                     return Err(format!(
                         "{position:?} holds {written:?}; the emit's id is at {:?}",
-                        oracle.locate_id(&emit.id)
+                        oracle.positions_of_emit_id(&emit.id)
                     ));
                 }
                 if !oracle.is_committed(position) {
@@ -276,7 +305,7 @@ impl World {
             }
             SlotResponse::Unavailable => {
                 self.stats.unavailable += 1;
-                self.unresolved_emits.push(emit);
+                self.emits_with_unknown_outcome.push(emit);
                 Ok(())
             }
             other => Err(format!("unexpected response to an emit: {other:?}")),
@@ -286,11 +315,12 @@ impl World {
     /// Ends a host's process: its pending emits become unresolved and its clients disconnect.
     pub(super) fn end_process(&mut self, host: usize) {
         if let Some(process) = self.hosts[host].process.take() {
-            self.unresolved_emits.extend(process.emits.into_values());
+            self.emits_with_unknown_outcome
+                .extend(process.pending_emits.into_values());
             for client in &mut self.clients {
                 if client
                     .connection
-                    .is_some_and(|(it, boot, _)| (it, boot) == (host, process.boot))
+                    .is_some_and(|(it, boot, _)| (it, boot) == (host, process.boot_number))
                 {
                     client.disconnect();
                 }

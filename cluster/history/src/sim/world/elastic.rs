@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::host::Host;
 use super::{CheckResult, Event, FaultProfile, World};
-use crate::identity::Boot;
-use crate::slots::{NodeId, ResetCause, Rule};
+use crate::identity::NodeBoot;
+use crate::slots::{IdentityResetCause, NodeId, Rule};
 
 /// Maximum number of hosts at a time.
 const MAX_HOSTS: usize = 7;
@@ -14,40 +14,47 @@ const MAX_HOSTS: usize = 7;
 const DRAIN_DEADLINE_MS: u64 = 8000;
 
 impl World {
-    pub(super) fn present_hosts(&self) -> impl Iterator<Item = &Host> + Clone {
-        self.hosts.iter().filter(|host| !host.is_gone)
+    pub(super) fn hosts_still_in_cluster(&self) -> impl Iterator<Item = &Host> + Clone {
+        self.hosts.iter().filter(|host| !host.has_left_permanently)
     }
 
     /// Whether two hosts have the same id. No other fault is injected meanwhile, because a clone
     /// that is partitioned from its original is indistinguishable from a restart.
-    pub(super) fn has_clone(&self) -> bool {
-        let ids: BTreeSet<NodeId> = self.present_hosts().map(|host| host.id).collect();
-        ids.len() < self.present_hosts().count()
+    pub(super) fn has_duplicate_node_id(&self) -> bool {
+        let ids: BTreeSet<NodeId> = self.hosts_still_in_cluster().map(|host| host.id).collect();
+        ids.len() < self.hosts_still_in_cluster().count()
     }
 
     /// Performs a random operation that the state of the cluster allows.
-    pub(super) fn orchestrate(&mut self, host: usize) -> CheckResult {
-        let is_healthy = self.check_healthy().is_ok();
-        let is_agreed = !self.rosters.is_empty();
+    pub(super) fn random_membership_operation(&mut self, host: usize) -> CheckResult {
+        let is_healthy = self.check_cluster_healthy().is_ok();
+        let is_agreed = !self.agreed_rosters.is_empty();
         let is_running = self.hosts[host].process.is_some();
-        let (count, size) = (self.present_hosts().count(), self.hosts[host].cluster_size);
+        let (count, size) = (
+            self.hosts_still_in_cluster().count(),
+            self.hosts[host].cluster_size,
+        );
         // Growth of a provisional roster is safe only while nothing else happens.
         let may_change = is_healthy
-            || (is_agreed && self.profile != FaultProfile::SingleFault && !self.has_clone());
-        match self.rng.below(100) {
+            || (is_agreed
+                && self.fault_profile != FaultProfile::SingleFault
+                && !self.has_duplicate_node_id());
+        match self.rng.next_below(100) {
             0..30 if may_change && count < MAX_HOSTS => {
-                let several = if is_agreed { self.rng.below(3) } else { 0 };
+                let several = if is_agreed { self.rng.next_below(3) } else { 0 };
                 (0..=several).try_for_each(|_| self.join_new_host())?;
             }
-            30..70 if may_change && is_agreed && count > size.max(2) => self.start_leaving(host),
+            30..70 if may_change && is_agreed && count > size.max(2) => self.start_handover(host),
             70..80 if is_healthy && is_agreed && is_running && count >= 3 => {
-                self.destroy(host);
+                self.destroy_host(host);
                 self.join_new_host()?;
             }
             80..85 if is_healthy && is_agreed && is_running && count < MAX_HOSTS => {
                 self.clone_host(host)?;
             }
-            85..95 if is_healthy && is_running && count >= 3 => self.forget_and_restart(host)?,
+            85..95 if is_healthy && is_running && count >= 3 => {
+                self.forget_node_then_restart_it(host)?
+            }
             _ => {}
         }
         Ok(())
@@ -55,19 +62,19 @@ impl World {
 
     /// Starts a node with an empty disk.
     pub(in crate::sim) fn join_new_host(&mut self) -> CheckResult {
-        self.elastic_stats.joined += 1;
+        self.membership_stats.joined += 1;
         let host = self.hosts.len();
         self.trace(|| format!("host{host} joins"));
         self.hosts.push(Host {
-            is_joiner: true,
+            joined_running_cluster: true,
             ..Host::new(host, self.hosts[0].cluster_size)
         });
-        self.start(host)
+        self.start_host(host)
     }
 
     /// Simulates SIGTERM: the host starts draining and handing over its slots.
-    pub(super) fn start_leaving(&mut self, host: usize) {
-        let deadline_ms = self.now(host).monotonic_ms + DRAIN_DEADLINE_MS;
+    pub(super) fn start_handover(&mut self, host: usize) {
+        let deadline_ms = self.host_clock(host).monotonic_ms + DRAIN_DEADLINE_MS;
         let it = &mut self.hosts[host];
         if let Some(process) = it
             .process
@@ -76,144 +83,169 @@ impl World {
         {
             it.is_draining = true;
             process.handover_deadline_ms = Some(deadline_ms);
-            process.core.start_handover(deadline_ms);
+            process.slot_protocol.start_handover(deadline_ms);
             self.trace(|| format!("host{host} drains"));
         }
     }
 
     /// Stops a draining node once its handover has finished or timed out. The node stays away only
     /// if it has left the roster with nothing to report.
-    pub(super) fn finish_leaving(&mut self, host: usize) {
-        let (now_ms, it) = (self.now(host).monotonic_ms, &self.hosts[host]);
+    pub(super) fn stop_host_if_handover_done(&mut self, host: usize) {
+        let (now_ms, it) = (self.host_clock(host).monotonic_ms, &self.hosts[host]);
         let Some(process) = &it.process else {
             return;
         };
         let Some((deadline_ms, progress)) = process
             .handover_deadline_ms
-            .zip(process.core.handover_progress())
+            .zip(process.slot_protocol.handover_progress())
         else {
             return;
         };
         if !progress.is_finished && now_ms < deadline_ms {
             return;
         }
-        let is_counted = process.core.membership().voters.contains(&it.id);
-        let sees_successor = process.routes.values().any(|other| self.is_ready(*other));
-        let is_done = progress.is_finished && progress.slots.is_empty() && sees_successor;
-        let has_left = is_done && !is_counted && progress.unconfirmed_rooms == 0;
-        let may_go = self.present_hosts().count() > it.cluster_size.max(2);
-        let never_returns = it.never_returns;
+        let is_counted = process.slot_protocol.membership().voters.contains(&it.id);
+        let sees_successor = process
+            .host_by_peer
+            .values()
+            .any(|other| self.is_host_ready(*other));
+        let is_done = progress.is_finished && progress.pending_slots.is_empty() && sees_successor;
+        let has_left = is_done && !is_counted && progress.unconfirmed_room_count == 0;
+        let may_go = self.hosts_still_in_cluster().count() > it.cluster_size.max(2);
+        let never_returns = it.stays_down_after_handover;
         self.trace(|| format!("host{host} stops: {progress:?}"));
-        self.stop(host);
-        if never_returns || (has_left && may_go && self.rng.percent(70)) {
-            self.elastic_stats.left += 1;
-            self.hosts[host].is_gone = true;
+        self.stop_host(host);
+        if never_returns || (has_left && may_go && self.rng.true_with_percent_chance(70)) {
+            self.membership_stats.left += 1;
+            self.hosts[host].has_left_permanently = true;
         } else {
-            self.elastic_stats.returned += u64::from(!is_counted);
-            self.start_later(host);
+            self.membership_stats.returned += u64::from(!is_counted);
+            self.schedule_restart(host);
         }
     }
 
     /// Kills a node and deletes its disk.
-    pub(super) fn destroy(&mut self, host: usize) {
-        self.elastic_stats.destroyed += 1;
+    pub(super) fn destroy_host(&mut self, host: usize) {
+        self.membership_stats.destroyed += 1;
         self.trace(|| format!("host{host} is destroyed"));
         self.end_process(host);
         self.hosts[host].disk.shut_down_cleanly();
-        self.hosts[host].is_gone = true;
-        self.lost_writes_at_ms
+        self.hosts[host].has_left_permanently = true;
+        self.last_write_loss_ms_by_node
             .insert(self.hosts[host].id, self.now_ms);
     }
 
     /// Starts a node from a snapshot of another's disk.
     pub(super) fn clone_host(&mut self, original: usize) -> CheckResult {
-        self.elastic_stats.cloned += 1;
+        self.membership_stats.cloned += 1;
         let (host, it) = (self.hosts.len(), &self.hosts[original]);
         self.trace(|| format!("host{host} is a clone of host{original}"));
         let mut clone = Host {
             id: it.id,
             disk: it.disk.clone(),
-            boot: it.boot,
-            is_unclean: it.process.is_some(),
+            boot_number: it.boot_number,
+            had_unclean_shutdown: it.process.is_some(),
             ..Host::new(host, it.cluster_size)
         };
-        clone.disk.kill(&mut self.rng);
+        clone.disk.simulate_process_kill(&mut self.rng);
         self.hosts.push(clone);
-        self.start(host)
+        self.start_host(host)
     }
 
     /// Stops a node, makes all others forget it, and later restarts it with its old disk.
-    fn forget_and_restart(&mut self, host: usize) -> CheckResult {
-        self.elastic_stats.forgotten += 1;
+    fn forget_node_then_restart_it(&mut self, host: usize) -> CheckResult {
+        self.membership_stats.forgotten += 1;
         self.trace(|| format!("host{host} is forgotten"));
-        self.stop(host);
+        self.stop_host(host);
         let id = self.hosts[host].id;
-        self.forgotten.insert(id);
+        self.forgotten_nodes.insert(id);
         for other in 0..self.hosts.len() {
-            if let Some(core) = self.core(other) {
-                core.forget(id);
+            if let Some(core) = self.slot_protocol_mut(other) {
+                core.forget_node(id);
                 self.run_actions(other)?;
             }
         }
-        let after = self.rng.below(6000);
-        self.schedule(after, Event::StartHost(host));
+        let after = self.rng.next_below(6000);
+        self.schedule_event(after, Event::StartHost(host));
         Ok(())
     }
 
     /// Returns whether a host is ready to hold slots. A new host must have met its cluster first.
-    pub(super) fn is_ready(&self, host: usize) -> bool {
+    pub(super) fn is_host_ready(&self, host: usize) -> bool {
         let it = &self.hosts[host];
-        it.process.is_some() && !it.is_draining && !it.awaits_first_contact
+        it.process.is_some() && !it.is_draining && !it.is_waiting_to_meet_cluster
     }
 
-    fn boot_of(&self, host: usize) -> Boot {
+    fn boot_of_host(&self, host: usize) -> NodeBoot {
         let it = &self.hosts[host];
-        Boot {
-            id: it.id,
-            number: it.boot,
-            previous: it.previous_boot,
+        NodeBoot {
+            node_id: it.id,
+            number: it.boot_number,
+            previous_number: it.previous_boot_number,
         }
     }
 
     /// Filters `visible` to the hosts that may use their node ids, as the driver does.
-    pub(super) fn filter_by_identity(
+    pub(super) fn hosts_with_accepted_id(
         &mut self,
         host: usize,
         mut visible: Vec<usize>,
     ) -> Vec<usize> {
-        let (own, now_ms) = (self.boot_of(host), self.now(host).monotonic_ms);
+        let (own, now_ms) = (self.boot_of_host(host), self.host_clock(host).monotonic_ms);
         visible.retain(|other| *other != host);
-        let boots: Vec<Boot> = visible.iter().map(|other| self.boot_of(*other)).collect();
+        let boots: Vec<NodeBoot> = visible
+            .iter()
+            .map(|other| self.boot_of_host(*other))
+            .collect();
         let has_met = visible
             .iter()
-            .any(|other| !self.hosts[*other].awaits_first_contact);
-        self.hosts[host].awaits_first_contact &= !has_met;
+            .any(|other| !self.hosts[*other].is_waiting_to_meet_cluster);
+        self.hosts[host].is_waiting_to_meet_cluster &= !has_met;
         let processes = visible.iter().flat_map(|it| &self.hosts[*it].process);
-        let is_outdated =
-            (processes.clone()).any(|it| it.identities.outdated.contains(&(own.id, own.number)));
-        let is_forgotten =
-            (processes.clone()).any(|it| it.core.membership().forgotten.contains(&own.id));
-        let detects = self.rules.is_enabled(Rule::DetectClones);
+        let is_outdated = (processes.clone()).any(|it| {
+            it.clone_check_result
+                .boots_with_outdated_disk
+                .contains(&(own.node_id, own.number))
+        });
+        let is_forgotten = (processes.clone()).any(|it| {
+            it.slot_protocol
+                .membership()
+                .forgotten_nodes
+                .contains(&own.node_id)
+        });
+        let detects = self.enabled_rules.is_enabled(Rule::DetectClonedDisk);
         let Some(process) = &mut self.hosts[host].process else {
             return visible;
         };
-        let mut found = process.clone_detector.check(own, &boots, now_ms);
-        found.is_contested &= detects;
+        let mut found = process.clone_detector.check_live_boots(own, &boots, now_ms);
+        found.is_own_id_duplicated &= detects;
         if is_forgotten {
-            process.pending_reset = Some(ResetCause::Forgotten);
-        } else if (found.is_clone || is_outdated) && detects {
-            process.pending_reset = Some(ResetCause::Cloned);
+            process.pending_identity_reset = Some(IdentityResetCause::ForgottenByOperator);
+        } else if (found.is_local_node_clone || is_outdated) && detects {
+            process.pending_identity_reset = Some(IdentityResetCause::ClonedDisk);
         }
         let accepted = visible.into_iter().zip(boots);
-        let accepted = accepted.filter(|(_, it)| found.accepted.get(&it.id) == Some(&it.number));
-        process.routes = accepted.map(|(other, boot)| (boot.id, other)).collect();
-        process.identities = found;
-        process.routes.values().copied().chain([host]).collect()
+        let accepted =
+            accepted.filter(|(_, it)| found.accepted_boots.get(&it.node_id) == Some(&it.number));
+        process.host_by_peer = accepted
+            .map(|(other, boot)| (boot.node_id, other))
+            .collect();
+        process.clone_check_result = found;
+        process
+            .host_by_peer
+            .values()
+            .copied()
+            .chain([host])
+            .collect()
     }
 
     /// Gives a node a new identity, and stores that before anything else happens.
-    pub(super) fn reset_identity(&mut self, host: usize, cause: ResetCause) -> CheckResult {
-        self.elastic_stats.identity_resets += 1;
+    pub(super) fn assign_new_node_id(
+        &mut self,
+        host: usize,
+        cause: IdentityResetCause,
+    ) -> CheckResult {
+        self.membership_stats.identity_resets += 1;
         self.trace(|| format!("host{host} is reset: {cause:?}"));
         self.next_id += 1;
         let id = NodeId(1000 + self.next_id);
@@ -225,13 +257,13 @@ impl World {
             .collect();
         sockets
             .into_iter()
-            .for_each(|conn| self.interrupt_socket(host, conn));
+            .for_each(|conn| self.close_interrupted_socket(host, conn));
         let it = &mut self.hosts[host];
-        (it.id, it.previous_boot) = (id, None);
+        (it.id, it.previous_boot_number) = (id, None);
         if let Some(process) = &mut it.process {
             process.request_purposes.clear();
-            process.identities = Default::default();
-            process.core.reset_identity(id, cause);
+            process.clone_check_result = Default::default();
+            process.slot_protocol.reset_node_identity(id, cause);
         }
         self.run_actions(host)?;
         let disk = &mut self.hosts[host].disk;

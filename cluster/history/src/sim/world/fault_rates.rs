@@ -11,44 +11,43 @@ use tidings_test_support::sim::SimRng;
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct FaultRates {
     /// Initial number of nodes, or `None` for a random number.
-    pub(super) hosts: Option<usize>,
-    /// Chance that a message is lost. `feed_loss_percent` applies in addition to `FeedOpen`
-    /// messages.
-    pub(super) loss_percent: u64,
-    pub(super) feed_loss_percent: u64,
+    pub(super) initial_host_count: Option<usize>,
+    /// Chance that any message is lost. `FeedOpen` messages are also lost with
+    /// `feed_open_loss_percent`.
+    pub(super) message_loss_percent: u64,
+    pub(super) feed_open_loss_percent: u64,
     /// Chance that a message is duplicated: for messages that open a slot, for `FeedOpen`, and for
     /// all others.
-    pub(super) duplicate_percent: [u64; 3],
+    pub(super) message_duplication_percents: [u64; 3],
     /// Delay of a duplicate after the original.
     pub(super) duplicate_delay_ms: u64,
     /// Chance that a message is delayed.
-    pub(super) delay_percent: u64,
+    pub(super) message_delay_percent: u64,
     /// Chance that a disk write is slow.
     pub(super) slow_disk_percent: u64,
     /// Chance that a process stalls at a tick.
-    pub(super) stall_percent: u64,
+    pub(super) process_stall_percent: u64,
     /// Interval at which a process reads its gossip state.
-    pub(super) gossip_poll_ms: u64,
+    pub(super) gossip_poll_interval_ms: u64,
     /// Time for which a process batches inputs before it executes their actions (a turn). Zero
     /// disables batching.
-    pub(super) turn_ms: u64,
-    /// Chance per step that a client joins or leaves a room. The next field is that of a
-    /// disconnect.
-    pub(super) room_change_percent: u64,
+    pub(super) input_batching_ms: u64,
+    /// Chance per step that a client joins or leaves a room.
+    pub(super) join_or_leave_percent: u64,
     pub(super) disconnect_percent: u64,
     /// Interval between random operations.
     pub(super) operation_interval_ms: u64,
     /// Time until a stopped host restarts.
-    pub(super) downtime_ms: u64,
+    pub(super) max_host_downtime_ms: u64,
     /// Chance that a network fault splits the cluster into two groups.
     pub(super) partition_percent: u64,
     /// Chance that an otherwise idle step adds a node.
-    pub(super) grow_percent: u64,
+    pub(super) add_node_percent: u64,
     /// Whether nodes run a version with automatic membership. If not, they behave as during an
     /// upgrade from one without.
-    pub(super) is_elastic: bool,
+    pub(super) has_automatic_membership: bool,
     /// Time after which a dead voter is removed even without a replacement.
-    pub(super) remove_after_ms: u64,
+    pub(super) remove_dead_voter_after_ms: u64,
     /// Time for which a link stays blocked.
     pub(super) link_outage_ms: u64,
 }
@@ -56,24 +55,24 @@ pub(in crate::sim) struct FaultRates {
 impl Default for FaultRates {
     fn default() -> Self {
         Self {
-            hosts: None,
-            loss_percent: 2,
-            feed_loss_percent: 0,
-            duplicate_percent: [15, 10, 2],
+            initial_host_count: None,
+            message_loss_percent: 2,
+            feed_open_loss_percent: 0,
+            message_duplication_percents: [15, 10, 2],
             duplicate_delay_ms: 3000,
-            delay_percent: 2,
+            message_delay_percent: 2,
             slow_disk_percent: 2,
-            stall_percent: 1,
-            gossip_poll_ms: 500,
-            turn_ms: 0,
-            room_change_percent: 12,
+            process_stall_percent: 1,
+            gossip_poll_interval_ms: 500,
+            input_batching_ms: 0,
+            join_or_leave_percent: 12,
             disconnect_percent: 5,
             operation_interval_ms: 60,
-            downtime_ms: 3000,
+            max_host_downtime_ms: 3000,
             partition_percent: 0,
-            grow_percent: 0,
-            is_elastic: false,
-            remove_after_ms: 300_000,
+            add_node_percent: 0,
+            has_automatic_membership: false,
+            remove_dead_voter_after_ms: 300_000,
             link_outage_ms: 6000,
         }
     }
@@ -83,12 +82,12 @@ impl FaultRates {
     /// Returns rates without any random faults.
     pub(in crate::sim) fn fault_free(hosts: usize) -> Self {
         Self {
-            hosts: Some(hosts),
-            loss_percent: 0,
-            duplicate_percent: [0, 0, 0],
-            delay_percent: 0,
+            initial_host_count: Some(hosts),
+            message_loss_percent: 0,
+            message_duplication_percents: [0, 0, 0],
+            message_delay_percent: 0,
             slow_disk_percent: 0,
-            stall_percent: 0,
+            process_stall_percent: 0,
             ..Self::default()
         }
     }
@@ -96,49 +95,52 @@ impl FaultRates {
     /// Draws each rate at random.
     pub(in crate::sim) fn random(rng: &mut SimRng) -> Self {
         Self {
-            hosts: *rng.pick(&[None, Some(2), Some(3), Some(4), Some(5)]),
-            loss_percent: *rng.pick(&[0, 2, 2, 15]),
-            feed_loss_percent: *rng.pick(&[0, 0, 40]),
-            duplicate_percent: [
+            initial_host_count: *rng.pick(&[None, Some(2), Some(3), Some(4), Some(5)]),
+            message_loss_percent: *rng.pick(&[0, 2, 2, 15]),
+            feed_open_loss_percent: *rng.pick(&[0, 0, 40]),
+            message_duplication_percents: [
                 *rng.pick(&[15, 70]),
                 *rng.pick(&[10, 80]),
                 *rng.pick(&[2, 30]),
             ],
             duplicate_delay_ms: *rng.pick(&[3000, 500, 100]),
-            delay_percent: *rng.pick(&[2, 2, 20]),
+            message_delay_percent: *rng.pick(&[2, 2, 20]),
             slow_disk_percent: *rng.pick(&[0, 2, 20, 50]),
-            stall_percent: 1,
-            gossip_poll_ms: *rng.pick(&[500, 500, 3000, 50]),
-            turn_ms: *rng.pick(&[0, 0, 20, 100]),
-            room_change_percent: *rng.pick(&[12, 12, 60]),
+            process_stall_percent: 1,
+            gossip_poll_interval_ms: *rng.pick(&[500, 500, 3000, 50]),
+            input_batching_ms: *rng.pick(&[0, 0, 20, 100]),
+            join_or_leave_percent: *rng.pick(&[12, 12, 60]),
             disconnect_percent: *rng.pick(&[5, 5, 30]),
             operation_interval_ms: *rng.pick(&[60, 60, 10]),
-            downtime_ms: *rng.pick(&[3000, 100, 500]),
+            max_host_downtime_ms: *rng.pick(&[3000, 100, 500]),
             partition_percent: *rng.pick(&[0, 50, 90]),
-            grow_percent: *rng.pick(&[0, 0, 40]),
+            add_node_percent: *rng.pick(&[0, 0, 40]),
             ..Self::default()
         }
     }
 
     /// Returns rates for a world with automatic membership, based on either default or random
     /// rates.
-    pub(in crate::sim) fn random_elastic(rng: &mut SimRng, profile: FaultProfile) -> Self {
+    pub(in crate::sim) fn random_with_auto_membership(
+        rng: &mut SimRng,
+        profile: FaultProfile,
+    ) -> Self {
         // A single replica cannot survive a power loss.
         let min_hosts = if profile == FaultProfile::SingleFault {
             2
         } else {
             1
         };
-        let rates = match rng.percent(50) {
+        let rates = match rng.true_with_percent_chance(50) {
             true => Self::default(),
             false => Self::random(rng),
         };
         Self {
-            hosts: Some(*rng.pick(&[min_hosts, 2, 3, 3, 3, 4])),
+            initial_host_count: Some(*rng.pick(&[min_hosts, 2, 3, 3, 3, 4])),
             operation_interval_ms: *rng.pick(&[60, 120, 400]),
             partition_percent: *rng.pick(&[0, 50, 90]),
-            is_elastic: true,
-            remove_after_ms: *rng.pick(&[10_000, 300_000]),
+            has_automatic_membership: true,
+            remove_dead_voter_after_ms: *rng.pick(&[10_000, 300_000]),
             link_outage_ms: *rng.pick(&[6000, 6000, 16_000]),
             ..rates
         }

@@ -10,88 +10,102 @@ use crate::slots::{Room, Rule, SlotNo};
 pub(super) const ROOMS: [(&str, SlotNo); 5] =
     [("a:0", 0), ("b:0", 0), ("c:0", 0), ("a:1", 1), ("b:1", 1)];
 
-pub(super) fn room(name: &'static str) -> Room {
+pub(super) fn room_key(name: &'static str) -> Room {
     Bytes::from_static(name.as_bytes())
 }
 
 impl World {
-    pub(super) fn random_operation(&mut self) -> CheckResult {
+    pub(super) fn run_random_operation(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
         }
-        let host = self.rng.below(self.hosts.len() as u64) as usize;
+        let host = self.rng.next_below(self.hosts.len() as u64) as usize;
         // A draining node already counts as one fault, so its departure is the only change allowed
         // next.
         let draining = (0..self.hosts.len()).find(|it| self.hosts[*it].is_draining);
-        let single_fault = self.profile == FaultProfile::SingleFault;
-        match self.rng.below(1000) {
-            0..500 => self.emit_random(host)?,
+        let single_fault = self.fault_profile == FaultProfile::SingleFault;
+        match self.rng.next_below(1000) {
+            0..500 => self.emit_random_event(host)?,
             500..600 => self.retry_emit(host)?,
-            600..640 => self.hosts[host].disk.write_back(),
-            640..760 if self.rates.is_elastic => self.orchestrate(host)?,
-            760..800 if self.rates.is_elastic => {}
-            640..660 => self.grow()?,
-            660..690 => self.shrink(draining.unwrap_or(host))?,
-            690..800 => self.maybe_grow()?,
-            _ if !self.rng.percent(self.fault_percent) => {}
-            _ if single_fault && self.check_healthy().is_err() => {}
+            600..640 => self.hosts[host].disk.make_flushed_batches_durable(),
+            640..760 if self.fault_rates.has_automatic_membership => {
+                self.random_membership_operation(host)?
+            }
+            760..800 if self.fault_rates.has_automatic_membership => {}
+            640..660 => self.add_host_if_healthy()?,
+            660..690 => self.remove_host_if_unused(draining.unwrap_or(host))?,
+            690..800 => self.maybe_add_host()?,
+            _ if !self
+                .rng
+                .true_with_percent_chance(self.fault_injection_percent) => {}
+            _ if single_fault && self.check_cluster_healthy().is_err() => {}
             _ if single_fault && draining.is_some() => {}
-            _ if self.has_clone() => {}
+            _ if self.has_duplicate_node_id() => {}
             800..880 => self.block_random_link(),
-            880..910 => self.suspect_random_peer(host),
-            910..940 => self.kill(host),
-            940..960 => self.cut_power(host),
-            960..970 => self.drain(host)?,
-            _ => self.step_clock(host),
+            880..910 => self.suspect_random_peer_is_dead(host),
+            910..940 => self.kill_host(host),
+            940..960 => self.inject_power_cut(host),
+            960..970 => self.drain_or_stop_host(host)?,
+            _ => self.jump_wall_clock(host),
         }
-        let after = self.rng.below(self.rates.operation_interval_ms);
-        self.schedule(after, Event::RandomOperation);
+        let after = self.rng.next_below(self.fault_rates.operation_interval_ms);
+        self.schedule_event(after, Event::RandomOperation);
         Ok(())
     }
 
-    pub(super) fn emit_random(&mut self, host: usize) -> CheckResult {
+    pub(super) fn emit_random_event(&mut self, host: usize) -> CheckResult {
         let (name, slot) = *self.rng.pick(&ROOMS);
         self.next_id += 1;
         let id = Bytes::from(format!("id{}", self.next_id));
         let emit = Emit {
             slot,
-            room: room(name),
+            room: room_key(name),
             id,
         };
-        if self.rng.percent(10) {
+        if self.rng.true_with_percent_chance(10) {
             // The backend retries this emit whatever the response.
-            self.unresolved_emits.push(emit.clone());
+            self.emits_with_unknown_outcome.push(emit.clone());
         }
-        self.emit(host, emit)
+        self.submit_emit(host, emit)
     }
 
     fn retry_emit(&mut self, host: usize) -> CheckResult {
-        if self.unresolved_emits.is_empty() {
+        if self.emits_with_unknown_outcome.is_empty() {
             return Ok(());
         }
         self.stats.emits_retried += 1;
-        let at = self.rng.below(self.unresolved_emits.len() as u64) as usize;
-        let emit = self.unresolved_emits.swap_remove(at);
-        self.emit(host, emit)
+        let at = self
+            .rng
+            .next_below(self.emits_with_unknown_outcome.len() as u64) as usize;
+        let emit = self.emits_with_unknown_outcome.swap_remove(at);
+        self.submit_emit(host, emit)
     }
 
-    fn maybe_grow(&mut self) -> CheckResult {
-        if self.rates.grow_percent > 0 && self.rng.percent(self.rates.grow_percent) {
-            return self.grow();
+    fn maybe_add_host(&mut self) -> CheckResult {
+        if self.fault_rates.add_node_percent > 0
+            && self
+                .rng
+                .true_with_percent_chance(self.fault_rates.add_node_percent)
+        {
+            return self.add_host_if_healthy();
         }
         Ok(())
     }
 
     /// Splits the hosts into two random groups and blocks all links between them.
     fn partition_randomly(&mut self) {
-        let duration_ms = 300 + self.rng.below(self.rates.link_outage_ms);
-        let sides: Vec<bool> = self.hosts.iter().map(|_| self.rng.percent(50)).collect();
+        let duration_ms = 300 + self.rng.next_below(self.fault_rates.link_outage_ms);
+        let sides: Vec<bool> = self
+            .hosts
+            .iter()
+            .map(|_| self.rng.true_with_percent_chance(50))
+            .collect();
         for (from, side) in sides.iter().enumerate() {
             for (to, other) in sides.iter().enumerate() {
                 if side != other {
                     self.stats.links_blocked += 1;
                     self.blocked_links.insert((from, to));
-                    self.schedule(duration_ms, Event::HealLink(from, to));
+                    self.schedule_event(duration_ms, Event::HealLink(from, to));
                 }
             }
         }
@@ -99,159 +113,176 @@ impl World {
 
     /// Blocks the links between a host and one or all other hosts, in one or both directions.
     fn block_random_link(&mut self) {
-        if self.rates.partition_percent > 0 && self.rng.percent(self.rates.partition_percent) {
+        if self.fault_rates.partition_percent > 0
+            && self
+                .rng
+                .true_with_percent_chance(self.fault_rates.partition_percent)
+        {
             return self.partition_randomly();
         }
         let hosts = self.hosts.len();
-        let host = self.rng.below(hosts as u64) as usize;
-        let other = self.rng.below(hosts as u64) as usize;
-        let isolates_host = self.rng.percent(40);
-        let directions = 1 + self.rng.below(3);
-        let duration_ms = 300 + self.rng.below(self.rates.link_outage_ms);
+        let host = self.rng.next_below(hosts as u64) as usize;
+        let other = self.rng.next_below(hosts as u64) as usize;
+        let isolates_host = self.rng.true_with_percent_chance(40);
+        let directions = 1 + self.rng.next_below(3);
+        let duration_ms = 300 + self.rng.next_below(self.fault_rates.link_outage_ms);
         for to in (0..hosts).filter(|to| *to != host && (isolates_host || *to == other)) {
             for (bit, link) in [(1, (host, to)), (2, (to, host))] {
                 if directions & bit != 0 {
                     self.stats.links_blocked += 1;
                     self.blocked_links.insert(link);
-                    self.schedule(duration_ms, Event::HealLink(link.0, link.1));
+                    self.schedule_event(duration_ms, Event::HealLink(link.0, link.1));
                 }
             }
         }
     }
 
-    fn suspect_random_peer(&mut self, host: usize) {
-        let other = self.rng.below(self.hosts.len() as u64) as usize;
-        let until_ms = self.now_ms + self.rng.below(5000);
+    fn suspect_random_peer_is_dead(&mut self, host: usize) {
+        let other = self.rng.next_below(self.hosts.len() as u64) as usize;
+        let until_ms = self.now_ms + self.rng.next_below(5000);
         if let Some(process) = &mut self.hosts[host].process {
-            process.suspected_until_ms.insert(other, until_ms);
+            process.suspected_dead_until_ms.insert(other, until_ms);
         }
     }
 
-    pub(super) fn start_later(&mut self, host: usize) {
-        let after = self.rng.below(3) * self.rng.below(self.rates.downtime_ms);
-        self.schedule(after, Event::StartHost(host));
+    pub(super) fn schedule_restart(&mut self, host: usize) {
+        let after =
+            self.rng.next_below(3) * self.rng.next_below(self.fault_rates.max_host_downtime_ms);
+        self.schedule_event(after, Event::StartHost(host));
     }
 
-    fn kill(&mut self, host: usize) {
+    fn kill_host(&mut self, host: usize) {
         if self.hosts[host].process.is_some() {
             self.stats.kills += 1;
             self.trace(|| format!("kill host{host}"));
             self.end_process(host);
-            self.hosts[host].disk.kill(&mut self.rng);
-            self.start_later(host);
+            self.hosts[host].disk.simulate_process_kill(&mut self.rng);
+            self.schedule_restart(host);
         }
     }
 
-    fn cut_power(&mut self, host: usize) {
-        self.power_off(host);
+    fn inject_power_cut(&mut self, host: usize) {
+        self.power_off_host(host);
         // Sometimes several hosts lose power at once.
-        if self.profile != FaultProfile::SingleFault && self.rng.percent(15) {
+        if self.fault_profile != FaultProfile::SingleFault && self.rng.true_with_percent_chance(15)
+        {
             for other in 0..self.hosts.len() {
-                if self.rng.percent(70) {
-                    self.power_off(other);
+                if self.rng.true_with_percent_chance(70) {
+                    self.power_off_host(other);
                 }
             }
         }
     }
 
-    fn power_off(&mut self, host: usize) {
+    fn power_off_host(&mut self, host: usize) {
         if self.hosts[host].process.is_some() {
             self.stats.power_cuts += 1;
             self.trace(|| format!("power off host{host}"));
             self.end_process(host);
             self.hosts[host].disk.cut_power(&mut self.rng);
-            self.hosts[host].is_unclean = true;
-            self.lost_writes_at_ms
+            self.hosts[host].had_unclean_shutdown = true;
+            self.last_write_loss_ms_by_node
                 .insert(self.hosts[host].id, self.now_ms);
-            self.start_later(host);
+            self.schedule_restart(host);
         }
     }
 
     /// Starts draining a host, or stops it cleanly if it is already draining.
-    fn drain(&mut self, host: usize) -> CheckResult {
+    fn drain_or_stop_host(&mut self, host: usize) -> CheckResult {
         if self.hosts[host].process.is_none() {
             return Ok(());
         }
         self.stats.drains += 1;
-        if self.hosts[host].is_draining || self.profile == FaultProfile::SingleFault {
-            self.stop(host);
-            self.start_later(host);
+        if self.hosts[host].is_draining || self.fault_profile == FaultProfile::SingleFault {
+            self.stop_host(host);
+            self.schedule_restart(host);
             return Ok(());
         }
         self.hosts[host].is_draining = !self.hosts[host].is_draining;
         Ok(())
     }
 
-    pub(super) fn stop(&mut self, host: usize) {
+    pub(super) fn stop_host(&mut self, host: usize) {
         self.end_process(host);
         self.hosts[host].disk.shut_down_cleanly();
     }
 
-    fn step_clock(&mut self, host: usize) {
-        if self.profile == FaultProfile::ClockSkew {
+    fn jump_wall_clock(&mut self, host: usize) {
+        if self.fault_profile == FaultProfile::ClockSkew {
             self.stats.clock_steps += 1;
-            self.hosts[host].clock_offset_ms = self.rng.below(200_000);
+            self.hosts[host].clock_offset_ms = self.rng.next_below(200_000);
         }
     }
 
     /// Adds a node if the cluster is healthy.
-    pub(super) fn grow(&mut self) -> CheckResult {
-        let count = self.hosts.iter().filter(|host| !host.is_gone).count();
+    pub(super) fn add_host_if_healthy(&mut self) -> CheckResult {
+        let count = self
+            .hosts
+            .iter()
+            .filter(|host| !host.has_left_permanently)
+            .count();
         let draining = self.hosts.iter().any(|host| host.is_draining);
-        if count >= 5 || draining || self.check_healthy().is_err() {
+        if count >= 5 || draining || self.check_cluster_healthy().is_err() {
             return Ok(());
         }
-        if !self.rules.is_enabled(Rule::ReopenOnGrowth) {
+        if !self
+            .enabled_rules
+            .is_enabled(Rule::ReopenSlotOnRosterGrowth)
+        {
             // Without this rule, nothing delays the next addition.
-            self.schedule(400, Event::AddHost);
+            self.schedule_event(400, Event::AddHost);
         }
         self.stats.hosts_added += 1;
         self.trace(|| format!("host{} is new", self.hosts.len()));
         let host = self.hosts.len();
         self.hosts.push(Host::new(host, count + 1));
-        self.start(host)
+        self.start_host(host)
     }
 
     /// Permanently removes a node if the cluster is healthy and the node holds no slots.
-    fn shrink(&mut self, host: usize) -> CheckResult {
-        let count = self.hosts.iter().filter(|host| !host.is_gone).count();
+    fn remove_host_if_unused(&mut self, host: usize) -> CheckResult {
+        let count = self
+            .hosts
+            .iter()
+            .filter(|host| !host.has_left_permanently)
+            .count();
         let it = &self.hosts[host];
         let mut others = self.hosts.iter().enumerate().filter(|(it, _)| *it != host);
         if others.any(|(_, other)| other.is_draining) {
             return Ok(());
         }
-        let min_hosts = if self.profile == FaultProfile::SingleFault {
+        let min_hosts = if self.fault_profile == FaultProfile::SingleFault {
             3
         } else {
             2
         };
         if count < min_hosts
-            || it.is_gone
-            || self.check_healthy().is_err()
+            || it.has_left_permanently
+            || self.check_cluster_healthy().is_err()
             || self.holds_any_slot(host)
         {
             return Ok(());
         }
-        if !it.is_draining && !self.rng.percent(50) {
+        if !it.is_draining && !self.rng.true_with_percent_chance(50) {
             self.hosts[host].is_draining = true;
             return Ok(());
         }
         self.stats.hosts_removed += 1;
         self.trace(|| format!("host{host} is forgotten"));
-        self.stop(host);
+        self.stop_host(host);
         let id = self.hosts[host].id;
-        self.hosts[host].is_gone = true;
+        self.hosts[host].has_left_permanently = true;
         for other in 0..self.hosts.len() {
             let size = self.hosts[other].cluster_size.min(count - 1);
             self.hosts[other].cluster_size = size;
-            if let Some(core) = self.core(other) {
-                core.forget(id);
-                core.resize(size as u64);
+            if let Some(core) = self.slot_protocol_mut(other) {
+                core.forget_node(id);
+                core.set_cluster_size(size as u64);
                 self.schedule_actions(other)?;
             } else {
                 let membership = &mut self.hosts[other].disk.membership;
                 membership.voters.remove(&id);
-                membership.forgotten.insert(id);
+                membership.forgotten_nodes.insert(id);
             }
         }
         Ok(())

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::host::Emit;
-use super::operations::room;
+use super::operations::room_key;
 use super::{CheckResult, Client, Event, FaultProfile, FaultRates, World};
-use crate::slots::{Rules, SlotMessage};
+use crate::slots::{EnabledRules, SlotMessage};
 use tidings_test_support::sim::SimRng;
 
 /// The slot and the room that scenarios use.
-const SLOT: u8 = 0;
-const ROOM: &str = "a:0";
+const SCENARIO_SLOT: u8 = 0;
+const SCENARIO_ROOM: &str = "a:0";
 
 /// Selects messages by receiving host and by content.
 type MessageFilter = (BTreeSet<usize>, fn(&SlotMessage) -> bool);
@@ -22,17 +22,17 @@ type MessageFilter = (BTreeSet<usize>, fn(&SlotMessage) -> bool);
 #[derive(Default)]
 pub(super) struct MessageInterceptor {
     hold_filter: Option<MessageFilter>,
-    held: Vec<Event>,
-    duplicate_filter: Option<MessageFilter>,
-    duplicates: Vec<Event>,
+    held_messages: Vec<Event>,
+    capture_filter: Option<MessageFilter>,
+    captured_messages: Vec<Event>,
 }
 
 impl MessageInterceptor {
     /// Applies the filters to an event. Returns whether it is a message that is now held back.
     pub(super) fn intercept(&mut self, event: &Event) -> bool {
         let Event::MessageArrives {
-            link: (_, to),
-            slot: SLOT,
+            from_and_to_hosts: (_, to),
+            slot: SCENARIO_SLOT,
             message,
             ..
         } = event
@@ -41,12 +41,12 @@ impl MessageInterceptor {
         };
         let is_match =
             |(hosts, predicate): &MessageFilter| hosts.contains(to) && predicate(message);
-        if self.duplicate_filter.as_ref().is_some_and(is_match) {
-            self.duplicates.push(event.clone());
+        if self.capture_filter.as_ref().is_some_and(is_match) {
+            self.captured_messages.push(event.clone());
         }
         let is_held = self.hold_filter.as_ref().is_some_and(is_match);
         if is_held {
-            self.held.push(event.clone());
+            self.held_messages.push(event.clone());
         }
         is_held
     }
@@ -60,28 +60,28 @@ fn host_indexes(ids: &[usize]) -> BTreeSet<usize> {
 /// 4, 5.
 impl World {
     /// Creates a world of `hosts` hosts and starts those in `started`.
-    pub(in crate::sim) fn scenario(
+    pub(in crate::sim) fn new_scenario(
         seed: u64,
         hosts: usize,
         started: &[usize],
-        rules: Rules,
+        rules: EnabledRules,
     ) -> Result<Self, String> {
-        Self::scripted(seed, FaultRates::fault_free(hosts), started, rules)
+        Self::new_scripted(seed, FaultRates::fault_free(hosts), started, rules)
     }
 
     /// Creates a world with automatic membership and the configured `size`, and runs it until all
     /// `hosts` are voters.
-    pub(in crate::sim) fn elastic_scenario(
+    pub(in crate::sim) fn new_auto_membership_scenario(
         seed: u64,
         hosts: usize,
         size: usize,
-        rules: Rules,
+        rules: EnabledRules,
     ) -> Result<Self, String> {
         let rates = FaultRates {
-            is_elastic: true,
+            has_automatic_membership: true,
             ..FaultRates::fault_free(size)
         };
-        let mut world = Self::scripted(seed, rates, &Vec::from_iter(1..=size), rules)?;
+        let mut world = Self::new_scripted(seed, rates, &Vec::from_iter(1..=size), rules)?;
         world.run_until_healthy()?;
         for _ in size..hosts {
             world.join_new_host()?;
@@ -90,11 +90,11 @@ impl World {
         Ok(world)
     }
 
-    fn scripted(
+    fn new_scripted(
         seed: u64,
         rates: FaultRates,
         started: &[usize],
-        rules: Rules,
+        rules: EnabledRules,
     ) -> Result<Self, String> {
         let mut world = Self::new(
             SimRng::new(seed),
@@ -102,11 +102,11 @@ impl World {
             rates,
             rules,
         );
-        world.events.clear();
+        world.scheduled_events.clear();
         world.clients.clear();
-        world.delay_ms = 2;
+        world.max_message_delay_ms = 2;
         for id in started {
-            world.start(id - 1)?;
+            world.start_host(id - 1)?;
         }
         Ok(world)
     }
@@ -120,20 +120,23 @@ impl World {
     pub(in crate::sim) fn run_until_healthy(&mut self) -> CheckResult {
         for _ in 0..200 {
             self.run_for(50)?;
-            if self.check_healthy().is_ok() {
+            if self.check_cluster_healthy().is_ok() {
                 return Ok(());
             }
         }
         Err(format!(
             "the cluster did not become healthy: {:?}",
-            self.check_healthy()
+            self.check_cluster_healthy()
         ))
     }
 
-    /// Runs until host `id` owns the slot with the replica set `by`.
-    pub(in crate::sim) fn run_until_open(&mut self, id: usize, by: &[u64]) -> CheckResult {
+    /// Runs until host `id` owns the scenario's slot and the slot's replicas are the nodes in `by`.
+    pub(in crate::sim) fn run_until_slot_owned(&mut self, id: usize, by: &[u64]) -> CheckResult {
         for _ in 0..1000 {
-            if let Some(peek) = self.core(id - 1).map(|core| core.snapshot(SLOT)) {
+            if let Some(peek) = self
+                .slot_protocol_mut(id - 1)
+                .map(|core| core.replica_snapshot(SCENARIO_SLOT))
+            {
                 let copies = peek.replica_set.iter().map(|it| it.0);
                 if peek.owned_epoch.is_some() && copies.eq(by.iter().copied()) {
                     return Ok(());
@@ -147,82 +150,82 @@ impl World {
     }
 
     /// Emits an event with the id `name` at a host.
-    pub(in crate::sim) fn emit_named(&mut self, id: usize, name: &'static str) -> CheckResult {
-        self.emit_named_in(ROOM, id, name)
+    pub(in crate::sim) fn emit_with_id(&mut self, id: usize, name: &'static str) -> CheckResult {
+        self.emit_with_id_to_room(SCENARIO_ROOM, id, name)
     }
 
     /// Emits an event with the id `name` to the given room.
-    pub(in crate::sim) fn emit_named_in(
+    pub(in crate::sim) fn emit_with_id_to_room(
         &mut self,
         room_name: &'static str,
         id: usize,
         name: &'static str,
     ) -> CheckResult {
         let emit = Emit {
-            slot: SLOT,
-            room: room(room_name),
+            slot: SCENARIO_SLOT,
+            room: room_key(room_name),
             id: Bytes::from_static(name.as_bytes()),
         };
-        self.emit(id - 1, emit)
+        self.submit_emit(id - 1, emit)
     }
 
     /// Emits an event with a generated id.
-    pub(in crate::sim) fn emit_numbered(&mut self, id: usize) -> CheckResult {
+    pub(in crate::sim) fn emit_with_generated_id(&mut self, id: usize) -> CheckResult {
         self.next_id += 1;
         let emit = Emit {
-            slot: SLOT,
-            room: room(ROOM),
+            slot: SCENARIO_SLOT,
+            room: room_key(SCENARIO_ROOM),
             id: Bytes::from(format!("id{}", self.next_id)),
         };
-        self.emit(id - 1, emit)
+        self.submit_emit(id - 1, emit)
     }
 
     /// Checks the guarantee for single faults: every quorum-committed event is readable.
-    pub(in crate::sim) fn check_nothing_lost(&mut self) -> CheckResult {
-        self.profile = FaultProfile::SingleFault;
-        self.check_committed_readable()
+    pub(in crate::sim) fn check_no_committed_event_lost(&mut self) -> CheckResult {
+        self.fault_profile = FaultProfile::SingleFault;
+        self.check_committed_events_readable()
     }
 
     /// Makes all of a host's log writes durable, so that no later fault can lose them.
-    pub(in crate::sim) fn persist_disk(&mut self, id: usize) {
+    pub(in crate::sim) fn make_log_writes_durable(&mut self, id: usize) {
         let disk = &mut self.hosts[id - 1].disk;
         disk.flush_all();
-        disk.write_back();
+        disk.make_flushed_batches_durable();
     }
 
     pub(in crate::sim) fn kill_node(&mut self, id: usize) {
         self.end_process(id - 1);
-        self.hosts[id - 1].disk.kill(&mut self.rng);
+        self.hosts[id - 1].disk.simulate_process_kill(&mut self.rng);
     }
 
     /// Cuts a host's power, which loses everything that is not durable.
     pub(in crate::sim) fn power_off_node(&mut self, id: usize) {
         self.end_process(id - 1);
-        self.hosts[id - 1].disk.lose_unsynced();
-        self.hosts[id - 1].is_unclean = true;
+        self.hosts[id - 1].disk.lose_unsynced_writes();
+        self.hosts[id - 1].had_unclean_shutdown = true;
     }
 
     pub(in crate::sim) fn start_node(&mut self, id: usize) -> CheckResult {
-        self.start(id - 1)
+        self.start_host(id - 1)
     }
 
     /// Makes a host start opening the slot, whatever its place in the placement order.
-    pub(in crate::sim) fn open_now(&mut self, id: usize) -> CheckResult {
-        if let Some(core) = self.core(id - 1) {
-            core.open_now(SLOT);
+    pub(in crate::sim) fn start_opening_slot(&mut self, id: usize) -> CheckResult {
+        if let Some(core) = self.slot_protocol_mut(id - 1) {
+            core.start_opening_slot(SCENARIO_SLOT);
         }
         self.run_actions(id - 1)
     }
 
     /// Sends a host SIGTERM, after which it never comes back.
-    pub(in crate::sim) fn terminate(&mut self, id: usize) {
-        self.hosts[id - 1].never_returns = true;
-        self.start_leaving(id - 1);
+    pub(in crate::sim) fn terminate_node(&mut self, id: usize) {
+        self.hosts[id - 1].stays_down_after_handover = true;
+        self.start_handover(id - 1);
     }
 
     /// Kills a host and deletes its disk.
     pub(in crate::sim) fn destroy_node(&mut self, id: usize) {
-        self.destroy(id - 1);
+        self.destroy_host(id - 1);
     }
 
     /// Starts a new host from a snapshot of another's disk.
@@ -231,11 +234,11 @@ impl World {
     }
 
     /// Restarts all hosts with a new timeout for removing dead voters.
-    pub(in crate::sim) fn set_remove_after(&mut self, ms: u64) -> CheckResult {
-        self.rates.remove_after_ms = ms;
+    pub(in crate::sim) fn restart_with_removal_timeout(&mut self, ms: u64) -> CheckResult {
+        self.fault_rates.remove_dead_voter_after_ms = ms;
         for host in 0..self.hosts.len() {
-            self.stop(host);
-            self.start(host)?;
+            self.stop_host(host);
+            self.start_host(host)?;
         }
         self.run_for(3000)?;
         self.run_until_healthy()
@@ -243,34 +246,34 @@ impl World {
 
     /// Returns the voters of the latest roster.
     pub(in crate::sim) fn voters(&self) -> Vec<u64> {
-        let latest = self.rosters.values().next_back();
+        let latest = self.agreed_rosters.values().next_back();
         let voters = latest.into_iter().flat_map(|roster| &roster.voters);
         voters.map(|id| id.0).collect()
     }
 
     /// Makes a percentage of the writes on all disks slow.
-    pub(in crate::sim) fn slow_disks(&mut self, percent: u64) {
-        self.rates.slow_disk_percent = percent;
+    pub(in crate::sim) fn set_slow_disk_percent(&mut self, percent: u64) {
+        self.fault_rates.slow_disk_percent = percent;
     }
 
     /// Sets the maximum delay of a message.
-    pub(in crate::sim) fn slow_links(&mut self, delay_ms: u64) {
-        self.delay_ms = delay_ms;
+    pub(in crate::sim) fn set_max_message_delay(&mut self, delay_ms: u64) {
+        self.max_message_delay_ms = delay_ms;
     }
 
     /// Stops a host's fsyncs from completing.
     pub(in crate::sim) fn stall_disk(&mut self, id: usize) {
-        self.stalled_disks.insert(id - 1);
+        self.hosts_with_stalled_disk.insert(id - 1);
     }
 
     pub(in crate::sim) fn resume_disks(&mut self) {
-        self.stalled_disks.clear();
+        self.hosts_with_stalled_disk.clear();
     }
 
     /// Adds a node. Fails if the cluster is not healthy.
     pub(in crate::sim) fn add_node(&mut self) -> CheckResult {
         let hosts = self.hosts.len();
-        self.grow()?;
+        self.add_host_if_healthy()?;
         if self.hosts.len() == hosts {
             return Err("cannot add a node to an unhealthy cluster".into());
         }
@@ -293,7 +296,7 @@ impl World {
         self.blocked_links.insert((from - 1, to - 1));
     }
 
-    pub(in crate::sim) fn heal(&mut self) {
+    pub(in crate::sim) fn heal_all_links(&mut self) {
         self.blocked_links.clear();
     }
 
@@ -303,29 +306,28 @@ impl World {
         ids: &[usize],
         filter: fn(&SlotMessage) -> bool,
     ) {
-        self.interceptor.hold_filter = Some((host_indexes(ids), filter));
+        self.message_interceptor.hold_filter = Some((host_indexes(ids), filter));
     }
 
     /// Runs until at least `count` messages are held.
-    pub(in crate::sim) fn run_until_held(&mut self, count: usize) -> CheckResult {
+    pub(in crate::sim) fn run_until_messages_held(&mut self, count: usize) -> CheckResult {
         for _ in 0..1000 {
-            if self.interceptor.held.len() >= count {
+            if self.message_interceptor.held_messages.len() >= count {
                 return Ok(());
             }
             self.run_for(5)?;
         }
         Err(format!(
             "only {} messages are held",
-            self.interceptor.held.len()
+            self.message_interceptor.held_messages.len()
         ))
     }
 
     /// Runs until a message from host `id` is held.
-    pub(in crate::sim) fn run_until_held_from(&mut self, id: usize) -> CheckResult {
-        let predicate =
-            |event: &Event| matches!(event, Event::MessageArrives { link, .. } if link.0 + 1 == id);
+    pub(in crate::sim) fn run_until_message_held_from(&mut self, id: usize) -> CheckResult {
+        let predicate = |event: &Event| matches!(event, Event::MessageArrives { from_and_to_hosts, .. } if from_and_to_hosts.0 + 1 == id);
         for _ in 0..1000 {
-            if self.interceptor.held.iter().any(predicate) {
+            if self.message_interceptor.held_messages.iter().any(predicate) {
                 return Ok(());
             }
             self.run_for(5)?;
@@ -334,51 +336,57 @@ impl World {
     }
 
     /// Delivers the held messages of one link, and stops holding new ones.
-    pub(in crate::sim) fn release_held(&mut self, from: usize, to: usize) {
-        let held = std::mem::take(&mut self.interceptor.held);
+    pub(in crate::sim) fn release_held_messages(&mut self, from: usize, to: usize) {
+        let held = std::mem::take(&mut self.message_interceptor.held_messages);
         let link = (from - 1, to - 1);
-        let predicate =
-            |event: &Event| matches!(event, Event::MessageArrives { link: of, .. } if *of == link);
+        let predicate = |event: &Event| matches!(event, Event::MessageArrives { from_and_to_hosts: of, .. } if *of == link);
         let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(predicate);
-        (self.interceptor.hold_filter, self.interceptor.held) = (None, later);
-        now.into_iter().for_each(|event| self.schedule(1, event));
+        (
+            self.message_interceptor.hold_filter,
+            self.message_interceptor.held_messages,
+        ) = (None, later);
+        now.into_iter()
+            .for_each(|event| self.schedule_event(1, event));
     }
 
     /// Discards the held messages, and stops holding new ones.
-    pub(in crate::sim) fn drop_held(&mut self) {
-        (self.interceptor.hold_filter, self.interceptor.held) = (None, Vec::new());
+    pub(in crate::sim) fn drop_held_messages(&mut self) {
+        (
+            self.message_interceptor.hold_filter,
+            self.message_interceptor.held_messages,
+        ) = (None, Vec::new());
     }
 
-    /// Captures matching messages to the given hosts for `replay_duplicates`.
-    pub(in crate::sim) fn capture_duplicates(
+    /// Captures matching messages to the given hosts for `replay_captured_messages`.
+    pub(in crate::sim) fn capture_messages_for_replay(
         &mut self,
         ids: &[usize],
         filter: fn(&SlotMessage) -> bool,
     ) {
-        self.interceptor.duplicate_filter = Some((host_indexes(ids), filter));
+        self.message_interceptor.capture_filter = Some((host_indexes(ids), filter));
     }
 
     /// Delivers the captured messages a second time, in order.
-    pub(in crate::sim) fn replay_duplicates(&mut self) {
-        self.interceptor.duplicate_filter = None;
-        for event in std::mem::take(&mut self.interceptor.duplicates) {
-            self.schedule(1, event);
+    pub(in crate::sim) fn replay_captured_messages(&mut self) {
+        self.message_interceptor.capture_filter = None;
+        for event in std::mem::take(&mut self.message_interceptor.captured_messages) {
+            self.schedule_event(1, event);
         }
     }
 
     /// Blocks gossip for a host, or unblocks it for all hosts.
     pub(in crate::sim) fn set_gossip_blocked(&mut self, id: usize, is_blocked: bool) {
         if is_blocked {
-            self.gossip_blocked.insert(id - 1);
+            self.gossip_blocked_hosts.insert(id - 1);
         } else {
-            self.gossip_blocked.clear();
+            self.gossip_blocked_hosts.clear();
         }
     }
 
     /// Connects client 0 to a host and joins the scenario's room.
-    pub(in crate::sim) fn connect_and_join(&mut self, id: usize) -> CheckResult {
+    pub(in crate::sim) fn connect_client_and_join_room(&mut self, id: usize) -> CheckResult {
         self.connect_client(0, id)?;
-        self.toggle_room(0, ROOM)?;
+        self.join_or_leave_room(0, SCENARIO_ROOM)?;
         self.run_for(300)?;
         self.drain_client_inboxes()
     }
@@ -388,7 +396,7 @@ impl World {
         while self.clients.len() <= client {
             self.clients.push(Client::default());
         }
-        self.connect(client, id - 1)?;
+        self.connect_client_to_host(client, id - 1)?;
         for _ in 0..100 {
             self.run_for(20)?;
             self.drain_client_inboxes()?;
@@ -400,8 +408,12 @@ impl World {
     }
 
     /// Makes a client join a room, or leave it if it is a member.
-    pub(in crate::sim) fn toggle_room(&mut self, client: usize, name: &'static str) -> CheckResult {
-        self.change_rooms(client, &room(name), SLOT)
+    pub(in crate::sim) fn join_or_leave_room(
+        &mut self,
+        client: usize,
+        name: &'static str,
+    ) -> CheckResult {
+        self.toggle_room_membership(client, &room_key(name), SCENARIO_SLOT)
     }
 
     /// Breaks a client's connection. Its node notices immediately.
@@ -428,23 +440,31 @@ impl World {
     /// Lets every client process all frames that it has received.
     pub(in crate::sim) fn drain_client_inboxes(&mut self) -> CheckResult {
         for client in &mut self.clients {
-            while client.process_next_frame(&self.oracles)? {}
+            while client.process_next_frame(&self.slot_oracles)? {}
         }
         Ok(())
     }
 
     /// Checks that the cluster converges and that the named events are on the surviving branch.
-    pub(in crate::sim) fn converge_and_expect(&mut self, names: &[&'static str]) -> CheckResult {
+    pub(in crate::sim) fn converge_and_expect_events(
+        &mut self,
+        names: &[&'static str],
+    ) -> CheckResult {
         for client in 0..self.clients.len() {
-            self.schedule(0, Event::ClientStep(client));
+            self.schedule_event(0, Event::ClientStep(client));
         }
-        self.converge()?;
-        let head = self.head(SLOT).ok_or("a slot has no owner")?;
-        let oracle = &self.oracles[usize::from(SLOT)];
-        let all = oracle.branch_positions(head.epoch, head.seq);
+        self.stop_faults_and_converge()?;
+        let head = self
+            .owner_commit_position(SCENARIO_SLOT)
+            .ok_or("a slot has no owner")?;
+        let oracle = &self.slot_oracles[usize::from(SCENARIO_SLOT)];
+        let all = oracle.entry_positions_on_branch(head.epoch, head.seq);
         for name in names {
-            let predicate =
-                |position: &_| oracle.entry_at(*position).is_some_and(|it| it.id == *name);
+            let predicate = |position: &_| {
+                oracle
+                    .entry_at(*position)
+                    .is_some_and(|it| it.emit_id == *name)
+            };
             if !all.iter().any(predicate) {
                 return Err(format!("{name} is not on the surviving branch"));
             }

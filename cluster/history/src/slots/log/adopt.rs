@@ -3,76 +3,79 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::{Entry, EntryBody, Pid, Room, StoredRecord};
-use super::trim::stub;
+use super::super::{Entry, EntryBody, PrivateSessionId, Room, StoredRecoveryRecord};
+use super::trim::without_payload;
 use super::{LogSnapshot, LogWrite, SlotLog};
 
 impl SlotLog {
     /// Replaces the log with a snapshot, keeping the prefix that both have in common.
-    pub(in super::super) fn adopt(
+    pub(in super::super) fn replace_with_snapshot(
         &mut self,
         snapshot: LogSnapshot,
         writes: &mut Vec<LogWrite>,
         truncate_divergent: bool,
     ) {
-        let common = self
-            .chain
-            .common_prefix_end(self.end_seq, &snapshot.chain, snapshot.end_seq);
+        let common = self.epoch_chain.common_prefix_end(
+            self.end_seq,
+            &snapshot.epoch_chain,
+            snapshot.end_seq,
+        );
         let same = common.unwrap_or(0);
         if truncate_divergent {
             self.truncate(same, writes);
         }
-        let own = clip_range(self.complete_above, self.end_seq.min(same), same);
+        let own = clip_range(self.complete_above_seq, self.end_seq.min(same), same);
         let older_range = self
-            .older_range
+            .older_complete_range
             .and_then(|(low, high)| clip_range(low, high, same));
-        (self.complete_above, self.older_range) = match own {
+        (self.complete_above_seq, self.older_complete_range) = match own {
             // The local log already contains the whole snapshot.
             Some(own) if same >= snapshot.end_seq => (own.0, older_range),
-            Some(own) if snapshot.payloads_above <= same => (own.0, older_range),
-            Some(own) => (snapshot.payloads_above, Some(own)),
+            Some(own) if snapshot.payloads_above_seq <= same => (own.0, older_range),
+            Some(own) => (snapshot.payloads_above_seq, Some(own)),
             None if same >= snapshot.end_seq => {
-                (self.complete_above.min(snapshot.end_seq), older_range)
+                (self.complete_above_seq.min(snapshot.end_seq), older_range)
             }
-            None => (snapshot.payloads_above, older_range),
+            None => (snapshot.payloads_above_seq, older_range),
         };
         self.end_seq = snapshot.end_seq;
-        writes.push(LogWrite::EndSeq(self.end_seq));
-        self.chain = snapshot.chain;
-        writes.push(LogWrite::Chain(self.chain.clone()));
+        writes.push(LogWrite::SetEndSeq(self.end_seq));
+        self.epoch_chain = snapshot.epoch_chain;
+        writes.push(LogWrite::SetEpochChain(self.epoch_chain.clone()));
         for entry in snapshot.entries {
             if entry.position.seq > same {
-                let entry = self.stub_if_trimmed(entry);
+                let entry = self.strip_payload_if_trimmed(entry);
                 writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.index(entry);
+                self.insert_entry(entry);
             }
         }
-        self.raise_watermarks(snapshot.watermarks, writes);
-        self.replace_records(snapshot.records.into_iter().collect(), writes);
-        self.merge_older_range();
-        writes.push(LogWrite::CompleteAbove(self.complete_above));
+        self.raise_trim_watermarks(snapshot.trim_watermarks, writes);
+        self.replace_recovery_records(snapshot.recovery_records.into_iter().collect(), writes);
+        self.merge_older_complete_range();
+        writes.push(LogWrite::SetCompleteAboveSeq(self.complete_above_seq));
     }
 
     /// Discards all entries and records. The log continues after `end`, which must cover every
     /// sequence number used so far.
     pub(in super::super) fn reset_history(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         self.truncate(0, writes);
-        self.older_range = None;
+        self.older_complete_range = None;
         let rooms = std::mem::take(&mut self.trim_watermarks).into_keys();
-        writes.extend(rooms.map(|room| LogWrite::Watermark(room, 0)));
-        self.replace_records(BTreeMap::new(), writes);
-        (self.chain, self.complete_above, self.end_seq) = (super::EpochChain::default(), end, end);
+        writes.extend(rooms.map(|room| LogWrite::SetTrimWatermark(room, 0)));
+        self.replace_recovery_records(BTreeMap::new(), writes);
+        (self.epoch_chain, self.complete_above_seq, self.end_seq) =
+            (super::EpochChain::default(), end, end);
         writes.extend([
-            LogWrite::CompleteAbove(end),
-            LogWrite::EndSeq(end),
-            LogWrite::Chain(super::EpochChain::default()),
+            LogWrite::SetCompleteAboveSeq(end),
+            LogWrite::SetEndSeq(end),
+            LogWrite::SetEpochChain(super::EpochChain::default()),
         ]);
     }
 
     /// Returns the lower bound of the complete range that reaches `up_to`, if there is one.
-    pub(in super::super) fn complete_range(&self, up_to: u64) -> Option<u64> {
-        let older_range = self.older_range.filter(|(_, high)| *high >= up_to);
-        let complete_range = [Some((self.complete_above, self.end_seq)), older_range];
+    pub(in super::super) fn complete_range_start(&self, up_to: u64) -> Option<u64> {
+        let older_range = self.older_complete_range.filter(|(_, high)| *high >= up_to);
+        let complete_range = [Some((self.complete_above_seq, self.end_seq)), older_range];
         let mut complete_range = complete_range.into_iter().flatten();
         complete_range
             .find(|(low, _)| *low < up_to)
@@ -89,73 +92,81 @@ impl SlotLog {
         watermarks: Vec<(Room, u64)>,
         writes: &mut Vec<LogWrite>,
     ) -> bool {
-        if below < self.complete_above || low >= self.complete_above {
+        if below < self.complete_above_seq || low >= self.complete_above_seq {
             return false;
         }
         for entry in entries {
             let seq = entry.position.seq;
-            let has_payload = self.entries.get(&seq).is_some_and(|own| !own.is_stub());
-            if low < seq && seq <= self.complete_above && !has_payload {
-                let entry = self.stub_if_trimmed(entry);
+            let has_payload = self
+                .entries
+                .get(&seq)
+                .is_some_and(|own| !own.is_payload_trimmed());
+            if low < seq && seq <= self.complete_above_seq && !has_payload {
+                let entry = self.strip_payload_if_trimmed(entry);
                 writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.index(entry);
+                self.insert_entry(entry);
             }
         }
-        self.raise_watermarks(watermarks, writes);
-        self.complete_above = low;
-        self.merge_older_range();
-        writes.push(LogWrite::CompleteAbove(self.complete_above));
+        self.raise_trim_watermarks(watermarks, writes);
+        self.complete_above_seq = low;
+        self.merge_older_complete_range();
+        writes.push(LogWrite::SetCompleteAboveSeq(self.complete_above_seq));
         true
     }
 
     /// Returns the entry, without its payload if it is at or below its room's trim watermark.
-    pub(super) fn stub_if_trimmed(&self, entry: Arc<Entry>) -> Arc<Entry> {
+    pub(super) fn strip_payload_if_trimmed(&self, entry: Arc<Entry>) -> Arc<Entry> {
         match &entry.body {
-            EntryBody::Event { room, .. } if entry.position.seq <= self.trim_watermark(room) => {
-                Arc::new(stub(&entry))
+            EntryBody::Event { room, .. }
+                if entry.position.seq <= self.room_trim_watermark(room) =>
+            {
+                Arc::new(without_payload(&entry))
             }
             _ => entry,
         }
     }
 
-    fn merge_older_range(&mut self) {
-        if let Some((low, high)) = self.older_range
-            && high >= self.complete_above
+    fn merge_older_complete_range(&mut self) {
+        if let Some((low, high)) = self.older_complete_range
+            && high >= self.complete_above_seq
         {
-            self.complete_above = self.complete_above.min(low);
-            self.older_range = None;
+            self.complete_above_seq = self.complete_above_seq.min(low);
+            self.older_complete_range = None;
         }
     }
 
-    fn raise_watermarks(&mut self, watermarks: Vec<(Room, u64)>, writes: &mut Vec<LogWrite>) {
+    fn raise_trim_watermarks(&mut self, watermarks: Vec<(Room, u64)>, writes: &mut Vec<LogWrite>) {
         for (room, watermark) in watermarks {
             self.trim_room(&room, watermark.min(self.end_seq), writes);
         }
     }
 
     /// Replaces the record table, and writes only the records that differ.
-    fn replace_records(
+    fn replace_recovery_records(
         &mut self,
-        records: BTreeMap<Pid, StoredRecord>,
+        records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
         writes: &mut Vec<LogWrite>,
     ) {
         for (pid, stored) in &records {
-            if self.records.get(pid) != Some(stored) {
-                writes.push(LogWrite::Record(pid.clone(), Some(stored.clone())));
+            if self.recovery_records.get(pid) != Some(stored) {
+                writes.push(LogWrite::SetRecoveryRecord(
+                    pid.clone(),
+                    Some(stored.clone()),
+                ));
             }
         }
         let gone = self
-            .records
+            .recovery_records
             .keys()
             .filter(|pid| !records.contains_key(*pid));
-        writes.extend(gone.map(|pid| LogWrite::Record(pid.clone(), None)));
-        self.records = records;
+        writes.extend(gone.map(|pid| LogWrite::SetRecoveryRecord(pid.clone(), None)));
+        self.recovery_records = records;
     }
 
     fn truncate(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         let above = self.entries.range(end + 1..).map(|(seq, _)| *seq);
         for seq in above.collect::<Vec<_>>() {
-            self.unindex(seq);
+            self.remove_entry(seq);
             writes.push(LogWrite::RemoveEntry(seq));
         }
         let watermarks: Vec<_> = self
@@ -165,13 +176,13 @@ impl SlotLog {
             .collect();
         for (room, watermark) in watermarks {
             if watermark > end {
-                writes.push(LogWrite::Watermark(room.clone(), end));
+                writes.push(LogWrite::SetTrimWatermark(room.clone(), end));
                 self.trim_watermarks.insert(room, end);
             }
         }
         self.trim_watermarks.retain(|_, watermark| *watermark > 0);
         self.watermarks_changed = true;
-        writes.push(LogWrite::EndSeq(end));
+        writes.push(LogWrite::SetEndSeq(end));
         self.end_seq = end;
     }
 }

@@ -4,59 +4,60 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::super::chunk::ChunkBudget;
-use super::super::{Entry, EpochChain, Pid, Room, StoredRecord};
+use super::super::{Entry, EpochChain, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::SlotLog;
-use super::trim::stub;
+use super::trim::without_payload;
 
 /// The log state from which an epoch starts, or one chunk of it. Older entries may lack their
 /// payloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSnapshot {
     /// Epochs of the log's branch.
-    pub chain: EpochChain,
+    pub epoch_chain: EpochChain,
     /// Highest sequence number of the log.
     pub end_seq: u64,
     /// Entries above this sequence number have their payloads, unless `watermarks` trims them. The
     /// others are stubs, as only their ids are needed immediately.
-    pub payloads_above: u64,
+    pub payloads_above_seq: u64,
     /// Entries in ascending order.
     pub entries: Vec<Arc<Entry>>,
     /// Trim watermark of each room.
-    pub watermarks: Vec<(Room, u64)>,
+    pub trim_watermarks: Vec<(Room, u64)>,
     /// Recovery records by pid.
-    pub records: Vec<(Pid, StoredRecord)>,
+    pub recovery_records: Vec<(PrivateSessionId, StoredRecoveryRecord)>,
 }
 
 /// The point at which a chunked snapshot transfer continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotCursor {
-    /// The earlier chunks' value of [`LogSnapshot::payloads_above`].
-    pub payloads_above: u64,
+    /// The value of [`LogSnapshot::payloads_above_seq`] in the chunks that were already
+    /// transferred.
+    pub payloads_above_seq: u64,
     /// The last item that was transferred.
-    pub last_item: SnapshotKey,
+    pub last_transferred_item: SnapshotItemKey,
 }
 
 /// Identifies an item of a snapshot. Entries are sent first, then watermarks, then records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SnapshotKey {
-    Entry {
+pub(crate) enum SnapshotItemKey {
+    LogEntry {
         seq: u64,
     },
     /// A room's trim watermark.
-    Watermark {
+    RoomTrimWatermark {
         room: Room,
     },
     /// A recovery record.
-    Record {
-        pid: Pid,
+    RecoveryRecord {
+        private_session_id: PrivateSessionId,
     },
 }
 
 /// A borrowed item of a snapshot.
 enum SnapshotItem<'a> {
-    Entry(&'a Arc<Entry>),
-    Watermark(&'a Room, u64),
-    Record(&'a Pid, &'a StoredRecord),
+    LogEntry(&'a Arc<Entry>),
+    RoomTrimWatermark(&'a Room, u64),
+    RecoveryRecord(&'a PrivateSessionId, &'a StoredRecoveryRecord),
 }
 
 impl SlotLog {
@@ -71,74 +72,81 @@ impl SlotLog {
         mut budget: ChunkBudget,
     ) -> (LogSnapshot, Option<SnapshotCursor>) {
         let common = self
-            .chain
+            .epoch_chain
             .common_prefix_end(self.end_seq, chain, end)
             .unwrap_or(0);
-        let (low, mut last_item) = match cursor {
+        let (low, mut last_transferred_item) = match cursor {
             Some(cursor) => (
-                cursor.payloads_above.max(self.complete_above),
-                cursor.last_item,
+                cursor.payloads_above_seq.max(self.complete_above_seq),
+                cursor.last_transferred_item,
             ),
             None => {
-                let (low, _) =
-                    self.newest_entries(common.max(self.complete_above), self.end_seq, budget);
-                (low, SnapshotKey::Entry { seq: common })
+                let (low, _) = self.newest_entries_within_budget(
+                    common.max(self.complete_above_seq),
+                    self.end_seq,
+                    budget,
+                );
+                (low, SnapshotItemKey::LogEntry { seq: common })
             }
         };
         let mut snapshot_chunk = LogSnapshot {
-            chain: self.chain.clone(),
+            epoch_chain: self.epoch_chain.clone(),
             end_seq: self.end_seq,
-            payloads_above: low,
+            payloads_above_seq: low,
             ..LogSnapshot::default()
         };
-        for item in self.items_after(&last_item.clone()) {
+        for item in self.snapshot_items_after(&last_transferred_item.clone()) {
             match item {
-                SnapshotItem::Entry(entry) => {
+                SnapshotItem::LogEntry(entry) => {
                     let seq = entry.position.seq;
                     let entry = if seq > low {
                         Arc::clone(entry)
                     } else {
-                        Arc::new(stub(entry))
+                        Arc::new(without_payload(entry))
                     };
-                    if !budget.try_add(entry.encoded_len()) {
+                    if !budget.try_add_item(entry.encoded_len()) {
                         return (
                             snapshot_chunk,
                             Some(SnapshotCursor {
-                                payloads_above: low,
-                                last_item,
+                                payloads_above_seq: low,
+                                last_transferred_item,
                             }),
                         );
                     }
-                    last_item = SnapshotKey::Entry { seq };
+                    last_transferred_item = SnapshotItemKey::LogEntry { seq };
                     snapshot_chunk.entries.push(entry);
                 }
-                SnapshotItem::Watermark(room, watermark) => {
-                    if !budget.try_add(watermark_size(room)) {
+                SnapshotItem::RoomTrimWatermark(room, watermark) => {
+                    if !budget.try_add_item(watermark_encoded_len(room)) {
                         return (
                             snapshot_chunk,
                             Some(SnapshotCursor {
-                                payloads_above: low,
-                                last_item,
+                                payloads_above_seq: low,
+                                last_transferred_item,
                             }),
                         );
                     }
-                    snapshot_chunk.watermarks.push((room.clone(), watermark));
+                    snapshot_chunk
+                        .trim_watermarks
+                        .push((room.clone(), watermark));
                     let room = room.clone();
-                    last_item = SnapshotKey::Watermark { room };
+                    last_transferred_item = SnapshotItemKey::RoomTrimWatermark { room };
                 }
-                SnapshotItem::Record(pid, stored) => {
-                    if !budget.try_add(pid.len() + stored.record.encoded_len()) {
+                SnapshotItem::RecoveryRecord(pid, stored) => {
+                    if !budget.try_add_item(pid.len() + stored.record.encoded_len()) {
                         return (
                             snapshot_chunk,
                             Some(SnapshotCursor {
-                                payloads_above: low,
-                                last_item,
+                                payloads_above_seq: low,
+                                last_transferred_item,
                             }),
                         );
                     }
-                    snapshot_chunk.records.push((pid.clone(), stored.clone()));
-                    let pid = pid.clone();
-                    last_item = SnapshotKey::Record { pid };
+                    snapshot_chunk
+                        .recovery_records
+                        .push((pid.clone(), stored.clone()));
+                    let private_session_id = pid.clone();
+                    last_transferred_item = SnapshotItemKey::RecoveryRecord { private_session_id };
                 }
             }
         }
@@ -146,41 +154,52 @@ impl SlotLog {
     }
 
     /// Returns all items after the given one, in transfer order.
-    fn items_after<'a>(&'a self, after: &'a SnapshotKey) -> impl Iterator<Item = SnapshotItem<'a>> {
+    fn snapshot_items_after<'a>(
+        &'a self,
+        after: &'a SnapshotItemKey,
+    ) -> impl Iterator<Item = SnapshotItem<'a>> {
         let all = || Some(Bound::Unbounded);
         let (entries, watermarks, records) = match after {
-            SnapshotKey::Entry { seq } => (Some(*seq), all(), Some(Bound::Unbounded)),
-            SnapshotKey::Watermark { room } => {
+            SnapshotItemKey::LogEntry { seq } => (Some(*seq), all(), Some(Bound::Unbounded)),
+            SnapshotItemKey::RoomTrimWatermark { room } => {
                 (None, Some(Bound::Excluded(room)), Some(Bound::Unbounded))
             }
-            SnapshotKey::Record { pid } => (None, None, Some(Bound::Excluded(pid))),
+            SnapshotItemKey::RecoveryRecord { private_session_id } => {
+                (None, None, Some(Bound::Excluded(private_session_id)))
+            }
         };
         let entries = entries.into_iter();
-        let entries = entries.flat_map(|seq| self.range(seq, self.end_seq));
+        let entries = entries.flat_map(|seq| self.entries_in_range(seq, self.end_seq));
         let watermarks = watermarks.into_iter();
         let watermarks = watermarks.flat_map(|low| {
             self.trim_watermarks
                 .range::<Room, _>((low, Bound::Unbounded))
         });
         let records = records.into_iter();
-        let records = records.flat_map(|low| self.records.range::<Pid, _>((low, Bound::Unbounded)));
+        let records = records.flat_map(|low| {
+            self.recovery_records
+                .range::<PrivateSessionId, _>((low, Bound::Unbounded))
+        });
         entries
-            .map(SnapshotItem::Entry)
-            .chain(watermarks.map(|(room, watermark)| SnapshotItem::Watermark(room, *watermark)))
-            .chain(records.map(|(pid, stored)| SnapshotItem::Record(pid, stored)))
+            .map(SnapshotItem::LogEntry)
+            .chain(
+                watermarks
+                    .map(|(room, watermark)| SnapshotItem::RoomTrimWatermark(room, *watermark)),
+            )
+            .chain(records.map(|(pid, stored)| SnapshotItem::RecoveryRecord(pid, stored)))
     }
 
     /// Returns the newest entries of `(above, up_to]` that fit in the budget, and the sequence
     /// number above which they are complete.
-    pub(in super::super) fn newest_entries(
+    pub(in super::super) fn newest_entries_within_budget(
         &self,
         above: u64,
         up_to: u64,
         mut budget: ChunkBudget,
     ) -> (u64, Vec<Arc<Entry>>) {
         let (mut low, mut entries) = (above, Vec::new());
-        for entry in self.range(above, up_to).rev() {
-            if !budget.try_add(entry.encoded_len()) {
+        for entry in self.entries_in_range(above, up_to).rev() {
+            if !budget.try_add_item(entry.encoded_len()) {
                 low = entry.position.seq;
                 break;
             }
@@ -191,7 +210,7 @@ impl SlotLog {
     }
 
     /// Returns the trim watermarks above a sequence number, and their encoded size.
-    pub(in super::super) fn watermarks(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
+    pub(in super::super) fn trim_watermarks_above(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
         let watermarks_above = self
             .trim_watermarks
             .iter()
@@ -201,13 +220,13 @@ impl SlotLog {
             .collect();
         let size = watermarks_above
             .iter()
-            .map(|(room, _)| watermark_size(room))
+            .map(|(room, _)| watermark_encoded_len(room))
             .sum();
         (watermarks_above, size)
     }
 }
 
 /// Returns a watermark's size on the wire.
-fn watermark_size(room: &Room) -> usize {
+fn watermark_encoded_len(room: &Room) -> usize {
     4 + room.len() + 8
 }

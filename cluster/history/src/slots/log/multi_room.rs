@@ -9,12 +9,13 @@ use std::sync::Arc;
 use super::super::chunk::ChunkBudget;
 use super::super::{Entry, Position, Room};
 use super::SlotLog;
-use super::trim::stub;
+use super::trim::without_payload;
 
 impl SlotLog {
-    /// Returns stubs of the copies up to each room's position whose ids are still retained. If they
-    /// exceed the budget, returns the newest.
-    pub(in super::super) fn multi_room_copies_before(
+    /// Returns the copies of multi-room emits at or before each room's position, without their
+    /// payloads. Covers only emits whose ids are still retained, and only the newest if they exceed
+    /// the budget.
+    pub(in super::super) fn multi_room_events_up_to(
         &self,
         rooms: &[(Room, Position)],
         mut budget: ChunkBudget,
@@ -22,13 +23,17 @@ impl SlotLog {
         let mut seqs = Vec::new();
         for (room, up_to) in rooms {
             let of_room = (room.clone(), 0)..=(room.clone(), up_to.seq);
-            seqs.extend(self.multi_room_copies.range(of_room).map(|(_, seq)| *seq));
+            seqs.extend(
+                self.multi_room_event_seqs
+                    .range(of_room)
+                    .map(|(_, seq)| *seq),
+            );
         }
         seqs.sort_unstable_by(|one, other| other.cmp(one));
         let copies = seqs.iter().filter_map(|seq| self.entries.get(seq));
-        let stubs = copies.map(|entry| Arc::new(stub(entry)));
+        let stubs = copies.map(|entry| Arc::new(without_payload(entry)));
         stubs
-            .take_while(|stub| budget.try_add(stub.encoded_len()))
+            .take_while(|stub| budget.try_add_item(stub.encoded_len()))
             .collect()
     }
 }

@@ -54,27 +54,27 @@ impl Default for RoomLimitsFn {
 
 impl fmt::Debug for RoomLimitsFn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LimitsOf(..)")
+        f.write_str("RoomLimitsFn(..)")
     }
 }
 
 /// Index of one room's readable entries.
 #[derive(Clone, Debug)]
-pub(super) struct ReadableRoom {
+pub(super) struct RoomEntryIndex {
     /// Sequence numbers in ascending order.
     pub(super) seqs: VecDeque<u64>,
-    bytes: u64,
+    payload_bytes: u64,
     limits: RoomLimits,
 }
 
-impl ReadableRoom {
+impl RoomEntryIndex {
     fn is_over_limit(&self) -> bool {
-        self.seqs.len() > self.limits.max_entries || self.bytes > self.limits.max_bytes
+        self.seqs.len() > self.limits.max_entries || self.payload_bytes > self.limits.max_bytes
     }
 
     /// Returns the sequence number up to which the room must be trimmed to meet its limits.
-    pub(super) fn excess_up_to(&self, log: &SlotLog) -> Option<u64> {
-        let (mut count, mut bytes) = (self.seqs.len(), self.bytes);
+    pub(super) fn trim_seq_to_meet_limits(&self, log: &SlotLog) -> Option<u64> {
+        let (mut count, mut bytes) = (self.seqs.len(), self.payload_bytes);
         let mut excess = None;
         for seq in self.seqs.iter().take(self.seqs.len().saturating_sub(1)) {
             if count <= self.limits.max_entries && bytes <= self.limits.max_bytes {
@@ -107,7 +107,7 @@ impl ExpiryIndex {
     }
 
     /// Returns the retention time and oldest sequence number of each group.
-    pub(super) fn oldest(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(super) fn oldest_seq_per_retention_time(&self) -> impl Iterator<Item = (u64, u64)> {
         let spans = self.0.iter();
         spans.filter_map(|(retention_ms, seqs)| Some((*retention_ms, *seqs.first()?)))
     }
@@ -119,48 +119,48 @@ fn payload_len(entry: &Entry) -> u64 {
             payload: payload_len,
             ..
         } => payload_len.as_ref().map_or(0, |it| it.len() as u64),
-        EntryBody::Record { .. } => 0,
+        EntryBody::RecoveryRecordChange { .. } => 0,
     }
 }
 
 impl SlotLog {
     /// Inserts an entry into the log and its indexes. The entry is readable if it has a payload.
-    pub(super) fn index(&mut self, entry: Arc<Entry>) {
+    pub(super) fn insert_entry(&mut self, entry: Arc<Entry>) {
         let seq = entry.position.seq;
         let is_last = self
             .entries
             .last_key_value()
             .is_none_or(|(last, _)| *last < seq);
         if !is_last && self.entries.contains_key(&seq) {
-            self.unindex(seq);
+            self.remove_entry(seq);
         }
-        let mut retention_ms = self.id_ttl_ms;
+        let mut retention_ms = self.emit_id_ttl_ms;
         if let EntryBody::Event {
             room,
-            id,
+            emit_id,
             payload: it,
         } = &entry.body
         {
             let known = self
-                .seq_by_id
-                .entry((room.clone(), id.clone()))
+                .seq_by_emit_id
+                .entry((room.clone(), emit_id.clone()))
                 .or_insert(seq);
             *known = seq.max(*known);
-            if entry.multi_room_copy().is_some() {
-                self.multi_room_copies.insert((room.clone(), seq));
+            if entry.as_multi_room_event().is_some() {
+                self.multi_room_event_seqs.insert((room.clone(), seq));
             }
             if it.is_some() {
                 let readable = self
-                    .rooms
+                    .readable_entries_by_room
                     .entry(room.clone())
-                    .or_insert_with(|| ReadableRoom {
+                    .or_insert_with(|| RoomEntryIndex {
                         seqs: VecDeque::new(),
-                        bytes: 0,
+                        payload_bytes: 0,
                         limits: (self.room_limits.0)(room),
                     });
                 retention_ms = readable.limits.retention_ms;
-                readable.bytes += payload_len(&entry);
-                self.readable_entries += 1;
+                readable.payload_bytes += payload_len(&entry);
+                self.readable_entry_count += 1;
                 self.payload_bytes += payload_len(&entry);
                 if readable.seqs.back().is_none_or(|last| *last < seq) {
                     readable.seqs.push_back(seq);
@@ -178,33 +178,33 @@ impl SlotLog {
     }
 
     /// Removes an entry from the log and all indexes.
-    pub(super) fn unindex(&mut self, seq: u64) -> Option<Arc<Entry>> {
+    pub(super) fn remove_entry(&mut self, seq: u64) -> Option<Arc<Entry>> {
         let entry = self.entries.remove(&seq)?;
-        let mut retention_ms = self.id_ttl_ms;
+        let mut retention_ms = self.emit_id_ttl_ms;
         if let EntryBody::Event {
             room,
-            id,
+            emit_id,
             payload: it,
         } = &entry.body
         {
-            let key = (room.clone(), id.clone());
-            if self.seq_by_id.get(&key) == Some(&seq) {
-                self.seq_by_id.remove(&key);
+            let key = (room.clone(), emit_id.clone());
+            if self.seq_by_emit_id.get(&key) == Some(&seq) {
+                self.seq_by_emit_id.remove(&key);
             }
-            if entry.multi_room_copy().is_some() {
-                self.multi_room_copies.remove(&(room.clone(), seq));
+            if entry.as_multi_room_event().is_some() {
+                self.multi_room_event_seqs.remove(&(room.clone(), seq));
             }
             if it.is_some()
-                && let Some(readable) = self.rooms.get_mut(room)
+                && let Some(readable) = self.readable_entries_by_room.get_mut(room)
             {
                 retention_ms = readable.limits.retention_ms;
-                readable.bytes -= payload_len(&entry);
-                self.readable_entries -= 1;
+                readable.payload_bytes -= payload_len(&entry);
+                self.readable_entry_count -= 1;
                 self.payload_bytes -= payload_len(&entry);
                 let at = readable.seqs.partition_point(|other| *other < seq);
                 readable.seqs.remove(at);
                 if readable.seqs.is_empty() {
-                    self.rooms.remove(room);
+                    self.readable_entries_by_room.remove(room);
                 }
             }
         }
@@ -213,7 +213,7 @@ impl SlotLog {
     }
 
     /// Returns the number of readable entries and their total payload size.
-    pub(in super::super) fn readable_totals(&self) -> (usize, u64) {
-        (self.readable_entries, self.payload_bytes)
+    pub(in super::super) fn readable_count_and_bytes(&self) -> (usize, u64) {
+        (self.readable_entry_count, self.payload_bytes)
     }
 }

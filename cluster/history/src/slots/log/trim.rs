@@ -1,8 +1,8 @@
 //! Log compaction: trims entries by age, count and size, according to each room's limits.
 //!
-//! Trimming raises the watermark of each affected room instead of the slot's `complete_above`, so a
-//! client in a quiet room keeps a valid position however busy the slot's other rooms are. A trimmed
-//! entry stays as a stub until its id expires from the idempotency cache.
+//! Trimming raises the watermark of each affected room instead of the slot's `complete_above_seq`,
+//! so a client in a quiet room keeps a valid position however busy the slot's other rooms are. A
+//! trimmed entry stays as a stub until its id expires from the idempotency cache.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use super::{LogWrite, SlotLog};
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Time for which an emit's id is remembered for deduplication.
-    pub id_ttl_ms: u64,
+    pub emit_id_ttl_ms: u64,
     /// Maximum number of per-room trim watermarks in one slot.
-    pub max_watermarks: usize,
+    pub max_trim_watermarks: usize,
     /// Maximum memory for the entries of all slots on a node. The oldest are evicted first.
     pub max_memory_bytes: u64,
 }
@@ -35,9 +35,9 @@ impl SlotLog {
     ) {
         for room in std::mem::take(&mut self.over_limit_rooms) {
             let excess = self
-                .rooms
+                .readable_entries_by_room
                 .get(&room)
-                .and_then(|readable| readable.excess_up_to(self));
+                .and_then(|readable| readable.trim_seq_to_meet_limits(self));
             let Some(excess) = excess else {
                 continue;
             };
@@ -47,13 +47,13 @@ impl SlotLog {
             }
         }
         let end = self.entries.len();
-        while let Some(seq) = self.next_expired(wall_ms, up_to) {
-            self.expire(seq, writes);
+        while let Some(seq) = self.next_expired_seq(wall_ms, up_to) {
+            self.expire_entry(seq, writes);
         }
         if self.entries.len() < end {
-            writes.push(LogWrite::EndSeq(self.end_seq));
+            writes.push(LogWrite::SetEndSeq(self.end_seq));
         }
-        self.collapse_watermarks(limits, writes);
+        self.compact_trim_watermarks(limits, writes);
     }
 
     /// Returns the entries' estimated memory use, on which the memory limit and the metrics are
@@ -63,8 +63,11 @@ impl SlotLog {
     }
 
     /// Returns the append time and sequence number of the oldest entry at or below `up_to`.
-    pub(in super::super) fn oldest_evictable(&self, up_to: u64) -> Option<(u64, u64)> {
-        let seqs = self.expiry_index.oldest().map(|(_, seq)| seq);
+    pub(in super::super) fn oldest_evictable_entry(&self, up_to: u64) -> Option<(u64, u64)> {
+        let seqs = self
+            .expiry_index
+            .oldest_seq_per_retention_time()
+            .map(|(_, seq)| seq);
         let with_time = |seq| Some((self.entries.get(&seq)?.appended_at_ms, seq));
         seqs.filter(|seq| *seq <= up_to).filter_map(with_time).min()
     }
@@ -83,17 +86,17 @@ impl SlotLog {
             if before - self.memory_bytes() >= excess {
                 break;
             }
-            let Some((_, seq)) = self.oldest_evictable(up_to) else {
+            let Some((_, seq)) = self.oldest_evictable_entry(up_to) else {
                 break;
             };
-            self.expire(seq, writes);
+            self.expire_entry(seq, writes);
         }
         self.watermarks_changed = true;
-        writes.push(LogWrite::EndSeq(self.end_seq));
+        writes.push(LogWrite::SetEndSeq(self.end_seq));
     }
 
     /// Returns an entry at or below `up_to` whose retention time has passed.
-    fn next_expired(&self, wall_ms: u64, up_to: u64) -> Option<u64> {
+    fn next_expired_seq(&self, wall_ms: u64, up_to: u64) -> Option<u64> {
         let is_expired = |(retention_ms, seq): &(u64, u64)| {
             let at_ms = self
                 .entries
@@ -102,21 +105,21 @@ impl SlotLog {
             *seq <= up_to && wall_ms.saturating_sub(at_ms) > *retention_ms
         };
         self.expiry_index
-            .oldest()
+            .oldest_seq_per_retention_time()
             .find(is_expired)
             .map(|(_, seq)| seq)
     }
 
     /// Trims an entry to a stub, or removes it if it has no readable payload.
-    fn expire(&mut self, seq: u64, writes: &mut Vec<LogWrite>) {
+    fn expire_entry(&mut self, seq: u64, writes: &mut Vec<LogWrite>) {
         let room = self.entries.get(&seq).and_then(|entry| match &entry.body {
             EntryBody::Event { room, payload, .. } if payload.is_some() => Some(room.clone()),
             _ => None,
         });
-        if let Some(room) = room.filter(|room| self.trim_watermark(room) < seq) {
+        if let Some(room) = room.filter(|room| self.room_trim_watermark(room) < seq) {
             self.trim_room(&room, seq, writes);
         } else {
-            self.unindex(seq);
+            self.remove_entry(seq);
             writes.push(LogWrite::RemoveEntry(seq));
         }
     }
@@ -127,45 +130,51 @@ impl SlotLog {
             return;
         }
         self.trim_watermarks.insert(room.clone(), up_to);
-        writes.push(LogWrite::Watermark(room.clone(), up_to));
+        writes.push(LogWrite::SetTrimWatermark(room.clone(), up_to));
         self.watermarks_changed = true;
-        let Some(readable) = self.rooms.get(room) else {
+        let Some(readable) = self.readable_entries_by_room.get(room) else {
             return;
         };
         let count = readable.seqs.partition_point(|seq| *seq <= up_to);
         let gone: Vec<u64> = readable.seqs.range(..count).copied().collect();
         for seq in gone {
-            if let Some(entry) = self.unindex(seq) {
-                let entry = Arc::new(stub(&entry));
+            if let Some(entry) = self.remove_entry(seq) {
+                let entry = Arc::new(without_payload(&entry));
                 writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.index(entry);
+                self.insert_entry(entry);
             }
         }
     }
 
     /// Compacts the watermarks. Those below the oldest epoch in the chain are dropped, as no
-    /// position there is valid. If too many remain, the lowest are merged into `complete_above`.
-    fn collapse_watermarks(&mut self, limits: &LogLimits, writes: &mut Vec<LogWrite>) {
-        let state = (self.chain.lowest_seq(), self.complete_above);
-        if !std::mem::take(&mut self.watermarks_changed) && self.last_collapse == state {
+    /// position there is valid. If too many remain, the lowest are merged into
+    /// `complete_above_seq`.
+    fn compact_trim_watermarks(&mut self, limits: &LogLimits, writes: &mut Vec<LogWrite>) {
+        let state = (self.epoch_chain.lowest_seq(), self.complete_above_seq);
+        if !std::mem::take(&mut self.watermarks_changed)
+            && self.seq_bounds_at_last_compaction == state
+        {
             return;
         }
-        let mut from = self
-            .complete_above
-            .max(self.chain.lowest_seq().saturating_sub(1).min(self.end_seq));
-        if self.trim_watermarks.len() > limits.max_watermarks {
+        let mut from = self.complete_above_seq.max(
+            self.epoch_chain
+                .lowest_seq()
+                .saturating_sub(1)
+                .min(self.end_seq),
+        );
+        if self.trim_watermarks.len() > limits.max_trim_watermarks {
             let mut watermarks: Vec<u64> = self.trim_watermarks.values().copied().collect();
             watermarks.sort_unstable();
-            from = from.max(watermarks[watermarks.len() - limits.max_watermarks - 1]);
+            from = from.max(watermarks[watermarks.len() - limits.max_trim_watermarks - 1]);
         }
-        if from > self.complete_above {
-            self.complete_above = from;
-            self.older_range = self.older_range.filter(|(low, _)| *low > from);
-            writes.push(LogWrite::CompleteAbove(from));
+        if from > self.complete_above_seq {
+            self.complete_above_seq = from;
+            self.older_complete_range = self.older_complete_range.filter(|(low, _)| *low > from);
+            writes.push(LogWrite::SetCompleteAboveSeq(from));
         }
-        // Backfill may lower `complete_above` to the start of `older_range`, which still needs its
-        // watermarks.
-        let from = self.older_range.map_or(from, |(low, _)| low);
+        // Backfill may lower `complete_above_seq` to the start of `older_complete_range`, which
+        // still needs its watermarks.
+        let from = self.older_complete_range.map_or(from, |(low, _)| low);
         let low = self
             .trim_watermarks
             .iter()
@@ -173,13 +182,14 @@ impl SlotLog {
         let low: Vec<Room> = low.map(|(room, _)| room.clone()).collect();
         for room in low {
             self.trim_watermarks.remove(&room);
-            writes.push(LogWrite::Watermark(room, 0));
+            writes.push(LogWrite::SetTrimWatermark(room, 0));
         }
-        self.last_collapse = (self.chain.lowest_seq(), self.complete_above);
+        self.seq_bounds_at_last_compaction =
+            (self.epoch_chain.lowest_seq(), self.complete_above_seq);
     }
 }
 
-pub(super) fn stub(entry: &Entry) -> Entry {
+pub(super) fn without_payload(entry: &Entry) -> Entry {
     let mut stub = entry.clone();
     if let EntryBody::Event { payload, .. } = &mut stub.body {
         *payload = None;

@@ -3,103 +3,116 @@
 
 use std::collections::BTreeMap;
 
-use super::super::context::Context;
+use super::super::context::NodeContext;
 use super::super::owner::OwnerState;
-use super::super::replica::{Role, SlotReplica};
+use super::super::replica::{ReplicaRole, SlotReplica};
 use super::super::rules::Rule;
 use super::super::{
-    Action, EpochAssignment, EpochId, NodeId, QuorumBasis, SealReport, SlotMessage,
+    Action, EpochId, NodeId, QuorumBasis, ReplicaAssignment, SealedLogReport, SlotMessage,
 };
-use super::{OpenStage, base};
+use super::{EpochOpenStage, base};
 
 impl SlotReplica {
-    /// Rule *install*: asks a quorum to store the assignment if that is safe. Otherwise opens the
-    /// epoch without a quorum.
-    pub(super) fn start_install(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &self.role else {
+    /// Asks a quorum to store the new epoch's assignment if that is safe (rule *install*).
+    /// Otherwise opens the epoch without a quorum.
+    pub(super) fn start_storing_assignment(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &self.role else {
             return;
         };
         let is_replicated = opening.is_follower_ready || context.cluster_size() == 1;
-        let mut replica_set = opening.replica_set(context.id).into_iter();
+        let mut replica_set = opening.replica_set(context.node_id).into_iter();
         let by_voters = replica_set.all(|node| context.is_voter(node))
-            || !context.rules.is_enabled(Rule::OnlyVotersHoldSlots);
-        if is_replicated && by_voters && base::may_install(&opening.seal_reports, context) {
-            self.enter_stage(OpenStage::Installing, context);
-            self.send_install_requests(context);
+            || !context.enabled_rules.is_enabled(Rule::OnlyVotersHoldSlots);
+        if is_replicated
+            && by_voters
+            && base::is_safe_to_store_assignment(&opening.log_reports_by_node, context)
+        {
+            self.enter_open_stage(EpochOpenStage::StoringAssignment, context);
+            self.send_store_assignment_requests(context);
         } else {
-            self.finish_open(false, context);
+            self.finish_opening_epoch(false, context);
         }
     }
 
-    pub(super) fn send_install_requests(&mut self, context: &mut Context) {
-        let Role::Opening(opening) = &mut self.role else {
+    pub(super) fn send_store_assignment_requests(&mut self, context: &mut NodeContext) {
+        let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
         opening.requested_at_ms = context.now.monotonic_ms;
-        let assignment = EpochAssignment {
+        let assignment = ReplicaAssignment {
             epoch: opening.epoch,
-            replica_set: opening.replica_set(context.id),
+            replica_set: opening.replica_set(context.node_id),
         };
-        let sealed = sealed_under_own_roster(&opening.seal_reports, context);
-        let missing = sealed.filter(|node| !opening.installed_by.contains(node));
+        let sealed = promisers_with_same_roster(&opening.log_reports_by_node, context);
+        let missing = sealed.filter(|node| !opening.nodes_that_stored_assignment.contains(node));
         for node in missing.collect::<Vec<_>>() {
             let assignment = assignment.clone();
-            context.send(node, self.slot, SlotMessage::Install { assignment });
+            context.send_message(node, self.slot, SlotMessage::StoreAssignment { assignment });
         }
     }
 
-    pub(in super::super) fn on_installed(
+    pub(in super::super) fn on_store_assignment_ack(
         &mut self,
         from: NodeId,
         epoch: EpochId,
-        context: &mut Context,
+        context: &mut NodeContext,
     ) {
-        if let Some(opening) = self.opening(epoch)
-            && opening.stage == OpenStage::Installing
+        if let Some(opening) = self.open_attempt_mut(epoch)
+            && opening.stage == EpochOpenStage::StoringAssignment
         {
-            opening.installed_by.insert(from);
-            self.advance_open(context);
+            opening.nodes_that_stored_assignment.insert(from);
+            self.advance_open_attempt(context);
         }
     }
 
-    /// Rule *open*: makes this node the owner if its promise still stands.
-    pub(super) fn finish_open(&mut self, quorum_committed: bool, context: &mut Context) {
-        let Role::Opening(opening) = std::mem::take(&mut self.role) else {
+    /// Makes this node the slot's owner, unless it has promised a higher epoch meanwhile (rule
+    /// *open*).
+    pub(super) fn finish_opening_epoch(
+        &mut self,
+        quorum_committed: bool,
+        context: &mut NodeContext,
+    ) {
+        let ReplicaRole::OpeningEpoch(opening) = std::mem::take(&mut self.role) else {
             return;
         };
-        if self.promise != opening.epoch {
-            return self.abort_open(context);
+        if self.promised_epoch != opening.epoch {
+            return self.abort_open_attempt(context);
         }
-        let replica_set = opening.replica_set(context.id);
-        context.actions.push(Action::Opened {
+        let replica_set = opening.replica_set(context.node_id);
+        context.queued_actions.push(Action::SlotOpened {
             slot: self.slot,
             epoch: opening.epoch,
             replica_set: replica_set.clone(),
             quorum_committed,
-            history_reset: opening.resets_history,
+            was_history_reset: opening.resets_history,
         });
-        context.newly_opened.push(self.slot);
-        self.claims.remove(&context.id);
-        self.due_since_ms = None;
+        context.newly_opened_slots.push(self.slot);
+        self.peer_ownership_claims.remove(&context.node_id);
+        self.new_epoch_due_since_ms = None;
         if quorum_committed {
-            self.failed_attempts = 0;
+            self.failed_open_attempts = 0;
         } else {
-            self.start_backoff(context);
+            self.start_open_backoff(context);
         }
-        let (epoch, end) = (opening.epoch, opening.base_end);
-        let size = cluster_size(&opening.seal_reports, context);
+        let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
+        let size = cluster_size_for_quorum(&opening.log_reports_by_node, context);
         let owner_state = OwnerState::new(epoch, replica_set, quorum_committed, size, end, context);
-        self.role = Role::Owner(Box::new(owner_state));
+        self.role = ReplicaRole::Owner(Box::new(owner_state));
     }
 }
 
-/// Returns the cluster size. Under a provisional roster, it is the largest that any sealed node
-/// reports.
-fn cluster_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u64 {
+/// Returns the cluster size from which the quorum is computed. Under a provisional roster, it is
+/// the largest size reported by any node that has promised the epoch.
+fn cluster_size_for_quorum(
+    reports: &BTreeMap<NodeId, SealedLogReport>,
+    context: &NodeContext,
+) -> u64 {
     let sizes = reports
         .values()
         .filter_map(|sealed| match sealed.quorum_basis {
-            QuorumBasis::Provisional(cluster_size) if context.membership.agreed.is_none() => {
+            QuorumBasis::Provisional(cluster_size)
+                if context.membership.agreed_roster.is_none() =>
+            {
                 Some(cluster_size)
             }
             _ => None,
@@ -108,24 +121,34 @@ fn cluster_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u6
 }
 
 /// The nodes that gave their promise under the opener's roster.
-fn sealed_under_own_roster<'a>(
-    reports: &'a BTreeMap<NodeId, SealReport>,
-    context: &'a Context,
+fn promisers_with_same_roster<'a>(
+    reports: &'a BTreeMap<NodeId, SealedLogReport>,
+    context: &'a NodeContext,
 ) -> impl Iterator<Item = NodeId> + 'a {
     let own = context.membership.roster_id();
-    let is_own = move |sealed: &SealReport| {
-        sealed.quorum_basis.roster_id() == own || !context.rules.is_enabled(Rule::FenceSeal)
+    let is_own = move |sealed: &SealedLogReport| {
+        sealed.quorum_basis.roster_id() == own
+            || !context
+                .enabled_rules
+                .is_enabled(Rule::IgnoreOtherRosterPromises)
     };
     let reports = reports.iter().filter(move |(_, sealed)| is_own(sealed));
     reports.map(|(node, _)| *node)
 }
 
-/// Whether a quorum of the voters has promised.
-pub(super) fn is_quorum_sealed(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> bool {
-    let voters = sealed_under_own_roster(reports, context).filter(|node| context.is_voter(*node));
+/// Returns whether a quorum of the voters has promised the new epoch.
+pub(super) fn has_quorum_promised(
+    reports: &BTreeMap<NodeId, SealedLogReport>,
+    context: &NodeContext,
+) -> bool {
+    let voters =
+        promisers_with_same_roster(reports, context).filter(|node| context.is_voter(*node));
     voters.count() as u64 >= quorum_size(reports, context)
 }
 
-pub(super) fn quorum_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u64 {
-    cluster_size(reports, context) / 2 + 1
+pub(super) fn quorum_size(
+    reports: &BTreeMap<NodeId, SealedLogReport>,
+    context: &NodeContext,
+) -> u64 {
+    cluster_size_for_quorum(reports, context) / 2 + 1
 }

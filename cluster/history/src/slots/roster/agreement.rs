@@ -12,10 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::context::AfterWrite;
-use super::super::message::RosterPromise;
+use super::super::context::WriteContinuation;
+use super::super::message::RosterPaxosPromise;
 use super::super::rules::Rule;
-use super::super::{EpochAssignment, EpochId, NodeId, SlotMessage, SlotNo, Slots};
+use super::super::{EpochId, NodeId, ReplicaAssignment, SlotMessage, SlotNo, SlotProtocol};
 use super::{AgreedRoster, RosterId};
 
 /// Interval at which unanswered requests are sent again.
@@ -25,24 +25,26 @@ const PROPOSAL_TIMEOUT_MS: u64 = 5000;
 /// Maximum random backoff after a rejected proposal.
 const MAX_BACKOFF_MS: u64 = 500;
 /// Delay after the first phase has shown that no change is allowed yet.
-const RECHECK_DELAY_MS: u64 = 1000;
+const ROSTER_RECHECK_DELAY_MS: u64 = 1000;
 
 /// The proposing side of the agreement.
 #[derive(Clone, Debug, Default)]
-pub(in super::super) struct Proposer {
-    round: Option<ProposalRound>,
+pub(in super::super) struct RosterProposer {
+    current_round: Option<ProposalRound>,
     /// The highest ballot counter that an acceptor has reported.
-    highest_counter: u64,
+    highest_ballot_counter: u64,
     retry_at_ms: u64,
 }
 
-impl Proposer {
+impl RosterProposer {
     pub(super) fn is_active(&self) -> bool {
-        self.round.is_some()
+        self.current_round.is_some()
     }
 
-    fn round(&mut self, ballot: EpochId) -> Option<&mut ProposalRound> {
-        self.round.as_mut().filter(|round| round.ballot == ballot)
+    fn current_round(&mut self, ballot: EpochId) -> Option<&mut ProposalRound> {
+        self.current_round
+            .as_mut()
+            .filter(|round| round.ballot == ballot)
     }
 }
 
@@ -55,34 +57,37 @@ struct ProposalRound {
     quorum_size: usize,
     started_at_ms: u64,
     sent_at_ms: u64,
-    promises: BTreeMap<NodeId, RosterPromise>,
-    /// The value of the second phase, once that has begun.
+    promises: BTreeMap<NodeId, RosterPaxosPromise>,
+    /// The roster that is proposed in the second Paxos phase, once that phase has begun.
     proposal: Option<AgreedRoster>,
     accepted_by: BTreeSet<NodeId>,
 }
 
-impl Slots {
-    pub(super) fn start_proposal(&mut self) {
-        let context = &mut self.context;
-        if context.now.monotonic_ms < self.proposer.retry_at_ms {
+impl SlotProtocol {
+    pub(super) fn start_roster_proposal(&mut self) {
+        let context = &mut self.node_context;
+        if context.now.monotonic_ms < self.roster_proposer.retry_at_ms {
             return;
         }
         let membership = &context.membership;
-        let (acceptors, quorum_size) = if membership.agreed.is_none() {
+        let (acceptors, quorum_size) = if membership.agreed_roster.is_none() {
             let alive = context.live_nodes();
             let needed = alive.len();
             (alive, needed)
-        } else if context.rules.is_enabled(Rule::RosterMajority) {
+        } else if context
+            .enabled_rules
+            .is_enabled(Rule::RosterChangeNeedsMajority)
+        {
             (membership.voters.clone(), membership.voters.len() / 2 + 1)
         } else {
             (membership.voters.clone(), 1)
         };
-        let counter = membership.promised.counter;
+        let counter = membership.promised_ballot.counter;
         let ballot = EpochId {
-            counter: counter.max(self.proposer.highest_counter) + 1,
-            random: context.next_random(),
+            counter: counter.max(self.roster_proposer.highest_ballot_counter) + 1,
+            random_tiebreaker: context.next_random(),
         };
-        self.proposer.round = Some(ProposalRound {
+        self.roster_proposer.current_round = Some(ProposalRound {
             ballot,
             acceptors,
             quorum_size,
@@ -92,91 +97,107 @@ impl Slots {
             proposal: None,
             accepted_by: BTreeSet::new(),
         });
-        self.send_round();
+        self.send_paxos_requests();
     }
 
     /// Retries or abandons the current round, as time requires.
-    pub(super) fn advance_proposal(&mut self) {
-        let Some(round) = &self.proposer.round else {
+    pub(super) fn advance_roster_proposal(&mut self) {
+        let Some(round) = &self.roster_proposer.current_round else {
             return;
         };
-        let now_ms = self.context.now.monotonic_ms;
+        let now_ms = self.node_context.now.monotonic_ms;
         if now_ms >= round.started_at_ms + PROPOSAL_TIMEOUT_MS {
-            self.abandon_round(0);
+            self.abandon_paxos_round(0);
         } else if now_ms >= round.sent_at_ms + RESEND_INTERVAL_MS {
-            self.send_round();
+            self.send_paxos_requests();
         }
     }
 
-    fn abandon_round(&mut self, delay_ms: u64) {
-        let jitter_ms = self.context.next_random() % MAX_BACKOFF_MS;
-        self.proposer.round = None;
-        self.proposer.retry_at_ms = self.context.now.monotonic_ms + delay_ms + jitter_ms;
+    fn abandon_paxos_round(&mut self, delay_ms: u64) {
+        let jitter_ms = self.node_context.next_random() % MAX_BACKOFF_MS;
+        self.roster_proposer.current_round = None;
+        self.roster_proposer.retry_at_ms =
+            self.node_context.now.monotonic_ms + delay_ms + jitter_ms;
     }
 
     /// Sends the request of the current phase to the acceptors that have not responded.
-    fn send_round(&mut self) {
-        let assignments = self.assignments();
-        let (Some(round), context) = (&mut self.proposer.round, &mut self.context) else {
+    fn send_paxos_requests(&mut self) {
+        let assignments = self.latest_assignments();
+        let (Some(round), context) = (
+            &mut self.roster_proposer.current_round,
+            &mut self.node_context,
+        ) else {
             return;
         };
         round.sent_at_ms = context.now.monotonic_ms;
         let ballot = round.ballot;
         for node in &round.acceptors {
             let message = match &round.proposal {
-                None if !round.promises.contains_key(node) => SlotMessage::Prepare {
-                    current: context.membership.agreed.clone(),
+                None if !round.promises.contains_key(node) => SlotMessage::PaxosPrepare {
+                    current_roster: context.membership.agreed_roster.clone(),
                     ballot,
                 },
-                Some(proposal) if !round.accepted_by.contains(node) => SlotMessage::Accept {
+                Some(proposal) if !round.accepted_by.contains(node) => SlotMessage::PaxosAccept {
                     ballot,
                     proposal: proposal.clone(),
-                    assignments: assignments.clone(),
+                    replica_assignments: assignments.clone(),
                 },
                 _ => continue,
             };
-            context.send(*node, 0, message);
+            context.send_message(*node, 0, message);
         }
     }
 
     /// Returns this node's latest assignment of each slot.
-    fn assignments(&self) -> Vec<(SlotNo, EpochAssignment)> {
+    fn latest_assignments(&self) -> Vec<(SlotNo, ReplicaAssignment)> {
         let replicas = self.replicas.iter();
-        let latest_assignments =
-            replicas.filter_map(|replica| Some((replica.slot, replica.assignment.clone()?)));
+        let latest_assignments = replicas
+            .filter_map(|replica| Some((replica.slot, replica.replica_assignment.clone()?)));
         latest_assignments.collect()
     }
 
-    /// Rule *transfer*: stores the assignments that are later than this node's own.
-    fn merge_assignments(&mut self, assignments: Vec<(SlotNo, EpochAssignment)>) {
-        if !self.context.rules.is_enabled(Rule::TransferAssignments) {
+    /// Stores those of `assignments` that are later than this node's own (rule *transfer*).
+    fn store_newer_assignments(&mut self, assignments: Vec<(SlotNo, ReplicaAssignment)>) {
+        if !self
+            .node_context
+            .enabled_rules
+            .is_enabled(Rule::RosterChangeCopiesAssignments)
+        {
             return;
         }
         for (slot, assignment) in assignments {
             if let Some(replica) = self.replicas.get_mut(usize::from(slot)) {
-                replica.merge_assignment(assignment, &mut self.context);
+                replica.store_assignment_if_newer(assignment, &mut self.node_context);
             }
         }
     }
 
     /// Promises `ballot` and returns true, or rejects it if a higher one was promised.
-    fn try_promise(&mut self, from: NodeId, ballot: EpochId) -> bool {
-        let promised = self.context.membership.promised;
-        if ballot < promised && self.context.rules.is_enabled(Rule::RejectLowerBallot) {
-            let rejection = SlotMessage::BallotRejected { ballot, promised };
-            self.context.send(from, 0, rejection);
+    fn try_promise_ballot(&mut self, from: NodeId, ballot: EpochId) -> bool {
+        let promised_ballot = self.node_context.membership.promised_ballot;
+        if ballot < promised_ballot
+            && self
+                .node_context
+                .enabled_rules
+                .is_enabled(Rule::RejectLowerBallot)
+        {
+            let rejection = SlotMessage::BallotRejected {
+                ballot,
+                promised_ballot,
+            };
+            self.node_context.send_message(from, 0, rejection);
             return false;
         }
-        self.context.membership.promised = ballot;
+        self.node_context.membership.promised_ballot = ballot;
         true
     }
 
-    fn respond_when_stored(&mut self, to: NodeId, response: SlotMessage) {
-        let after_write = AfterWrite::Send(to, 0, Box::new(response));
-        self.context.store_membership(Some(after_write));
+    fn respond_after_membership_fsync(&mut self, to: NodeId, response: SlotMessage) {
+        let after_write = WriteContinuation::SendMessage(to, 0, Box::new(response));
+        self.node_context.store_membership(Some(after_write));
     }
 
-    pub(in super::super) fn on_prepare(
+    pub(in super::super) fn on_paxos_prepare(
         &mut self,
         from: NodeId,
         current: Option<AgreedRoster>,
@@ -184,31 +205,31 @@ impl Slots {
     ) {
         let id = current.as_ref().map(|it| it.id).unwrap_or_default();
         if let Some(current) = current {
-            self.on_roster(current);
+            self.on_roster_announcement(current);
         }
-        if id != self.context.membership.roster_id() {
-            return self.context.send_roster(from);
+        if id != self.node_context.membership.roster_id() {
+            return self.node_context.send_roster(from);
         }
-        if !self.try_promise(from, ballot) {
+        if !self.try_promise_ballot(from, ballot) {
             return;
         }
-        let counters = self.replicas.iter().map(|it| it.promise.counter);
-        let promise = RosterPromise {
-            accepted: self.context.membership.accepted.clone(),
-            voters: self.context.membership.voters.clone(),
-            assignments: self.assignments(),
-            highest_epoch: counters.max().unwrap_or(0),
+        let counters = self.replicas.iter().map(|it| it.promised_epoch.counter);
+        let promise = RosterPaxosPromise {
+            accepted_proposal: self.node_context.membership.accepted_proposal.clone(),
+            voters: self.node_context.membership.voters.clone(),
+            replica_assignments: self.latest_assignments(),
+            highest_epoch_counter: counters.max().unwrap_or(0),
         };
-        self.respond_when_stored(from, SlotMessage::Promised { ballot, promise });
+        self.respond_after_membership_fsync(from, SlotMessage::PaxosPromise { ballot, promise });
     }
 
-    pub(in super::super) fn on_promised(
+    pub(in super::super) fn on_paxos_promise(
         &mut self,
         from: NodeId,
         ballot: EpochId,
-        promise: RosterPromise,
+        promise: RosterPaxosPromise,
     ) {
-        let Some(round) = self.proposer.round(ballot) else {
+        let Some(round) = self.roster_proposer.current_round(ballot) else {
             return;
         };
         if round.proposal.is_some() || !round.acceptors.contains(&from) {
@@ -220,92 +241,108 @@ impl Slots {
         }
         let mut promises = std::mem::take(&mut round.promises);
         for promise in promises.values_mut() {
-            self.merge_assignments(std::mem::take(&mut promise.assignments));
+            self.store_newer_assignments(std::mem::take(&mut promise.replica_assignments));
         }
-        let accepted = promises.values().filter_map(|it| it.accepted.as_ref());
+        let accepted = promises
+            .values()
+            .filter_map(|it| it.accepted_proposal.as_ref());
         let accepted = accepted.max_by_key(|(ballot, _)| *ballot);
-        let proposal = match accepted
-            .filter(|_| self.context.rules.is_enabled(Rule::ReproposeAcceptedRoster))
-        {
+        let proposal = match accepted.filter(|_| {
+            self.node_context
+                .enabled_rules
+                .is_enabled(Rule::ReproposeAcceptedRoster)
+        }) {
             // That proposal may have been agreed already.
             Some((_, roster)) => Some(roster.clone()),
-            None => self.next_roster(&promises),
+            None => self.build_next_roster(&promises),
         };
-        match (proposal, self.proposer.round(ballot)) {
+        match (proposal, self.roster_proposer.current_round(ballot)) {
             (Some(proposal), Some(round)) => {
                 round.proposal = Some(proposal);
-                self.send_round();
+                self.send_paxos_requests();
             }
-            _ => self.abandon_round(RECHECK_DELAY_MS),
+            _ => self.abandon_paxos_round(ROSTER_RECHECK_DELAY_MS),
         }
     }
 
-    /// The roster to propose, if the promises allow a change.
-    fn next_roster(&mut self, promises: &BTreeMap<NodeId, RosterPromise>) -> Option<AgreedRoster> {
-        let epochs = promises.values().map(|promise| promise.highest_epoch);
+    /// Builds the roster to propose, or returns `None` if the acceptors' promises allow no change
+    /// yet.
+    fn build_next_roster(
+        &mut self,
+        promises: &BTreeMap<NodeId, RosterPaxosPromise>,
+    ) -> Option<AgreedRoster> {
+        let epochs = promises
+            .values()
+            .map(|promise| promise.highest_epoch_counter);
         let highest_epoch = epochs.max().unwrap_or(0);
-        let Some(current) = &self.context.membership.agreed else {
-            return self.first_roster(promises, highest_epoch);
+        let Some(current) = &self.node_context.membership.agreed_roster else {
+            return self.build_first_roster(promises, highest_epoch);
         };
         Some(AgreedRoster {
             id: RosterId {
                 version: current.id.version + 1,
                 ..current.id
             },
-            founded_at_ms: current.founded_at_ms,
-            voters: self.autopilot.next_voters(&self.context, &self.replicas)?,
-            epoch_floor: current.epoch_floor.max(highest_epoch),
+            cluster_created_at_ms: current.cluster_created_at_ms,
+            voters: self
+                .roster_change_planner
+                .voters_after_due_change(&self.node_context, &self.replicas)?,
+            epoch_counter_floor: current.epoch_counter_floor.max(highest_epoch),
         })
     }
 
-    /// Rule *found*: builds the first roster from every node that is in any provisional roster or
-    /// holds a slot.
-    fn first_roster(
+    /// Builds the first agreed roster from every node that is in any provisional roster or holds a
+    /// slot (rule *found*).
+    fn build_first_roster(
         &mut self,
-        promises: &BTreeMap<NodeId, RosterPromise>,
-        epoch_floor: u64,
+        promises: &BTreeMap<NodeId, RosterPaxosPromise>,
+        epoch_counter_floor: u64,
     ) -> Option<AgreedRoster> {
         let counted = promises.values().flat_map(|promise| &promise.voters);
-        let assignments = self.replicas.iter().filter_map(|it| it.assignment.as_ref());
+        let assignments = self
+            .replicas
+            .iter()
+            .filter_map(|it| it.replica_assignment.as_ref());
         let holders = assignments.flat_map(|assignment| &assignment.replica_set);
         let voters: BTreeSet<NodeId> = counted.chain(holders).copied().collect();
-        let voters = &voters - &self.context.membership.forgotten;
+        let voters = &voters - &self.node_context.membership.forgotten_nodes;
         let present = voters.iter().filter(|node| promises.contains_key(node));
         if present.count() <= voters.len() / 2 {
             return None;
         }
         Some(AgreedRoster {
             id: RosterId {
-                lineage: self.context.next_random() as u32 % RosterId::LINEAGE_LIMIT,
+                random_cluster_id: self.node_context.next_random() as u32
+                    % RosterId::CLUSTER_ID_LIMIT,
                 version: 1,
             },
-            founded_at_ms: self.context.now.wall_ms,
+            cluster_created_at_ms: self.node_context.now.wall_clock_ms,
             voters,
-            epoch_floor,
+            epoch_counter_floor,
         })
     }
 
-    pub(in super::super) fn on_accept(
+    pub(in super::super) fn on_paxos_accept(
         &mut self,
         from: NodeId,
         ballot: EpochId,
         proposal: AgreedRoster,
-        assignments: Vec<(SlotNo, EpochAssignment)>,
+        assignments: Vec<(SlotNo, ReplicaAssignment)>,
     ) {
-        let own = self.context.membership.roster_id();
+        let own = self.node_context.membership.roster_id();
         let is_next = proposal.id.supersedes(own) && proposal.id.version - own.version == 1;
         if !is_next {
-            return self.context.send_roster(from);
+            return self.node_context.send_roster(from);
         }
-        if self.try_promise(from, ballot) {
-            self.merge_assignments(assignments);
-            self.context.membership.accepted = Some((ballot, proposal));
-            self.respond_when_stored(from, SlotMessage::Accepted { ballot });
+        if self.try_promise_ballot(from, ballot) {
+            self.store_newer_assignments(assignments);
+            self.node_context.membership.accepted_proposal = Some((ballot, proposal));
+            self.respond_after_membership_fsync(from, SlotMessage::PaxosAccepted { ballot });
         }
     }
 
-    pub(in super::super) fn on_accepted(&mut self, from: NodeId, ballot: EpochId) {
-        let Some(round) = self.proposer.round(ballot) else {
+    pub(in super::super) fn on_paxos_accepted(&mut self, from: NodeId, ballot: EpochId) {
+        let Some(round) = self.roster_proposer.current_round(ballot) else {
             return;
         };
         if round.acceptors.contains(&from) {
@@ -315,17 +352,18 @@ impl Slots {
         let Some(roster) = round.proposal.take_if(|_| is_agreed) else {
             return;
         };
-        self.proposer.round = None;
-        for peer in self.context.live_nodes() {
+        self.roster_proposer.current_round = None;
+        for peer in self.node_context.live_nodes() {
             let roster = roster.clone();
-            self.context.send(peer, 0, SlotMessage::Roster { roster });
+            self.node_context
+                .send_message(peer, 0, SlotMessage::RosterAnnouncement { roster });
         }
     }
 
-    pub(in super::super) fn on_rejected(&mut self, ballot: EpochId, promised: EpochId) {
-        if self.proposer.round(ballot).is_some() {
-            self.proposer.highest_counter = promised.counter;
-            self.abandon_round(0);
+    pub(in super::super) fn on_ballot_rejected(&mut self, ballot: EpochId, promised: EpochId) {
+        if self.roster_proposer.current_round(ballot).is_some() {
+            self.roster_proposer.highest_ballot_counter = promised.counter;
+            self.abandon_paxos_round(0);
         }
     }
 }

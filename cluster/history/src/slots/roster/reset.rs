@@ -1,62 +1,69 @@
 //! Resets a node to a new identity when its stored promises cannot be trusted.
 
-use super::super::context::AfterWrite;
-use super::super::{Action, ClusterView, LogWrite, NodeId, Slots};
-use super::{AgreedRoster, Autopilot, Proposer};
+use super::super::context::WriteContinuation;
+use super::super::{Action, ClusterView, LogWrite, NodeId, SlotProtocol};
+use super::{AgreedRoster, RosterChangePlanner, RosterProposer};
 
 /// The reason why a node needs a new identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ResetCause {
+pub(crate) enum IdentityResetCause {
     /// An operator has permanently removed the node.
-    Forgotten,
+    ForgottenByOperator,
     /// The node's data is a copy of another node's, or of an earlier state of its own.
-    Cloned,
+    ClonedDisk,
     /// The node's history was written outside the cluster that has this roster.
-    OtherCluster(AgreedRoster),
+    JoinedOtherCluster(AgreedRoster),
 }
 
-impl Slots {
-    /// Rule *reset*: switches to a new id and gives up all roles and assignments. The logs stay,
-    /// but become suspect.
+impl SlotProtocol {
+    /// Switches this node to a new id and gives up all roles and assignments (rule *reset*). The
+    /// logs stay, but become suspect.
     ///
     /// The driver must store the resulting log changes, then the new id, then the rest, and only
     /// then let the node send. After a crash in between, the reset is simply triggered again.
-    pub(crate) fn reset_identity(&mut self, id: NodeId, cause: ResetCause) {
-        let context = &mut self.context;
+    pub(crate) fn reset_node_identity(&mut self, id: NodeId, cause: IdentityResetCause) {
+        let context = &mut self.node_context;
         for replica in &mut self.replicas {
-            replica.close(context);
-            let mut writes = vec![LogWrite::Suspect(true)];
-            if matches!(cause, ResetCause::OtherCluster(_)) {
-                replica.mark_unconfirmed_after(0, &mut writes, context);
+            replica.give_up_role(context);
+            let mut writes = vec![LogWrite::SetMayHaveLostEntries(true)];
+            if matches!(cause, IdentityResetCause::JoinedOtherCluster(_)) {
+                replica.mark_events_unconfirmed_after(0, &mut writes, context);
             }
             // A log that was never used stays trusted, so that it can be the base of a slot without
             // an assignment.
-            if replica.log.chain.last_epoch().is_some() {
-                replica.suspect = true;
-                context.store(replica.slot, writes, None);
+            if replica.log.epoch_chain.last_epoch().is_some() {
+                replica.may_have_lost_entries = true;
+                context.store_log_writes(replica.slot, writes, None);
             }
-            (replica.assignment, replica.sealed_epoch, replica.backfill) = (None, None, None);
-            context.sync_slot(replica, AfterWrite::Nothing);
+            (
+                replica.replica_assignment,
+                replica.epoch_promised_this_boot,
+                replica.backfill,
+            ) = (None, None, None);
+            context.fsync_slot_promise(replica, WriteContinuation::Nothing);
         }
-        for (slot, subscriber) in std::mem::take(&mut self.subscribers) {
+        for (slot, subscriber) in std::mem::take(&mut self.feed_subscribers) {
             let rooms = subscriber.into_rooms();
-            let interrupts = rooms.map(|room| Action::InterruptFeed { slot, room });
-            context.actions.extend(interrupts);
+            let interrupts = rooms.map(|room| Action::InterruptRoomFeed { slot, room });
+            context.queued_actions.extend(interrupts);
         }
-        context.change_identity(id);
+        context.change_node_id(id);
         let membership = &mut context.membership;
         let roster = match cause {
-            ResetCause::OtherCluster(roster) => Some(roster),
-            ResetCause::Forgotten | ResetCause::Cloned => membership.agreed.take(),
+            IdentityResetCause::JoinedOtherCluster(roster) => Some(roster),
+            IdentityResetCause::ForgottenByOperator | IdentityResetCause::ClonedDisk => {
+                membership.agreed_roster.take()
+            }
         };
         let counted = std::mem::take(&mut membership.voters);
-        membership.set_agreed(roster);
-        if membership.agreed.is_none() {
+        membership.set_agreed_roster(roster);
+        if membership.agreed_roster.is_none() {
             membership.voters = counted;
         }
-        context.view = ClusterView::default();
-        context.recompute_placement();
+        context.cluster_view = ClusterView::default();
+        context.recompute_slot_placement();
         context.store_membership(None);
-        (self.proposer, self.autopilot) = (Proposer::default(), Autopilot::default());
+        (self.roster_proposer, self.roster_change_planner) =
+            (RosterProposer::default(), RosterChangePlanner::default());
     }
 }

@@ -2,29 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use super::{CorruptRowError, RowChanges, load};
+use super::{CorruptRowError, RowChanges, load_slots};
 use crate::slots::{SlotNo, StoredSlot};
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryRows {
-    pub(super) entries: BTreeMap<(SlotNo, u64), Vec<u8>>,
-    pub(super) state: BTreeMap<Vec<u8>, Vec<u8>>,
+pub(crate) struct InMemoryRowStore {
+    pub(super) entry_rows: BTreeMap<(SlotNo, u64), Vec<u8>>,
+    pub(super) state_rows: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl MemoryRows {
-    pub(crate) fn store(&mut self, changes: &RowChanges) {
-        apply(&mut self.entries, &changes.entries);
-        apply(&mut self.state, &changes.state);
+impl InMemoryRowStore {
+    pub(crate) fn store_changes(&mut self, changes: &RowChanges) {
+        apply_row_changes(&mut self.entry_rows, &changes.entry_rows);
+        apply_row_changes(&mut self.state_rows, &changes.state_rows);
     }
 
-    pub(crate) fn load(&self, table: Option<&[u8]>) -> Result<Vec<StoredSlot>, CorruptRowError> {
-        let entries = self.entries.iter();
+    pub(crate) fn load_slots(
+        &self,
+        table: Option<&[u8]>,
+    ) -> Result<Vec<StoredSlot>, CorruptRowError> {
+        let entries = self.entry_rows.iter();
         let entries = entries.map(|((slot, seq), row)| (*slot, *seq, row.clone()));
-        load(entries, self.state.clone(), table)
+        load_slots(entries, self.state_rows.clone(), table)
     }
 }
 
-fn apply<K: Ord + Clone>(rows: &mut BTreeMap<K, Vec<u8>>, changes: &BTreeMap<K, Option<Vec<u8>>>) {
+fn apply_row_changes<K: Ord + Clone>(
+    rows: &mut BTreeMap<K, Vec<u8>>,
+    changes: &BTreeMap<K, Option<Vec<u8>>>,
+) {
     for (key, row) in changes {
         match row {
             Some(row) => rows.insert(key.clone(), row.clone()),

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::cluster::{TestCluster, record_owner, settings};
+use super::cluster::{TestCluster, new_recovery_record_owner, test_slot_settings};
 use crate::slots::*;
 
-fn cluster_of(count: u64) -> TestCluster {
+fn start_cluster(count: u64) -> TestCluster {
     TestCluster::new(
         count,
         &SlotSettings {
             slot_count: 256,
-            ..settings()
+            ..test_slot_settings()
         },
     )
 }
@@ -21,21 +21,21 @@ fn cluster_of(count: u64) -> TestCluster {
 #[test]
 #[ignore = "benchmark"]
 fn bench_idle_tick() {
-    let mut cluster = cluster_of(3);
+    let mut cluster = start_cluster(3);
     for number in 0..1000_u64 {
-        let pid = Bytes::from(format!("pid{number}"));
+        let private_session_id = Bytes::from(format!("pid{number}"));
         let record = RecoveryRecord {
-            record_owner: record_owner(NodeId(1 + number % 3), number),
+            owning_connection: new_recovery_record_owner(NodeId(1 + number % 3), number),
             ..RecoveryRecord::default()
         };
-        let (taken_at, last_write) = (None, None);
-        let request = SlotRequest::PutRecord {
-            pid,
+        let (takeover_position, last_write_position) = (None, None);
+        let request = SlotRequest::PutRecoveryRecord {
+            private_session_id,
             record,
-            taken_at,
-            last_write,
+            takeover_position,
+            last_write_position,
         };
-        cluster.request(NodeId(1), (number % 256) as SlotNo, request);
+        cluster.request_and_wait(NodeId(1), (number % 256) as SlotNo, request);
     }
     cluster.run_for(3000);
     let (mut took, start) = (Vec::new(), thread_cpu_time());
@@ -66,10 +66,10 @@ fn thread_cpu_time() -> Duration {
 
 const APPEND_COUNT: u64 = 100_000;
 
-fn emits() -> Vec<(u64, SlotRequest)> {
+fn build_emit_requests() -> Vec<(u64, SlotRequest)> {
     let emit = |id: u64| SlotRequest::Emit {
         room: Bytes::from_static(b"trades:u1"),
-        id: Bytes::from(format!("{id}")),
+        emit_id: Bytes::from(format!("{id}")),
         payload: Bytes::from(vec![b'x'; 200]),
     };
     (0..APPEND_COUNT).map(|id| (id, emit(id))).collect()
@@ -78,15 +78,15 @@ fn emits() -> Vec<(u64, SlotRequest)> {
 #[test]
 #[ignore = "benchmark"]
 fn bench_append_single_node() {
-    let mut cluster = cluster_of(1);
-    let (emits, now) = (emits(), cluster.now());
+    let mut cluster = start_cluster(1);
+    let (emits, now) = (build_emit_requests(), cluster.now());
     let node = cluster.nodes.get_mut(&NodeId(1)).unwrap();
     let start = thread_cpu_time();
     for (request_id, emit) in emits {
-        node.request(request_id, 7, emit, now);
+        node.submit_request(request_id, 7, emit, now);
         for action in node.take_actions() {
-            if let Action::StoreLog { token, .. } = action {
-                node.on_persisted(token.unwrap(), now);
+            if let Action::StoreLogWrites { write_token, .. } = action {
+                node.on_write_persisted(write_token.unwrap(), now);
             }
         }
         drop(node.take_actions());
@@ -100,19 +100,19 @@ fn bench_append_single_node() {
 #[test]
 #[ignore = "benchmark"]
 fn bench_append_three_nodes() {
-    let mut cluster = cluster_of(3);
-    cluster.measure_sizes = false;
-    let owner = cluster.owner(7).unwrap();
-    let (emits, now) = (emits(), cluster.now());
+    let mut cluster = start_cluster(3);
+    cluster.measures_message_sizes = false;
+    let owner = cluster.slot_owner(7).unwrap();
+    let (emits, now) = (build_emit_requests(), cluster.now());
     let start = thread_cpu_time();
     for (request_id, emit) in emits {
         cluster
             .nodes
             .get_mut(&owner)
             .unwrap()
-            .request(request_id, 7, emit, now);
+            .submit_request(request_id, 7, emit, now);
         cluster.run_actions();
-        cluster.other_actions.clear();
+        cluster.unhandled_actions.clear();
     }
     let each = (thread_cpu_time() - start) / APPEND_COUNT as u32;
     println!("append on three nodes, owner and follower together: {each:?}");

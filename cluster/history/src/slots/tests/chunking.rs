@@ -1,17 +1,19 @@
 //! Tests that messages stay small however much data is transferred.
 
-use super::cluster::{TestCluster, committed_position, record_owner, settings};
+use super::cluster::{
+    TestCluster, expect_committed_position, new_recovery_record_owner, test_slot_settings,
+};
 use crate::slots::*;
 use bytes::Bytes;
 
 const ENTRY_COUNT: u64 = 3000;
-const RECORD_COUNT: u64 = 600;
+const RECOVERY_RECORD_COUNT: u64 = 600;
 
-fn small_chunks() -> SlotSettings {
+fn small_chunk_settings() -> SlotSettings {
     SlotSettings {
         max_chunk_entries: 100,
         max_chunk_bytes: 20_000,
-        ..settings()
+        ..test_slot_settings()
     }
 }
 
@@ -21,98 +23,109 @@ fn fill_log(cluster: &mut TestCluster, at: NodeId) -> Position {
     let mut last = Position::default();
     for id in 0..ENTRY_COUNT {
         let room = ["a:0", "b:0"][(id % 2) as usize];
-        last = committed_position(cluster.emit(at, room, id, Bytes::from(vec![7; 1000])));
+        last =
+            expect_committed_position(cluster.emit_event(at, room, id, Bytes::from(vec![7; 1000])));
     }
-    for number in 0..RECORD_COUNT {
+    for number in 0..RECOVERY_RECORD_COUNT {
         let record = RecoveryRecord {
-            record_owner: record_owner(at, number),
-            data: Bytes::from(vec![1; 2000]),
+            owning_connection: new_recovery_record_owner(at, number),
+            opaque_session_data: Bytes::from(vec![1; 2000]),
             ..RecoveryRecord::default()
         };
-        let request = SlotRequest::PutRecord {
-            pid: Bytes::from(format!("pid{number}")),
+        let request = SlotRequest::PutRecoveryRecord {
+            private_session_id: Bytes::from(format!("pid{number}")),
             record,
-            taken_at: None,
-            last_write: None,
+            takeover_position: None,
+            last_write_position: None,
         };
-        committed_position(cluster.request(at, 0, request));
+        expect_committed_position(cluster.request_and_wait(at, 0, request));
     }
     last
 }
 
 #[test]
 fn new_node_fetches_log_in_chunks() {
-    let mut cluster = TestCluster::new(1, &small_chunks());
+    let mut cluster = TestCluster::new(1, &small_chunk_settings());
     let at = NodeId(1);
     fill_log(&mut cluster, at);
     for id in [NodeId(2), NodeId(3)] {
-        let node = Slots::new(
+        let node = SlotProtocol::new(
             id,
             1,
-            small_chunks(),
+            small_chunk_settings(),
             Vec::new(),
             false,
             id.0,
-            Rules::default(),
+            EnabledRules::default(),
         );
         cluster.nodes.insert(id, node);
     }
-    cluster.mark_all_ready();
+    cluster.mark_all_nodes_ready();
     cluster.run_for(10_000);
     assert!(
         cluster.largest_message_bytes < 30_000,
         "{} bytes",
         cluster.largest_message_bytes
     );
-    let holds = |node: &&Slots| node.readable_seqs(0).len() as u64 == ENTRY_COUNT + RECORD_COUNT;
+    let holds = |node: &&SlotProtocol| {
+        node.readable_seqs(0).len() as u64 == ENTRY_COUNT + RECOVERY_RECORD_COUNT
+    };
     assert_eq!(
         cluster.nodes.values().filter(holds).count(),
-        3 - 1 + usize::from(cluster.owner(0) != Some(at))
+        3 - 1 + usize::from(cluster.slot_owner(0) != Some(at))
     );
-    let has_records = |node: &&Slots| node.records(0).len() as u64 == RECORD_COUNT;
+    let has_records =
+        |node: &&SlotProtocol| node.recovery_records(0).len() as u64 == RECOVERY_RECORD_COUNT;
     assert!(cluster.nodes.values().filter(has_records).count() >= 2);
 }
 
 #[test]
 fn long_recovery_is_read_in_chunks() {
-    let mut cluster = TestCluster::new(3, &small_chunks());
+    let mut cluster = TestCluster::new(3, &small_chunk_settings());
     let at = NodeId(1);
-    let position = committed_position(cluster.emit(at, "a:0", u64::MAX, Bytes::new()));
+    let position = expect_committed_position(cluster.emit_event(at, "a:0", u64::MAX, Bytes::new()));
     let last = fill_log(&mut cluster, at);
     cluster.largest_message_bytes = 0;
     let rooms = [Bytes::from_static(b"a:0"), Bytes::from_static(b"b:0")];
     let record = RecoveryRecord {
-        rooms: rooms
+        room_positions: rooms
             .iter()
             .map(|room| (room.clone(), (0, position)))
             .collect(),
         ..RecoveryRecord::default()
     };
-    let mut recovery =
-        Recovery::with_rules(&record, PresentedOffset::Absent, Rules::default()).unwrap();
+    let mut recovery = ClientRecovery::from_recovery_record(
+        &record,
+        ReconnectOffset::Absent,
+        EnabledRules::default(),
+    )
+    .unwrap();
     let mut steps = rooms
         .iter()
-        .map(|room| recovery.on_joined(0, room))
+        .map(|room| recovery.on_room_joined(0, room))
         .collect::<Vec<_>>();
     let mut reads = 0;
     loop {
         match steps.pop().unwrap() {
-            RecoveryStep::Read(0) => {
-                let request = recovery.read_request(0, last);
-                let response = cluster.request(at, 0, request);
+            RecoveryStep::ReadMissedEntries(0) => {
+                let request = recovery.build_read_request(0, last);
+                let response = cluster.request_and_wait(at, 0, request);
                 reads += 1;
                 steps.push(recovery.on_read_response(0, response));
             }
             RecoveryStep::Recovered {
-                missed,
+                missed_entries,
                 replayed_up_to,
-                cursor_after,
+                cursor_after_replay,
                 ..
             } => {
-                let seqs: Vec<u64> = missed.iter().map(|it| it.position.seq).collect();
+                let seqs: Vec<u64> = missed_entries.iter().map(|it| it.position.seq).collect();
                 let all = position.seq + 1..=position.seq + ENTRY_COUNT;
                 assert_eq!(seqs, all.collect::<Vec<_>>());
-                assert!(replayed_up_to.values().all(|it| *it == last) && cursor_after[&0] == last);
+                assert!(
+                    replayed_up_to.values().all(|it| *it == last)
+                        && cursor_after_replay[&0] == last
+                );
                 break;
             }
             other => panic!("{other:?}"),
@@ -127,12 +140,12 @@ fn long_recovery_is_read_in_chunks() {
 
 #[test]
 fn lagging_subscriber_is_fed_in_chunks() {
-    let mut cluster = TestCluster::new(3, &small_chunks());
-    let owner = cluster.owner(0).unwrap();
+    let mut cluster = TestCluster::new(3, &small_chunk_settings());
+    let owner = cluster.slot_owner(0).unwrap();
     let listener = *cluster.nodes.keys().find(|id| **id != owner).unwrap();
     let room = Bytes::from_static(b"a:0");
     let now = cluster.now();
-    cluster.node(listener).join(9, 0, &room, now);
+    cluster.node(listener).join_room(9, 0, &room, now);
     cluster.run_for(1000);
     // The subscriber is offline for a while.
     let away = cluster.nodes.remove(&listener).unwrap();
@@ -141,11 +154,11 @@ fn lagging_subscriber_is_fed_in_chunks() {
     cluster.nodes.insert(listener, away);
     let other = Bytes::from_static(b"b:0");
     let now = cluster.now();
-    cluster.node(listener).join(10, 0, &other, now);
+    cluster.node(listener).join_room(10, 0, &other, now);
     cluster.run_for(5000);
-    let actions = &cluster.other_actions[&listener];
+    let actions = &cluster.unhandled_actions[&listener];
     let of = |action: &Action| match action {
-        Action::Deliver { entries, .. } => entries.clone(),
+        Action::DeliverEntries { entries, .. } => entries.clone(),
         _ => Vec::new(),
     };
     let delivered: Vec<_> = actions.iter().flat_map(of).collect();
@@ -160,12 +173,12 @@ fn lagging_subscriber_is_fed_in_chunks() {
     assert!(
         !actions
             .iter()
-            .any(|it| matches!(it, Action::InterruptFeed { .. }))
+            .any(|it| matches!(it, Action::InterruptRoomFeed { .. }))
     );
     assert!(
         actions
             .iter()
-            .any(|it| matches!(it, Action::Joined { request_id: 10, .. }))
+            .any(|it| matches!(it, Action::RoomJoined { request_id: 10, .. }))
     );
     assert!(
         cluster.largest_message_bytes < 30_000,
@@ -176,23 +189,27 @@ fn lagging_subscriber_is_fed_in_chunks() {
 
 #[test]
 fn oversized_requests_are_rejected() {
-    let mut cluster = TestCluster::new(3, &settings());
-    let long = "r".repeat(MAX_NAME_BYTES + 1);
+    let mut cluster = TestCluster::new(3, &test_slot_settings());
+    let long = "r".repeat(MAX_ROOM_KEY_BYTES + 1);
     let emit = |cluster: &mut TestCluster, room: &str, bytes: usize| {
         let payload = Bytes::from(vec![0; bytes]);
-        cluster.emit(NodeId(1), room, 1, payload)
+        cluster.emit_event(NodeId(1), room, 1, payload)
     };
-    assert_eq!(emit(&mut cluster, &long, 1), SlotResponse::Invalid);
+    assert_eq!(emit(&mut cluster, &long, 1), SlotResponse::InvalidRequest);
     assert_eq!(
         emit(&mut cluster, "a:0", MAX_EVENT_BYTES),
-        SlotResponse::Invalid
+        SlotResponse::InvalidRequest
     );
-    let (pid, record_owner) = (Bytes::from(long.clone()), RecordOwner::default());
-    let take = SlotRequest::TakeOverRecord {
-        pid,
-        record_owner,
-        offset: None,
+    let (private_session_id, new_owner) =
+        (Bytes::from(long.clone()), RecoveryRecordOwner::default());
+    let take = SlotRequest::TakeOverRecoveryRecord {
+        private_session_id,
+        new_owner,
+        reconnect_offset: None,
     };
-    assert_eq!(cluster.request(NodeId(1), 0, take), SlotResponse::Invalid);
-    committed_position(emit(&mut cluster, &long[1..], MAX_EVENT_BYTES - 1));
+    assert_eq!(
+        cluster.request_and_wait(NodeId(1), 0, take),
+        SlotResponse::InvalidRequest
+    );
+    expect_committed_position(emit(&mut cluster, &long[1..], MAX_EVENT_BYTES - 1));
 }

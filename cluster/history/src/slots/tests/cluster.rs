@@ -6,16 +6,16 @@ use bytes::Bytes;
 
 use crate::slots::*;
 
-pub(super) fn settings() -> SlotSettings {
+pub(super) fn test_slot_settings() -> SlotSettings {
     SlotSettings {
         slot_count: 2,
         cluster_size: 1,
-        remove_after_ms: u64::MAX,
+        remove_dead_voter_after_ms: u64::MAX,
         requires_quorum: false,
         recovery_window_ms: 120_000,
-        limits: LogLimits {
-            id_ttl_ms: 120_000,
-            max_watermarks: 1000,
+        log_limits: LogLimits {
+            emit_id_ttl_ms: 120_000,
+            max_trim_watermarks: 1000,
             max_memory_bytes: u64::MAX,
         },
         room_limits: RoomLimitsFn::default(),
@@ -25,35 +25,35 @@ pub(super) fn settings() -> SlotSettings {
 }
 
 /// Returns the position in a `Committed` response, and panics on any other.
-pub(super) fn committed_position(response: SlotResponse) -> Position {
+pub(super) fn expect_committed_position(response: SlotResponse) -> Position {
     match response {
         SlotResponse::Committed { position, .. } => position,
         other => panic!("{other:?}"),
     }
 }
 
-pub(super) fn record_owner(node: NodeId, connection: u64) -> RecordOwner {
-    RecordOwner {
+pub(super) fn new_recovery_record_owner(node: NodeId, connection_id: u64) -> RecoveryRecordOwner {
+    RecoveryRecordOwner {
         node,
-        boot: 1,
-        connection,
+        boot_number: 1,
+        connection_id,
     }
 }
 
 /// The nodes of a test, with a shared clock.
 pub(super) struct TestCluster {
-    pub(super) nodes: BTreeMap<NodeId, Slots>,
+    pub(super) nodes: BTreeMap<NodeId, SlotProtocol>,
     pub(super) now_ms: u64,
     /// Each node's actions that the test cluster does not execute itself.
-    pub(super) other_actions: BTreeMap<NodeId, Vec<Action>>,
+    pub(super) unhandled_actions: BTreeMap<NodeId, Vec<Action>>,
     /// Size of the largest message so far.
     pub(super) largest_message_bytes: usize,
     pub(super) message_count: usize,
     /// Whether messages are encoded to measure their size.
-    pub(super) measure_sizes: bool,
-    /// Selects messages to hold back. `held` stores them with receiver, sender and slot.
-    pub(super) hold_filter: fn(&SlotMessage) -> bool,
-    pub(super) held: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
+    pub(super) measures_message_sizes: bool,
+    /// Selects the messages to hold back instead of delivering them.
+    pub(super) should_hold_message: fn(&SlotMessage) -> bool,
+    pub(super) held_messages: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
     last_request_id: u64,
 }
 
@@ -63,12 +63,12 @@ impl TestCluster {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             now_ms: 0,
-            other_actions: BTreeMap::new(),
+            unhandled_actions: BTreeMap::new(),
             largest_message_bytes: 0,
             message_count: 0,
-            measure_sizes: true,
-            hold_filter: |_| false,
-            held: Vec::new(),
+            measures_message_sizes: true,
+            should_hold_message: |_| false,
+            held_messages: Vec::new(),
             last_request_id: 0,
         };
         for id in 1..=count {
@@ -76,38 +76,38 @@ impl TestCluster {
                 cluster_size: count,
                 ..settings.clone()
             };
-            let node = Slots::new(
+            let node = SlotProtocol::new(
                 NodeId(id),
                 1,
                 settings,
                 Vec::new(),
                 false,
                 id,
-                Rules::default(),
+                EnabledRules::default(),
             );
             cluster.nodes.insert(NodeId(id), node);
         }
-        cluster.mark_all_ready();
+        cluster.mark_all_nodes_ready();
         cluster.run_for(3000);
-        cluster.other_actions.clear();
+        cluster.unhandled_actions.clear();
         cluster
     }
 
     /// Makes all nodes see each other as alive and ready.
-    pub(super) fn mark_all_ready(&mut self) {
+    pub(super) fn mark_all_nodes_ready(&mut self) {
         let all = self.nodes.keys().copied().collect();
-        self.set_ready(&all);
+        self.set_ready_nodes(&all);
     }
 
     /// Makes all nodes see each other as alive, and only the given ones as ready.
-    pub(super) fn set_ready(&mut self, ready: &BTreeSet<NodeId>) {
+    pub(super) fn set_ready_nodes(&mut self, ready: &BTreeSet<NodeId>) {
         let view = ClusterView {
-            ready: ready.clone(),
-            ..ClusterView::all_ready(self.nodes.keys().copied())
+            ready_nodes: ready.clone(),
+            ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
         };
         let now = self.now();
         for node in self.nodes.values_mut() {
-            node.update_view(view.clone(), now);
+            node.update_cluster_view(view.clone(), now);
         }
     }
 
@@ -115,22 +115,22 @@ impl TestCluster {
     pub(super) fn disable_early_notify(&mut self) {
         let now = self.now();
         let view = ClusterView {
-            early_notify_peers: BTreeSet::new(),
-            ..ClusterView::all_ready(self.nodes.keys().copied())
+            peers_supporting_early_notify: BTreeSet::new(),
+            ..ClusterView::with_all_nodes_ready(self.nodes.keys().copied())
         };
         for node in self.nodes.values_mut() {
-            node.update_view(view.clone(), now);
+            node.update_cluster_view(view.clone(), now);
         }
     }
 
-    pub(super) fn node(&mut self, id: NodeId) -> &mut Slots {
+    pub(super) fn node(&mut self, id: NodeId) -> &mut SlotProtocol {
         self.nodes.get_mut(&id).unwrap()
     }
 
     pub(super) fn now(&self) -> ClockReading {
         ClockReading {
             monotonic_ms: self.now_ms,
-            wall_ms: self.now_ms,
+            wall_clock_ms: self.now_ms,
         }
     }
 
@@ -166,35 +166,35 @@ impl TestCluster {
 
     fn run_action(&mut self, id: NodeId, action: Action, now: ClockReading) {
         match action {
-            Action::Send { to, slot, message } => {
+            Action::SendMessage { to, slot, message } => {
                 self.message_count += 1;
-                if self.measure_sizes {
+                if self.measures_message_sizes {
                     self.largest_message_bytes =
                         self.largest_message_bytes.max(message.encode(slot).len());
                 }
-                if (self.hold_filter)(&message) {
-                    self.held.push((to, id, slot, message));
+                if (self.should_hold_message)(&message) {
+                    self.held_messages.push((to, id, slot, message));
                 } else if let Some(node) = self.nodes.get_mut(&to) {
                     node.on_message(id, slot, message, now);
                 }
             }
-            Action::StoreLog { token, .. } => {
+            Action::StoreLogWrites { write_token, .. } => {
                 let node = self.nodes.get_mut(&id);
-                if let (Some(node), Some(token)) = (node, token) {
-                    node.on_persisted(token, now);
+                if let (Some(node), Some(token)) = (node, write_token) {
+                    node.on_write_persisted(token, now);
                 }
             }
-            Action::SyncPromise { token, .. } => {
+            Action::FsyncEpochPromise { write_token, .. } => {
                 if let Some(node) = self.nodes.get_mut(&id) {
-                    node.on_persisted(token, now);
+                    node.on_write_persisted(write_token, now);
                 }
             }
-            Action::Opened {
+            Action::SlotOpened {
                 slot,
                 epoch,
                 quorum_committed,
                 ..
-            } => self.broadcast_claim(
+            } => self.broadcast_ownership_claim(
                 id,
                 slot,
                 Some(OwnershipClaim {
@@ -202,26 +202,31 @@ impl TestCluster {
                     epoch,
                 }),
             ),
-            Action::Closed { slot } => self.broadcast_claim(id, slot, None),
-            other => self.other_actions.entry(id).or_default().push(other),
+            Action::SlotClosed { slot } => self.broadcast_ownership_claim(id, slot, None),
+            other => self.unhandled_actions.entry(id).or_default().push(other),
         }
     }
 
-    fn broadcast_claim(&mut self, owner: NodeId, slot: SlotNo, claim: Option<OwnershipClaim>) {
+    fn broadcast_ownership_claim(
+        &mut self,
+        owner: NodeId,
+        slot: SlotNo,
+        claim: Option<OwnershipClaim>,
+    ) {
         for node in self.nodes.values_mut() {
-            node.on_claim(owner, slot, claim);
+            node.on_ownership_claim(owner, slot, claim);
         }
     }
 
     /// Returns the node that owns a slot.
-    pub(super) fn owner(&self, slot: SlotNo) -> Option<NodeId> {
-        let open = |node: &Slots| node.snapshot(slot).owned_epoch.is_some();
+    pub(super) fn slot_owner(&self, slot: SlotNo) -> Option<NodeId> {
+        let open = |node: &SlotProtocol| node.replica_snapshot(slot).owned_epoch.is_some();
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| open(node)).map(|(id, _)| *id)
     }
 
     /// Submits a request at a node and runs until it has a response.
-    pub(super) fn request(
+    pub(super) fn request_and_wait(
         &mut self,
         at: NodeId,
         slot: SlotNo,
@@ -229,13 +234,13 @@ impl TestCluster {
     ) -> SlotResponse {
         self.last_request_id += 1;
         let (request_id, now) = (self.last_request_id, self.now());
-        self.node(at).request(request_id, slot, request, now);
+        self.node(at).submit_request(request_id, slot, request, now);
         self.run_actions();
         for _ in 0..40 {
-            let other_actions = self.other_actions.entry(at).or_default();
-            let is_response = |it: &Action| matches!(it, Action::Respond { request_id: of, .. } if *of == request_id);
+            let other_actions = self.unhandled_actions.entry(at).or_default();
+            let is_response = |it: &Action| matches!(it, Action::CompleteRequest { request_id: of, .. } if *of == request_id);
             if let Some(found) = other_actions.iter().position(is_response)
-                && let Action::Respond { response, .. } = other_actions.remove(found)
+                && let Action::CompleteRequest { response, .. } = other_actions.remove(found)
             {
                 return response;
             }
@@ -245,26 +250,42 @@ impl TestCluster {
     }
 
     /// Joins a room at a node and returns the feed's start position.
-    pub(super) fn join(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
+    pub(super) fn join_room(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
         self.last_request_id += 1;
         let (of, now) = (self.last_request_id, self.now());
         let room = Bytes::copy_from_slice(room.as_bytes());
-        self.node(at).join(of, slot, &room, now);
+        self.node(at).join_room(of, slot, &room, now);
         self.run_actions();
-        let other_actions = self.other_actions.get(&at).into_iter().flatten();
+        let other_actions = self.unhandled_actions.get(&at).into_iter().flatten();
         let mut joined = other_actions.filter_map(|action| match action {
-            Action::Joined {
-                request_id, start, ..
-            } if *request_id == of => Some(*start),
+            Action::RoomJoined {
+                request_id,
+                start_position,
+                ..
+            } if *request_id == of => Some(*start_position),
             _ => None,
         });
         joined.next().expect("the feed starts immediately")
     }
 
     /// Emits an event at a node, to a room in slot 0.
-    pub(super) fn emit(&mut self, at: NodeId, room: &str, id: u64, payload: Bytes) -> SlotResponse {
+    pub(super) fn emit_event(
+        &mut self,
+        at: NodeId,
+        room: &str,
+        id: u64,
+        payload: Bytes,
+    ) -> SlotResponse {
         let (slot, room) = (0, Bytes::copy_from_slice(room.as_bytes()));
-        let id = Bytes::from(id.to_string());
-        self.request(at, slot, SlotRequest::Emit { room, id, payload })
+        let emit_id = Bytes::from(id.to_string());
+        self.request_and_wait(
+            at,
+            slot,
+            SlotRequest::Emit {
+                room,
+                emit_id,
+                payload,
+            },
+        )
     }
 }

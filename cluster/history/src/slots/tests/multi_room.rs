@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cluster::{TestCluster, committed_position, settings};
-use super::settings_with_chunk_entries;
+use super::cluster::{TestCluster, expect_committed_position, test_slot_settings};
+use super::settings_with_max_chunk_entries;
 use crate::slots::*;
 use tidings_test_support::sim::SimRng;
 
@@ -33,52 +33,58 @@ impl TestRoom {
 /// A client together with its socket's state in the gateway.
 struct Client {
     node: NodeId,
-    record: RecoveryRecord,
-    cursor: Cursor,
+    recovery_record: RecoveryRecord,
+    cursor: DeliveryCursor,
     /// The cursor that came with the client's last event.
-    offset: Cursor,
+    last_event_cursor: DeliveryCursor,
     /// Ids of the emits of which the socket has received a copy.
-    received_ids: BTreeSet<Bytes>,
+    seen_emit_ids: BTreeSet<Bytes>,
     /// Ids of the events that the client has received, in order.
-    received: Vec<Bytes>,
+    received_event_ids: Vec<Bytes>,
 }
 
 impl Client {
     fn new(at: NodeId) -> Self {
         Self {
             node: at,
-            record: RecoveryRecord::default(),
-            cursor: Cursor::new(),
-            offset: Cursor::new(),
-            received_ids: BTreeSet::new(),
-            received: Vec::new(),
+            recovery_record: RecoveryRecord::default(),
+            cursor: DeliveryCursor::new(),
+            last_event_cursor: DeliveryCursor::new(),
+            seen_emit_ids: BTreeSet::new(),
+            received_event_ids: Vec::new(),
         }
     }
 
-    fn join(&mut self, cluster: &mut TestCluster, room: TestRoom) {
+    fn join_room(&mut self, cluster: &mut TestCluster, room: TestRoom) {
         let TestRoom { name, slot } = room;
-        let start = cluster.join(self.node, slot, name);
+        let start = cluster.join_room(self.node, slot, name);
         let room = Bytes::copy_from_slice(name.as_bytes());
-        self.record.rooms.entry(room).or_insert((slot, start));
+        self.recovery_record
+            .room_positions
+            .entry(room)
+            .or_insert((slot, start));
     }
 
     /// Processes the entries delivered to the client's node.
-    fn receive(&mut self, cluster: &mut TestCluster) {
-        let actions = cluster.other_actions.remove(&self.node).unwrap_or_default();
+    fn receive_delivered_entries(&mut self, cluster: &mut TestCluster) {
+        let actions = cluster
+            .unhandled_actions
+            .remove(&self.node)
+            .unwrap_or_default();
         for action in actions {
-            let Action::Deliver { slot, entries } = action else {
+            let Action::DeliverEntries { slot, entries } = action else {
                 continue;
             };
             for entry in entries {
-                let Some((room, id)) = entry.multi_room_copy() else {
+                let Some((room, id)) = entry.as_multi_room_event() else {
                     continue;
                 };
-                let start = self.record.rooms.get(room);
+                let start = self.recovery_record.room_positions.get(room);
                 if start.is_some_and(|(_, start)| *start < entry.position) {
                     self.cursor.insert(slot, entry.position);
-                    if self.received_ids.insert(id.clone()) {
-                        self.received.push(id.clone());
-                        self.offset.clone_from(&self.cursor);
+                    if self.seen_emit_ids.insert(id.clone()) {
+                        self.received_event_ids.push(id.clone());
+                        self.last_event_cursor.clone_from(&self.cursor);
                     }
                 }
             }
@@ -89,54 +95,67 @@ impl Client {
     fn reconnect(&mut self, cluster: &mut TestCluster, at: NodeId) {
         self.node = at;
         let text = Bytes::from_static(b"offset");
-        let presented = PresentedOffset::Valid(&text, &self.offset);
-        let mut recovery = Recovery::with_rules(&self.record, presented, Rules::default()).unwrap();
+        let presented = ReconnectOffset::Valid(&text, &self.last_event_cursor);
+        let mut recovery = ClientRecovery::from_recovery_record(
+            &self.recovery_record,
+            presented,
+            EnabledRules::default(),
+        )
+        .unwrap();
         let mut step = recovery.try_finish();
         for (slot, room) in recovery.rooms_to_join() {
-            cluster.join(at, slot, std::str::from_utf8(&room).unwrap());
-            step = recovery.on_joined(slot, &room);
-            while let RecoveryStep::Read(slot) = step {
-                let up_to = cluster.nodes[&at].feed_position(slot, &room).unwrap();
-                let request = recovery.read_request(slot, up_to);
-                let response = cluster.request(at, slot, request);
+            cluster.join_room(at, slot, std::str::from_utf8(&room).unwrap());
+            step = recovery.on_room_joined(slot, &room);
+            while let RecoveryStep::ReadMissedEntries(slot) = step {
+                let up_to = cluster.nodes[&at].room_feed_position(slot, &room).unwrap();
+                let request = recovery.build_read_request(slot, up_to);
+                let response = cluster.request_and_wait(at, slot, request);
                 step = recovery.on_read_response(slot, response);
             }
         }
         let RecoveryStep::Recovered {
-            missed,
-            received_copies: received_ids,
-            cursor_before,
-            cursor_after,
-            rooms,
+            missed_entries,
+            received_multi_room_events: received_ids,
+            cursor_before_replay,
+            cursor_after_replay,
+            room_positions,
             ..
         } = step
         else {
             panic!("{step:?}");
         };
-        cluster.other_actions.clear();
-        self.offset = cursor_before;
-        for entry in &missed {
+        cluster.unhandled_actions.clear();
+        self.last_event_cursor = cursor_before_replay;
+        for entry in &missed_entries {
             let (room, id) = entry
-                .multi_room_copy()
+                .as_multi_room_event()
                 .expect("every entry is a multi-room copy");
-            let (slot, _) = self.record.rooms[room];
-            self.offset.insert(slot, entry.position);
-            self.received.push(id.clone());
+            let (slot, _) = self.recovery_record.room_positions[room];
+            self.last_event_cursor.insert(slot, entry.position);
+            self.received_event_ids.push(id.clone());
         }
         let received_ids = received_ids
             .iter()
-            .filter_map(|entry| entry.multi_room_copy());
-        self.received_ids = received_ids.map(|(_, id)| id.clone()).collect();
-        (self.cursor, self.record.rooms) = (cursor_after, rooms);
+            .filter_map(|entry| entry.as_multi_room_event());
+        self.seen_emit_ids = received_ids.map(|(_, id)| id.clone()).collect();
+        (self.cursor, self.recovery_record.room_positions) = (cursor_after_replay, room_positions);
     }
 }
 
-fn emit_copy(cluster: &mut TestCluster, emit: usize, room: TestRoom) -> Position {
+fn append_multi_room_event(cluster: &mut TestCluster, emit: usize, room: TestRoom) -> Position {
     let TestRoom { name, slot } = room;
     let room = Bytes::copy_from_slice(name.as_bytes());
-    let id = Bytes::from(format!("{emit}{MULTI_ROOM_SUFFIX}"));
+    let emit_id = Bytes::from(format!("{emit}{MULTI_ROOM_ID_SUFFIX}"));
     let payload = Bytes::from_static(b"!");
-    committed_position(cluster.request(NodeId(1), slot, SlotRequest::Emit { room, id, payload }))
+    expect_committed_position(cluster.request_and_wait(
+        NodeId(1),
+        slot,
+        SlotRequest::Emit {
+            room,
+            emit_id,
+            payload,
+        },
+    ))
 }
 
 /// Copies arrive in any order and arbitrarily late, while the client keeps reconnecting and joining
@@ -145,80 +164,84 @@ fn emit_copy(cluster: &mut TestCluster, emit: usize, room: TestRoom) -> Position
 fn client_in_several_rooms_receives_each_emit_once() {
     for seed in 0..300 {
         let mut rng = SimRng::new(seed);
-        let mut cluster = TestCluster::new(2, &settings());
+        let mut cluster = TestCluster::new(2, &test_slot_settings());
         let mut client = Client::new(NodeId(1));
-        client.join(&mut cluster, ROOMS[rng.below(4) as usize]);
+        client.join_room(&mut cluster, ROOMS[rng.next_below(4) as usize]);
         let mut pending: Vec<_> = (0..6)
             .flat_map(|emit| ROOMS.map(|room| (emit, room)))
             .collect();
         let mut expected = BTreeSet::new();
         while !pending.is_empty() {
-            match rng.below(10) {
-                0 | 1 => client.reconnect(&mut cluster, NodeId(1 + rng.below(2))),
-                2 => client.join(&mut cluster, ROOMS[rng.below(4) as usize]),
+            match rng.next_below(10) {
+                0 | 1 => client.reconnect(&mut cluster, NodeId(1 + rng.next_below(2))),
+                2 => client.join_room(&mut cluster, ROOMS[rng.next_below(4) as usize]),
                 _ => {
                     // Prefer copies of the earliest emits.
-                    let nth = rng.below(pending.len().min(6) as u64) as usize;
+                    let nth = rng.next_below(pending.len().min(6) as u64) as usize;
                     let (emit, room) = pending.remove(nth);
-                    emit_copy(&mut cluster, emit, room);
-                    if client.record.rooms.contains_key(room.name.as_bytes()) {
+                    append_multi_room_event(&mut cluster, emit, room);
+                    if client
+                        .recovery_record
+                        .room_positions
+                        .contains_key(room.name.as_bytes())
+                    {
                         expected.insert(emit);
                     }
                 }
             }
-            if rng.below(3) > 0 {
-                client.receive(&mut cluster);
+            if rng.next_below(3) > 0 {
+                client.receive_delivered_entries(&mut cluster);
             }
         }
         client.reconnect(&mut cluster, NodeId(2));
         let mut counts = BTreeMap::<_, usize>::new();
         client
-            .received
+            .received_event_ids
             .iter()
             .for_each(|id| *counts.entry(id.clone()).or_default() += 1);
         let all = expected
             .iter()
-            .map(|emit| format!("{emit}{MULTI_ROOM_SUFFIX}"));
+            .map(|emit| format!("{emit}{MULTI_ROOM_ID_SUFFIX}"));
         let all: BTreeMap<Bytes, usize> = all.map(|id| (id.into(), 1)).collect();
-        assert_eq!(counts, all, "seed {seed}: {:?}", client.received);
+        assert_eq!(counts, all, "seed {seed}: {:?}", client.received_event_ids);
     }
 }
 
 /// In a long recovery, the second chunk lists the first chunk's entries as earlier copies. They
 /// must not count as received.
 #[test]
-fn copies_from_previous_chunk_are_still_replayed() {
-    let mut cluster = TestCluster::new(2, &settings_with_chunk_entries(4));
+fn chunked_recovery_replays_every_multi_room_event() {
+    let mut cluster = TestCluster::new(2, &settings_with_max_chunk_entries(4));
     let mut client = Client::new(NodeId(1));
-    client.join(&mut cluster, ROOMS[0]);
+    client.join_room(&mut cluster, ROOMS[0]);
     for emit in 0..3 {
-        emit_copy(&mut cluster, emit, ROOMS[0]);
+        append_multi_room_event(&mut cluster, emit, ROOMS[0]);
     }
-    client.receive(&mut cluster);
+    client.receive_delivered_entries(&mut cluster);
     for emit in 3..30 {
-        emit_copy(&mut cluster, emit, ROOMS[0]);
+        append_multi_room_event(&mut cluster, emit, ROOMS[0]);
     }
     client.reconnect(&mut cluster, NodeId(2));
-    let all = (0..30).map(|emit: usize| format!("{emit}{MULTI_ROOM_SUFFIX}"));
-    assert_eq!(client.received, all.collect::<Vec<_>>());
+    let all = (0..30).map(|emit: usize| format!("{emit}{MULTI_ROOM_ID_SUFFIX}"));
+    assert_eq!(client.received_event_ids, all.collect::<Vec<_>>());
 }
 
 /// The owner returns copies at or before the read position without payloads, and omits other
 /// earlier events.
 #[test]
-fn earlier_copies_are_returned_as_stubs() {
-    let mut cluster = TestCluster::new(1, &settings());
-    let first = emit_copy(&mut cluster, 1, ROOMS[0]);
-    cluster.emit(NodeId(1), "a:0", 7, Bytes::from_static(b"!"));
-    let last = emit_copy(&mut cluster, 2, ROOMS[0]);
+fn multi_room_events_before_read_position_have_no_payload() {
+    let mut cluster = TestCluster::new(1, &test_slot_settings());
+    let first = append_multi_room_event(&mut cluster, 1, ROOMS[0]);
+    cluster.emit_event(NodeId(1), "a:0", 7, Bytes::from_static(b"!"));
+    let last = append_multi_room_event(&mut cluster, 2, ROOMS[0]);
     let mut read = |after: Position| {
-        let rooms = vec![(Bytes::from_static(b"a:0"), after)];
+        let room_start_positions = vec![(Bytes::from_static(b"a:0"), after)];
         let (required_positions, up_to) = (Vec::new(), None);
-        match cluster.request(
+        match cluster.request_and_wait(
             NodeId(1),
             0,
-            SlotRequest::ReadMissed {
-                rooms,
+            SlotRequest::ReadMissedEntries {
+                room_start_positions,
                 required_positions,
                 up_to,
             },
@@ -230,7 +253,7 @@ fn earlier_copies_are_returned_as_stubs() {
     let stubs = |entries: &[Arc<Entry>]| {
         let stubs = entries
             .iter()
-            .map(|entry| (entry.position.seq, entry.is_stub()));
+            .map(|entry| (entry.position.seq, entry.is_payload_trimmed()));
         stubs.collect::<Vec<_>>()
     };
     let seq = first.seq;

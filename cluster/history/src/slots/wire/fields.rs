@@ -10,11 +10,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
 
 use crate::slots::ids::MAX_SEQ;
-use crate::slots::message::{HeldSlot, HoldingsReport, RosterPromise};
+use crate::slots::message::{HeldSlot, HeldSlotsReport, RosterPaxosPromise};
 use crate::slots::{
-    AgreedRoster, Entry, EntryBody, EpochAssignment, EpochChain, EpochId, LogSnapshot, NodeId,
-    Position, QuorumBasis, RecordOwner, RecoveryRecord, RosterId, SealReport, SnapshotCursor,
-    SnapshotKey, StoredRecord,
+    AgreedRoster, Entry, EntryBody, EpochChain, EpochId, LogSnapshot, NodeId, Position,
+    QuorumBasis, RecoveryRecord, RecoveryRecordOwner, ReplicaAssignment, RosterId, SealedLogReport,
+    SnapshotCursor, SnapshotItemKey, StoredRecoveryRecord,
 };
 
 /// A value with a wire encoding.
@@ -63,9 +63,9 @@ impl WireField for u64 {
 }
 
 /// A `u64` that is only compared, never added to, and so may have any value.
-struct OpaqueU64(u64);
+struct UnboundedU64(u64);
 
-impl WireField for OpaqueU64 {
+impl WireField for UnboundedU64 {
     const MIN_ENCODED_LEN: usize = 8;
 
     fn write_to(&self, out: &mut BytesMut) {
@@ -91,11 +91,11 @@ impl WireField for Bytes {
     const MIN_ENCODED_LEN: usize = 4;
 
     fn write_to(&self, out: &mut BytesMut) {
-        out.put_prefixed::<u32>(self);
+        out.put_length_prefixed::<u32>(self);
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        input.take_prefixed::<u32>()
+        input.take_length_prefixed::<u32>()
     }
 }
 
@@ -222,10 +222,10 @@ macro_rules! fields {
         }
 
         #[cfg(test)]
-        impl crate::slots::samples::Sample for $of {
-            fn sample() -> proptest::prelude::BoxedStrategy<Self> {
+        impl crate::slots::samples::ArbitraryValue for $of {
+            fn arbitrary_strategy() -> proptest::prelude::BoxedStrategy<Self> {
                 use proptest::prelude::Strategy as _;
-                $(let $field = crate::slots::samples::Sample::sample();)*
+                $(let $field = crate::slots::samples::ArbitraryValue::arbitrary_strategy();)*
                 ($($field,)*).prop_map(|($($field,)*)| Self { $($field),* }).boxed()
             }
         })*
@@ -269,11 +269,11 @@ macro_rules! kinds {
         }
 
         #[cfg(test)]
-        impl crate::slots::samples::Sample for $of {
-            fn sample() -> proptest::prelude::BoxedStrategy<Self> {
+        impl crate::slots::samples::ArbitraryValue for $of {
+            fn arbitrary_strategy() -> proptest::prelude::BoxedStrategy<Self> {
                 use proptest::prelude::{Just, Strategy as _};
                 let kinds = [$({
-                    $(let $field = crate::slots::samples::Sample::sample();)*
+                    $(let $field = crate::slots::samples::ArbitraryValue::arbitrary_strategy();)*
                     let fields = (Just(()), $($field,)*);
                     fields.prop_map(|((), $($field,)*)| Self::$name { $($field),* }).boxed()
                 },)*];
@@ -286,28 +286,28 @@ pub(super) use kinds;
 
 fields! {
     Position 24 { epoch, seq }
-    EpochAssignment 20 { epoch, replica_set }
-    LogSnapshot 32 { chain, end_seq, payloads_above, entries, watermarks, records }
-    SnapshotCursor 13 { payloads_above, last_item }
-    RecoveryRecord 42 { record_owner, version, rooms, stale_offset, released_at_ms, data }
-    StoredRecord 50 { record, seq }
+    ReplicaAssignment 20 { epoch, replica_set }
+    LogSnapshot 32 { epoch_chain, end_seq, payloads_above_seq, entries, trim_watermarks, recovery_records }
+    SnapshotCursor 13 { payloads_above_seq, last_transferred_item }
+    RecoveryRecord 42 { owning_connection, version, room_positions, previous_session_offset, disconnected_at_ms, opaque_session_data }
+    StoredRecoveryRecord 50 { record, last_write_seq }
     Entry 38 { position, appended_at_ms, body }
-    SealReport 30 { assignment, chain, end_seq, complete_above, suspect, quorum_basis }
-    AgreedRoster 28 { id, founded_at_ms, voters, epoch_floor }
-    RosterPromise 17 { accepted, voters, assignments, highest_epoch }
-    HoldingsReport 20 { roster, cluster_size, slots }
+    SealedLogReport 30 { assignment, epoch_chain, end_seq, complete_above_seq, may_have_lost_entries, quorum_basis }
+    AgreedRoster 28 { id, cluster_created_at_ms, voters, epoch_counter_floor }
+    RosterPaxosPromise 17 { accepted_proposal, voters, replica_assignments, highest_epoch_counter }
+    HeldSlotsReport 20 { roster_id, cluster_size, held_slots }
     HeldSlot 19 { slot, epoch, follower, quorum_committed }
 }
 
 kinds! {
     EntryBody {
-        0 => Event { room, id, payload },
-        1 => Record { pid, record },
+        0 => Event { room, emit_id, payload },
+        1 => RecoveryRecordChange { private_session_id, record },
     }
-    SnapshotKey {
-        0 => Entry { seq },
-        1 => Watermark { room },
-        2 => Record { pid },
+    SnapshotItemKey {
+        0 => LogEntry { seq },
+        1 => RoomTrimWatermark { room },
+        2 => RecoveryRecord { private_session_id },
     }
 }
 
@@ -315,11 +315,11 @@ impl WireField for NodeId {
     const MIN_ENCODED_LEN: usize = 8;
 
     fn write_to(&self, out: &mut BytesMut) {
-        OpaqueU64(self.0).write_to(out);
+        UnboundedU64(self.0).write_to(out);
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        OpaqueU64::read_from(input).map(|name| Self(name.0))
+        UnboundedU64::read_from(input).map(|name| Self(name.0))
     }
 }
 
@@ -328,12 +328,15 @@ impl WireField for EpochId {
 
     fn write_to(&self, out: &mut BytesMut) {
         self.counter.write_to(out);
-        OpaqueU64(self.random).write_to(out);
+        UnboundedU64(self.random_tiebreaker).write_to(out);
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        let (counter, OpaqueU64(random)) = WireField::read_from(input)?;
-        Some(Self { counter, random })
+        let (counter, UnboundedU64(random_tiebreaker)) = WireField::read_from(input)?;
+        Some(Self {
+            counter,
+            random_tiebreaker,
+        })
     }
 }
 
@@ -341,18 +344,21 @@ impl WireField for RosterId {
     const MIN_ENCODED_LEN: usize = 8;
 
     fn write_to(&self, out: &mut BytesMut) {
-        (self.lineage, self.version).write_to(out);
+        (self.random_cluster_id, self.version).write_to(out);
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        let (lineage, version) = WireField::read_from(input)?;
-        (lineage < Self::LINEAGE_LIMIT).then_some(Self { lineage, version })
+        let (random_cluster_id, version) = WireField::read_from(input)?;
+        (random_cluster_id < Self::CLUSTER_ID_LIMIT).then_some(Self {
+            random_cluster_id,
+            version,
+        })
     }
 }
 
 /// Marks a [`QuorumBasis`] as agreed. A version without agreed rosters reads the number as the
 /// cluster size and finds no quorum for it, so it cannot quorum-commit an epoch without the voters.
-const AGREED_FLAG: u64 = 1 << 61;
+const AGREED_ROSTER_FLAG: u64 = 1 << 61;
 
 impl WireField for QuorumBasis {
     const MIN_ENCODED_LEN: usize = 8;
@@ -360,33 +366,39 @@ impl WireField for QuorumBasis {
     fn write_to(&self, out: &mut BytesMut) {
         out.put_u64(match *self {
             Self::Provisional(size) => size,
-            Self::Agreed(id) => AGREED_FLAG | (u64::from(id.lineage) << 32) | u64::from(id.version),
+            Self::Agreed(id) => {
+                AGREED_ROSTER_FLAG | (u64::from(id.random_cluster_id) << 32) | u64::from(id.version)
+            }
         });
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
         let number = u64::read_from(input)?;
-        let Some(id) = number.checked_sub(AGREED_FLAG) else {
+        let Some(id) = number.checked_sub(AGREED_ROSTER_FLAG) else {
             return Some(Self::Provisional(number));
         };
-        let (lineage, version) = ((id >> 32) as u32, id as u32);
-        (lineage < RosterId::LINEAGE_LIMIT).then_some(Self::Agreed(RosterId { lineage, version }))
+        let (random_cluster_id, version) = ((id >> 32) as u32, id as u32);
+        (random_cluster_id < RosterId::CLUSTER_ID_LIMIT).then_some(Self::Agreed(RosterId {
+            random_cluster_id,
+            version,
+        }))
     }
 }
 
-impl WireField for RecordOwner {
+impl WireField for RecoveryRecordOwner {
     fn write_to(&self, out: &mut BytesMut) {
         self.node.write_to(out);
-        OpaqueU64(self.boot).write_to(out);
-        OpaqueU64(self.connection).write_to(out);
+        UnboundedU64(self.boot_number).write_to(out);
+        UnboundedU64(self.connection_id).write_to(out);
     }
 
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        let (node, OpaqueU64(boot), OpaqueU64(connection)) = WireField::read_from(input)?;
+        let (node, UnboundedU64(boot_number), UnboundedU64(connection_id)) =
+            WireField::read_from(input)?;
         Some(Self {
             node,
-            boot,
-            connection,
+            boot_number,
+            connection_id,
         })
     }
 }

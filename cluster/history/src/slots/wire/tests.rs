@@ -3,22 +3,22 @@
 
 use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq};
-use tidings_test_support::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, with_random_mutations};
 
 use super::*;
-use crate::slots::samples::Sample;
+use crate::slots::samples::ArbitraryValue;
 use crate::slots::{Entry, EntryBody, EpochId, Position};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn messages_round_trip(slot in any::<u8>(), message in SlotMessage::sample()) {
+    fn messages_round_trip(slot in any::<u8>(), message in SlotMessage::arbitrary_strategy()) {
         prop_assert_eq!(SlotMessage::decode(message.encode(slot)), Ok(Some((slot, message))));
     }
 
     #[test]
-    fn truncated_or_padded_message_is_rejected(message in SlotMessage::sample(), cut in any::<usize>()) {
+    fn truncated_or_padded_message_is_rejected(message in SlotMessage::arbitrary_strategy(), cut in any::<usize>()) {
         let bytes = message.encode(1);
         let part = bytes.slice(..cut % bytes.len());
         assert!(SlotMessage::decode(part).is_err());
@@ -28,7 +28,7 @@ proptest! {
 
     #[test]
     fn decoding_mutated_input_has_bounded_allocation(
-        bytes in mutated(SlotMessage::sample().prop_map(|message| message.encode(1).into())),
+        bytes in with_random_mutations(SlotMessage::arbitrary_strategy().prop_map(|message| message.encode(1).into())),
     ) {
         assert_memory_bound(60, &bytes, || SlotMessage::decode(Bytes::copy_from_slice(&bytes)).is_ok());
     }
@@ -51,7 +51,7 @@ fn unknown_message_kind_is_skipped() {
     );
     assert_eq!(
         SlotMessage::decode(Bytes::new()),
-        Err(DecodeError { kind: 0 })
+        Err(DecodeError { message_kind: 0 })
     );
 }
 
@@ -60,18 +60,18 @@ fn unknown_message_kind_is_skipped() {
 fn encoding_is_stable() {
     let epoch = EpochId {
         counter: 1,
-        random: 2,
+        random_tiebreaker: 2,
     };
     let entry = Entry {
         position: Position { epoch, seq: 4 },
         appended_at_ms: 258,
         body: EntryBody::Event {
             room: Bytes::from_static(b"r"),
-            id: Bytes::from_static(b"id"),
+            emit_id: Bytes::from_static(b"id"),
             payload: Some(Bytes::from_static(b"xyz")),
         },
     };
-    let message = SlotMessage::Replicate {
+    let message = SlotMessage::ReplicateEntries {
         epoch,
         prev_seq: 3,
         entries: vec![entry.into()],

@@ -8,20 +8,20 @@ use super::message::{REQUEST_TIMEOUT, SyncError};
 use crate::{
     clock::now_ms,
     relay::{
-        Relay,
-        rpc::{PeerRequest, encode},
+        ClusterRelay,
+        rpc::{PeerRequest, encode_json},
     },
 };
 
 /// Overlap between consecutive resends. Covers pushes in flight and clock steps.
-const OVERLAP_MS: u64 = 60_000;
+const RESEND_OVERLAP_MS: u64 = 60_000;
 
 /// Number of revocations that are examined for one request.
-const PAGE_SIZE: usize = 1000;
+const REVOCATION_PAGE_SIZE: usize = 1000;
 
-impl Relay {
+impl ClusterRelay {
     /// Pushes those of the records that the peer understands.
-    pub(super) async fn push_to_legacy(
+    pub(super) async fn push_to_legacy_peer(
         &self,
         peer: &str,
         records: &[ReplicatedRecord],
@@ -30,11 +30,11 @@ impl Relay {
             let request = match record {
                 ReplicatedRecord::Session(session) => PeerRequest::SessionCreated(session.clone()),
                 ReplicatedRecord::Revocation(revocation) => {
-                    PeerRequest::Revoked(vec![revocation.clone()])
+                    PeerRequest::SessionsRevoked(vec![revocation.clone()])
                 }
                 ReplicatedRecord::Account(_) => continue,
             };
-            self.send_to_legacy(peer, &request).await?;
+            self.send_to_legacy_peer(peer, &request).await?;
         }
         Ok(())
     }
@@ -46,30 +46,36 @@ impl Relay {
         peer: &str,
         since_ms: &mut u64,
     ) -> Result<(), SyncError> {
-        let (store, started_ms) = (self.sync_store()?, now_ms());
+        let (store, started_ms) = (self.require_store()?, now_ms());
         let mut after = None;
         loop {
-            let mut page = store.revocations(after, *since_ms, PAGE_SIZE).await?;
+            let mut page = store
+                .list_revocations(after, *since_ms, REVOCATION_PAGE_SIZE)
+                .await?;
             page.revocations.retain(|it| it.expires_ms > started_ms);
             if !page.revocations.is_empty() {
-                let request = PeerRequest::Revoked(page.revocations);
-                self.send_to_legacy(peer, &request).await?;
+                let request = PeerRequest::SessionsRevoked(page.revocations);
+                self.send_to_legacy_peer(peer, &request).await?;
             }
-            after = page.next;
+            after = page.next_page_key;
             if after.is_none() {
-                *since_ms = started_ms.saturating_sub(OVERLAP_MS);
+                *since_ms = started_ms.saturating_sub(RESEND_OVERLAP_MS);
                 return Ok(());
             }
         }
     }
 
-    async fn send_to_legacy(&self, peer: &str, request: &PeerRequest) -> Result<(), SyncError> {
-        let cluster = self.sync_cluster()?;
+    async fn send_to_legacy_peer(
+        &self,
+        peer: &str,
+        request: &PeerRequest,
+    ) -> Result<(), SyncError> {
+        let cluster = self.require_cluster()?;
         let response = cluster
-            .request(peer, encode(request), REQUEST_TIMEOUT)
+            .request_peer(peer, encode_json(request), REQUEST_TIMEOUT)
             .await?;
         match response.is_empty() {
-            true => Err(SyncError::Unexpected),
+            true => Err(SyncError::UnexpectedResponse),
             false => Ok(()),
         }
     }

@@ -12,87 +12,92 @@ use tokio_util::sync::CancellationToken;
 
 /// Time for which the majority side still counts a vanished peer, because a partition is not
 /// detected for all peers at once.
-const MAJORITY_LOST_PEER_TTL: Duration = Duration::from_secs(10);
+const LOST_PEER_TTL_IN_MAJORITY: Duration = Duration::from_secs(10);
 
 /// Time for which a minority still counts a vanished peer beyond `cluster.size`; as long as gossip
 /// remembers it.
-const MINORITY_LOST_PEER_TTL: Duration = Duration::from_secs(600);
+const LOST_PEER_TTL_IN_MINORITY: Duration = Duration::from_secs(600);
 
 /// The live peers, and those that vanished.
 #[derive(Default)]
-pub(super) struct Members {
+pub(super) struct ReplicationPeers {
     /// The setting `cluster.size`.
-    pub(super) size: usize,
+    pub(super) configured_cluster_size: usize,
     /// Whether this node has started with an empty store.
-    pub(super) is_new: bool,
+    pub(super) started_with_empty_store: bool,
     /// Whether this node has caught up since its start.
     pub(super) is_synchronized: bool,
-    /// Whether a synchronized peer was met.
-    pub(super) has_met_source: bool,
-    /// Whether everything was pulled from such a peer.
-    has_copied_source: bool,
-    /// Whether a peer went down before anything was pulled from any.
-    has_missed_peer: bool,
+    /// Whether this node has met a peer that had caught up with the cluster.
+    pub(super) has_met_synchronized_peer: bool,
+    /// Whether this node has pulled all rows from a peer that had caught up with the cluster.
+    has_pulled_from_synced_peer: bool,
+    /// Whether a peer went down before this node had completed a pull from any peer.
+    lost_peer_before_first_pull: bool,
     /// Whether a pull from any peer was complete.
-    has_copied: bool,
-    peers: BTreeMap<Arc<str>, Member>,
+    has_completed_pull: bool,
+    peers: BTreeMap<Arc<str>, ReplicationPeer>,
     /// When peers went down without handing over, the oldest first. Each peer that comes up
     /// replaces one.
-    lost_at: VecDeque<Instant>,
+    peer_loss_timestamps: VecDeque<Instant>,
 }
 
-struct Member {
-    signals: Arc<Signals>,
-    progress: Option<Progress>,
+struct ReplicationPeer {
+    task_signals: Arc<PeerTaskSignals>,
+    pull_outcome: Option<PullOutcome>,
     is_leaving: bool,
 }
 
 /// The result of pulling everything from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum PullOutcome {
     /// The peer was synchronized itself.
-    CopiedSource,
+    PulledFromSyncedPeer,
     /// The peer was still catching up.
-    Copied,
+    PulledFromUnsyncedPeer,
     /// The peer's release does not replicate.
-    Legacy,
+    ReplicationUnsupported,
 }
 
 /// Wakes and stops the task that serves one peer.
 #[derive(Default)]
-pub(super) struct Signals {
+pub(super) struct PeerTaskSignals {
     /// Signalled when this node must pull from the peer.
-    pub(super) pull: Notify,
+    pub(super) pull_needed: Notify,
     /// Signalled when the peer must be notified that it has missed changes.
-    pub(super) notify: Notify,
+    pub(super) peer_missed_changes: Notify,
     /// Cancelled when the peer goes down.
-    pub(super) gone: CancellationToken,
+    pub(super) cancelled_when_down: CancellationToken,
 }
 
-impl Drop for Member {
+impl Drop for ReplicationPeer {
     fn drop(&mut self) {
-        self.signals.gone.cancel();
+        self.task_signals.cancelled_when_down.cancel();
     }
 }
 
-impl Members {
-    pub(super) fn up(&mut self, peer: Arc<str>, signals: Arc<Signals>, now: Instant) {
-        self.forget_lost(now);
-        let member = Member {
-            signals,
-            progress: None,
+impl ReplicationPeers {
+    pub(super) fn on_peer_up(
+        &mut self,
+        peer: Arc<str>,
+        task_signals: Arc<PeerTaskSignals>,
+        now: Instant,
+    ) {
+        self.forget_expired_lost_peers(now);
+        let member = ReplicationPeer {
+            task_signals,
+            pull_outcome: None,
             is_leaving: false,
         };
         if self.peers.insert(peer, member).is_none() {
-            self.lost_at.pop_front();
+            self.peer_loss_timestamps.pop_front();
         }
     }
 
-    pub(super) fn down(&mut self, peer: &str, now: Instant) {
-        self.forget_lost(now);
-        self.has_missed_peer = !self.has_copied;
+    pub(super) fn on_peer_down(&mut self, peer: &str, now: Instant) {
+        self.forget_expired_lost_peers(now);
+        self.lost_peer_before_first_pull = !self.has_completed_pull;
         if self.peers.remove(peer).is_some_and(|it| !it.is_leaving) {
-            self.lost_at.push_back(now);
+            self.peer_loss_timestamps.push_back(now);
         }
     }
 
@@ -104,69 +109,83 @@ impl Members {
     }
 
     /// Records a complete pull; returns whether the result differs from the previous one.
-    pub(super) fn record(&mut self, peer: &str, progress: Progress) -> bool {
-        (self.has_copied, self.has_missed_peer) = (true, false);
-        self.has_copied_source |= progress == Progress::CopiedSource;
+    pub(super) fn record_pull_outcome(&mut self, peer: &str, progress: PullOutcome) -> bool {
+        (self.has_completed_pull, self.lost_peer_before_first_pull) = (true, false);
+        self.has_pulled_from_synced_peer |= progress == PullOutcome::PulledFromSyncedPeer;
         let member = self.peers.get_mut(peer);
-        member.is_some_and(|member| member.progress.replace(progress) != Some(progress))
+        member.is_some_and(|member| member.pull_outcome.replace(progress) != Some(progress))
     }
 
-    /// Whether this node has all that it can get: the rows of one synchronized peer or, if it has
-    /// met none, as in a cold start, those of every peer.
+    /// Returns whether this node has all the rows that it can get: those of one synchronized peer
+    /// or, if it has met none, as in a cold start, those of every peer.
     pub(super) fn has_caught_up(&self) -> bool {
-        let has_copied_all = self.peers.values().all(|it| it.progress.is_some());
-        self.has_copied_source || has_copied_all && !self.has_met_source && !self.has_missed_peer
+        let has_copied_all = self.peers.values().all(|it| it.pull_outcome.is_some());
+        self.has_pulled_from_synced_peer
+            || has_copied_all
+                && !self.has_met_synchronized_peer
+                && !self.lost_peer_before_first_pull
     }
 
-    /// Whether this node has nothing but a part of a source's rows, which no peer needs from it.
-    pub(super) fn has_only_partial_copy(&self) -> bool {
-        self.is_new && self.has_met_source && !self.has_copied_source && !self.is_synchronized
+    /// Returns whether this node started empty and holds only an unfinished copy of a synchronized
+    /// peer's rows, so that no peer needs anything from it.
+    pub(super) fn is_initial_sync_unfinished(&self) -> bool {
+        self.started_with_empty_store
+            && self.has_met_synchronized_peer
+            && !self.has_pulled_from_synced_peer
+            && !self.is_synchronized
     }
 
     /// Whether this node and its live peers are more than half of the cluster.
     pub(super) fn has_majority(&self, now: Instant) -> bool {
-        self.is_majority_with(self.lost(now))
+        self.has_majority_given_lost_peers(self.lost_peer_count(now))
     }
 
     /// Whether no node is missing.
-    pub(super) fn is_complete(&self, now: Instant) -> bool {
-        self.lost(now) == 0 && self.peers.len() + 1 >= self.size
+    pub(super) fn are_all_nodes_reachable(&self, now: Instant) -> bool {
+        self.lost_peer_count(now) == 0 && self.peers.len() + 1 >= self.configured_cluster_size
     }
 
     /// Returns the number of vanished peers that still count.
-    pub(super) fn lost(&self, now: Instant) -> usize {
-        let within = |span| self.lost_at.iter().filter(|at| now < **at + span).count();
-        match within(MINORITY_LOST_PEER_TTL) {
-            lost if self.is_majority_with(lost) => within(MAJORITY_LOST_PEER_TTL),
+    pub(super) fn lost_peer_count(&self, now: Instant) -> usize {
+        let within = |span| {
+            self.peer_loss_timestamps
+                .iter()
+                .filter(|at| now < **at + span)
+                .count()
+        };
+        match within(LOST_PEER_TTL_IN_MINORITY) {
+            lost if self.has_majority_given_lost_peers(lost) => within(LOST_PEER_TTL_IN_MAJORITY),
             lost => lost,
         }
     }
 
-    pub(super) fn legacy_peers(&self) -> usize {
-        let is_legacy = |member: &&Member| member.progress == Some(Progress::Legacy);
+    pub(super) fn legacy_peer_count(&self) -> usize {
+        let is_legacy = |member: &&ReplicationPeer| {
+            member.pull_outcome == Some(PullOutcome::ReplicationUnsupported)
+        };
         self.peers.values().filter(is_legacy).count()
     }
 
-    pub(super) fn names(&self) -> Vec<Arc<str>> {
+    pub(super) fn live_peer_names(&self) -> Vec<Arc<str>> {
         self.peers.keys().cloned().collect()
     }
 
-    pub(super) fn signals(&self) -> impl Iterator<Item = &Signals> {
-        self.peers.values().map(|member| &*member.signals)
+    pub(super) fn all_peer_signals(&self) -> impl Iterator<Item = &PeerTaskSignals> {
+        self.peers.values().map(|member| &*member.task_signals)
     }
 
-    pub(super) fn signals_of(&self, peer: &str) -> Option<Arc<Signals>> {
-        Some(self.peers.get(peer)?.signals.clone())
+    pub(super) fn peer_signals(&self, peer: &str) -> Option<Arc<PeerTaskSignals>> {
+        Some(self.peers.get(peer)?.task_signals.clone())
     }
 
-    fn is_majority_with(&self, lost: usize) -> bool {
+    fn has_majority_given_lost_peers(&self, lost: usize) -> bool {
         let live = self.peers.len() + 1;
-        2 * live > self.size.max(live + lost)
+        2 * live > self.configured_cluster_size.max(live + lost)
     }
 
-    fn forget_lost(&mut self, now: Instant) {
-        let forgotten = self.lost_at.len() - self.lost(now);
-        self.lost_at.drain(..forgotten);
+    fn forget_expired_lost_peers(&mut self, now: Instant) {
+        let forgotten = self.peer_loss_timestamps.len() - self.lost_peer_count(now);
+        self.peer_loss_timestamps.drain(..forgotten);
     }
 }
 
@@ -174,93 +193,97 @@ impl Members {
 mod tests {
     use super::*;
 
-    fn members(size: usize, peers: &[&str], now: Instant) -> Members {
-        let mut members = Members {
-            size,
-            ..Members::default()
+    fn test_replication_peers(
+        configured_cluster_size: usize,
+        peers: &[&str],
+        now: Instant,
+    ) -> ReplicationPeers {
+        let mut members = ReplicationPeers {
+            configured_cluster_size,
+            ..ReplicationPeers::default()
         };
         for peer in peers {
-            members.up((*peer).into(), Arc::default(), now);
+            members.on_peer_up((*peer).into(), Arc::default(), now);
         }
         members
     }
 
     #[test]
-    fn a_cold_start_waits_for_every_peer_and_a_lone_node_for_none() {
+    fn cold_start_waits_for_all_peers_unless_node_is_alone() {
         let now = Instant::now();
-        assert!(members(3, &[], now).has_caught_up());
-        let mut cold = members(3, &["b", "c"], now);
-        cold.record("b", Progress::Copied);
+        assert!(test_replication_peers(3, &[], now).has_caught_up());
+        let mut cold = test_replication_peers(3, &["b", "c"], now);
+        cold.record_pull_outcome("b", PullOutcome::PulledFromUnsyncedPeer);
         assert!(!cold.has_caught_up());
-        cold.record("c", Progress::Legacy);
+        cold.record_pull_outcome("c", PullOutcome::ReplicationUnsupported);
         assert!(cold.has_caught_up());
     }
 
     #[test]
-    fn a_node_whose_source_dies_during_the_copy_waits_for_another() {
+    fn initial_sync_waits_for_another_peer_if_source_dies() {
         let now = Instant::now();
-        let mut members = members(3, &["source", "empty"], now);
-        members.has_met_source = true;
-        members.record("empty", Progress::Copied);
-        members.down("source", now);
+        let mut members = test_replication_peers(3, &["source", "empty"], now);
+        members.has_met_synchronized_peer = true;
+        members.record_pull_outcome("empty", PullOutcome::PulledFromUnsyncedPeer);
+        members.on_peer_down("source", now);
         assert!(!members.has_caught_up());
-        members.up("other".into(), Arc::default(), now);
-        members.up("unreachable".into(), Arc::default(), now);
-        members.record("other", Progress::CopiedSource);
+        members.on_peer_up("other".into(), Arc::default(), now);
+        members.on_peer_up("unreachable".into(), Arc::default(), now);
+        members.record_pull_outcome("other", PullOutcome::PulledFromSyncedPeer);
         assert!(members.has_caught_up());
     }
 
     #[test]
-    fn only_a_new_node_in_the_middle_of_its_copy_has_nothing_to_hand_over() {
-        let mut members = members(3, &["source"], Instant::now());
-        members.has_met_source = true;
-        assert!(!members.has_only_partial_copy());
-        members.is_new = true;
-        assert!(members.has_only_partial_copy());
-        members.record("source", Progress::CopiedSource);
-        assert!(!members.has_only_partial_copy());
+    fn hand_over_is_skipped_only_during_initial_sync() {
+        let mut members = test_replication_peers(3, &["source"], Instant::now());
+        members.has_met_synchronized_peer = true;
+        assert!(!members.is_initial_sync_unfinished());
+        members.started_with_empty_store = true;
+        assert!(members.is_initial_sync_unfinished());
+        members.record_pull_outcome("source", PullOutcome::PulledFromSyncedPeer);
+        assert!(!members.is_initial_sync_unfinished());
     }
 
     #[test]
-    fn a_node_whose_only_peer_dies_before_it_responds_waits_for_another() {
+    fn node_stays_unsynchronized_if_only_peer_dies_before_first_pull() {
         let now = Instant::now();
-        let mut members = members(3, &["b"], now);
-        members.down("b", now);
+        let mut members = test_replication_peers(3, &["b"], now);
+        members.on_peer_down("b", now);
         assert!(!members.has_caught_up());
-        members.up("c".into(), Arc::default(), now);
-        members.record("c", Progress::Copied);
+        members.on_peer_up("c".into(), Arc::default(), now);
+        members.record_pull_outcome("c", PullOutcome::PulledFromUnsyncedPeer);
         assert!(members.has_caught_up());
     }
 
     #[test]
-    fn a_minority_of_a_cluster_that_has_grown_has_no_majority() {
+    fn majority_counts_nodes_beyond_configured_cluster_size() {
         let now = Instant::now();
-        let mut members = members(3, &["b", "c", "d", "e"], now);
+        let mut members = test_replication_peers(3, &["b", "c", "d", "e"], now);
         for (seconds, peer) in (0..).zip(["c", "d", "e"]) {
-            members.down(peer, now + Duration::from_secs(seconds));
+            members.on_peer_down(peer, now + Duration::from_secs(seconds));
         }
         let later = now + Duration::from_secs(60);
         assert!(!members.has_majority(later));
-        members.up("c".into(), Arc::default(), later);
+        members.on_peer_up("c".into(), Arc::default(), later);
         assert!(members.has_majority(later));
     }
 
     #[test]
-    fn peers_that_left_or_died_one_by_one_do_not_count_but_the_size_does() {
+    fn majority_ignores_departed_peers_but_respects_configured_size() {
         let mut now = Instant::now();
-        let mut members = members(3, &["b", "c", "d", "e", "f", "g"], now);
+        let mut members = test_replication_peers(3, &["b", "c", "d", "e", "f", "g"], now);
         for peer in ["e", "f", "g"] {
             members.mark_leaving(peer);
-            members.down(peer, now);
+            members.on_peer_down(peer, now);
         }
-        assert!(members.is_complete(now));
+        assert!(members.are_all_nodes_reachable(now));
         for peer in ["d", "c"] {
-            members.down(peer, now);
-            assert!(members.has_majority(now) && !members.is_complete(now));
-            now += MAJORITY_LOST_PEER_TTL;
+            members.on_peer_down(peer, now);
+            assert!(members.has_majority(now) && !members.are_all_nodes_reachable(now));
+            now += LOST_PEER_TTL_IN_MAJORITY;
         }
         members.mark_leaving("b");
-        members.down("b", now);
-        assert!(!members.has_majority(now + MINORITY_LOST_PEER_TTL));
+        members.on_peer_down("b", now);
+        assert!(!members.has_majority(now + LOST_PEER_TTL_IN_MINORITY));
     }
 }

@@ -5,15 +5,15 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tidings_cluster::{RequestError, proto::Lifecycle};
+use tidings_cluster::{RequestError, proto::NodeLifecycle};
 use tidings_storage::{
     Digest, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, StoreError,
 };
 
-use super::pull::Depth;
+use super::pull::PullScope;
 use crate::relay::{
-    Relay,
-    rpc::{PeerRequest, encode},
+    ClusterRelay,
+    rpc::{PeerRequest, encode_json},
 };
 
 /// Timeout of a request.
@@ -23,37 +23,51 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// comes first.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request to a peer.
+/// A replication request to a peer.
 #[derive(Clone, Serialize, Deserialize)]
 pub(in crate::relay) enum SyncRequest {
     /// Merge these records.
-    Push {
+    #[serde(rename = "Push")]
+    PushRecords {
         records: Arc<[ReplicatedRecord]>,
-        /// If given, pass them on to all live peers except these.
+        /// If set, the receiver also forwards the records to all its live peers except those
+        /// listed.
         forward_except: Option<Vec<Arc<str>>>,
     },
-    /// Pull from the sender soon: it has changes that were missed.
-    Notify,
-    /// Pull from the sender, which is leaving, and respond when all is stored.
+    /// Asks the receiver to pull from the sender soon, because it has missed changes.
+    #[serde(rename = "Notify")]
+    NotifyMissedChanges,
+    /// Asks the receiver to pull from the sender, which is leaving, and to respond once all rows
+    /// are stored.
     HandOver,
     /// Return the digest of each table.
-    Summary,
-    /// Return the digests of a table's groups from `first` on.
-    Groups { table: ReplicatedTable, first: u64 },
-    /// Return the digests of a group's windows.
-    Windows { table: ReplicatedTable, group: u64 },
+    #[serde(rename = "Summary")]
+    GetTableDigests,
+    /// Requests the digests of a table's groups of expiry windows, from `first_group` on.
+    #[serde(rename = "Groups")]
+    GetGroupDigests {
+        table: ReplicatedTable,
+        #[serde(rename = "first")]
+        first_group: u64,
+    },
+    /// Requests the digest of each expiry window in one group.
+    #[serde(rename = "Windows")]
+    GetWindowDigests { table: ReplicatedTable, group: u64 },
     /// Return a page of records.
-    Records(ScanRequest),
+    #[serde(rename = "Records")]
+    GetRecordPage(ScanRequest),
 }
 
 /// The response to a [`SyncRequest`].
 #[derive(Serialize, Deserialize)]
 pub(super) enum SyncResponse {
     Done,
-    TakenOver {
+    #[serde(rename = "TakenOver")]
+    HandOverComplete {
         is_leaving: bool,
     },
-    Summary {
+    #[serde(rename = "Summary")]
+    TableDigests {
         is_synchronized: bool,
         tables: [Digest; 3],
     },
@@ -66,17 +80,17 @@ pub(super) enum SyncResponse {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SyncError {
     #[error("the node is starting or stopping")]
-    Starting,
+    NodeNotRunning,
     #[error(transparent)]
-    Link(#[from] RequestError),
+    RequestFailed(#[from] RequestError),
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("the peer's release does not replicate")]
-    Unsupported,
+    UnsupportedByPeer,
     #[error("the peer's response is not the expected one")]
-    Unexpected,
+    UnexpectedResponse,
     #[error("the peer failed: {0}")]
-    Peer(String),
+    PeerFailed(String),
 }
 
 impl std::fmt::Debug for SyncRequest {
@@ -86,9 +100,9 @@ impl std::fmt::Debug for SyncRequest {
     }
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Sends a request to a peer.
-    pub(super) async fn request(
+    pub(super) async fn send_sync_request(
         &self,
         peer: &str,
         request: SyncRequest,
@@ -97,79 +111,94 @@ impl Relay {
             SyncRequest::HandOver => HAND_OVER_TIMEOUT,
             _ => REQUEST_TIMEOUT,
         };
-        let request = encode(&PeerRequest::Sync(request));
-        let response = self.sync_cluster()?.request(peer, request, timeout).await?;
+        let request = encode_json(&PeerRequest::Replication(request));
+        let response = self
+            .require_cluster()?
+            .request_peer(peer, request, timeout)
+            .await?;
         match serde_json::from_slice(&response) {
-            Ok(SyncResponse::Failed(reason)) => Err(SyncError::Peer(reason)),
+            Ok(SyncResponse::Failed(reason)) => Err(SyncError::PeerFailed(reason)),
             Ok(response) => Ok(response),
-            Err(_) if response.is_empty() => Err(SyncError::Unsupported),
-            Err(_) => Err(SyncError::Unexpected),
+            Err(_) if response.is_empty() => Err(SyncError::UnsupportedByPeer),
+            Err(_) => Err(SyncError::UnexpectedResponse),
         }
     }
 
     /// Responds to a peer's request.
-    pub(in crate::relay) async fn respond(&self, from: &Arc<str>, request: SyncRequest) -> Bytes {
-        let response = self.handle(from, request).await;
-        encode(&response.unwrap_or_else(|error| SyncResponse::Failed(error.to_string())))
+    pub(in crate::relay) async fn respond_to_sync_request(
+        &self,
+        from: &Arc<str>,
+        request: SyncRequest,
+    ) -> Bytes {
+        let response = self.handle_sync_request(from, request).await;
+        encode_json(&response.unwrap_or_else(|error| SyncResponse::Failed(error.to_string())))
     }
 
-    async fn handle(
+    async fn handle_sync_request(
         &self,
         from: &Arc<str>,
         request: SyncRequest,
     ) -> Result<SyncResponse, SyncError> {
-        let store = self.sync_store()?;
+        let store = self.require_store()?;
         Ok(match request {
-            SyncRequest::Push {
+            SyncRequest::PushRecords {
                 records,
                 forward_except,
             } => {
-                self.receive_push(from, records, forward_except).await?;
+                self.receive_pushed_records(from, records, forward_except)
+                    .await?;
                 SyncResponse::Done
             }
-            SyncRequest::Notify => {
+            SyncRequest::NotifyMissedChanges => {
                 // A peer that is not up yet is pulled from when it is.
-                self.signals_of(from).inspect(|it| it.pull.notify_one());
+                self.replication_task_signals(from)
+                    .inspect(|it| it.pull_needed.notify_one());
                 SyncResponse::Done
             }
             SyncRequest::HandOver => {
                 self.replication
-                    .members
+                    .peers
                     .send_modify(|it| it.mark_leaving(from));
-                if let Some(progress) = self.pull(from, &mut Depth::HandOver).await? {
+                if let Some(progress) = self
+                    .pull_from_peer(from, &mut PullScope::AllRowsForHandOver)
+                    .await?
+                {
                     // The sender may be the last source, and be gone before the regular pull ends.
-                    (self.replication.members).send_if_modified(|it| it.record(from, progress));
+                    (self.replication.peers)
+                        .send_if_modified(|it| it.record_pull_outcome(from, progress));
                 }
                 // Read after the pull: a drain that begins later hands these rows on.
-                let is_leaving = self.sync_cluster()?.lifecycle() == Lifecycle::Draining;
-                SyncResponse::TakenOver { is_leaving }
+                let is_leaving = self.require_cluster()?.lifecycle() == NodeLifecycle::Draining;
+                SyncResponse::HandOverComplete { is_leaving }
             }
-            SyncRequest::Summary => {
-                let is_synchronized = self.replication.members.borrow().is_synchronized;
-                SyncResponse::Summary {
+            SyncRequest::GetTableDigests => {
+                let is_synchronized = self.replication.peers.borrow().is_synchronized;
+                SyncResponse::TableDigests {
                     is_synchronized,
                     tables: store.table_digests().await?,
                 }
             }
-            SyncRequest::Groups { table, first } => {
-                SyncResponse::Digests(store.group_digests(table, first).await?)
+            SyncRequest::GetGroupDigests { table, first_group } => {
+                SyncResponse::Digests(store.list_window_group_digests(table, first_group).await?)
             }
-            SyncRequest::Windows { table, group } => {
-                SyncResponse::Digests(store.window_digests(table, group).await?)
+            SyncRequest::GetWindowDigests { table, group } => {
+                SyncResponse::Digests(store.list_expiry_window_digests(table, group).await?)
             }
-            SyncRequest::Records(scan) => SyncResponse::Records(store.records(scan).await?),
+            SyncRequest::GetRecordPage(scan) => {
+                SyncResponse::Records(store.scan_replicated_records(scan).await?)
+            }
         })
     }
 }
 
 #[cfg(test)]
 mod golden {
-    use tidings_test_support::golden::Samples;
+    use tidings_test_support::golden::GoldenSamples;
 
     use super::*;
 
     #[test]
     fn wire_format_is_unchanged() {
-        Samples::load("cluster", "sync-response").assert_round_trip::<SyncResponse>();
+        GoldenSamples::load("cluster", "sync-response").assert_round_trip::<SyncResponse>();
     }
 }

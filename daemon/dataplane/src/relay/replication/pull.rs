@@ -9,144 +9,158 @@ use std::{
 
 use tidings_cluster::aligned_timer;
 use tidings_storage::{
-    Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest, group_of,
-    window_of,
+    Digest, MergeOutcome, RecordPage, ReplicatedRecord, ReplicatedTable, ScanRequest,
+    expiry_window_number, window_group_number,
 };
 
 use super::{
-    MAX_BACKOFF, MIN_BACKOFF, back_off,
-    members::{Progress, Signals},
+    MAX_BACKOFF, MIN_BACKOFF,
+    members::{PeerTaskSignals, PullOutcome},
     message::{SyncError, SyncRequest, SyncResponse},
+    sleep_and_double_backoff,
 };
-use crate::{clock::now_ms, relay::Relay};
+use crate::{clock::now_ms, relay::ClusterRelay};
 
-/// Interval of the comparison with each peer when nothing asks for one.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between periodic digest comparisons with each peer.
+const DIGEST_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of missing rows from which on the whole table is pulled. Its rows come in the order in
-/// which they are stored, so that far fewer writes are needed.
-const BULK_THRESHOLD: u64 = 20_000;
+/// Number of missing rows at which the whole table is pulled instead of single windows. Its rows
+/// then come in the order in which they are stored, so that far fewer writes are needed.
+const BULK_PULL_THRESHOLD_ROWS: u64 = 20_000;
 
 /// Maximum number of pages that are being stored while the next is fetched.
-const PAGES_IN_FLIGHT: usize = 2;
+const MAX_PAGES_IN_FLIGHT: usize = 2;
 
 /// Attempts per page before the transfer fails and must restart from its first row.
-const PAGE_ATTEMPTS: u32 = 3;
+const MAX_ATTEMPTS_PER_PAGE: u32 = 3;
 
 /// Windows that differ: table, window, and the peer's digest.
-type Differences = HashSet<(ReplicatedTable, u64, Digest)>;
+type DifferingExpiryWindows = HashSet<(ReplicatedTable, u64, Digest)>;
 
 /// Selects which of the differing rows a pull fetches.
-pub(super) enum Depth {
+pub(super) enum PullScope {
     /// All rows, except the sessions of a peer that is itself still catching up, if this node has
     /// another source for them.
     Full,
     /// All rows.
-    HandOver,
+    AllRowsForHandOver,
     /// Only windows that differed in the same way at the previous check: others are being written
     /// to, and differ by pushes in flight.
-    Settled {
-        previous: Differences,
-        found: Differences,
+    StableDifferencesOnly {
+        previous_differences: DifferingExpiryWindows,
+        current_differences: DifferingExpiryWindows,
     },
 }
 
-impl Depth {
-    /// Returns the depth of the periodic check that follows this pull.
-    fn next_check(self) -> Self {
-        let previous = match self {
-            Self::Settled { found, .. } => found,
-            Self::Full | Self::HandOver => Differences::new(),
+impl PullScope {
+    /// Returns the scope of the periodic check that follows this pull.
+    fn for_next_periodic_check(self) -> Self {
+        let previous_differences = match self {
+            Self::StableDifferencesOnly {
+                current_differences,
+                ..
+            } => current_differences,
+            Self::Full | Self::AllRowsForHandOver => DifferingExpiryWindows::new(),
         };
-        let found = Differences::new();
-        Self::Settled { previous, found }
+        let current_differences = DifferingExpiryWindows::new();
+        Self::StableDifferencesOnly {
+            previous_differences,
+            current_differences,
+        }
     }
 
     /// Notes a window that differs; returns whether to pull it.
-    fn selects(&mut self, difference: (ReplicatedTable, u64, Digest)) -> bool {
-        let Self::Settled { previous, found } = self else {
+    fn should_pull_expiry_window(&mut self, difference: (ReplicatedTable, u64, Digest)) -> bool {
+        let Self::StableDifferencesOnly {
+            previous_differences,
+            current_differences,
+        } = self
+        else {
             return true;
         };
-        found.insert(difference);
-        previous.contains(&difference)
+        current_differences.insert(difference);
+        previous_differences.contains(&difference)
     }
 }
 
-impl Relay {
+impl ClusterRelay {
     /// Pulls from a peer at once, on each signal and periodically. Never returns.
-    pub(super) async fn keep_pulling(&self, peer: &Arc<str>, signals: &Signals) {
-        let (mut depth, mut backoff) = (Depth::Full, MIN_BACKOFF);
-        let mut checks = aligned_timer::aligned_interval(CHECK_INTERVAL);
+    pub(super) async fn run_pull_loop(&self, peer: &Arc<str>, signals: &PeerTaskSignals) {
+        let (mut depth, mut backoff) = (PullScope::Full, MIN_BACKOFF);
+        let mut checks = aligned_timer::aligned_interval(DIGEST_CHECK_INTERVAL);
         let mut is_failing = false;
         loop {
-            let progress = match self.pull(peer, &mut depth).await {
+            let progress = match self.pull_from_peer(peer, &mut depth).await {
                 Ok(progress) => progress,
-                Err(SyncError::Unsupported) => Some(Progress::Legacy),
+                Err(SyncError::UnsupportedByPeer) => Some(PullOutcome::ReplicationUnsupported),
                 Err(error) => {
                     // A link may come up a moment after its peer.
                     if backoff == MAX_BACKOFF {
-                        self.replication.errors.fetch_add(1, Relaxed);
+                        self.replication.error_count.fetch_add(1, Relaxed);
                         if !std::mem::replace(&mut is_failing, true) {
                             tracing::warn!(%peer, %error, "failed to pull shared state; retrying");
                         }
                     }
-                    back_off(&mut backoff).await;
-                    depth = Depth::Full;
+                    sleep_and_double_backoff(&mut backoff).await;
+                    depth = PullScope::Full;
                     continue;
                 }
             };
             (backoff, is_failing) = (MIN_BACKOFF, false);
             if let Some(progress) = progress {
-                let members = &self.replication.members;
-                let is_new = members.send_if_modified(|it| it.record(peer, progress));
-                if is_new && progress == Progress::Legacy {
+                let members = &self.replication.peers;
+                let is_new = members.send_if_modified(|it| it.record_pull_outcome(peer, progress));
+                if is_new && progress == PullOutcome::ReplicationUnsupported {
                     tracing::warn!(%peer, "the peer's release shares neither users nor keys, and sessions only on request");
-                    signals.notify.notify_one();
+                    signals.peer_missed_changes.notify_one();
                 }
             }
             // Both are cancel-safe.
             depth = tokio::select! {
                 biased;
-                () = signals.pull.notified() => Depth::Full,
-                _ = checks.tick() => match self.is_synchronized() {
-                    true => depth.next_check(),
-                    false => Depth::Full,
+                () = signals.pull_needed.notified() => PullScope::Full,
+                _ = checks.tick() => match self.is_store_synchronized() {
+                    true => depth.for_next_periodic_check(),
+                    false => PullScope::Full,
                 },
             };
         }
     }
 
-    /// Pulls the rows in which a peer differs. Returns the progress, unless some were left out.
-    pub(super) async fn pull(
+    /// Pulls the rows in which a peer differs from this node. Returns the outcome, or `None` if
+    /// some differing rows may have been left out.
+    pub(super) async fn pull_from_peer(
         &self,
         peer: &Arc<str>,
-        depth: &mut Depth,
-    ) -> Result<Option<Progress>, SyncError> {
+        depth: &mut PullScope,
+    ) -> Result<Option<PullOutcome>, SyncError> {
         let replication = &self.replication;
-        let unconfirmed = replication.unconfirmed.load(Relaxed);
-        let SyncResponse::Summary {
+        let unconfirmed = replication.unacked_push_count.load(Relaxed);
+        let SyncResponse::TableDigests {
             is_synchronized: is_source,
             tables,
-        } = self.request(peer, SyncRequest::Summary).await?
+        } = self
+            .send_sync_request(peer, SyncRequest::GetTableDigests)
+            .await?
         else {
-            return Err(SyncError::Unexpected);
+            return Err(SyncError::UnexpectedResponse);
         };
-        let mut wants_sessions = is_source || matches!(depth, Depth::HandOver);
-        replication.members.send_if_modified(|members| {
-            let is_first_source = is_source && !members.has_met_source;
-            members.has_met_source |= is_source;
-            wants_sessions |= !(members.is_synchronized || members.has_met_source);
+        let mut wants_sessions = is_source || matches!(depth, PullScope::AllRowsForHandOver);
+        replication.peers.send_if_modified(|members| {
+            let is_first_source = is_source && !members.has_met_synchronized_peer;
+            members.has_met_synchronized_peer |= is_source;
+            wants_sessions |= !(members.is_synchronized || members.has_met_synchronized_peer);
             is_first_source
         });
-        let ours = self.sync_store()?.table_digests().await?;
+        let ours = self.require_store()?.table_digests().await?;
         if ours == tables {
-            let confirmed = &replication.unconfirmed;
+            let confirmed = &replication.unacked_push_count;
             let _ = confirmed.compare_exchange(unconfirmed, 0, Relaxed, Relaxed);
         }
-        let mut is_complete = !matches!(depth, Depth::Settled { .. });
+        let mut is_complete = !matches!(depth, PullScope::StableDifferencesOnly { .. });
         let mut store_error = None;
         for ((table, theirs), ours) in ReplicatedTable::ALL.into_iter().zip(tables).zip(ours) {
-            if theirs == ours || theirs.rows == 0 {
+            if theirs == ours || theirs.row_count == 0 {
                 continue;
             }
             if table == ReplicatedTable::Sessions && !wants_sessions {
@@ -158,13 +172,13 @@ impl Relay {
                 // A disk that is too full for users still takes revocations.
                 Err(error @ SyncError::Store(_)) => store_error = Some(error),
                 // A peer that stops responds with no bytes, too.
-                Err(SyncError::Unsupported) => return Err(SyncError::Unexpected),
+                Err(SyncError::UnsupportedByPeer) => return Err(SyncError::UnexpectedResponse),
                 Err(error) => return Err(error),
             }
         }
         let progress = match is_source {
-            true => Progress::CopiedSource,
-            false => Progress::Copied,
+            true => PullOutcome::PulledFromSyncedPeer,
+            false => PullOutcome::PulledFromUnsyncedPeer,
         };
         store_error.map_or(Ok(is_complete.then_some(progress)), Err)
     }
@@ -174,42 +188,50 @@ impl Relay {
         peer: &Arc<str>,
         table: ReplicatedTable,
         theirs: Digest,
-        depth: &mut Depth,
+        depth: &mut PullScope,
     ) -> Result<(), SyncError> {
         let _exclusive = match table {
-            ReplicatedTable::Sessions => Some(self.replication.pulling_sessions.lock().await),
+            ReplicatedTable::Sessions => Some(self.replication.session_pull_lock.lock().await),
             _ => None,
         };
-        let store = self.sync_store()?;
+        let store = self.require_store()?;
         let ours = store.table_digests().await?[table as usize];
-        let is_bulk = theirs.rows >= ours.rows.saturating_add(BULK_THRESHOLD);
-        if is_bulk && !matches!(depth, Depth::Settled { .. }) {
-            return self.transfer(peer, table, None).await;
+        let is_bulk = theirs.row_count >= ours.row_count.saturating_add(BULK_PULL_THRESHOLD_ROWS);
+        if is_bulk && !matches!(depth, PullScope::StableDifferencesOnly { .. }) {
+            return self.fetch_and_merge_rows(peer, table, None).await;
         }
         // Earlier rows are due to be swept.
-        let first_window = window_of(now_ms());
-        let mut first = group_of(first_window);
+        let first_window = expiry_window_number(now_ms());
+        let mut first_group = window_group_number(first_window);
         loop {
-            let request = SyncRequest::Groups { table, first };
+            let request = SyncRequest::GetGroupDigests { table, first_group };
             let theirs = self.request_digests(peer, request).await?;
             let next = theirs.last().and_then(|(group, _)| group.checked_add(1));
-            let Some(next) = next.filter(|next| *next > first) else {
+            let Some(next) = next.filter(|next| *next > first_group) else {
                 return Ok(());
             };
-            for (group, _) in differing(theirs, store.group_digests(table, first).await?) {
-                let request = SyncRequest::Windows { table, group };
+            for (group, _) in differing_digests(
+                theirs,
+                store.list_window_group_digests(table, first_group).await?,
+            ) {
+                let request = SyncRequest::GetWindowDigests { table, group };
                 let theirs = self.request_digests(peer, request).await?;
-                let windows: Vec<u64> =
-                    differing(theirs, store.window_digests(table, group).await?)
-                        .filter(|(window, _)| *window >= first_window)
-                        .filter(|(window, digest)| depth.selects((table, *window, *digest)))
-                        .map(|(window, _)| window)
-                        .collect();
+                let windows: Vec<u64> = differing_digests(
+                    theirs,
+                    store.list_expiry_window_digests(table, group).await?,
+                )
+                .filter(|(window, _)| *window >= first_window)
+                .filter(|(window, digest)| {
+                    depth.should_pull_expiry_window((table, *window, *digest))
+                })
+                .map(|(window, _)| window)
+                .collect();
                 if !windows.is_empty() {
-                    self.transfer(peer, table, Some(windows)).await?;
+                    self.fetch_and_merge_rows(peer, table, Some(windows))
+                        .await?;
                 }
             }
-            first = next;
+            first_group = next;
         }
     }
 
@@ -218,37 +240,40 @@ impl Relay {
         peer: &str,
         request: SyncRequest,
     ) -> Result<Vec<(u64, Digest)>, SyncError> {
-        match self.request(peer, request).await? {
+        match self.send_sync_request(peer, request).await? {
             SyncResponse::Digests(digests) => Ok(digests),
-            _ => Err(SyncError::Unexpected),
+            _ => Err(SyncError::UnexpectedResponse),
         }
     }
 
     /// Fetches and merges rows page by page. Each page is durable, so that the disk sets the pace
     /// and memory does not fill with rows that wait for it.
-    async fn transfer(
+    async fn fetch_and_merge_rows(
         &self,
         peer: &Arc<str>,
         table: ReplicatedTable,
-        windows: Option<Vec<u64>>,
+        expiry_windows: Option<Vec<u64>>,
     ) -> Result<(), SyncError> {
         let mut scan = ScanRequest {
             table,
-            windows,
-            after: None,
+            expiry_windows,
+            resume_after: None,
         };
         let mut in_flight = VecDeque::new();
         loop {
             let page = self.request_page(peer, &scan).await?;
-            in_flight.push_back(self.apply_records(page.records, true));
-            scan.after = page.next;
-            let allowed = scan.after.as_ref().map_or(0, |_| PAGES_IN_FLIGHT);
+            in_flight.push_back(self.merge_peer_records(page.records, true));
+            scan.resume_after = page.next_position;
+            let allowed = scan
+                .resume_after
+                .as_ref()
+                .map_or(0, |_| MAX_PAGES_IN_FLIGHT);
             while in_flight.len() > allowed
                 && let Some(merging) = in_flight.pop_front()
             {
-                self.finish_page(peer, merging.await?);
+                self.on_page_merged(peer, merging.await?);
             }
-            if scan.after.is_none() {
+            if scan.resume_after.is_none() {
                 return Ok(());
             }
         }
@@ -257,33 +282,40 @@ impl Relay {
     async fn request_page(&self, peer: &str, scan: &ScanRequest) -> Result<RecordPage, SyncError> {
         let (mut attempts, mut backoff) = (1, MIN_BACKOFF);
         loop {
-            match self.request(peer, SyncRequest::Records(scan.clone())).await {
+            match self
+                .send_sync_request(peer, SyncRequest::GetRecordPage(scan.clone()))
+                .await
+            {
                 Ok(SyncResponse::Records(page)) => return Ok(page),
-                Ok(_) => return Err(SyncError::Unexpected),
-                Err(SyncError::Link(_)) if attempts < PAGE_ATTEMPTS => attempts += 1,
+                Ok(_) => return Err(SyncError::UnexpectedResponse),
+                Err(SyncError::RequestFailed(_)) if attempts < MAX_ATTEMPTS_PER_PAGE => {
+                    attempts += 1
+                }
                 Err(error) => return Err(error),
             }
-            back_off(&mut backoff).await;
+            sleep_and_double_backoff(&mut backoff).await;
         }
     }
 
-    fn finish_page(&self, peer: &Arc<str>, merged: MergeOutcome) {
-        self.replication.pulled.fetch_add(merged.changed, Relaxed);
+    fn on_page_merged(&self, peer: &Arc<str>, merged: MergeOutcome) {
+        self.replication
+            .rows_changed_by_pull
+            .fetch_add(merged.applied_record_count, Relaxed);
         // The peer may have these revocations, and have crashed before it removed their sessions.
-        if !merged.missed_revocations.is_empty() {
+        if !merged.revocations_missed_by_peer.is_empty() {
             let records = merged
-                .missed_revocations
+                .revocations_missed_by_peer
                 .into_iter()
                 .map(ReplicatedRecord::Revocation)
                 .collect();
-            self.spawn_push(peer.clone(), records, None);
+            self.spawn_push_to_peer(peer.clone(), records, None);
         }
     }
 }
 
 /// Returns those of a peer's digests that this node does not have. Both lists are in ascending
 /// order.
-fn differing(
+fn differing_digests(
     theirs: Vec<(u64, Digest)>,
     ours: Vec<(u64, Digest)>,
 ) -> impl Iterator<Item = (u64, Digest)> {
@@ -298,13 +330,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_periodic_check_pulls_a_window_once_it_has_stopped_changing() {
-        let window = |hash| (ReplicatedTable::Sessions, 7, Digest { hash, rows: 1 });
-        let mut depth = Depth::Full;
-        assert!(depth.selects(window(1)));
+    fn periodic_check_pulls_differing_rows_only_after_they_stop_changing() {
+        let window = |hash| (ReplicatedTable::Sessions, 7, Digest { hash, row_count: 1 });
+        let mut depth = PullScope::Full;
+        assert!(depth.should_pull_expiry_window(window(1)));
         for (hash, is_pulled) in [(1, false), (2, false), (2, true)] {
-            depth = depth.next_check();
-            assert_eq!(depth.selects(window(hash)), is_pulled);
+            depth = depth.for_next_periodic_check();
+            assert_eq!(depth.should_pull_expiry_window(window(hash)), is_pulled);
         }
     }
 }

@@ -10,28 +10,29 @@ use tidings_storage::{AccountTable, ReplicatedRecord};
 use tokio::time::timeout;
 
 use super::{
-    MIN_BACKOFF, back_off,
-    members::Signals,
+    MIN_BACKOFF,
+    members::PeerTaskSignals,
     message::{SyncError, SyncRequest},
+    sleep_and_double_backoff,
 };
-use crate::relay::Relay;
+use crate::relay::ClusterRelay;
 
 /// Time after which other peers are asked to forward an unacknowledged push.
-const FORWARD_AFTER: Duration = Duration::from_millis(500);
+const UNACKED_PUSH_FORWARD_DELAY: Duration = Duration::from_millis(500);
 
 /// Number of peers that are asked to forward.
-const FORWARDERS: usize = 2;
+const FORWARDING_PEER_COUNT: usize = 2;
 
-impl Relay {
-    /// Pushes records that are in this node's store to all live peers, and returns the names of
-    /// those that did not acknowledge them. These get them later. The push goes on if the caller
-    /// stops waiting.
-    pub async fn replicate(&self, records: Vec<ReplicatedRecord>) -> Vec<Arc<str>> {
+impl ClusterRelay {
+    /// Pushes records that are in this node's store to all live peers, and returns the names of the
+    /// peers that did not acknowledge them. Those peers get the records later. The push goes on if
+    /// the caller stops waiting.
+    pub async fn replicate_records(&self, records: Vec<ReplicatedRecord>) -> Vec<Arc<str>> {
         let (Some(relay), Some(cluster)) = (self.weak_self.upgrade(), self.cluster()) else {
             return Vec::new();
         };
-        let peers = cluster.peers();
-        let pushing = tokio::spawn(async move { relay.broadcast(records.into(), peers).await });
+        let peers = cluster.live_peer_names();
+        let pushing = tokio::spawn(async move { relay.push_to_peers(records.into(), peers).await });
         pushing.await.unwrap_or_default()
     }
 
@@ -40,20 +41,22 @@ impl Relay {
         let Some(store) = self.cluster().and(self.store()) else {
             return;
         };
-        match store.account_record(table, key).await {
-            Ok(record) => drop(self.replicate(record.into_iter().collect()).await),
+        match store.get_account_record(table, key).await {
+            Ok(record) => drop(self.replicate_records(record.into_iter().collect()).await),
             Err(error) => tracing::warn!(%error, "failed to read a change for replication"),
         }
     }
 
-    async fn broadcast(
+    async fn push_to_peers(
         &self,
         records: Arc<[ReplicatedRecord]>,
         mut unacked: Vec<Arc<str>>,
     ) -> Vec<Arc<str>> {
         let peers = unacked.clone();
         let push = async |peer: Arc<str>| {
-            let is_acknowledged = self.push(&peer, &records, Some(peers.clone())).await;
+            let is_acknowledged = self
+                .push_to_peer(&peer, &records, Some(peers.clone()))
+                .await;
             is_acknowledged.then_some(peer)
         };
         let mut pushes: FuturesUnordered<_> = peers.iter().cloned().map(push).collect();
@@ -63,17 +66,17 @@ impl Relay {
                 acknowledged.extend(peer);
             }
         };
-        let _ = timeout(FORWARD_AFTER, collecting).await;
+        let _ = timeout(UNACKED_PUSH_FORWARD_DELAY, collecting).await;
         if acknowledged.len() < peers.len() {
-            for peer in acknowledged.iter().take(FORWARDERS) {
-                self.spawn_push(peer.clone(), records.clone(), Some(acknowledged.clone()));
+            for peer in acknowledged.iter().take(FORWARDING_PEER_COUNT) {
+                self.spawn_push_to_peer(peer.clone(), records.clone(), Some(acknowledged.clone()));
             }
         }
         while let Some(peer) = pushes.next().await {
             acknowledged.extend(peer);
         }
         if acknowledged.is_empty() {
-            self.replication.unconfirmed.fetch_add(1, Relaxed);
+            self.replication.unacked_push_count.fetch_add(1, Relaxed);
         }
         unacked.retain(|peer| !acknowledged.contains(peer));
         unacked.sort();
@@ -81,50 +84,51 @@ impl Relay {
     }
 
     /// Pushes to one peer; returns whether it acknowledged.
-    async fn push(
+    async fn push_to_peer(
         &self,
         peer: &str,
         records: &Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) -> bool {
-        let request = SyncRequest::Push {
+        let request = SyncRequest::PushRecords {
             records: records.clone(),
             forward_except,
         };
-        let pushed = match self.request(peer, request).await {
-            Err(SyncError::Unsupported) => self.push_to_legacy(peer, records).await,
+        let pushed = match self.send_sync_request(peer, request).await {
+            Err(SyncError::UnsupportedByPeer) => self.push_to_legacy_peer(peer, records).await,
             response => response.map(drop),
         };
         if let Err(error) = &pushed {
             tracing::debug!(peer, %error, "failed to push shared state");
-            self.replication.errors.fetch_add(1, Relaxed);
-            self.signals_of(peer).inspect(|it| it.notify.notify_one());
+            self.replication.error_count.fetch_add(1, Relaxed);
+            self.replication_task_signals(peer)
+                .inspect(|it| it.peer_missed_changes.notify_one());
         }
         pushed.is_ok()
     }
 
-    pub(super) fn spawn_push(
+    pub(super) fn spawn_push_to_peer(
         &self,
         peer: Arc<str>,
         records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) {
         if let Some(relay) = self.weak_self.upgrade() {
-            tokio::spawn(async move { relay.push(&peer, &records, forward_except).await });
+            tokio::spawn(async move { relay.push_to_peer(&peer, &records, forward_except).await });
         }
     }
 
     /// Applies a peer's push, and forwards it once to the nodes that the peer does not reach.
-    pub(super) async fn receive_push(
+    pub(super) async fn receive_pushed_records(
         &self,
         from: &Arc<str>,
         records: Arc<[ReplicatedRecord]>,
         forward_except: Option<Vec<Arc<str>>>,
     ) -> Result<(), SyncError> {
         if let (Some(except), Some(cluster)) = (forward_except, self.cluster()) {
-            for peer in cluster.peers() {
+            for peer in cluster.live_peer_names() {
                 if peer != *from && !except.contains(&peer) {
-                    self.spawn_push(peer, records.clone(), None);
+                    self.spawn_push_to_peer(peer, records.clone(), None);
                 }
             }
         }
@@ -132,28 +136,33 @@ impl Relay {
         let durable = !records
             .iter()
             .all(|it| matches!(it, ReplicatedRecord::Session(_)));
-        let merged = self.apply_records(records.to_vec(), durable).await?;
-        self.replication.pushed.fetch_add(merged.changed, Relaxed);
+        let merged = self.merge_peer_records(records.to_vec(), durable).await?;
+        self.replication
+            .rows_changed_by_push
+            .fetch_add(merged.applied_record_count, Relaxed);
         Ok(())
     }
 
     /// Notifies a peer each time it has missed changes, retrying with backoff until it responds.
     /// Never returns.
-    pub(super) async fn keep_notifying(&self, peer: &str, signals: &Signals) {
+    pub(super) async fn run_missed_changes_notifier(&self, peer: &str, signals: &PeerTaskSignals) {
         let mut legacy_since_ms = 0;
         loop {
-            signals.notify.notified().await;
+            signals.peer_missed_changes.notified().await;
             let mut backoff = MIN_BACKOFF;
             loop {
-                let notified = match self.request(peer, SyncRequest::Notify).await {
-                    Err(SyncError::Unsupported) => {
+                let notified = match self
+                    .send_sync_request(peer, SyncRequest::NotifyMissedChanges)
+                    .await
+                {
+                    Err(SyncError::UnsupportedByPeer) => {
                         self.resend_revocations(peer, &mut legacy_since_ms).await
                     }
                     response => response.map(drop),
                 };
                 match notified {
                     Ok(()) => break,
-                    Err(_) => back_off(&mut backoff).await,
+                    Err(_) => sleep_and_double_backoff(&mut backoff).await,
                 }
             }
         }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{PresencePage, RoomUser};
+use super::{PresenceChangePage, UserInRoom};
 
 /// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
 /// 10 s.
@@ -21,15 +21,15 @@ const MAX_LISTED_USERS: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PresenceEvent {
     /// A user joined.
-    Joined(RoomUser),
+    UserJoined(UserInRoom),
     /// A user left.
-    Left(RoomUser),
+    UserLeft(UserInRoom),
     /// The current users, for one socket that just joined.
-    UserList {
-        socket: Arc<str>,
+    CurrentUsers {
+        socket_id: Arc<str>,
         namespace: Arc<str>,
         room: Arc<str>,
-        count: usize,
+        user_count: usize,
         users: Vec<Arc<str>>,
     },
 }
@@ -40,84 +40,92 @@ type NamespacedRoom = (Arc<str>, Arc<str>);
 /// events.
 #[derive(Debug)]
 enum PendingEvent {
-    Joined(RoomUser),
+    UserJoined(UserInRoom),
     /// A socket that needs the room's user list.
-    UserListFor(Arc<str>, NamespacedRoom),
+    UserListForSocket(Arc<str>, NamespacedRoom),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct PresenceView {
     /// The users that each peer has reported.
-    peers: HashMap<Arc<str>, PeerUsers>,
+    users_by_peer: HashMap<Arc<str>, PeerUsers>,
     /// Number of nodes on which each user is present.
-    node_counts: HashMap<RoomUser, usize>,
+    node_count_by_user: HashMap<UserInRoom, usize>,
     /// The users whose join has been announced to clients, by room.
-    announced: HashMap<NamespacedRoom, BTreeSet<Arc<str>>>,
-    /// Users in their grace period, and when it ends.
-    leaving: HashMap<RoomUser, Instant>,
-    leave_deadlines: BTreeSet<(Instant, RoomUser)>,
-    pending: VecDeque<PendingEvent>,
+    announced_users_by_room: HashMap<NamespacedRoom, BTreeSet<Arc<str>>>,
+    /// Users who have left a room, each with the time at which that is announced unless they
+    /// rejoin.
+    leave_announcement_time_by_user: HashMap<UserInRoom, Instant>,
+    leave_announcement_queue: BTreeSet<(Instant, UserInRoom)>,
+    pending_events: VecDeque<PendingEvent>,
 }
 
 #[derive(Debug, Default)]
 struct PeerUsers {
-    boot: u64,
-    upto: u64,
-    users: HashSet<RoomUser>,
+    boot_id: u64,
+    applied_seq: u64,
+    users: HashSet<UserInRoom>,
 }
 
 impl PresenceView {
     /// Counts a user as present on one more node.
-    pub(super) fn add_user(&mut self, room_user: &RoomUser) {
-        let node_counts = self.node_counts.entry(room_user.clone()).or_default();
+    pub(super) fn add_user(&mut self, room_user: &UserInRoom) {
+        let node_counts = self
+            .node_count_by_user
+            .entry(room_user.clone())
+            .or_default();
         *node_counts += 1;
         if *node_counts > 1 {
             return;
         }
-        match self.leaving.remove(room_user) {
-            Some(end) => drop(self.leave_deadlines.remove(&(end, room_user.clone()))),
+        match self.leave_announcement_time_by_user.remove(room_user) {
+            Some(end) => drop(
+                self.leave_announcement_queue
+                    .remove(&(end, room_user.clone())),
+            ),
             None => self
-                .pending
-                .push_back(PendingEvent::Joined(room_user.clone())),
+                .pending_events
+                .push_back(PendingEvent::UserJoined(room_user.clone())),
         }
     }
 
-    /// Counts a user as present on one node fewer, and starts the grace period at zero.
-    pub(super) fn remove_user(&mut self, room_user: &RoomUser, now: Instant) {
-        let Some(node_counts) = self.node_counts.get_mut(room_user) else {
+    /// Counts a user as present on one node fewer. When no node is left, starts the delay before
+    /// the user's leave is announced.
+    pub(super) fn remove_user(&mut self, room_user: &UserInRoom, now: Instant) {
+        let Some(node_counts) = self.node_count_by_user.get_mut(room_user) else {
             return;
         };
         *node_counts -= 1;
         if *node_counts == 0 {
-            self.node_counts.remove(room_user);
-            self.leaving
+            self.node_count_by_user.remove(room_user);
+            self.leave_announcement_time_by_user
                 .insert(room_user.clone(), now + LEAVE_GRACE_PERIOD);
-            self.leave_deadlines
+            self.leave_announcement_queue
                 .insert((now + LEAVE_GRACE_PERIOD, room_user.clone()));
         }
     }
 
     /// Queues the user list for a socket that joined a room.
-    pub(super) fn queue_user_list(&mut self, room_user: &RoomUser, socket: &Arc<str>) {
+    pub(super) fn queue_user_list(&mut self, room_user: &UserInRoom, socket: &Arc<str>) {
         let key = (room_user.namespace.clone(), room_user.room.clone());
-        self.pending
-            .push_back(PendingEvent::UserListFor(socket.clone(), key));
+        self.pending_events
+            .push_back(PendingEvent::UserListForSocket(socket.clone(), key));
     }
 
     /// Returns the next event that is due, or else the time at which to check again.
     pub(super) fn next_event(&mut self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
-        match self.pending.pop_front() {
-            Some(PendingEvent::Joined(room_user)) => {
+        match self.pending_events.pop_front() {
+            Some(PendingEvent::UserJoined(room_user)) => {
                 let key = (room_user.namespace.clone(), room_user.room.clone());
-                let users = self.announced.entry(key).or_default();
+                let users = self.announced_users_by_room.entry(key).or_default();
                 users.insert(room_user.user.clone());
-                return Ok(PresenceEvent::Joined(room_user));
+                return Ok(PresenceEvent::UserJoined(room_user));
             }
-            Some(PendingEvent::UserListFor(socket, key)) => {
-                let users = self.announced.get(&key);
-                return Ok(PresenceEvent::UserList {
-                    socket,
-                    count: users.map_or(0, BTreeSet::len),
+            Some(PendingEvent::UserListForSocket(socket_id, key)) => {
+                let users = self.announced_users_by_room.get(&key);
+                return Ok(PresenceEvent::CurrentUsers {
+                    socket_id,
+                    user_count: users.map_or(0, BTreeSet::len),
                     users: users
                         .into_iter()
                         .flatten()
@@ -130,39 +138,41 @@ impl PresenceView {
             }
             None => {}
         }
-        match self.leave_deadlines.first() {
+        match self.leave_announcement_queue.first() {
             Some((end, _)) if *end > now => return Err(Some(*end)),
             None => return Err(None),
             Some(_) => {}
         }
-        let (_, room_user) = self.leave_deadlines.pop_first().ok_or(None)?;
-        self.leaving.remove(&room_user);
+        let (_, room_user) = self.leave_announcement_queue.pop_first().ok_or(None)?;
+        self.leave_announcement_time_by_user.remove(&room_user);
         let key = (room_user.namespace.clone(), room_user.room.clone());
-        if let Some(users) = self.announced.get_mut(&key) {
+        if let Some(users) = self.announced_users_by_room.get_mut(&key) {
             users.remove(&room_user.user);
             if users.is_empty() {
-                self.announced.remove(&key);
+                self.announced_users_by_room.remove(&key);
             }
         }
-        Ok(PresenceEvent::Left(room_user))
+        Ok(PresenceEvent::UserLeft(room_user))
     }
 
     /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
     /// now known.
-    pub(super) fn apply_page(
+    pub(super) fn apply_peer_changes(
         &mut self,
         node: &str,
         boot: u64,
-        page: PresencePage,
+        page: PresenceChangePage,
         now: Instant,
     ) -> u64 {
-        let theirs = self.peers.get(node);
-        let known = theirs.filter(|it| it.boot == boot).map_or(0, |it| it.upto);
-        if page.after != 0 && page.after != known {
+        let theirs = self.users_by_peer.get(node);
+        let known = theirs
+            .filter(|it| it.boot_id == boot)
+            .map_or(0, |it| it.applied_seq);
+        if page.after_seq != 0 && page.after_seq != known {
             return known;
         }
-        let mut theirs = self.peers.remove(node).unwrap_or_default();
-        if page.after == 0 || theirs.boot != boot {
+        let mut theirs = self.users_by_peer.remove(node).unwrap_or_default();
+        if page.after_seq == 0 || theirs.boot_id != boot {
             // Full sync: users who are still present are added back by the pages that follow.
             let before = std::mem::take(&mut theirs.users);
             before
@@ -176,18 +186,21 @@ impl PresenceView {
                 _ => {}
             }
         }
-        theirs.boot = boot;
-        theirs.upto = page.upto;
-        self.peers.insert(node.into(), theirs);
-        page.upto
+        theirs.boot_id = boot;
+        theirs.applied_seq = page.up_to_seq;
+        self.users_by_peer.insert(node.into(), theirs);
+        page.up_to_seq
     }
 
     /// Removes the users of all peers other than `nodes`.
     pub(super) fn retain_peers(&mut self, node_counts: &[Arc<str>], now: Instant) {
-        let gone = self.peers.keys().filter(|node| !node_counts.contains(node));
+        let gone = self
+            .users_by_peer
+            .keys()
+            .filter(|node| !node_counts.contains(node));
         let gone: Vec<_> = gone.cloned().collect();
         for node in gone {
-            let theirs = self.peers.remove(&node).unwrap_or_default();
+            let theirs = self.users_by_peer.remove(&node).unwrap_or_default();
             theirs
                 .users
                 .iter()
@@ -200,8 +213,8 @@ impl PresenceView {
 mod tests {
     use super::*;
 
-    fn room_user(number: usize) -> RoomUser {
-        RoomUser {
+    fn user_in_room(number: usize) -> UserInRoom {
+        UserInRoom {
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{number}").into(),
@@ -211,12 +224,12 @@ mod tests {
     #[test]
     fn rejoin_within_grace_period_emits_nothing() {
         let (mut view, begin) = (PresenceView::default(), Instant::now());
-        let ann = room_user(1);
+        let ann = user_in_room(1);
         view.add_user(&ann);
         view.add_user(&ann);
         assert_eq!(
             view.next_event(begin),
-            Ok(PresenceEvent::Joined(ann.clone()))
+            Ok(PresenceEvent::UserJoined(ann.clone()))
         );
         view.remove_user(&ann, begin);
         assert_eq!(
@@ -234,28 +247,36 @@ mod tests {
         view.remove_user(&ann, begin);
         assert_eq!(
             view.next_event(begin + LEAVE_GRACE_PERIOD),
-            Ok(PresenceEvent::Left(ann))
+            Ok(PresenceEvent::UserLeft(ann))
         );
         assert!(
-            view.announced.is_empty() && view.node_counts.is_empty() && view.leaving.is_empty()
+            view.announced_users_by_room.is_empty()
+                && view.node_count_by_user.is_empty()
+                && view.leave_announcement_time_by_user.is_empty()
         );
     }
 
     #[test]
-    fn user_list_has_earlier_users_and_is_truncated() {
+    fn joining_socket_gets_truncated_list_of_present_users() {
         let mut view = PresenceView::default();
         let now = Instant::now();
-        (0..MAX_LISTED_USERS + 5).for_each(|number| view.add_user(&room_user(number)));
-        view.queue_user_list(&room_user(0), &"s".into());
-        view.add_user(&room_user(MAX_LISTED_USERS + 5));
+        (0..MAX_LISTED_USERS + 5).for_each(|number| view.add_user(&user_in_room(number)));
+        view.queue_user_list(&user_in_room(0), &"s".into());
+        view.add_user(&user_in_room(MAX_LISTED_USERS + 5));
         for _ in 0..MAX_LISTED_USERS + 5 {
-            assert!(matches!(view.next_event(now), Ok(PresenceEvent::Joined(_))));
+            assert!(matches!(
+                view.next_event(now),
+                Ok(PresenceEvent::UserJoined(_))
+            ));
         }
-        let Ok(PresenceEvent::UserList { count, users, .. }) = view.next_event(now) else {
+        let Ok(PresenceEvent::CurrentUsers {
+            user_count, users, ..
+        }) = view.next_event(now)
+        else {
             panic!("expected a user list");
         };
         assert_eq!(
-            (count, users.len()),
+            (user_count, users.len()),
             (MAX_LISTED_USERS + 5, MAX_LISTED_USERS)
         );
     }

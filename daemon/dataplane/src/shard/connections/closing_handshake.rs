@@ -8,7 +8,7 @@ use tokio_util::task::TaskTracker;
 use crate::transport::{outbox::Outbox, websocket::WebSocket};
 
 /// Maximum time for a client to read its final frames and close.
-const CLOSE_LINGER: Duration = Duration::from_secs(15);
+const CLOSE_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum wait for a client to complete an upgrade that is in progress.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,19 +30,21 @@ impl ClosingWebSockets {
         }
     }
 
-    /// Flushes and closes a WebSocket in the background, within `CLOSE_LINGER`. Sends a close frame
-    /// if `close_code` is given.
+    /// Flushes and closes a WebSocket in the background, within `CLOSE_HANDSHAKE_TIMEOUT`. Sends a
+    /// close frame if `close_code` is given.
     pub(super) fn close(
         &self,
         mut websocket: WebSocket,
         mut outbox: Outbox,
         close_code: Option<(u16, &str)>,
     ) {
-        websocket.wake();
+        websocket.wake_reader_task();
         if let Some((code, text)) = close_code {
-            websocket.close(&mut outbox, code, text);
+            websocket.queue_close_frame(&mut outbox, code, text);
         }
-        let finish = async move { drop(timeout(CLOSE_LINGER, websocket.finish(outbox)).await) };
+        let finish = async move {
+            drop(timeout(CLOSE_HANDSHAKE_TIMEOUT, websocket.flush_and_close(outbox)).await)
+        };
         self.tasks.spawn_on(finish, &self.runtime);
     }
 
@@ -56,10 +58,10 @@ impl ClosingWebSockets {
         final_packets: Outbox,
         close_code: Option<(u16, &'static str)>,
     ) {
-        websocket.wake();
+        websocket.wake_reader_task();
         let closing = self.clone();
         let wait = async move {
-            websocket.write(&mut outbox);
+            websocket.write_outbox(&mut outbox);
             let _ = timeout(UPGRADE_TIMEOUT, websocket.wait_for_input()).await;
             outbox.append_all(final_packets);
             closing.close(websocket, outbox, close_code);

@@ -5,53 +5,54 @@ use std::{sync::Arc, time::Instant};
 use crate::{
     linked_servers::{
         LinkedServer,
-        message::{ClientNumber, ConnectionInfo, ToServer},
+        message::{ClientNumber, ConnectionInfo, MessageToServer},
     },
     protocol::reason::Reason,
 };
 
-/// A connection's assignment to a linked server, which may be lost or the placeholder.
+/// A connection's assignment to a linked server. That server may have lost its link, or be the
+/// placeholder that stands in while none is available.
 pub(crate) struct ServerBinding {
     server: Arc<LinkedServer>,
-    client: ClientNumber,
+    client_number: ClientNumber,
     bound_at: Instant,
     /// Whether the server has asked to close the connection.
     close_requested: bool,
 }
 
 impl ServerBinding {
-    /// Binds `client` to `server`, and announces the connection there. The caller has already
-    /// counted it with `LinkedServer::add_client`.
-    pub(crate) fn open(
+    /// Binds `client_number` to `server`, and announces the connection there. The caller has
+    /// already counted it with `LinkedServer::add_client`.
+    pub(crate) fn bind_and_announce(
         server: Arc<LinkedServer>,
-        client: ClientNumber,
+        client_number: ClientNumber,
         info: ConnectionInfo,
     ) -> Self {
-        server.send(ToServer::Open(client, info));
+        server.send(MessageToServer::ConnectionOpened(client_number, info));
         Self {
             server,
-            client,
+            client_number,
             bound_at: Instant::now(),
             close_requested: false,
         }
     }
 
     /// Releases the closed connection from its server, and notifies the server.
-    pub(crate) fn close(&self, info: ConnectionInfo, reason: Reason) {
+    pub(crate) fn unbind_and_notify(&self, info: ConnectionInfo, reason: Reason) {
         self.server.remove_client();
-        self.server.send(ToServer::Closed {
-            client: self.client,
+        self.server.send(MessageToServer::ConnectionClosed {
+            client_number: self.client_number,
             reason,
-            snapshot: Some(info),
+            connection_info: Some(info),
         });
     }
 
     /// Moves the connection from its lost server to `successor`, and announces it there.
-    pub(crate) fn move_to(&mut self, successor: &Arc<LinkedServer>, info: ConnectionInfo) {
+    pub(crate) fn move_to_server(&mut self, successor: &Arc<LinkedServer>, info: ConnectionInfo) {
         self.server.remove_client();
         successor.add_client();
         self.server = successor.clone();
-        successor.send(ToServer::Open(self.client, info));
+        successor.send(MessageToServer::ConnectionOpened(self.client_number, info));
     }
 
     pub(crate) fn server(&self) -> &Arc<LinkedServer> {
@@ -59,17 +60,19 @@ impl ServerBinding {
     }
 
     /// Returns the connection's number on the link.
-    pub(crate) fn client(&self) -> ClientNumber {
-        self.client
+    pub(crate) fn client_number(&self) -> ClientNumber {
+        self.client_number
     }
 
     /// Returns since when the connection has waited for a server, if its own is lost.
-    pub(crate) fn waiting_since(&self) -> Option<Instant> {
-        self.server.lost_since().map(|lost| lost.max(self.bound_at))
+    pub(crate) fn waiting_for_server_since(&self) -> Option<Instant> {
+        self.server
+            .link_lost_at()
+            .map(|lost| lost.max(self.bound_at))
     }
 
     /// Records that the server has asked to close the connection.
-    pub(crate) fn request_close(&mut self) {
+    pub(crate) fn mark_close_requested(&mut self) {
         self.close_requested = true;
     }
 
@@ -79,26 +82,27 @@ impl ServerBinding {
 
     /// Notifies the server that the connection upgraded to WebSocket.
     pub(crate) fn notify_upgrade(&self) {
-        self.server.send(ToServer::Upgraded(self.client));
+        self.server
+            .send(MessageToServer::TransportUpgraded(self.client_number));
     }
 
     /// Notifies the server that the client's socket in `namespace` joined or left a room.
     pub(crate) fn notify_room_change(&self, namespace: Arc<str>, room: &Arc<str>, joined: bool) {
         let rooms = vec![room.clone()];
         self.server.send(match joined {
-            true => ToServer::Joined(self.client, namespace, rooms),
-            false => ToServer::Left(self.client, namespace, rooms),
+            true => MessageToServer::RoomsJoined(self.client_number, namespace, rooms),
+            false => MessageToServer::RoomsLeft(self.client_number, namespace, rooms),
         });
     }
 
     /// Reports a disconnect to a server that approved a CONNECT after the client had left
     /// `namespace`.
     pub(crate) fn reject_stale_connect(&self, namespace: &str) {
-        self.server.send(ToServer::Disconnected {
-            client: self.client,
+        self.server.send(MessageToServer::SocketDisconnected {
+            client_number: self.client_number,
             namespace: namespace.into(),
             reason: Reason::ClientDisconnect,
-            snapshot: None,
+            last_socket_info: None,
         });
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::protocol::{
     engine::{self, Packet},
     frame::Frame,
-    socket::{self, Kind},
+    socket::{self, PacketKind},
 };
 
 pub use crate::protocol::{
@@ -20,7 +20,7 @@ pub use crate::protocol::{
 
 /// Configured intervals and timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct ConnectionTimeouts {
     /// Time from a pong to the next ping.
     pub ping_interval: Duration,
     /// Time allowed for a pong after a ping.
@@ -35,44 +35,44 @@ pub struct Timing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketSource {
     /// The connection's current transport.
-    Transport,
+    CurrentTransport,
     /// A WebSocket that is probing for an upgrade.
-    Probe,
+    UpgradeProbe,
 }
 
 /// An action for the shard to perform.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Send a heartbeat ping.
-    Ping,
+    SendPing,
     /// Send a packet on the probing WebSocket.
-    SendProbe(Frame),
+    SendOnUpgradeProbe(Frame),
     /// Answer a pending poll now, so that the client can upgrade.
-    ReleasePoll,
+    AnswerPendingPoll,
     /// Make the probing WebSocket the transport.
-    Upgrade,
+    UpgradeToWebSocket,
     /// Drop the probing WebSocket.
-    CloseProbe,
+    CloseUpgradeProbe,
     /// Close the connection.
     Close(Reason),
     /// Handle a CONNECT to a namespace.
-    Connect {
+    JoinNamespace {
         /// Namespace name.
         namespace: String,
         /// The CONNECT payload: a JSON object.
         auth: Option<String>,
     },
     /// Handle a DISCONNECT from a namespace.
-    Leave {
+    LeaveNamespace {
         /// Namespace name.
         namespace: String,
     },
     /// Handle an event from the client.
-    Event(IncomingPacket),
+    HandleEvent(IncomingPacket),
     /// Handle an acknowledgement from the client.
-    Ack(IncomingPacket),
+    HandleAck(IncomingPacket),
     /// Handle a message on a raw Engine.IO endpoint.
-    Raw(RawMessage),
+    HandleRawMessage(RawMessage),
 }
 
 /// A complete EVENT or ACK packet with its attachments.
@@ -81,80 +81,86 @@ pub(crate) struct IncomingPacket {
     /// Namespace name.
     pub(crate) namespace: String,
     /// The acknowledgement id that the packet requests or answers.
-    pub(crate) id: Option<u64>,
+    pub(crate) ack_id: Option<u64>,
     /// The raw JSON array.
-    pub(crate) data: String,
+    pub(crate) json_payload: String,
     /// The binary attachments in order.
     pub(crate) attachments: Vec<Bytes>,
 }
 
 #[derive(Debug)]
-enum Heartbeat {
-    PingAt(Instant),
-    PongBy(Instant),
+enum HeartbeatState {
+    NextPingAt(Instant),
+    AwaitingPongUntil(Instant),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum ProbeState {
+enum UpgradeProbeState {
     None,
     /// The WebSocket is open and has not sent `2probe` yet.
-    Open(Instant),
-    /// `3probe` was sent; `5` is awaited.
-    Answered(Instant),
+    AwaitingProbePing(Instant),
+    /// The `3probe` reply was sent; the client's upgrade packet (`5`) is awaited.
+    AwaitingUpgradePacket(Instant),
 }
 
 /// A binary packet that is waiting for its attachments.
 #[derive(Debug)]
-struct PartialPacket {
+struct PartialBinaryPacket {
     is_ack: bool,
-    incoming: IncomingPacket,
-    expected: usize,
+    packet: IncomingPacket,
+    expected_attachment_count: usize,
 }
 
 /// Maximum CONNECT packets per connection. A normal client joins a few namespaces once or twice
 /// each.
-const MAX_CONNECTS: u32 = 256;
+const MAX_CONNECT_PACKETS: u32 = 256;
 
 /// The protocol state of one connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionMachine {
+pub(crate) struct ConnectionStateMachine {
     transport: Transport,
-    probe: ProbeState,
-    heartbeat: Heartbeat,
-    connect_by: Option<Instant>,
-    pending: Option<Box<PartialPacket>>,
-    raw: bool,
-    closed: bool,
+    upgrade_probe_state: UpgradeProbeState,
+    heartbeat: HeartbeatState,
+    connect_deadline: Option<Instant>,
+    partial_packet: Option<Box<PartialBinaryPacket>>,
+    is_raw_engine_io: bool,
+    is_closed: bool,
     /// Whether the client sent a close packet.
     closed_by_client: bool,
     /// Whether reading is paused, so that pongs go unseen too.
-    paused: bool,
-    /// CONNECT packets so far. Limited, because each costs a lookup on the control plane.
-    connects: u32,
+    is_reading_paused: bool,
+    /// Number of CONNECT packets received. Limited, because each costs a lookup on the control
+    /// plane.
+    connect_packet_count: u32,
 }
 
-impl ConnectionMachine {
+impl ConnectionStateMachine {
     /// Creates the state of a newly opened connection.
-    pub(crate) fn new(transport: Transport, raw: bool, timing: &Timing, now: Instant) -> Self {
+    pub(crate) fn new(
+        transport: Transport,
+        is_raw_engine_io: bool,
+        timing: &ConnectionTimeouts,
+        now: Instant,
+    ) -> Self {
         Self {
             transport,
-            probe: ProbeState::None,
-            heartbeat: Heartbeat::PingAt(now + timing.ping_interval),
-            connect_by: (!raw).then(|| now + timing.connect_timeout),
-            pending: None,
-            raw,
-            closed: false,
+            upgrade_probe_state: UpgradeProbeState::None,
+            heartbeat: HeartbeatState::NextPingAt(now + timing.ping_interval),
+            connect_deadline: (!is_raw_engine_io).then(|| now + timing.connect_timeout),
+            partial_packet: None,
+            is_raw_engine_io,
+            is_closed: false,
             closed_by_client: false,
-            paused: false,
-            connects: 0,
+            is_reading_paused: false,
+            connect_packet_count: 0,
         }
     }
 
     /// Shortens the connect timeout for a client that is admitted only if it recovers.
     pub(crate) fn shorten_connect_timeout(&mut self, now: Instant) {
         const RECOVERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-        self.connect_by = self
-            .connect_by
+        self.connect_deadline = self
+            .connect_deadline
             .map(|by| by.min(now + RECOVERY_CONNECT_TIMEOUT));
     }
 
@@ -165,7 +171,10 @@ impl ConnectionMachine {
 
     /// Returns whether an upgrade is in progress, so that polls must be released at once.
     pub(crate) fn is_upgrading(&self) -> bool {
-        matches!(self.probe, ProbeState::Answered(_))
+        matches!(
+            self.upgrade_probe_state,
+            UpgradeProbeState::AwaitingUpgradePacket(_)
+        )
     }
 
     /// Returns whether the client sent a close packet.
@@ -174,74 +183,83 @@ impl ConnectionMachine {
     }
 
     /// Marks the connection as closed by the shard.
-    pub(crate) fn close(&mut self) {
-        self.closed = true;
+    pub(crate) fn mark_closed(&mut self) {
+        self.is_closed = true;
     }
 
     /// Cancels the connect timeout while the node decides on a CONNECT.
     pub(crate) fn on_admission_started(&mut self) {
-        self.connect_by = None;
+        self.connect_deadline = None;
     }
 
     /// Cancels the connect timeout once a namespace is joined.
-    pub(crate) fn on_joined(&mut self) {
-        self.connect_by = None;
+    pub(crate) fn on_namespace_joined(&mut self) {
+        self.connect_deadline = None;
     }
 
     /// Gives a rejected client without any namespace a moment to read the error before it is
     /// closed.
-    pub(crate) fn on_rejected(&mut self, timing: &Timing, now: Instant) {
-        const REJECTION_LINGER: Duration = Duration::from_secs(2);
-        let by = now + REJECTION_LINGER.min(timing.connect_timeout);
-        self.connect_by = Some(self.connect_by.map_or(by, |old| old.min(by)));
+    pub(crate) fn on_connect_rejected(&mut self, timing: &ConnectionTimeouts, now: Instant) {
+        const CLOSE_DELAY_AFTER_REJECTION: Duration = Duration::from_secs(2);
+        let by = now + CLOSE_DELAY_AFTER_REJECTION.min(timing.connect_timeout);
+        self.connect_deadline = Some(self.connect_deadline.map_or(by, |old| old.min(by)));
     }
 
     /// Starts an upgrade probe. Returns `false` if the connection is closed, already probing or
     /// already upgraded.
-    pub(crate) fn open_probe(&mut self, timing: &Timing, now: Instant) -> bool {
-        let free =
-            self.transport == Transport::Polling && self.probe == ProbeState::None && !self.closed;
+    pub(crate) fn try_start_upgrade_probe(
+        &mut self,
+        timing: &ConnectionTimeouts,
+        now: Instant,
+    ) -> bool {
+        let free = self.transport == Transport::Polling
+            && self.upgrade_probe_state == UpgradeProbeState::None
+            && !self.is_closed;
         if free {
-            self.probe = ProbeState::Open(now + timing.upgrade_timeout);
+            self.upgrade_probe_state =
+                UpgradeProbeState::AwaitingProbePing(now + timing.upgrade_timeout);
         }
         free
     }
 
     /// Resets the probe state after its WebSocket has closed.
-    pub(crate) fn on_probe_lost(&mut self) {
-        self.probe = ProbeState::None;
+    pub(crate) fn on_upgrade_probe_closed(&mut self) {
+        self.upgrade_probe_state = UpgradeProbeState::None;
     }
 
     /// Suspends the pong and upgrade timeouts while reading is paused.
-    pub(crate) fn pause(&mut self) {
-        self.paused = true;
+    pub(crate) fn pause_timeouts(&mut self) {
+        self.is_reading_paused = true;
     }
 
     /// Restarts the pong and upgrade timeouts, because the client's reply may still be behind
     /// unread input.
-    pub(crate) fn resume(&mut self, timing: &Timing, now: Instant) {
-        self.paused = false;
-        if let Heartbeat::PongBy(at) = &mut self.heartbeat {
+    pub(crate) fn resume_timeouts(&mut self, timing: &ConnectionTimeouts, now: Instant) {
+        self.is_reading_paused = false;
+        if let HeartbeatState::AwaitingPongUntil(at) = &mut self.heartbeat {
             *at = now + timing.ping_timeout;
         }
-        if let ProbeState::Open(until) | ProbeState::Answered(until) = &mut self.probe {
+        if let UpgradeProbeState::AwaitingProbePing(until)
+        | UpgradeProbeState::AwaitingUpgradePacket(until) = &mut self.upgrade_probe_state
+        {
             *until = now + timing.upgrade_timeout;
         }
     }
 
-    /// Returns when `tick` must be called next.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        if self.closed {
+    /// Returns when `handle_expired_timers` must be called next; `None` once closed.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if self.is_closed {
             return None;
         }
         let mut at = match self.heartbeat {
-            Heartbeat::PingAt(at) | Heartbeat::PongBy(at) => at,
+            HeartbeatState::NextPingAt(at) | HeartbeatState::AwaitingPongUntil(at) => at,
         };
-        if let Some(connect_by) = self.connect_by {
+        if let Some(connect_by) = self.connect_deadline {
             at = at.min(connect_by);
         }
-        if let ProbeState::Open(until) | ProbeState::Answered(until) = self.probe
-            && !self.paused
+        if let UpgradeProbeState::AwaitingProbePing(until)
+        | UpgradeProbeState::AwaitingUpgradePacket(until) = self.upgrade_probe_state
+            && !self.is_reading_paused
         {
             at = at.min(until);
         }
@@ -249,167 +267,186 @@ impl ConnectionMachine {
     }
 
     /// Handles the timers that have expired.
-    pub(crate) fn tick(&mut self, timing: &Timing, now: Instant, out: &mut Vec<Action>) {
-        if self.closed {
+    pub(crate) fn handle_expired_timers(
+        &mut self,
+        timing: &ConnectionTimeouts,
+        now: Instant,
+        out: &mut Vec<Action>,
+    ) {
+        if self.is_closed {
             return;
         }
-        if let ProbeState::Open(until) | ProbeState::Answered(until) = self.probe
+        if let UpgradeProbeState::AwaitingProbePing(until)
+        | UpgradeProbeState::AwaitingUpgradePacket(until) = self.upgrade_probe_state
             && until <= now
-            && !self.paused
+            && !self.is_reading_paused
         {
-            self.probe = ProbeState::None;
-            out.push(Action::CloseProbe);
+            self.upgrade_probe_state = UpgradeProbeState::None;
+            out.push(Action::CloseUpgradeProbe);
         }
         match self.heartbeat {
-            Heartbeat::PingAt(at) if at <= now => {
+            HeartbeatState::NextPingAt(at) if at <= now => {
                 // Count from the scheduled time, so that a late timer does not extend the timeout.
-                self.heartbeat = Heartbeat::PongBy(at + timing.ping_timeout);
-                out.push(Action::Ping);
+                self.heartbeat = HeartbeatState::AwaitingPongUntil(at + timing.ping_timeout);
+                out.push(Action::SendPing);
             }
-            Heartbeat::PongBy(at) if at <= now && self.paused => {
+            HeartbeatState::AwaitingPongUntil(at) if at <= now && self.is_reading_paused => {
                 // Keep pinging a paused client, which would otherwise time out itself.
-                self.heartbeat = Heartbeat::PongBy(now + timing.ping_timeout);
-                out.push(Action::Ping);
+                self.heartbeat = HeartbeatState::AwaitingPongUntil(now + timing.ping_timeout);
+                out.push(Action::SendPing);
             }
-            Heartbeat::PongBy(at) if at <= now => return self.end(Reason::PingTimeout, out),
-            Heartbeat::PingAt(_) | Heartbeat::PongBy(_) => {}
+            HeartbeatState::AwaitingPongUntil(at) if at <= now => {
+                return self.close_with_reason(Reason::PingTimeout, out);
+            }
+            HeartbeatState::NextPingAt(_) | HeartbeatState::AwaitingPongUntil(_) => {}
         }
-        if self.connect_by.is_some_and(|at| at <= now) {
-            self.end(Reason::ConnectTimeout, out);
+        if self.connect_deadline.is_some_and(|at| at <= now) {
+            self.close_with_reason(Reason::ConnectTimeout, out);
         }
     }
 
     /// Handles one Engine.IO packet.
-    pub(crate) fn engine_packet(
+    pub(crate) fn on_engine_packet(
         &mut self,
         packet: Packet<'_>,
         via: PacketSource,
-        timing: &Timing,
+        timing: &ConnectionTimeouts,
         now: Instant,
         out: &mut Vec<Action>,
     ) {
-        if self.closed {
+        if self.is_closed {
             return;
         }
-        if via == PacketSource::Probe {
-            return self.on_probe_packet(&packet, out);
+        if via == PacketSource::UpgradeProbe {
+            return self.on_upgrade_probe_packet(&packet, out);
         }
         match packet {
-            Packet::Message(text) => self.on_text(text, out),
-            Packet::Binary(bytes) => self.on_binary(bytes, out),
-            Packet::Pong(_) => self.heartbeat = Heartbeat::PingAt(now + timing.ping_interval),
+            Packet::Message(text) => self.on_text_message(text, out),
+            Packet::Binary(bytes) => self.on_binary_message(bytes, out),
+            Packet::Pong(_) => {
+                self.heartbeat = HeartbeatState::NextPingAt(now + timing.ping_interval)
+            }
             Packet::Close => {
                 self.closed_by_client = true;
-                self.end(Reason::TransportClose, out);
+                self.close_with_reason(Reason::TransportClose, out);
             }
             // Only servers ping in Engine.IO 4.
-            Packet::Ping(_) => self.end(Reason::TransportError, out),
+            Packet::Ping(_) => self.close_with_reason(Reason::TransportError, out),
             Packet::Open(_) | Packet::Upgrade | Packet::Noop => {}
         }
     }
 
     /// Handles a packet that failed to decode.
-    pub(crate) fn on_malformed(&mut self, via: PacketSource, out: &mut Vec<Action>) {
+    pub(crate) fn on_malformed_packet(&mut self, via: PacketSource, out: &mut Vec<Action>) {
         match via {
-            PacketSource::Probe => {
-                self.probe = ProbeState::None;
-                out.push(Action::CloseProbe);
+            PacketSource::UpgradeProbe => {
+                self.upgrade_probe_state = UpgradeProbeState::None;
+                out.push(Action::CloseUpgradeProbe);
             }
-            PacketSource::Transport => self.end(Reason::ParseError, out),
+            PacketSource::CurrentTransport => self.close_with_reason(Reason::ParseError, out),
         }
     }
 
-    fn on_probe_packet(&mut self, packet: &Packet<'_>, out: &mut Vec<Action>) {
-        match (packet, &self.probe) {
-            (Packet::Ping("probe"), ProbeState::Open(until)) => {
-                self.probe = ProbeState::Answered(*until);
-                out.push(Action::SendProbe(engine::pong("probe")));
-                out.push(Action::ReleasePoll);
+    fn on_upgrade_probe_packet(&mut self, packet: &Packet<'_>, out: &mut Vec<Action>) {
+        match (packet, &self.upgrade_probe_state) {
+            (Packet::Ping("probe"), UpgradeProbeState::AwaitingProbePing(until)) => {
+                self.upgrade_probe_state = UpgradeProbeState::AwaitingUpgradePacket(*until);
+                out.push(Action::SendOnUpgradeProbe(engine::encode_pong("probe")));
+                out.push(Action::AnswerPendingPoll);
             }
             // The .NET client upgrades without probing first.
-            (Packet::Upgrade, ProbeState::Open(_) | ProbeState::Answered(_)) => {
-                self.probe = ProbeState::None;
+            (
+                Packet::Upgrade,
+                UpgradeProbeState::AwaitingProbePing(_)
+                | UpgradeProbeState::AwaitingUpgradePacket(_),
+            ) => {
+                self.upgrade_probe_state = UpgradeProbeState::None;
                 self.transport = Transport::WebSocket;
-                out.push(Action::Upgrade);
+                out.push(Action::UpgradeToWebSocket);
             }
             _ => {
-                self.probe = ProbeState::None;
-                out.push(Action::CloseProbe);
+                self.upgrade_probe_state = UpgradeProbeState::None;
+                out.push(Action::CloseUpgradeProbe);
             }
         }
     }
 
-    fn on_text(&mut self, text: &str, out: &mut Vec<Action>) {
-        if self.raw {
-            return out.push(Action::Raw(RawMessage::Text(text.to_owned())));
+    fn on_text_message(&mut self, text: &str, out: &mut Vec<Action>) {
+        if self.is_raw_engine_io {
+            return out.push(Action::HandleRawMessage(RawMessage::Text(text.to_owned())));
         }
-        if self.pending.is_some() {
-            return self.end(Reason::ParseError, out);
+        if self.partial_packet.is_some() {
+            return self.close_with_reason(Reason::ParseError, out);
         }
         let Ok(packet) = socket::decode(text) else {
-            return self.end(Reason::ParseError, out);
+            return self.close_with_reason(Reason::ParseError, out);
         };
         let namespace = packet.namespace.to_owned();
-        let data = packet.data.map(str::to_owned);
+        let data = packet.json_payload.map(str::to_owned);
         match packet.kind {
-            Kind::Connect => {
-                self.connects += 1;
-                if self.connects > MAX_CONNECTS {
-                    return self.end(Reason::ParseError, out);
+            PacketKind::Connect => {
+                self.connect_packet_count += 1;
+                if self.connect_packet_count > MAX_CONNECT_PACKETS {
+                    return self.close_with_reason(Reason::ParseError, out);
                 }
-                out.push(Action::Connect {
+                out.push(Action::JoinNamespace {
                     namespace,
                     auth: data,
                 });
             }
-            Kind::Disconnect => out.push(Action::Leave { namespace }),
+            PacketKind::Disconnect => out.push(Action::LeaveNamespace { namespace }),
             // Only servers send CONNECT_ERROR.
-            Kind::ConnectError => self.end(Reason::ParseError, out),
-            Kind::Event | Kind::Ack | Kind::BinaryEvent | Kind::BinaryAck => {
+            PacketKind::ConnectError => self.close_with_reason(Reason::ParseError, out),
+            PacketKind::Event
+            | PacketKind::Ack
+            | PacketKind::BinaryEvent
+            | PacketKind::BinaryAck => {
                 let incoming = IncomingPacket {
                     namespace,
-                    id: packet.id,
-                    data: data.unwrap_or_default(),
+                    ack_id: packet.ack_id,
+                    json_payload: data.unwrap_or_default(),
                     attachments: Vec::new(),
                 };
-                let packet = PartialPacket {
-                    is_ack: matches!(packet.kind, Kind::Ack | Kind::BinaryAck),
-                    incoming,
-                    expected: packet.attachments,
+                let packet = PartialBinaryPacket {
+                    is_ack: matches!(packet.kind, PacketKind::Ack | PacketKind::BinaryAck),
+                    packet: incoming,
+                    expected_attachment_count: packet.attachment_count,
                 };
-                self.incoming_packet(packet, out);
+                self.dispatch_packet_if_complete(packet, out);
             }
         }
     }
 
-    fn on_binary(&mut self, bytes: Bytes, out: &mut Vec<Action>) {
-        if self.raw {
-            return out.push(Action::Raw(RawMessage::Binary(bytes)));
+    fn on_binary_message(&mut self, bytes: Bytes, out: &mut Vec<Action>) {
+        if self.is_raw_engine_io {
+            return out.push(Action::HandleRawMessage(RawMessage::Binary(bytes)));
         }
-        let Some(mut pending) = self.pending.take() else {
-            return self.end(Reason::ParseError, out);
+        let Some(mut pending) = self.partial_packet.take() else {
+            return self.close_with_reason(Reason::ParseError, out);
         };
-        pending.incoming.attachments.push(bytes);
-        self.incoming_packet(*pending, out);
+        pending.packet.attachments.push(bytes);
+        self.dispatch_packet_if_complete(*pending, out);
     }
 
-    fn incoming_packet(&mut self, packet: PartialPacket, out: &mut Vec<Action>) {
-        let (incoming, expected) = (&packet.incoming, packet.expected);
+    fn dispatch_packet_if_complete(&mut self, packet: PartialBinaryPacket, out: &mut Vec<Action>) {
+        let (incoming, expected) = (&packet.packet, packet.expected_attachment_count);
         if incoming.attachments.len() < expected {
-            self.pending = Some(Box::new(packet));
+            self.partial_packet = Some(Box::new(packet));
             return;
         }
-        if expected > 0 && socket::check_placeholders(&incoming.data, expected).is_err() {
-            return self.end(Reason::ParseError, out);
+        if expected > 0
+            && socket::check_attachment_placeholders(&incoming.json_payload, expected).is_err()
+        {
+            return self.close_with_reason(Reason::ParseError, out);
         }
         out.push(match packet.is_ack {
-            true => Action::Ack(packet.incoming),
-            false => Action::Event(packet.incoming),
+            true => Action::HandleAck(packet.packet),
+            false => Action::HandleEvent(packet.packet),
         });
     }
 
-    fn end(&mut self, reason: Reason, out: &mut Vec<Action>) {
-        self.closed = true;
+    fn close_with_reason(&mut self, reason: Reason, out: &mut Vec<Action>) {
+        self.is_closed = true;
         out.push(Action::Close(reason));
     }
 }
@@ -418,7 +455,7 @@ impl ConnectionMachine {
 mod tests {
     use super::*;
 
-    const TIMING: Timing = Timing {
+    const TEST_TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
         ping_interval: Duration::from_secs(25),
         ping_timeout: Duration::from_secs(20),
         upgrade_timeout: Duration::from_secs(10),
@@ -426,31 +463,35 @@ mod tests {
     };
 
     /// Advances to the machine's next deadline, and returns it with the resulting actions.
-    fn next(machine: &mut ConnectionMachine) -> (Instant, Vec<Action>) {
-        let due = machine.deadline().expect("something is due");
+    fn advance_to_next_deadline(machine: &mut ConnectionStateMachine) -> (Instant, Vec<Action>) {
+        let due = machine.next_deadline().expect("something is due");
         let mut actions = Vec::new();
-        machine.tick(&TIMING, due, &mut actions);
+        machine.handle_expired_timers(&TEST_TIMEOUTS, due, &mut actions);
         (due, actions)
     }
 
     #[test]
     fn paused_client_is_pinged_and_never_times_out() {
         let start = Instant::now();
-        let mut machine = ConnectionMachine::new(Transport::Polling, false, &TIMING, start);
-        machine.on_joined();
-        assert!(machine.open_probe(&TIMING, start));
-        machine.pause();
+        let mut machine =
+            ConnectionStateMachine::new(Transport::Polling, false, &TEST_TIMEOUTS, start);
+        machine.on_namespace_joined();
+        assert!(machine.try_start_upgrade_probe(&TEST_TIMEOUTS, start));
+        machine.pause_timeouts();
         for seconds in [25, 45, 65] {
-            let (due, actions) = next(&mut machine);
+            let (due, actions) = advance_to_next_deadline(&mut machine);
             assert_eq!(due - start, Duration::from_secs(seconds));
-            assert!(matches!(actions[..], [Action::Ping]), "{actions:?}");
+            assert!(matches!(actions[..], [Action::SendPing]), "{actions:?}");
         }
         // Resuming restarts the timeouts.
-        machine.resume(&TIMING, start + Duration::from_secs(80));
-        let (due, actions) = next(&mut machine);
+        machine.resume_timeouts(&TEST_TIMEOUTS, start + Duration::from_secs(80));
+        let (due, actions) = advance_to_next_deadline(&mut machine);
         assert_eq!(due - start, Duration::from_secs(90));
-        assert!(matches!(actions[..], [Action::CloseProbe]), "{actions:?}");
-        let (due, actions) = next(&mut machine);
+        assert!(
+            matches!(actions[..], [Action::CloseUpgradeProbe]),
+            "{actions:?}"
+        );
+        let (due, actions) = advance_to_next_deadline(&mut machine);
         assert_eq!(due - start, Duration::from_secs(100));
         let is_over = matches!(actions[..], [Action::Close(Reason::PingTimeout)]);
         assert!(is_over, "{actions:?}");

@@ -13,28 +13,29 @@ use crate::{
 };
 
 /// Time for which a closed polling connection's final responses can still be fetched.
-const FINAL_POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The responses that a closed polling connection can still fetch, one per poll.
-pub(super) struct FinalResponses {
+pub(super) struct FinalPollResponses {
     responses: VecDeque<PollResponse>,
     expires_at: Instant,
 }
 
 impl ConnectionTable {
     /// Closes the transports of a connection that `remove` returned.
-    pub(crate) fn shut_down(
+    pub(crate) fn shut_down_transports(
         &mut self,
         mut connection: Connection,
         reason: Reason,
         max_payload_bytes: usize,
     ) {
         // Every client library reconnects at once if the stream ends without a close frame.
-        let sends_close_frame = connection.handshake.reads_close_frame || !reason.is_transient();
-        let close_code = sends_close_frame.then(|| reason.close_code());
-        if let Some(probe) = connection.probe.take() {
+        let sends_close_frame =
+            connection.handshake.reconnects_after_close_frame || !reason.is_transient();
+        let close_code = sends_close_frame.then(|| reason.close_code_and_reason());
+        if let Some(probe) = connection.upgrade_probe_websocket.take() {
             let (websocket, outbox) = *probe;
-            match connection.machine.is_upgrading() {
+            match connection.state_machine.is_upgrading() {
                 true => {
                     // No poll is pending during an upgrade, so send the final packets on the
                     // WebSocket. Without them the client would reconnect.
@@ -54,16 +55,16 @@ impl ConnectionTable {
                 // A slow reader would not read the backlog, and a replaced client gets it on its
                 // new connection.
                 if matches!(reason, Reason::SlowReader | Reason::Replaced) {
-                    outbox.discard_unstarted();
+                    outbox.discard_unstarted_entries();
                 }
                 self.closing_websockets
                     .close(*websocket, outbox, close_code);
             }
-            None => self.end_polling(connection, reason, max_payload_bytes),
+            None => self.shut_down_polling(connection, reason, max_payload_bytes),
         }
     }
 
-    fn end_polling(
+    fn shut_down_polling(
         &mut self,
         mut connection: Connection,
         reason: Reason,
@@ -74,13 +75,13 @@ impl ConnectionTable {
         let mut responses = VecDeque::new();
         // Send packets and the close in separate responses. Clients process a close before the
         // packets next to it, and would miss the reason.
-        while keeps_final_responses(reason) && !connection.outbox.is_empty() {
-            let last = connection.take_poll(max_payload_bytes);
+        while should_keep_final_responses(reason) && !connection.outbox.is_empty() {
+            let last = connection.take_poll_response_body(max_payload_bytes);
             responses.push_back(PollResponse::Packets(last, None));
         }
         // A poll may have been in transit when the client sent its close packet.
         let poll_crossed_close =
-            connection.machine.is_closed_by_client() && connection.poll.is_none();
+            connection.state_machine.is_closed_by_client() && connection.pending_poll.is_none();
         // python-socketio does not reconnect after a close packet, but every client does after an
         // HTTP error.
         let rejection = match reason {
@@ -88,26 +89,26 @@ impl ConnectionTable {
             Reason::Unavailable => Some(Rejection::Unavailable),
             _ => None,
         };
-        let end = |packet| PollResponse::Packets(engine::encode_payload(&[packet]), None);
+        let end = |packet| PollResponse::Packets(engine::encode_polling_payload(&[packet]), None);
         match reason {
             _ if rejection.is_some() => {}
-            Reason::TransportClose => responses.push_back(end(engine::noop())),
+            Reason::TransportClose => responses.push_back(end(engine::noop_frame())),
             Reason::RateLimited => {
                 responses.push_back(PollResponse::Rejected(Rejection::RateLimited(
                     RATE_LIMIT_WINDOW,
                 )));
             }
-            _ => responses.push_back(end(engine::close())),
+            _ => responses.push_back(end(engine::close_packet_frame())),
         }
-        if let Some(poll) = connection.poll.take() {
+        if let Some(poll) = connection.pending_poll.take() {
             let fallback = || PollResponse::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
             let _ = poll.send(responses.pop_front().unwrap_or_else(fallback));
         }
-        if (poll_crossed_close || keeps_final_responses(reason)) && !responses.is_empty() {
-            let expires_at = Instant::now() + FINAL_POLL_TIMEOUT;
-            self.final_responses.insert(
+        if (poll_crossed_close || should_keep_final_responses(reason)) && !responses.is_empty() {
+            let expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
+            self.final_poll_responses_by_sid.insert(
                 connection.sid,
-                FinalResponses {
+                FinalPollResponses {
                     responses,
                     expires_at,
                 },
@@ -116,18 +117,18 @@ impl ConnectionTable {
     }
 
     /// Takes the next final response of a closed polling connection.
-    pub(crate) fn take_final_response(&mut self, sid: &str) -> Option<PollResponse> {
-        let pending = self.final_responses.get_mut(sid)?;
+    pub(crate) fn take_final_poll_response(&mut self, sid: &str) -> Option<PollResponse> {
+        let pending = self.final_poll_responses_by_sid.get_mut(sid)?;
         let response = pending.responses.pop_front();
         if pending.responses.is_empty() {
-            self.final_responses.remove(sid);
+            self.final_poll_responses_by_sid.remove(sid);
         }
         response
     }
 
     /// Drops the final responses that were not fetched in time.
-    pub(crate) fn expire_final_responses(&mut self, now: Instant) {
-        self.final_responses
+    pub(crate) fn expire_final_poll_responses(&mut self, now: Instant) {
+        self.final_poll_responses_by_sid
             .retain(|_, pending| pending.expires_at > now);
     }
 
@@ -138,7 +139,7 @@ impl ConnectionTable {
 }
 
 /// Returns whether a client that is between polls should still receive its final packets.
-fn keeps_final_responses(reason: Reason) -> bool {
+fn should_keep_final_responses(reason: Reason) -> bool {
     matches!(
         reason,
         Reason::ForcedClose

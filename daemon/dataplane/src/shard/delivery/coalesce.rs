@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    event::{Delivery, Emit, EncodedEvent},
-    protocol::frame::{Frame, total_ws_len},
+    event::{DeliveryMode, EncodedEmit, EncodedEvent},
+    protocol::frame::{Frame, total_websocket_len},
 };
 
 /// Maximum size of a coalesced buffer. Slow readers are detected between batches, and the kernel
@@ -22,45 +22,46 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 /// Consecutive emits to one room, collected within a turn.
 #[derive(Default)]
 pub(crate) struct EmitBatch {
-    emits: Vec<Arc<Emit>>,
-    bytes: usize,
+    emits: Vec<Arc<EncodedEmit>>,
+    total_bytes: usize,
 }
 
 /// The concatenated frames of a batch.
 pub(crate) struct CoalescedFrames {
-    /// For clients without a `pid`.
-    plain: Bytes,
-    /// For clients with a `pid`. Shares `plain` unless an event ends in a string.
-    with_pid: Bytes,
+    /// Frames for clients without a recovery id (`pid`).
+    for_plain_clients: Bytes,
+    /// Frames for clients with a recovery id (`pid`). Shares the buffer of `without_pid` unless an
+    /// event ends in a string.
+    for_recoverable_clients: Bytes,
 }
 
 impl EmitBatch {
     /// Returns the emits, in order.
-    pub(crate) fn emits(&self) -> &[Arc<Emit>] {
+    pub(crate) fn emits(&self) -> &[Arc<EncodedEmit>] {
         &self.emits
     }
 
     /// Empties the batch, keeping its allocation.
     pub(super) fn clear(&mut self) {
         self.emits.clear();
-        self.bytes = 0;
+        self.total_bytes = 0;
     }
 
     /// Adds an emit. Returns `false` if it cannot be coalesced with this batch.
-    pub(super) fn add(&mut self, emit: &Arc<Emit>) -> bool {
-        let bytes = total_ws_len(emit.body.pid_frames());
+    pub(super) fn try_add(&mut self, emit: &Arc<EncodedEmit>) -> bool {
+        let bytes = total_websocket_len(emit.encoded_event.frames_for_recovery_clients());
         let fits = match self.emits.first() {
             None => can_coalesce(emit),
             Some(first) => {
                 can_coalesce(emit)
-                    && first.namespace == emit.namespace
+                    && first.namespace_id == emit.namespace_id
                     && first.rooms == emit.rooms
-                    && self.bytes + bytes <= MAX_BATCH_BYTES
+                    && self.total_bytes + bytes <= MAX_BATCH_BYTES
             }
         };
         if fits {
             self.emits.push(emit.clone());
-            self.bytes += bytes;
+            self.total_bytes += bytes;
         }
         fits
     }
@@ -68,36 +69,43 @@ impl EmitBatch {
 
 impl CoalescedFrames {
     /// Concatenates the frames of `emits`.
-    pub(crate) fn from_emits(emits: &[Arc<Emit>]) -> Self {
-        let plain = concat_frames(emits, EncodedEvent::plain_frames);
-        let differs = emits.iter().any(|emit| emit.body.has_distinct_pid_frames());
-        let with_pid = if differs {
-            concat_frames(emits, EncodedEvent::pid_frames)
+    pub(crate) fn from_emits(emits: &[Arc<EncodedEmit>]) -> Self {
+        let for_plain_clients = concat_frames(emits, EncodedEvent::frames_without_recovery);
+        let differs = emits
+            .iter()
+            .any(|emit| emit.encoded_event.has_distinct_recovery_frames());
+        let for_recoverable_clients = if differs {
+            concat_frames(emits, EncodedEvent::frames_for_recovery_clients)
         } else {
-            plain.clone()
+            for_plain_clients.clone()
         };
-        Self { plain, with_pid }
+        Self {
+            for_plain_clients,
+            for_recoverable_clients,
+        }
     }
 
     /// Returns the frames for a client with or without a `pid`.
     pub(crate) fn for_client(&self, has_pid: bool) -> &Bytes {
         match has_pid {
-            true => &self.with_pid,
-            false => &self.plain,
+            true => &self.for_recoverable_clients,
+            false => &self.for_plain_clients,
         }
     }
 }
 
-fn concat_frames(emits: &[Arc<Emit>], frames: impl Fn(&EncodedEvent) -> &[Frame]) -> Bytes {
-    let frames = || emits.iter().flat_map(|emit| frames(&emit.body));
-    let mut bytes = BytesMut::with_capacity(frames().map(Frame::ws_len).sum());
-    frames().for_each(|frame| bytes.extend_from_slice(frame.ws()));
+fn concat_frames(emits: &[Arc<EncodedEmit>], frames: impl Fn(&EncodedEvent) -> &[Frame]) -> Bytes {
+    let frames = || emits.iter().flat_map(|emit| frames(&emit.encoded_event));
+    let mut bytes = BytesMut::with_capacity(frames().map(Frame::websocket_len).sum());
+    frames().for_each(|frame| bytes.extend_from_slice(frame.websocket_bytes()));
     bytes.freeze()
 }
 
 /// Returns whether an emit is live and goes to all members of exactly one room.
-fn can_coalesce(emit: &Emit) -> bool {
-    matches!(emit.delivery, Delivery::Live) && emit.rooms.len() == 1 && emit.except.is_empty()
+fn can_coalesce(emit: &EncodedEmit) -> bool {
+    matches!(emit.delivery_mode, DeliveryMode::Live)
+        && emit.rooms.len() == 1
+        && emit.excluded_rooms.is_empty()
 }
 
 #[cfg(test)]
@@ -105,31 +113,31 @@ mod tests {
     use super::*;
     use crate::event::Event;
 
-    fn emit(room: &str, arg: &str, delivery: Delivery) -> Arc<Emit> {
-        Arc::new(Emit::for_test(
+    fn make_emit(room: &str, arg: &str, delivery: DeliveryMode) -> Arc<EncodedEmit> {
+        Arc::new(EncodedEmit::for_test(
             &Event::for_test("quote", &[arg]),
             room,
             delivery,
         ))
     }
 
-    fn live(room: &str, arg: &str) -> Arc<Emit> {
-        emit(room, arg, Delivery::Live)
+    fn make_live_emit(room: &str, arg: &str) -> Arc<EncodedEmit> {
+        make_emit(room, arg, DeliveryMode::Live)
     }
 
     #[test]
     fn coalesces_only_adjacent_live_emits_to_one_room() {
         let mut batch = EmitBatch::default();
-        assert!(batch.add(&live("a", "1")));
-        assert!(batch.add(&live("a", "2")));
-        assert!(!batch.add(&live("b", "3")));
-        assert!(!batch.add(&emit("a", "3", Delivery::Volatile)));
-        let mut except = live("a", "3");
-        Arc::get_mut(&mut except).unwrap().except = vec!["b".into()];
-        assert!(!batch.add(&except));
-        let mut elsewhere = live("a", "3");
-        Arc::get_mut(&mut elsewhere).unwrap().namespace = 1;
-        assert!(!batch.add(&elsewhere));
+        assert!(batch.try_add(&make_live_emit("a", "1")));
+        assert!(batch.try_add(&make_live_emit("a", "2")));
+        assert!(!batch.try_add(&make_live_emit("b", "3")));
+        assert!(!batch.try_add(&make_emit("a", "3", DeliveryMode::Volatile)));
+        let mut except = make_live_emit("a", "3");
+        Arc::get_mut(&mut except).unwrap().excluded_rooms = vec!["b".into()];
+        assert!(!batch.try_add(&except));
+        let mut elsewhere = make_live_emit("a", "3");
+        Arc::get_mut(&mut elsewhere).unwrap().namespace_id = 1;
+        assert!(!batch.try_add(&elsewhere));
         assert_eq!(batch.emits.len(), 2);
     }
 
@@ -138,21 +146,25 @@ mod tests {
         let mut batch = EmitBatch::default();
         let long = format!("\"{}\"", "x".repeat(MAX_BATCH_BYTES * 2 / 3));
         assert!(
-            batch.add(&live("a", &long)),
+            batch.try_add(&make_live_emit("a", &long)),
             "the first emit is always accepted"
         );
-        assert!(!batch.add(&live("a", &long)));
+        assert!(!batch.try_add(&make_live_emit("a", &long)));
     }
 
     #[test]
-    fn frames_keep_order_and_pid_clients_get_a_trailing_null() {
-        let emits = [live("a", "1"), live("a", "\"s\"")];
+    fn coalescing_keeps_order_and_appends_null_for_recoverable_clients() {
+        let emits = [make_live_emit("a", "1"), make_live_emit("a", "\"s\"")];
         let coalesced = CoalescedFrames::from_emits(&emits);
-        let frames = |texts: [&str; 2]| texts.map(|text| Frame::text(text).ws().to_vec()).concat();
+        let frames = |texts: [&str; 2]| {
+            texts
+                .map(|text| Frame::text(text).websocket_bytes().to_vec())
+                .concat()
+        };
         let plain = frames(["42[\"quote\",1]", "42[\"quote\",\"s\"]"]);
         let with_pid = frames(["42[\"quote\",1]", "42[\"quote\",\"s\",null]"]);
         // The leading `4` is the Engine.IO message type.
-        assert_eq!(coalesced.plain, plain);
-        assert_eq!(coalesced.with_pid, with_pid);
+        assert_eq!(coalesced.for_plain_clients, plain);
+        assert_eq!(coalesced.for_recoverable_clients, with_pid);
     }
 }

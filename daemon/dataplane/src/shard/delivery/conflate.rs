@@ -17,27 +17,29 @@ use slab::Slab;
 
 use crate::event::NamespaceId;
 
-/// Number of grid points per interval. The step is clamped to `MIN_GRID_STEP` and `MAX_GRID_STEP`.
-const GRID_POINTS_PER_INTERVAL: u32 = 8;
-const MIN_GRID_STEP: Duration = Duration::from_millis(1);
-const MAX_GRID_STEP: Duration = Duration::from_millis(50);
+/// Number of grid points per conflation interval; interval ends are rounded up to this grid. The
+/// step is clamped to `MIN_TIMER_TICK` and `MAX_TIMER_TICK`.
+const TIMER_TICKS_PER_INTERVAL: u32 = 8;
+const MIN_TIMER_TICK: Duration = Duration::from_millis(1);
+const MAX_TIMER_TICK: Duration = Duration::from_millis(50);
 
-/// A delivery that is late by less than the interval divided by this keeps the room's schedule.
+/// Divisor of the interval that gives the tolerated lateness. A delivery that is less late keeps
+/// the room's schedule.
 const LATENESS_TOLERANCE_DIVISOR: u32 = 16;
 
 #[derive(Debug)]
-struct RoomState<T> {
+struct ConflatedRoomState<T> {
     namespace: NamespaceId,
-    room: Arc<str>,
+    room_name: Arc<str>,
     /// The stamp of the newest value seen.
-    stamp: u64,
+    newest_value_stamp: u64,
     /// The value last delivered to members.
-    delivered: Option<T>,
-    interval: Duration,
+    last_delivered_value: Option<T>,
+    delivery_interval: Duration,
     /// End of the interval that the last delivery started.
     interval_ends_at: Option<Instant>,
     /// The value to deliver when the interval ends.
-    pending: Option<T>,
+    pending_value: Option<T>,
 }
 
 /// The action to take for a new value.
@@ -48,12 +50,12 @@ pub(crate) enum ConflateOutcome {
     /// The value is pending; arm the room's timer.
     Deferred {
         /// The room's timer key.
-        room: u64,
+        room_timer_key: u64,
         /// End of the current interval.
-        at: Instant,
+        due_at: Instant,
     },
     /// The value replaced an older pending one, whose timer is already armed.
-    Replaced,
+    ReplacedPendingValue,
     /// A newer value was already seen.
     Stale,
 }
@@ -61,26 +63,26 @@ pub(crate) enum ConflateOutcome {
 /// Conflation state of one shard's non-empty rooms.
 #[derive(Debug)]
 pub(crate) struct Conflator<T> {
-    /// Origin of the grid.
-    origin: Instant,
-    states: Slab<RoomState<T>>,
-    by_name: HashMap<NamespaceId, HashMap<Arc<str>, usize>>,
+    /// Start of the time grid to which interval ends are rounded up.
+    timer_tick_origin: Instant,
+    room_states: Slab<ConflatedRoomState<T>>,
+    room_index_by_name: HashMap<NamespaceId, HashMap<Arc<str>, usize>>,
 }
 
 impl<T> Conflator<T> {
-    /// Creates an empty conflator whose grid starts at `origin`.
-    pub(crate) fn new(origin: Instant) -> Self {
+    /// Creates an empty conflator whose grid starts at `timer_tick_origin`.
+    pub(crate) fn new(timer_tick_origin: Instant) -> Self {
         Self {
-            origin,
-            states: Slab::new(),
-            by_name: HashMap::new(),
+            timer_tick_origin,
+            room_states: Slab::new(),
+            room_index_by_name: HashMap::new(),
         }
     }
 }
 
 impl<T: Clone> Conflator<T> {
     /// Offers a room's new value, and returns what to do with it.
-    pub(crate) fn offer(
+    pub(crate) fn offer_value(
         &mut self,
         namespace: NamespaceId,
         room: &Arc<str>,
@@ -89,58 +91,66 @@ impl<T: Clone> Conflator<T> {
         interval: Duration,
         now: Instant,
     ) -> ConflateOutcome {
-        let number = self.room_slot(namespace, room);
-        let state = &mut self.states[number];
-        if stamp <= state.stamp {
+        let number = self.get_or_insert_room_index(namespace, room);
+        let state = &mut self.room_states[number];
+        if stamp <= state.newest_value_stamp {
             return ConflateOutcome::Stale;
         }
-        state.stamp = stamp;
-        state.interval = interval;
-        if let Some(pending) = &mut state.pending {
+        state.newest_value_stamp = stamp;
+        state.delivery_interval = interval;
+        if let Some(pending) = &mut state.pending_value {
             *pending = value.clone();
-            return ConflateOutcome::Replaced;
+            return ConflateOutcome::ReplacedPendingValue;
         }
         match state.interval_ends_at {
-            Some(at) if at > now => {
-                state.pending = Some(value.clone());
+            Some(due_at) if due_at > now => {
+                state.pending_value = Some(value.clone());
                 ConflateOutcome::Deferred {
-                    room: number as u64,
-                    at,
+                    room_timer_key: number as u64,
+                    due_at,
                 }
             }
             _ => {
-                state.delivered = Some(value.clone());
-                state.interval_ends_at = Some(align_to_grid(self.origin, now + interval, interval));
+                state.last_delivered_value = Some(value.clone());
+                state.interval_ends_at = Some(round_up_to_timer_tick(
+                    self.timer_tick_origin,
+                    now + interval,
+                    interval,
+                ));
                 ConflateOutcome::DeliverNow
             }
         }
     }
 
     /// Takes the pending value of a room whose interval has ended, and starts the next interval.
-    pub(crate) fn take_due(
+    pub(crate) fn take_due_value(
         &mut self,
         room: u64,
         now: Instant,
     ) -> Option<(NamespaceId, Arc<str>, T)> {
-        let state = self.states.get_mut(room as usize)?;
-        let value = state.pending.take()?;
+        let state = self.room_states.get_mut(room as usize)?;
+        let value = state.pending_value.take()?;
         // Count from the scheduled end, because timers fire slightly late, unless that would
         // shorten the next interval too much.
         let ends = match state.interval_ends_at {
-            Some(ended) if now < ended + state.interval / LATENESS_TOLERANCE_DIVISOR => {
-                ended + state.interval
+            Some(ended) if now < ended + state.delivery_interval / LATENESS_TOLERANCE_DIVISOR => {
+                ended + state.delivery_interval
             }
-            _ => align_to_grid(self.origin, now + state.interval, state.interval),
+            _ => round_up_to_timer_tick(
+                self.timer_tick_origin,
+                now + state.delivery_interval,
+                state.delivery_interval,
+            ),
         };
-        state.delivered = Some(value.clone());
+        state.last_delivered_value = Some(value.clone());
         state.interval_ends_at = Some(ends);
-        Some((state.namespace, state.room.clone(), value))
+        Some((state.namespace, state.room_name.clone(), value))
     }
 
     /// Returns the value last delivered to a room's members.
-    pub(crate) fn delivered(&self, namespace: NamespaceId, room: &str) -> Option<&T> {
-        let number = *self.by_name.get(&namespace)?.get(room)?;
-        self.states[number].delivered.as_ref()
+    pub(crate) fn last_delivered_value(&self, namespace: NamespaceId, room: &str) -> Option<&T> {
+        let number = *self.room_index_by_name.get(&namespace)?.get(room)?;
+        self.room_states[number].last_delivered_value.as_ref()
     }
 
     /// Removes an empty room. Returns the key and deadline of its timer, if armed.
@@ -149,31 +159,31 @@ impl<T: Clone> Conflator<T> {
         namespace: NamespaceId,
         room: &str,
     ) -> Option<(u64, Instant)> {
-        let names = self.by_name.get_mut(&namespace)?;
+        let names = self.room_index_by_name.get_mut(&namespace)?;
         let number = names.remove(room)?;
         if names.is_empty() {
-            self.by_name.remove(&namespace);
+            self.room_index_by_name.remove(&namespace);
         }
-        let state = self.states.remove(number);
+        let state = self.room_states.remove(number);
         state
-            .pending
+            .pending_value
             .and(state.interval_ends_at)
             .map(|at| (number as u64, at))
     }
 
-    fn room_slot(&mut self, namespace: NamespaceId, room: &Arc<str>) -> usize {
-        let names = self.by_name.entry(namespace).or_default();
+    fn get_or_insert_room_index(&mut self, namespace: NamespaceId, room: &Arc<str>) -> usize {
+        let names = self.room_index_by_name.entry(namespace).or_default();
         if let Some(number) = names.get(&**room) {
             return *number;
         }
-        let number = self.states.insert(RoomState {
+        let number = self.room_states.insert(ConflatedRoomState {
             namespace,
-            room: room.clone(),
-            stamp: 0,
-            delivered: None,
-            interval: Duration::ZERO,
+            room_name: room.clone(),
+            newest_value_stamp: 0,
+            last_delivered_value: None,
+            delivery_interval: Duration::ZERO,
             interval_ends_at: None,
-            pending: None,
+            pending_value: None,
         });
         names.insert(room.clone(), number);
         number
@@ -181,9 +191,9 @@ impl<T: Clone> Conflator<T> {
 }
 
 /// Rounds `time` up to the next point of the grid that starts at `origin`.
-fn align_to_grid(origin: Instant, time: Instant, interval: Duration) -> Instant {
-    let apart = (interval / GRID_POINTS_PER_INTERVAL)
-        .clamp(MIN_GRID_STEP, MAX_GRID_STEP)
+fn round_up_to_timer_tick(origin: Instant, time: Instant, interval: Duration) -> Instant {
+    let apart = (interval / TIMER_TICKS_PER_INTERVAL)
+        .clamp(MIN_TIMER_TICK, MAX_TIMER_TICK)
         .as_nanos();
     let since = time.saturating_duration_since(origin).as_nanos();
     let to_go = since.next_multiple_of(apart) - since;
@@ -194,9 +204,9 @@ fn align_to_grid(origin: Instant, time: Instant, interval: Duration) -> Instant 
 mod tests {
     use super::*;
 
-    const INTERVAL: Duration = Duration::from_millis(250);
+    const CONFLATION_INTERVAL: Duration = Duration::from_millis(250);
 
-    fn room() -> Arc<str> {
+    fn test_room_name() -> Arc<str> {
         Arc::from("quote:AAPL")
     }
 
@@ -204,42 +214,45 @@ mod tests {
     fn delivers_first_value_then_newest_per_interval() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let room = room();
+        let room = test_room_name();
         let mut rooms = Conflator::new(start);
         let arrive = |rooms: &mut Conflator<_>, stamp, ms| {
-            rooms.offer(0, &room, stamp, &stamp, INTERVAL, at(ms))
+            rooms.offer_value(0, &room, stamp, &stamp, CONFLATION_INTERVAL, at(ms))
         };
         let later = |ms| ConflateOutcome::Deferred {
-            room: 0,
-            at: at(ms),
+            room_timer_key: 0,
+            due_at: at(ms),
         };
         assert_eq!(arrive(&mut rooms, 1, 0), ConflateOutcome::DeliverNow);
         assert_eq!(arrive(&mut rooms, 2, 100), later(250));
-        assert_eq!(arrive(&mut rooms, 4, 150), ConflateOutcome::Replaced);
-        assert_eq!(arrive(&mut rooms, 3, 160), ConflateOutcome::Stale);
-        assert_eq!(rooms.delivered(0, "quote:AAPL"), Some(&1));
         assert_eq!(
-            rooms.take_due(0, at(250)).map(|(_, _, value)| value),
+            arrive(&mut rooms, 4, 150),
+            ConflateOutcome::ReplacedPendingValue
+        );
+        assert_eq!(arrive(&mut rooms, 3, 160), ConflateOutcome::Stale);
+        assert_eq!(rooms.last_delivered_value(0, "quote:AAPL"), Some(&1));
+        assert_eq!(
+            rooms.take_due_value(0, at(250)).map(|(_, _, value)| value),
             Some(4)
         );
-        assert_eq!(rooms.take_due(0, at(251)), None);
+        assert_eq!(rooms.take_due_value(0, at(251)), None);
         assert_eq!(arrive(&mut rooms, 5, 499), later(500));
         assert_eq!(
-            rooms.take_due(0, at(500)).map(|(_, _, value)| value),
+            rooms.take_due_value(0, at(500)).map(|(_, _, value)| value),
             Some(5)
         );
         assert_eq!(arrive(&mut rooms, 6, 750), ConflateOutcome::DeliverNow);
     }
 
     #[test]
-    fn interval_ends_align_to_the_grid() {
+    fn interval_end_is_rounded_up_to_a_timer_tick() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut rooms = Conflator::new(start);
         let arrive = |rooms: &mut Conflator<_>, room: &str, stamp, ms| {
             let room = Arc::from(room);
-            match rooms.offer(0, &room, stamp, &stamp, INTERVAL, at(ms)) {
-                ConflateOutcome::Deferred { at, .. } => Some(at - start),
+            match rooms.offer_value(0, &room, stamp, &stamp, CONFLATION_INTERVAL, at(ms)) {
+                ConflateOutcome::Deferred { due_at, .. } => Some(due_at - start),
                 _ => None,
             }
         };
@@ -252,26 +265,26 @@ mod tests {
         let points = [8, 9, 9, 10].map(|grid_point| Duration::from_micros(31_250) * grid_point);
         assert_eq!(ends, points);
         // Later intervals have their exact length, even if the timer fires slightly late.
-        rooms.take_due(1, at(284));
+        rooms.take_due_value(1, at(284));
         let ends = arrive(&mut rooms, "b", 3, 290);
-        assert_eq!(ends, Some(points[1] + INTERVAL));
+        assert_eq!(ends, Some(points[1] + CONFLATION_INTERVAL));
         // After a stall a whole interval passes.
-        rooms.take_due(1, at(2000));
+        rooms.take_due_value(1, at(2000));
         let ends = arrive(&mut rooms, "b", 4, 2001);
         assert!(ends >= Some(Duration::from_millis(2250)));
     }
 
     #[test]
-    fn removed_room_returns_its_timer() {
+    fn removing_a_room_returns_its_armed_timer() {
         let start = Instant::now();
         let mut rooms = Conflator::new(start);
-        rooms.offer(0, &room(), 1, &1, INTERVAL, start);
-        rooms.offer(0, &room(), 2, &2, INTERVAL, start);
+        rooms.offer_value(0, &test_room_name(), 1, &1, CONFLATION_INTERVAL, start);
+        rooms.offer_value(0, &test_room_name(), 2, &2, CONFLATION_INTERVAL, start);
         assert_eq!(
             rooms.remove_room(0, "quote:AAPL"),
-            Some((0, start + INTERVAL))
+            Some((0, start + CONFLATION_INTERVAL))
         );
         assert_eq!(rooms.remove_room(0, "quote:AAPL"), None);
-        assert_eq!(rooms.delivered(0, "quote:AAPL"), None);
+        assert_eq!(rooms.last_delivered_value(0, "quote:AAPL"), None);
     }
 }

@@ -6,12 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::LinkedClients;
+use super::LinkedServerClients;
 use crate::{
     linked_servers::{
         LinkedServer, LinkedServers,
-        message::{ClientNumber, ToServer, shard_of},
-        replay::replay,
+        message::{ClientNumber, MessageToServer, shard_of_client},
+        replay::build_failover_messages,
         selector::ServerSelector,
     },
     shard::{
@@ -25,37 +25,41 @@ use crate::{
 const FAILOVER_BATCH_SIZE: usize = 200;
 
 /// A client's number on the link, and its connection.
-type Client = (ClientNumber, ConnectionKey);
+type ClientNumberAndKey = (ClientNumber, ConnectionKey);
 
 /// Messages that a lost server did not acknowledge, in order.
-pub(crate) type UnackedMessages = Vec<Arc<ToServer>>;
+pub(crate) type UnackedMessages = Vec<Arc<MessageToServer>>;
 
 /// One batch of clients that move from a lost server to its successors.
-pub(crate) struct Reassignment {
+pub(crate) struct FailoverBatch {
     /// The connection and successor of each client that moves.
-    pub(crate) successors: HashMap<ClientNumber, (ConnectionKey, Arc<LinkedServer>)>,
-    /// The messages of those clients, and of this shard's clients that have closed.
-    pub(crate) messages: HashMap<ClientNumber, UnackedMessages>,
+    pub(crate) new_server_by_client: HashMap<ClientNumber, (ConnectionKey, Arc<LinkedServer>)>,
+    /// Unacknowledged messages of the clients that move, and of this shard's clients that have
+    /// closed.
+    pub(crate) unacked_messages_by_client: HashMap<ClientNumber, UnackedMessages>,
 }
 
-impl LinkedClients {
+impl LinkedServerClients {
     /// Splits the clients of the lost server `from` into one batch that must be closed, and all
     /// that can move to another server.
-    pub(crate) fn split_for_failover(
+    pub(crate) fn partition_clients_for_failover(
         &self,
         from: &Arc<LinkedServer>,
         connections: &ConnectionTable,
         sockets: &SocketTable,
-    ) -> (Vec<Client>, Vec<Client>) {
-        let is_of_server = |(_, key): &Client| {
-            let binding = connections.binding(*key);
+    ) -> (Vec<ClientNumberAndKey>, Vec<ClientNumberAndKey>) {
+        let is_of_server = |(_, key): &ClientNumberAndKey| {
+            let binding = connections.linked_server_binding(*key);
             binding.is_some_and(|binding| Arc::ptr_eq(binding.server(), from))
         };
-        let must_close = |(_, key): &Client| {
+        let must_close = |(_, key): &ClientNumberAndKey| {
             let is_admitted = |connection| has_admitted_linked_socket(connection, sockets);
             !from.supports_failover() && connections.get(*key).is_some_and(is_admitted)
         };
-        let clients = self.by_number.iter().map(|(client, key)| (*client, *key));
+        let clients = self
+            .connections_by_client_number
+            .iter()
+            .map(|(client, key)| (*client, *key));
         let (mut to_close, to_move): (Vec<_>, Vec<_>) =
             clients.filter(is_of_server).partition(must_close);
         to_close.truncate(FAILOVER_BATCH_SIZE);
@@ -64,56 +68,60 @@ impl LinkedClients {
 
     /// Finds successors for one batch of `clients` on shard `shard`, and takes their messages from
     /// the lost server. Returns `None` if no server can take over.
-    pub(crate) fn plan_reassignment(
+    pub(crate) fn plan_failover_batch(
         &self,
         from: &LinkedServer,
-        clients: &[Client],
+        clients: &[ClientNumberAndKey],
         connections: &ConnectionTable,
         servers: &LinkedServers,
         shard: usize,
-    ) -> Option<Reassignment> {
-        servers.find(ServerSelector::default().for_failover_from(from))?;
-        let mut successors = HashMap::new();
+    ) -> Option<FailoverBatch> {
+        servers.select_server(ServerSelector::default().for_failover_from(from))?;
+        let mut new_server_by_client = HashMap::new();
         for (client, key) in clients {
             let successor = connections.get(*key).and_then(|connection| {
                 let selector = ServerSelector::from_handshake(&connection.handshake);
-                servers.find(selector.for_failover_from(from))
+                servers.select_server(selector.for_failover_from(from))
             });
-            successors.extend(successor.map(|successor| (*client, (*key, successor))));
-            if successors.len() == FAILOVER_BATCH_SIZE {
+            new_server_by_client.extend(successor.map(|successor| (*client, (*key, successor))));
+            if new_server_by_client.len() == FAILOVER_BATCH_SIZE {
                 break;
             }
         }
         let is_due = |client| {
-            let has_left = shard_of(client) == shard && !self.by_number.contains_key(&client);
-            has_left || successors.contains_key(&client)
+            let has_left = shard_of_client(client) == shard
+                && !self.connections_by_client_number.contains_key(&client);
+            has_left || new_server_by_client.contains_key(&client)
         };
-        let mut messages: HashMap<ClientNumber, UnackedMessages> = HashMap::new();
-        for message in from.take_unacked(is_due) {
-            if let Some(client) = message.client() {
-                messages.entry(client).or_default().push(message);
+        let mut unacked_messages_by_client: HashMap<ClientNumber, UnackedMessages> = HashMap::new();
+        for message in from.take_unacked_messages(is_due) {
+            if let Some(client) = message.client_number() {
+                unacked_messages_by_client
+                    .entry(client)
+                    .or_default()
+                    .push(message);
             }
         }
-        Some(Reassignment {
-            successors,
-            messages,
+        Some(FailoverBatch {
+            new_server_by_client,
+            unacked_messages_by_client,
         })
     }
 
-    /// Returns the connections that have waited for a server longer than `wait_timeout`.
-    pub(crate) fn expired_waiters(
+    /// Returns the connections that have waited for a server longer than `wait_for_server_timeout`.
+    pub(crate) fn connections_past_wait_timeout(
         &self,
         now: Instant,
         connections: &ConnectionTable,
         sockets: &SocketTable,
         servers: &LinkedServers,
     ) -> Vec<ConnectionKey> {
-        if self.by_number.is_empty() || servers.waiting_clients() == 0 {
+        if self.connections_by_client_number.is_empty() || servers.waiting_client_count() == 0 {
             return Vec::new();
         }
-        let timeout = servers.settings.wait_timeout;
-        let has_expired = |connection| has_wait_expired(connection, sockets, now, timeout);
-        let keys = self.by_number.values().copied();
+        let timeout = servers.settings.wait_for_server_timeout;
+        let has_expired = |connection| has_server_wait_expired(connection, sockets, now, timeout);
+        let keys = self.connections_by_client_number.values().copied();
         keys.filter(|key| connections.get(*key).is_some_and(has_expired))
             .collect()
     }
@@ -121,47 +129,49 @@ impl LinkedClients {
 
 /// Returns whether a linked server has admitted any of the connection's sockets.
 fn has_admitted_linked_socket(connection: &Connection, sockets: &SocketTable) -> bool {
-    let mut own = sockets.of(connection);
-    own.any(|it| it.linked.is_some() && it.phase.is_admitted())
+    let mut own = sockets.sockets_of_connection(connection);
+    own.any(|it| it.linked_server_state.is_some() && it.connect_phase.is_admitted())
 }
 
-fn has_wait_expired(
+fn has_server_wait_expired(
     connection: &Connection,
     sockets: &SocketTable,
     now: Instant,
     timeout: Duration,
 ) -> bool {
-    let binding = connection.server_binding.as_deref();
-    let since = binding.and_then(ServerBinding::waiting_since);
+    let binding = connection.linked_server_binding.as_deref();
+    let since = binding.and_then(ServerBinding::waiting_for_server_since);
     if since.is_none_or(|since| now.saturating_duration_since(since) < timeout) {
         return false;
     }
     // Keep a connection that works in unlinked namespaces and has only requested a linked one.
-    let mut own = sockets.of(connection);
-    let needs_none = own.any(|it| it.linked.is_none() && it.is_connected());
+    let mut own = sockets.sockets_of_connection(connection);
+    let needs_none = own.any(|it| it.linked_server_state.is_none() && it.is_connected());
     has_admitted_linked_socket(connection, sockets) || !needs_none
 }
 
 /// Replays to a successor the messages of a client that closed before it could fail over.
-pub(crate) fn replay_closed_client(
+pub(crate) fn replay_closed_client_messages(
     from: &LinkedServer,
     servers: &LinkedServers,
     client: ClientNumber,
     messages: UnackedMessages,
 ) {
     let info = messages.iter().find_map(|message| match &**message {
-        ToServer::Closed { snapshot, .. } => snapshot.clone(),
+        MessageToServer::ConnectionClosed {
+            connection_info, ..
+        } => connection_info.clone(),
         _ => None,
     });
     let Some(info) = info else {
         return;
     };
     let selector = ServerSelector::from_handshake(&info.handshake).for_failover_from(from);
-    let Some(successor) = servers.find(selector) else {
+    let Some(successor) = servers.select_server(selector) else {
         return;
     };
-    successor.send(ToServer::Open(client, info.clone()));
-    for message in replay(Vec::new(), messages) {
+    successor.send(MessageToServer::ConnectionOpened(client, info.clone()));
+    for message in build_failover_messages(Vec::new(), messages) {
         successor.resend(message);
     }
 }

@@ -7,17 +7,17 @@ use std::{collections::VecDeque, time::Instant};
 use tokio::sync::oneshot;
 
 use crate::{
-    peers::{INTEREST_ACK_TIMEOUT, Peers},
+    peers::{Peers, ROOM_ANNOUNCEMENT_ACK_TIMEOUT},
     protocol::frame::Frame,
     shard::keys::SocketKey,
 };
 
 /// A socket that is waiting at the barrier.
 struct BarrierWaiter {
-    interest_seq: u64,
+    room_announcement_seq: u64,
     deadline: Instant,
     socket: SocketKey,
-    action: BarrierAction,
+    action_on_release: BarrierAction,
 }
 
 /// The action to run after the barrier.
@@ -27,50 +27,57 @@ pub(crate) enum BarrierAction {
     /// Starts the snapshot with this id.
     StartSnapshot(u64),
     /// Wakes a waiting task.
-    Wake(oneshot::Sender<()>),
+    WakeTask(oneshot::Sender<()>),
 }
 
-/// The result of `InterestBarrier::poll`.
-pub(crate) enum BarrierPoll {
+/// The result of `PeerAckBarrier::poll_next_waiter`.
+pub(crate) enum BarrierPollResult {
     /// The first waiter has passed; run its action.
-    Passed(SocketKey, BarrierAction),
+    WaiterReleased(SocketKey, BarrierAction),
     /// The first waiter is blocked, at most until this deadline.
     BlockedUntil(Instant),
     /// No socket is waiting.
-    Empty,
+    NoWaiters,
 }
 
 /// The sockets that wait at the barrier, in join order.
 #[derive(Default)]
-pub(crate) struct InterestBarrier {
+pub(crate) struct PeerAckBarrier {
     waiters: VecDeque<BarrierWaiter>,
 }
 
-impl InterestBarrier {
-    /// Makes `action` wait until all peers have acknowledged `interest_seq`.
-    pub(crate) fn push(&mut self, socket: SocketKey, interest_seq: u64, action: BarrierAction) {
-        let deadline = Instant::now() + INTEREST_ACK_TIMEOUT;
+impl PeerAckBarrier {
+    /// Makes `action_on_release` wait until all peers have acknowledged `room_announcement_seq`.
+    pub(crate) fn add_waiter(
+        &mut self,
+        socket: SocketKey,
+        room_announcement_seq: u64,
+        action_on_release: BarrierAction,
+    ) {
+        let deadline = Instant::now() + ROOM_ANNOUNCEMENT_ACK_TIMEOUT;
         self.waiters.push_back(BarrierWaiter {
-            interest_seq,
+            room_announcement_seq,
             deadline,
             socket,
-            action,
+            action_on_release,
         });
     }
 
     /// Releases the first waiter if it is acknowledged or has timed out.
-    pub(crate) fn poll(&mut self, peers: &Peers, now: Instant) -> BarrierPoll {
+    pub(crate) fn poll_next_waiter(&mut self, peers: &Peers, now: Instant) -> BarrierPollResult {
         if let Some(first) = self.waiters.front()
-            && !peers.is_interest_acked(first.interest_seq)
+            && !peers.is_room_announcement_acked(first.room_announcement_seq)
         {
             if first.deadline > now {
-                return BarrierPoll::BlockedUntil(first.deadline);
+                return BarrierPollResult::BlockedUntil(first.deadline);
             }
-            peers.record_barrier_timeout();
+            peers.record_announcement_ack_timeout();
         }
         match self.waiters.pop_front() {
-            Some(waiter) => BarrierPoll::Passed(waiter.socket, waiter.action),
-            None => BarrierPoll::Empty,
+            Some(waiter) => {
+                BarrierPollResult::WaiterReleased(waiter.socket, waiter.action_on_release)
+            }
+            None => BarrierPollResult::NoWaiters,
         }
     }
 }

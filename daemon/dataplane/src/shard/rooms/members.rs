@@ -17,7 +17,7 @@ pub(crate) const MAX_ROOMS_PER_SOCKET: usize = 200_000;
 
 /// Number of a socket's memberships that are searched linearly. Most sockets have no more, and so
 /// need no index.
-const MAX_UNINDEXED_MEMBERSHIPS: usize = 16;
+const MAX_LINEAR_SCAN_MEMBERSHIPS: usize = 16;
 
 #[derive(Debug)]
 struct Room {
@@ -29,9 +29,9 @@ struct Room {
 /// One socket's membership of one room.
 #[derive(Clone, Copy, Debug)]
 struct Membership {
-    room: u32,
+    room_index: u32,
     /// The socket's index in the room's `members`.
-    position: u32,
+    index_in_members: u32,
 }
 
 /// The result of a join.
@@ -44,7 +44,7 @@ pub(crate) enum JoinOutcome {
     /// The socket joined a room that had other members.
     Added,
     /// The socket is the room's first member on this shard.
-    FirstMember,
+    AddedAsFirstMember,
 }
 
 /// The result of a leave.
@@ -55,19 +55,19 @@ pub(crate) enum LeaveOutcome {
     /// The socket left, and other members remain.
     Removed,
     /// The socket was the last member on this shard, and the room was removed.
-    LastMember,
+    RemovedLastMember,
 }
 
 /// All rooms of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Rooms {
     rooms: Slab<Room>,
-    by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
-    memberships: Vec<Vec<Membership>>,
-    /// Index of a room in a socket's memberships, for entries beyond `MAX_UNINDEXED_MEMBERSHIPS`.
-    membership_index: HashMap<(SocketIndex, u32), usize>,
+    room_index_by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
+    memberships_by_socket: Vec<Vec<Membership>>,
+    /// Index of a room in a socket's memberships, for entries beyond `MAX_LINEAR_SCAN_MEMBERSHIPS`.
+    membership_position_index: HashMap<(SocketIndex, u32), usize>,
     /// Number of joins refused at a socket's room limit.
-    rejected_joins: u64,
+    rejected_join_count: u64,
 }
 
 impl Rooms {
@@ -78,31 +78,32 @@ impl Rooms {
         name: &Arc<str>,
         socket: SocketIndex,
     ) -> JoinOutcome {
-        if self.contains(namespace, name, socket) {
+        if self.has_member(namespace, name, socket) {
             return JoinOutcome::AlreadyMember;
         }
-        if self.memberships.len() <= socket as usize {
-            self.memberships.resize_with(socket as usize + 1, Vec::new);
+        if self.memberships_by_socket.len() <= socket as usize {
+            self.memberships_by_socket
+                .resize_with(socket as usize + 1, Vec::new);
         }
-        let membership_slot = self.memberships[socket as usize].len();
+        let membership_slot = self.memberships_by_socket[socket as usize].len();
         if membership_slot >= MAX_ROOMS_PER_SOCKET {
-            self.rejected_joins += 1;
+            self.rejected_join_count += 1;
             return JoinOutcome::TooManyRooms;
         }
-        let index = self.room_index(namespace, name);
-        if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
-            self.membership_index
+        let index = self.get_or_insert_room_index(namespace, name);
+        if membership_slot >= MAX_LINEAR_SCAN_MEMBERSHIPS {
+            self.membership_position_index
                 .insert((socket, index), membership_slot);
         }
-        let socket_rooms = &mut self.memberships[socket as usize];
+        let socket_rooms = &mut self.memberships_by_socket[socket as usize];
         let members = &mut self.rooms[index as usize].members;
         socket_rooms.push(Membership {
-            room: index,
-            position: members.len() as u32,
+            room_index: index,
+            index_in_members: members.len() as u32,
         });
         members.push(socket);
         if members.len() == 1 {
-            JoinOutcome::FirstMember
+            JoinOutcome::AddedAsFirstMember
         } else {
             JoinOutcome::Added
         }
@@ -115,25 +116,27 @@ impl Rooms {
         name: &str,
         socket: SocketIndex,
     ) -> LeaveOutcome {
-        let Some(index) = self.find(namespace, name) else {
+        let Some(index) = self.find_room_index(namespace, name) else {
             return LeaveOutcome::NotMember;
         };
-        let Some(membership_slot) = self.membership_slot(socket, index) else {
+        let Some(membership_slot) = self.find_membership_position(socket, index) else {
             return LeaveOutcome::NotMember;
         };
-        let socket_rooms = &mut self.memberships[socket as usize];
+        let socket_rooms = &mut self.memberships_by_socket[socket as usize];
         let membership = socket_rooms.swap_remove(membership_slot);
-        self.membership_index.remove(&(socket, index));
+        self.membership_position_index.remove(&(socket, index));
         if let Some(moved) = socket_rooms.get(membership_slot) {
-            match membership_slot < MAX_UNINDEXED_MEMBERSHIPS {
-                true => self.membership_index.remove(&(socket, moved.room)),
+            match membership_slot < MAX_LINEAR_SCAN_MEMBERSHIPS {
+                true => self
+                    .membership_position_index
+                    .remove(&(socket, moved.room_index)),
                 false => self
-                    .membership_index
-                    .insert((socket, moved.room), membership_slot),
+                    .membership_position_index
+                    .insert((socket, moved.room_index), membership_slot),
             };
         }
         if self.remove_member(membership) {
-            LeaveOutcome::LastMember
+            LeaveOutcome::RemovedLastMember
         } else {
             LeaveOutcome::Removed
         }
@@ -141,15 +144,16 @@ impl Rooms {
 
     /// Removes a socket from all its rooms, and returns those that became empty.
     pub(crate) fn leave_all(&mut self, socket: SocketIndex) -> Vec<(NamespaceId, Arc<str>)> {
-        let Some(socket_rooms) = self.memberships.get_mut(socket as usize) else {
+        let Some(socket_rooms) = self.memberships_by_socket.get_mut(socket as usize) else {
             return Vec::new();
         };
         let mut gone = Vec::new();
         for (membership_slot, membership) in std::mem::take(socket_rooms).into_iter().enumerate() {
-            if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
-                self.membership_index.remove(&(socket, membership.room));
+            if membership_slot >= MAX_LINEAR_SCAN_MEMBERSHIPS {
+                self.membership_position_index
+                    .remove(&(socket, membership.room_index));
             }
-            let room = &self.rooms[membership.room as usize];
+            let room = &self.rooms[membership.room_index as usize];
             let key = (room.namespace, room.name.clone());
             if self.remove_member(membership) {
                 gone.push(key);
@@ -160,59 +164,68 @@ impl Rooms {
 
     /// Returns the members of a room, in no particular order.
     pub(crate) fn members(&self, namespace: NamespaceId, name: &str) -> &[SocketIndex] {
-        match self.find(namespace, name) {
+        match self.find_room_index(namespace, name) {
             Some(index) => &self.rooms[index as usize].members,
             None => &[],
         }
     }
 
     /// Returns whether a socket is in a room.
-    pub(crate) fn contains(&self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> bool {
-        let room = self.find(namespace, name);
-        room.is_some_and(|room| self.membership_slot(socket, room).is_some())
+    pub(crate) fn has_member(
+        &self,
+        namespace: NamespaceId,
+        name: &str,
+        socket: SocketIndex,
+    ) -> bool {
+        let room = self.find_room_index(namespace, name);
+        room.is_some_and(|room| self.find_membership_position(socket, room).is_some())
     }
 
     /// Iterates over a socket's room names, in join order unless it has left some.
-    pub(crate) fn of(&self, socket: SocketIndex) -> impl Iterator<Item = &Arc<str>> {
-        self.memberships
+    pub(crate) fn rooms_of_socket(&self, socket: SocketIndex) -> impl Iterator<Item = &Arc<str>> {
+        self.memberships_by_socket
             .get(socket as usize)
             .into_iter()
             .flatten()
-            .map(|membership| &self.rooms[membership.room as usize].name)
+            .map(|membership| &self.rooms[membership.room_index as usize].name)
     }
 
     /// Iterates over the namespace, name and member count of every room.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (NamespaceId, &Arc<str>, usize)> {
+    pub(crate) fn iter_member_counts(
+        &self,
+    ) -> impl Iterator<Item = (NamespaceId, &Arc<str>, usize)> {
         self.rooms
             .iter()
             .map(|(_, room)| (room.namespace, &room.name, room.members.len()))
     }
 
     /// Returns a socket's rooms, excluding `BROADCAST_ROOM`.
-    pub(crate) fn named(&self, socket: SocketIndex) -> Vec<Arc<str>> {
-        let rooms = self.of(socket).filter(|room| ***room != *BROADCAST_ROOM);
+    pub(crate) fn non_broadcast_rooms_of(&self, socket: SocketIndex) -> Vec<Arc<str>> {
+        let rooms = self
+            .rooms_of_socket(socket)
+            .filter(|room| ***room != *BROADCAST_ROOM);
         rooms.cloned().collect()
     }
 
     /// Returns the number of joins refused so far at a socket's room limit.
-    pub(crate) fn rejected_joins(&self) -> u64 {
-        self.rejected_joins
+    pub(crate) fn rejected_join_count(&self) -> u64 {
+        self.rejected_join_count
     }
 
     /// Returns the index of `room` in a socket's memberships.
-    fn membership_slot(&self, socket: SocketIndex, room: u32) -> Option<usize> {
-        let socket_rooms = self.memberships.get(socket as usize)?;
-        let mut first = socket_rooms.iter().take(MAX_UNINDEXED_MEMBERSHIPS);
-        let membership_slot = first.position(|membership| membership.room == room);
-        membership_slot.or_else(|| self.membership_index.get(&(socket, room)).copied())
+    fn find_membership_position(&self, socket: SocketIndex, room: u32) -> Option<usize> {
+        let socket_rooms = self.memberships_by_socket.get(socket as usize)?;
+        let mut first = socket_rooms.iter().take(MAX_LINEAR_SCAN_MEMBERSHIPS);
+        let membership_slot = first.position(|membership| membership.room_index == room);
+        membership_slot.or_else(|| self.membership_position_index.get(&(socket, room)).copied())
     }
 
-    fn find(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
-        self.by_name.get(&namespace)?.get(name).copied()
+    fn find_room_index(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.room_index_by_name.get(&namespace)?.get(name).copied()
     }
 
-    fn room_index(&mut self, namespace: NamespaceId, name: &Arc<str>) -> u32 {
-        let names = self.by_name.entry(namespace).or_default();
+    fn get_or_insert_room_index(&mut self, namespace: NamespaceId, name: &Arc<str>) -> u32 {
+        let names = self.room_index_by_name.entry(namespace).or_default();
         if let Some(index) = names.get(&**name) {
             return *index;
         }
@@ -228,21 +241,30 @@ impl Rooms {
 
     /// Removes a member from its room. Returns `true` if that emptied and removed the room.
     fn remove_member(&mut self, membership: Membership) -> bool {
-        let room = &mut self.rooms[membership.room as usize];
-        room.members.swap_remove(membership.position as usize);
-        if let Some(moved) = room.members.get(membership.position as usize).copied() {
-            let membership_slot = self.membership_slot(moved, membership.room);
+        let room = &mut self.rooms[membership.room_index as usize];
+        room.members
+            .swap_remove(membership.index_in_members as usize);
+        if let Some(moved) = room
+            .members
+            .get(membership.index_in_members as usize)
+            .copied()
+        {
+            let membership_slot = self.find_membership_position(moved, membership.room_index);
             let membership_slot = membership_slot.expect("a member of a room lists that room");
-            self.memberships[moved as usize][membership_slot].position = membership.position;
+            self.memberships_by_socket[moved as usize][membership_slot].index_in_members =
+                membership.index_in_members;
         }
-        if !self.rooms[membership.room as usize].members.is_empty() {
+        if !self.rooms[membership.room_index as usize]
+            .members
+            .is_empty()
+        {
             return false;
         }
-        let room = self.rooms.remove(membership.room as usize);
-        if let Some(names) = self.by_name.get_mut(&room.namespace) {
+        let room = self.rooms.remove(membership.room_index as usize);
+        if let Some(names) = self.room_index_by_name.get_mut(&room.namespace) {
             names.remove(&room.name);
             if names.is_empty() {
-                self.by_name.remove(&room.namespace);
+                self.room_index_by_name.remove(&room.namespace);
             }
         }
         true
@@ -262,19 +284,22 @@ mod tests {
     }
 
     #[test]
-    fn reports_first_and_last_member() {
+    fn join_and_leave_report_first_and_last_room_member() {
         let mut rooms = Rooms::default();
-        assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::FirstMember);
+        assert_eq!(
+            rooms.join(0, &name("a"), 1),
+            JoinOutcome::AddedAsFirstMember
+        );
         assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::AlreadyMember);
         assert_eq!(rooms.join(0, &name("a"), 2), JoinOutcome::Added);
         assert_eq!(
             rooms.join(1, &name("a"), 3),
-            JoinOutcome::FirstMember,
+            JoinOutcome::AddedAsFirstMember,
             "namespaces are independent"
         );
         assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::Removed);
         assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::NotMember);
-        assert_eq!(rooms.leave(0, "a", 2), LeaveOutcome::LastMember);
+        assert_eq!(rooms.leave(0, "a", 2), LeaveOutcome::RemovedLastMember);
         assert_eq!(rooms.members(1, "a"), [3]);
     }
 
@@ -305,16 +330,19 @@ mod tests {
         assert_eq!(rooms.join(0, &names[99], 1), JoinOutcome::AlreadyMember);
         assert!(rooms.leave_all(2).is_empty());
         for room in names.iter().step_by(2).chain(names.iter().rev().step_by(2)) {
-            assert_eq!(rooms.leave(0, room, 1), LeaveOutcome::LastMember);
+            assert_eq!(rooms.leave(0, room, 1), LeaveOutcome::RemovedLastMember);
         }
-        assert!(rooms.membership_index.is_empty() && rooms.all().next().is_none());
+        assert!(
+            rooms.membership_position_index.is_empty()
+                && rooms.iter_member_counts().next().is_none()
+        );
     }
 
     proptest! {
         /// Compares against a map of sets, for any sequence of joins and leaves.
         #[test]
         fn matches_reference_model(steps in proptest::collection::vec(
-            (0u8..3, 0u32..6, any::<u8>().prop_map_room()), 0..200))
+            (0u8..3, 0u32..6, any::<u8>().map_to_room_name()), 0..200))
         {
             let mut rooms = Rooms::default();
             let mut model: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
@@ -337,7 +365,7 @@ mod tests {
                 }
                 model.retain(|_, members| !members.is_empty());
                 let actual: BTreeMap<String, BTreeSet<u32>> = rooms
-                    .all()
+                    .iter_member_counts()
                     .map(|(_, room, _)| {
                         let members = rooms.members(0, room).iter().copied().collect();
                         (room.to_string(), members)
@@ -348,12 +376,12 @@ mod tests {
         }
     }
 
-    trait PropMapRoom {
-        fn prop_map_room(self) -> proptest::strategy::BoxedStrategy<String>;
+    trait RoomNameStrategyExt {
+        fn map_to_room_name(self) -> proptest::strategy::BoxedStrategy<String>;
     }
 
-    impl<S: proptest::strategy::Strategy<Value = u8> + 'static> PropMapRoom for S {
-        fn prop_map_room(self) -> proptest::strategy::BoxedStrategy<String> {
+    impl<S: proptest::strategy::Strategy<Value = u8> + 'static> RoomNameStrategyExt for S {
+        fn map_to_room_name(self) -> proptest::strategy::BoxedStrategy<String> {
             self.prop_map(|byte| format!("r{}", byte % 4)).boxed()
         }
     }

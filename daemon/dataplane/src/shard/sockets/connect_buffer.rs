@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::{
-    event::Emit,
-    protocol::frame::{Frame, total_ws_len},
+    event::EncodedEmit,
+    protocol::frame::{Frame, total_websocket_len},
 };
 
 /// Maximum bytes of events buffered for a socket during its CONNECT or a snapshot.
@@ -12,39 +12,39 @@ pub(crate) const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
 /// Output buffered for a socket until its CONNECT is answered, in order.
 #[derive(Default)]
-pub(crate) struct ConnectBuffer {
+pub(crate) struct PreConnectBuffer {
     items: Vec<BufferedItem>,
-    bytes: usize,
+    total_bytes: usize,
     /// A DISCONNECT from the linked server, to be sent after `items`.
-    disconnect: Option<Frame>,
+    deferred_disconnect: Option<Frame>,
 }
 
-/// An entry of a `ConnectBuffer`.
+/// An entry of a `PreConnectBuffer`.
 pub(crate) enum BufferedItem {
     /// An emit to one of the socket's rooms.
-    Emit(Arc<Emit>),
+    Emit(Arc<EncodedEmit>),
     /// A packet that the linked server sent directly to the socket.
-    Frames(Vec<Frame>),
+    DirectFrames(Vec<Frame>),
 }
 
-impl ConnectBuffer {
+impl PreConnectBuffer {
     /// Buffers an item and returns the buffer's size in bytes.
     pub(crate) fn push(&mut self, item: BufferedItem) -> usize {
-        self.bytes += total_ws_len(match &item {
-            BufferedItem::Emit(emit) => emit.body.plain_frames(),
-            BufferedItem::Frames(frames) => frames,
+        self.total_bytes += total_websocket_len(match &item {
+            BufferedItem::Emit(emit) => emit.encoded_event.frames_without_recovery(),
+            BufferedItem::DirectFrames(frames) => frames,
         });
         self.items.push(item);
-        self.bytes
+        self.total_bytes
     }
 
     /// Stores a linked server's DISCONNECT, to be sent after all items.
-    pub(crate) fn set_disconnect(&mut self, packet: Frame) {
-        self.disconnect = Some(packet);
+    pub(crate) fn defer_disconnect(&mut self, packet: Frame) {
+        self.deferred_disconnect = Some(packet);
     }
 
     /// Returns the items in order, and the DISCONNECT that follows them, if any.
     pub(crate) fn into_parts(self) -> (Vec<BufferedItem>, Option<Frame>) {
-        (self.items, self.disconnect)
+        (self.items, self.deferred_disconnect)
     }
 }

@@ -13,20 +13,20 @@ use crate::{
         connections::{Connection, ConnectionTable},
         keys::{SocketIndex, SocketKey},
         rooms::Rooms,
-        target::{SocketInfo, Target},
+        target::{SocketInfo, SocketSelector},
     },
 };
 
 impl SocketTable {
     /// Returns the sockets that match `target`.
-    pub(crate) fn matching(&self, target: &Target, rooms: &Rooms) -> Vec<SocketKey> {
+    pub(crate) fn find_matching(&self, target: &SocketSelector, rooms: &Rooms) -> Vec<SocketKey> {
         let namespace = target.namespace.as_deref();
-        self.keys_where(|index, socket| {
+        self.keys_matching(|index, socket| {
             let in_any = |names: &[String]| {
                 // Callers cannot target the broadcast room by name.
                 let mut named = names.iter().filter(|room| **room != *BROADCAST_ROOM);
                 named.any(|room| {
-                    *socket.id == **room || rooms.contains(socket.namespace, room, index)
+                    *socket.id == **room || rooms.has_member(socket.namespace, room, index)
                 })
             };
             let is_targeted = |user: &Arc<str>| target.users.iter().any(|other| **other == **user);
@@ -40,111 +40,115 @@ impl SocketTable {
 
     /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to
     /// operators.
-    pub(crate) fn matching_connected(&self, target: &Target, rooms: &Rooms) -> Vec<SocketKey> {
-        let mut found = self.matching(target, rooms);
+    pub(crate) fn find_matching_connected(
+        &self,
+        target: &SocketSelector,
+        rooms: &Rooms,
+    ) -> Vec<SocketKey> {
+        let mut found = self.find_matching(target, rooms);
         found.retain(|key| self[key.index].is_connected());
         found
     }
 
     /// Returns the handler's view of a socket.
-    pub(crate) fn view<'a>(
+    pub(crate) fn socket_view_for_handler<'a>(
         &'a self,
         index: SocketIndex,
         connections: &'a ConnectionTable,
     ) -> Option<SocketView<'a>> {
-        let (socket, connection) = self.with_connection(index, connections)?;
+        let (socket, connection) = self.get_with_connection(index, connections)?;
         Some(SocketView {
             id: &socket.id,
             namespace: &socket.namespace_name,
             user: socket.user.as_ref(),
-            session: socket.session.as_ref(),
-            recovered: socket.recovered,
-            auth: socket.auth.as_deref(),
+            session_id: socket.session.as_ref(),
+            was_recovered: socket.is_recovered,
+            auth_payload: socket.auth_payload.as_deref(),
             handshake: &connection.handshake,
-            connection: &connection.sid,
-            transport: connection.machine.transport(),
+            connection_id: &connection.sid,
+            transport: connection.state_machine.transport(),
         })
     }
 
     /// Describes a socket for an operator. `node` is this node's name.
-    pub(crate) fn info(
+    pub(crate) fn socket_info_for_operator(
         &self,
         index: SocketIndex,
         connections: &ConnectionTable,
         rooms: &Rooms,
         node: &str,
     ) -> Option<SocketInfo> {
-        let (socket, connection) = self.with_connection(index, connections)?;
+        let (socket, connection) = self.get_with_connection(index, connections)?;
         Some(SocketInfo {
             since_ms: opened_at_ms(connection),
             node: node.to_owned(),
             id: socket.id.clone(),
             namespace: socket.namespace_name.clone(),
             user: socket.user.clone(),
-            rooms: rooms.named(index),
-            transport: connection.machine.transport(),
-            recovered: socket.recovered,
+            rooms: rooms.non_broadcast_rooms_of(index),
+            transport: connection.state_machine.transport(),
+            recovered: socket.is_recovered,
             ip: connection.handshake.ip,
             connection: connection.sid.clone(),
-            auth: socket.auth.clone(),
+            auth: socket.auth_payload.clone(),
             handshake: connection.handshake.clone(),
         })
     }
 
     /// Describes a socket for the Admin UI.
-    pub(crate) fn admin_view(
+    pub(crate) fn socket_view_for_admin_ui(
         &self,
         index: SocketIndex,
         connections: &ConnectionTable,
         rooms: &Rooms,
     ) -> Option<AdminSocketView> {
-        let (socket, connection) = self.with_connection(index, connections)?;
+        let (socket, connection) = self.get_with_connection(index, connections)?;
         Some(AdminSocketView {
             id: socket.id.clone(),
             namespace: socket.namespace_name.clone(),
-            connection: connection.sid.clone(),
+            connection_id: connection.sid.clone(),
             user: socket.user.clone(),
-            transport: connection.machine.transport(),
-            rooms: rooms.named(index),
+            transport: connection.state_machine.transport(),
+            rooms: rooms.non_broadcast_rooms_of(index),
             handshake: connection.handshake.clone(),
-            issued_ms: opened_at_ms(connection),
+            opened_at_ms: opened_at_ms(connection),
         })
     }
 
     /// Describes a socket for its server. Returns `None` if the socket is not linked or not yet
     /// announced.
-    pub(crate) fn linked_info(
+    pub(crate) fn socket_info_for_linked_server(
         &self,
         index: SocketIndex,
         connections: &ConnectionTable,
         rooms: &Rooms,
     ) -> Option<LinkedSocketInfo> {
-        let socket = self.at(index)?;
-        let linked = socket.linked.as_ref()?;
-        let connection = connections.get(socket.connection)?;
-        if !socket.phase.is_known_to_app() {
+        let socket = self.get_by_index(index)?;
+        let linked = socket.linked_server_state.as_ref()?;
+        let connection = connections.get(socket.connection_key)?;
+        if !socket.connect_phase.is_known_to_app() {
             return None;
         }
         Some(LinkedSocketInfo {
-            client: connection.server_binding.as_ref()?.client(),
+            client_number: connection.linked_server_binding.as_ref()?.client_number(),
             namespace: socket.namespace_name.clone(),
             id: socket.id.clone(),
             user: socket.user.clone(),
-            auth: socket.auth.clone(),
-            rooms: rooms.named(index),
-            recovered: socket.recovered && linked.is_data_restored,
-            resumed: socket.phase.is_admitted(),
-            data: linked.data.clone(),
+            auth_payload: socket.auth_payload.clone(),
+            rooms: rooms.non_broadcast_rooms_of(index),
+            was_recovered: socket.is_recovered && linked.is_data_restored,
+            was_admitted_by_lost_server: socket.connect_phase.is_admitted(),
+            socket_data: linked.server_socket_data.clone(),
         })
     }
 
-    fn with_connection<'a>(
+    fn get_with_connection<'a>(
         &'a self,
         index: SocketIndex,
         connections: &'a ConnectionTable,
     ) -> Option<(&'a Socket, &'a Connection)> {
-        let socket = self.at(index)?;
-        Some((socket, connections.get(socket.connection)?))
+        let socket = self.get_by_index(index)?;
+        Some((socket, connections.get(socket.connection_key)?))
     }
 }
 

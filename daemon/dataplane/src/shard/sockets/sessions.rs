@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::SocketTable;
-use crate::handler::Admission;
+use crate::handler::AdmittedClient;
 
 /// How long an ended session is remembered; longer than any admission takes after its session
 /// lookup.
@@ -24,18 +24,19 @@ impl SocketTable {
     pub(crate) fn renew_session(&mut self, user: &str, session: &str, expires_ms: u64) {
         for (_, socket) in &mut self.slab {
             if socket.user.as_deref() == Some(user) && socket.session.as_deref() == Some(session) {
-                socket.expires_ms = Some(expires_ms);
+                socket.session_expires_at_ms = Some(expires_ms);
             }
         }
         self.ended_sessions.remove(session);
     }
 
-    /// Like `renew_session`, for many sessions and regardless of the user.
+    /// Updates the expiry of all sockets in the given sessions, regardless of their user. These
+    /// sessions no longer count as ended.
     pub(crate) fn renew_sessions(&mut self, new_expiries: &HashMap<String, u64>) {
         for (_, socket) in &mut self.slab {
             let session = socket.session.as_deref();
             if let Some(expires_ms) = session.and_then(|session| new_expiries.get(session)) {
-                socket.expires_ms = Some(*expires_ms);
+                socket.session_expires_at_ms = Some(*expires_ms);
             }
         }
         self.ended_sessions
@@ -53,8 +54,8 @@ impl SocketTable {
     }
 
     /// Returns whether a client's session ended while it was being admitted.
-    pub(crate) fn has_session_ended(&self, admission: &Admission) -> bool {
-        let session = admission.session.as_deref();
+    pub(crate) fn has_session_ended(&self, admission: &AdmittedClient) -> bool {
+        let session = admission.session_id.as_deref();
         let ended = session.and_then(|session| self.ended_sessions.get(session));
         ended
             .is_some_and(|(_, user)| user.is_none() || user.as_deref() != admission.user.as_deref())

@@ -8,18 +8,18 @@
 use std::{collections::HashSet, sync::Arc};
 
 use crate::{
-    event::{Delivery, Emit},
+    event::{DeliveryMode, EncodedEmit},
     handler::{BoxFuture, Effect},
-    protocol::frame::total_ws_len,
+    protocol::frame::total_websocket_len,
 };
 
 /// A socket's pending snapshots and the emits buffered for them.
 #[derive(Default)]
 pub(crate) struct SnapshotBuffer {
-    snapshots: Vec<PendingSnapshot>,
+    pending_snapshots: Vec<PendingSnapshot>,
     /// Buffered emits, in order.
-    emits: Vec<Arc<Emit>>,
-    bytes: usize,
+    buffered_emits: Vec<Arc<EncodedEmit>>,
+    total_bytes: usize,
 }
 
 struct PendingSnapshot {
@@ -27,86 +27,94 @@ struct PendingSnapshot {
     /// Rooms whose emits wait for this snapshot.
     rooms: Vec<Arc<str>>,
     /// The future that reads the snapshot; taken when it starts.
-    work: Option<BoxFuture<Vec<Effect>>>,
+    read_future: Option<BoxFuture<Vec<Effect>>>,
     /// Whether peers have acknowledged the preceding joins.
-    passed_barrier: bool,
+    has_passed_peer_ack_barrier: bool,
 }
 
 impl SnapshotBuffer {
     /// Adds a snapshot that `work` will read, and starts buffering emits to `rooms`.
-    pub(crate) fn add(
+    pub(crate) fn add_pending_snapshot(
         &mut self,
         snapshot_id: u64,
         rooms: Vec<Arc<str>>,
         work: BoxFuture<Vec<Effect>>,
     ) {
-        self.snapshots.push(PendingSnapshot {
+        self.pending_snapshots.push(PendingSnapshot {
             snapshot_id,
             rooms,
-            work: Some(work),
-            passed_barrier: false,
+            read_future: Some(work),
+            has_passed_peer_ack_barrier: false,
         });
     }
 
     /// Marks a snapshot as past the interest barrier.
-    pub(crate) fn pass_barrier(&mut self, snapshot_id: u64) {
-        for snapshot in &mut self.snapshots {
-            snapshot.passed_barrier |= snapshot.snapshot_id == snapshot_id;
+    pub(crate) fn mark_peer_ack_barrier_passed(&mut self, snapshot_id: u64) {
+        for snapshot in &mut self.pending_snapshots {
+            snapshot.has_passed_peer_ack_barrier |= snapshot.snapshot_id == snapshot_id;
         }
     }
 
     /// Takes the id and work of each snapshot that has passed the barrier and has not started.
-    pub(crate) fn take_ready(&mut self) -> Vec<(u64, BoxFuture<Vec<Effect>>)> {
-        let ready = self.snapshots.iter_mut().filter(|it| it.passed_barrier);
+    pub(crate) fn take_ready_snapshots(&mut self) -> Vec<(u64, BoxFuture<Vec<Effect>>)> {
+        let ready = self
+            .pending_snapshots
+            .iter_mut()
+            .filter(|it| it.has_passed_peer_ack_barrier);
         ready
-            .filter_map(|it| Some((it.snapshot_id, it.work.take()?)))
+            .filter_map(|it| Some((it.snapshot_id, it.read_future.take()?)))
             .collect()
     }
 
     /// Returns whether any snapshot is not yet complete.
-    pub(crate) fn has_snapshots(&self) -> bool {
-        !self.snapshots.is_empty()
+    pub(crate) fn has_pending_snapshots(&self) -> bool {
+        !self.pending_snapshots.is_empty()
     }
 
     /// Returns whether an emit must be buffered. Recoverable ones always are, because rooms share
     /// slots and the cursor must not pass a buffered event.
-    pub(crate) fn must_buffer(&self, emit: &Emit) -> bool {
-        let is_of = |room| self.snapshots.iter().any(|work| work.rooms.contains(room));
-        matches!(emit.delivery, Delivery::Recoverable { .. }) || emit.rooms.iter().any(is_of)
+    pub(crate) fn must_buffer_emit(&self, emit: &EncodedEmit) -> bool {
+        let is_of = |room| {
+            self.pending_snapshots
+                .iter()
+                .any(|work| work.rooms.contains(room))
+        };
+        matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. })
+            || emit.rooms.iter().any(is_of)
     }
 
     /// Buffers an emit and returns the buffer's size in bytes.
-    pub(crate) fn push(&mut self, emit: Arc<Emit>) -> usize {
-        self.bytes += total_ws_len(emit.body.plain_frames());
-        self.emits.push(emit);
-        self.bytes
+    pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) -> usize {
+        self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
+        self.buffered_emits.push(emit);
+        self.total_bytes
     }
 
     /// Completes a snapshot and returns the emits that no longer wait, in order. Only the newest
     /// value of each conflated room remains.
-    pub(crate) fn complete(&mut self, snapshot_id: u64) -> Vec<Arc<Emit>> {
-        self.snapshots
+    pub(crate) fn complete_snapshot(&mut self, snapshot_id: u64) -> Vec<Arc<EncodedEmit>> {
+        self.pending_snapshots
             .retain(|work| work.snapshot_id != snapshot_id);
-        let held = std::mem::take(&mut self.emits);
-        self.bytes = 0;
+        let held = std::mem::take(&mut self.buffered_emits);
+        self.total_bytes = 0;
         let mut released = Vec::new();
         for emit in held {
-            let waits = !self.snapshots.is_empty() && self.must_buffer(&emit);
+            let waits = !self.pending_snapshots.is_empty() && self.must_buffer_emit(&emit);
             match waits {
                 true => drop(self.push(emit)),
                 false => released.push(emit),
             }
         }
-        newest_values(released)
+        drop_superseded_values(released)
     }
 }
 
 /// Drops conflated values that a later one supersedes.
-fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
+fn drop_superseded_values(emits: Vec<Arc<EncodedEmit>>) -> Vec<Arc<EncodedEmit>> {
     let mut seen = HashSet::new();
     let mut newest: Vec<_> = emits.into_iter().rev().collect();
-    newest.retain(|emit| match &emit.delivery {
-        Delivery::Conflated { key, .. } => seen.insert(*key),
+    newest.retain(|emit| match &emit.delivery_mode {
+        DeliveryMode::Conflated { conflation_key, .. } => seen.insert(*conflation_key),
         _ => true,
     });
     newest.reverse();
@@ -117,78 +125,82 @@ fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
 mod tests {
     use super::*;
     use crate::{
-        cursor::slot::{Offset, Position},
+        cursor::slot::{LogOffset, Position},
         event::Event,
     };
 
-    fn emit(room: &str, arg: u32, delivery: Delivery) -> Arc<Emit> {
+    fn make_emit(room: &str, arg: u32, delivery: DeliveryMode) -> Arc<EncodedEmit> {
         let event = Event::for_test("e", &[&arg.to_string()]);
-        Arc::new(Emit::for_test(&event, room, delivery))
+        Arc::new(EncodedEmit::for_test(&event, room, delivery))
     }
 
-    fn value(room: &str, arg: u32, key: u64) -> Arc<Emit> {
-        let delivery = Delivery::Conflated {
-            stamp: u64::from(arg),
+    fn make_conflated_emit(room: &str, arg: u32, conflation_key: u64) -> Arc<EncodedEmit> {
+        let delivery = DeliveryMode::Conflated {
+            value_seq: u64::from(arg),
             interval: std::time::Duration::from_millis(1),
-            key,
+            conflation_key,
         };
-        emit(room, arg, delivery)
+        make_emit(room, arg, delivery)
     }
 
-    fn snapshots(rooms: &[&str]) -> SnapshotBuffer {
+    fn buffer_with_pending_snapshots(rooms: &[&str]) -> SnapshotBuffer {
         let work = |(snapshot_id, room): (usize, &&str)| PendingSnapshot {
             snapshot_id: snapshot_id as u64,
             rooms: vec![(*room).into()],
-            work: None,
-            passed_barrier: true,
+            read_future: None,
+            has_passed_peer_ack_barrier: true,
         };
         SnapshotBuffer {
-            snapshots: rooms.iter().enumerate().map(work).collect(),
+            pending_snapshots: rooms.iter().enumerate().map(work).collect(),
             ..SnapshotBuffer::default()
         }
     }
 
-    fn args(emits: &[Arc<Emit>]) -> Vec<String> {
-        let arg = |emit: &Arc<Emit>| emit.body.event().args[0].get().to_owned();
+    fn first_args_of(emits: &[Arc<EncodedEmit>]) -> Vec<String> {
+        let arg = |emit: &Arc<EncodedEmit>| emit.encoded_event.to_event().args[0].get().to_owned();
         emits.iter().map(arg).collect()
     }
 
     #[test]
-    fn buffers_snapshot_rooms_and_all_recoverable_emits() {
-        let buffer = snapshots(&["a"]);
-        assert!(buffer.must_buffer(&emit("a", 1, Delivery::Live)));
-        assert!(!buffer.must_buffer(&emit("b", 1, Delivery::Live)));
+    fn buffers_emits_that_are_recoverable_or_await_a_snapshot() {
+        let buffer = buffer_with_pending_snapshots(&["a"]);
+        assert!(buffer.must_buffer_emit(&make_emit("a", 1, DeliveryMode::Live)));
+        assert!(!buffer.must_buffer_emit(&make_emit("b", 1, DeliveryMode::Live)));
         let position = Position::default();
-        let offset = Offset { slot: 0, position };
-        assert!(buffer.must_buffer(&emit(
+        let offset = LogOffset { slot: 0, position };
+        assert!(buffer.must_buffer_emit(&make_emit(
             "b",
             1,
-            Delivery::Recoverable {
+            DeliveryMode::Recoverable {
                 offset,
-                copy_id: None
+                multi_room_emit_id: None
             }
         )));
     }
 
     #[test]
-    fn releases_in_order_what_no_other_snapshot_blocks() {
-        let mut buffer = snapshots(&["a", "b"]);
+    fn completed_snapshot_releases_unblocked_emits_in_order() {
+        let mut buffer = buffer_with_pending_snapshots(&["a", "b"]);
         for (room, n) in [("a", 1), ("b", 2), ("a", 3)] {
-            buffer.push(emit(room, n, Delivery::Live));
+            buffer.push(make_emit(room, n, DeliveryMode::Live));
         }
-        assert_eq!(args(&buffer.complete(0)), ["1", "3"]);
-        assert!(buffer.bytes > 0);
-        assert_eq!(args(&buffer.complete(1)), ["2"]);
-        assert_eq!(buffer.bytes, 0);
+        assert_eq!(first_args_of(&buffer.complete_snapshot(0)), ["1", "3"]);
+        assert!(buffer.total_bytes > 0);
+        assert_eq!(first_args_of(&buffer.complete_snapshot(1)), ["2"]);
+        assert_eq!(buffer.total_bytes, 0);
     }
 
     #[test]
     fn releases_only_the_newest_conflated_value() {
-        let mut buffer = snapshots(&["a"]);
-        for emit in [value("a", 1, 7), value("a", 2, 8), value("a", 3, 7)] {
+        let mut buffer = buffer_with_pending_snapshots(&["a"]);
+        for emit in [
+            make_conflated_emit("a", 1, 7),
+            make_conflated_emit("a", 2, 8),
+            make_conflated_emit("a", 3, 7),
+        ] {
             buffer.push(emit);
         }
-        buffer.push(emit("a", 4, Delivery::Live));
-        assert_eq!(args(&buffer.complete(0)), ["2", "3", "4"]);
+        buffer.push(make_emit("a", 4, DeliveryMode::Live));
+        assert_eq!(first_args_of(&buffer.complete_snapshot(0)), ["2", "3", "4"]);
     }
 }

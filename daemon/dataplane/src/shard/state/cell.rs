@@ -7,21 +7,21 @@ use std::{
 
 use super::ShardState;
 
-/// Empty only while the thread is parked, when none of its tasks run.
-type StateSlot = RefCell<Option<Box<ShardState>>>;
+/// Storage for a shard's state. Empty only while the thread is parked, when none of its tasks run.
+type OptionalStateRefCell = RefCell<Option<Box<ShardState>>>;
 
 const STATE_MISSING_MESSAGE: &str = "a shard takes its state back before its tasks run";
 
 thread_local! {
     /// The state of the shard that runs on this thread.
-    static CURRENT_STATE: RefCell<Weak<StateSlot>> = const { RefCell::new(Weak::new()) };
+    static CURRENT_STATE: RefCell<Weak<OptionalStateRefCell>> = const { RefCell::new(Weak::new()) };
 }
 
 /// A cloneable, single-threaded handle to a shard's state. Never hold a borrow across an await.
 #[derive(Clone)]
-pub struct StateCell(Rc<StateSlot>);
+pub struct ShardStateCell(Rc<OptionalStateRefCell>);
 
-impl StateCell {
+impl ShardStateCell {
     /// Wraps `state` and registers it as the current thread's.
     pub(in crate::shard) fn new(state: ShardState) -> Self {
         let slot = Rc::new(RefCell::new(Some(Box::new(state))));
@@ -61,7 +61,7 @@ impl StateCell {
 impl ShardState {
     /// Returns a handle for spawning a task on this shard. Returns `None` during shutdown or an
     /// inline delivery.
-    pub(crate) fn state_cell(&self) -> Option<StateCell> {
-        StateCell::current().filter(|_| !self.event_loop.is_parked())
+    pub(crate) fn state_cell(&self) -> Option<ShardStateCell> {
+        ShardStateCell::current().filter(|_| !self.loop_status.is_thread_parked())
     }
 }

@@ -1,4 +1,5 @@
-//! Handles a CONNECT, from the packet to the reply. `run_connect` lists the steps in order.
+//! Handles a CONNECT, from the packet to the reply. `run_namespace_connect` lists the steps in
+//! order.
 //!
 //! Rooms are joined before the record is written or the history is read. Events that arrive
 //! meanwhile are buffered.
@@ -19,57 +20,63 @@ use std::{
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use super::{ShardState, cell::StateCell};
+use super::{ShardState, cell::ShardStateCell};
 use crate::{
     event::BROADCAST_ROOM,
-    handler::{Admission, ConnectError, ConnectRequest},
+    handler::{AdmittedClient, ConnectError, ConnectRequest},
     protocol::{reason::Reason, socket},
-    recovery::socket_state::{OwnedRecord, RecoveryState, ReturningClient, SocketStart},
+    recovery::socket_state::{
+        OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
+    },
     rejection_log::{self, Cause},
     shard::{
-        connections::RateLimitClass,
+        connections::HandshakeLimitStatus,
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,
         rooms::BarrierAction,
-        sockets::{ConnectBuffer, ConnectPhase, LinkedSocket, Socket},
+        sockets::{ConnectPhase, LinkedSocket, PreConnectBuffer, Socket},
     },
     transport::outbox::DropPolicy,
 };
 
 /// Maximum number of namespaces that one connection may join.
-const MAX_NAMESPACES: usize = 64;
+const MAX_NAMESPACES_PER_CONNECTION: usize = 64;
 
 /// The decision on a CONNECT: the client's identity and recovery state, or an error.
-type AdmissionResult = Result<(Admission, SocketStart), ConnectError>;
+type AdmissionResult = Result<(AdmittedClient, RecoveryStartMode), ConnectError>;
 
 /// Handles a CONNECT: authenticates, joins rooms, recovers missed events, and replies. Returns
 /// `None` if the client was rejected or disconnected meanwhile.
-async fn run_connect(
-    state: StateCell,
+async fn run_namespace_connect(
+    state: ShardStateCell,
     connection: ConnectionKey,
     request: ConnectRequest,
 ) -> Option<()> {
     let namespace = request.namespace.clone();
-    let keeps_auth = state.borrow().plane.handler.keeps_auth();
-    let auth = request.auth.clone().filter(|_| keeps_auth);
+    let keeps_auth = state
+        .borrow()
+        .data_plane
+        .client_handler
+        .keeps_auth_payload();
+    let auth = request.auth_payload.clone().filter(|_| keeps_auth);
     let mut outcome = decide_admission(&state, connection, request).await?;
     loop {
         let (admission, start) = state
             .borrow_mut()
-            .apply_admission(connection, &namespace, outcome)?;
+            .apply_admission_decision(connection, &namespace, outcome)?;
         let entered = (namespace.clone(), auth.clone());
         let (socket, returning) = state
             .borrow_mut()
             .create_socket(connection, entered, admission, start)?;
         let missed = match returning {
             None => {
-                state.borrow_mut().write_record(socket);
-                wait_for_record_commit(&state, socket).await?;
+                state.borrow_mut().write_recovery_record(socket);
+                wait_for_recovery_record_commit(&state, socket).await?;
                 None
             }
             Some(returning) => {
-                wait_for_peer_acks(&state, socket).await?;
-                match state.read_missed(socket, returning).await? {
+                wait_for_peer_room_acks(&state, socket).await?;
+                match state.read_missed_events(socket, returning).await? {
                     Ok(missed) => Some(missed),
                     // Recovery is impossible, so start over as a new client.
                     Err(fresh_start) => {
@@ -79,81 +86,88 @@ async fn run_connect(
                 }
             }
         };
-        let decision = state.borrow_mut().request_approval(socket);
+        let decision = state.borrow_mut().request_connect_approval(socket);
         if let Some(decision) = decision {
             decision.await.ok()?;
             // The application may have joined the socket to more rooms.
-            wait_for_record_commit(&state, socket).await?;
+            wait_for_recovery_record_commit(&state, socket).await?;
         }
         state
             .borrow_mut()
-            .step(|state| state.complete_connect(socket, missed));
+            .run_step_and_flush(|state| state.complete_connect(socket, missed));
         return Some(());
     }
 }
 
 /// Authenticates a CONNECT, on the shard if possible and otherwise on the control plane.
 async fn decide_admission(
-    state: &StateCell,
+    state: &ShardStateCell,
     connection: ConnectionKey,
     request: ConnectRequest,
 ) -> Option<AdmissionResult> {
-    let plane = state.borrow().plane.clone();
-    match catch_unwind(AssertUnwindSafe(|| admit::admit_now(&plane, &request))) {
+    let plane = state.borrow().data_plane.clone();
+    match catch_unwind(AssertUnwindSafe(|| {
+        admit::try_admit_without_waiting(&plane, &request)
+    })) {
         Ok(Some(outcome)) => return Some(outcome),
         Ok(None) => state
             .borrow_mut()
             .connections
             .get_mut(connection)?
-            .machine
+            .state_machine
             .on_admission_started(),
         Err(_) => {
-            state.borrow_mut().counters.panics += 1;
-            state.borrow_mut().close(connection, Reason::Unavailable);
+            state.borrow_mut().counters.handler_panic_count += 1;
+            state
+                .borrow_mut()
+                .close_connection(connection, Reason::Unavailable);
             return None;
         }
     }
-    let work = async move { admit::admit(&plane, request).await };
+    let work = async move { admit::admit_client(&plane, request).await };
     state.run_on_control_plane(connection, work).await
 }
 
 /// Waits until a socket's feeds have started, its record is committed, and peers have acknowledged
 /// its rooms.
-async fn wait_for_record_commit(state: &StateCell, socket: SocketKey) -> Option<()> {
+async fn wait_for_recovery_record_commit(state: &ShardStateCell, socket: SocketKey) -> Option<()> {
     loop {
-        let write_done = state.borrow_mut().sockets.write_waiter(socket)?;
+        let write_done = state
+            .borrow_mut()
+            .sockets
+            .watch_recovery_record_write(socket)?;
         match write_done {
             // The sender signals by being dropped.
             Some(write_done) => drop(write_done.await),
-            None => return wait_for_peer_acks(state, socket).await,
+            None => return wait_for_peer_room_acks(state, socket).await,
         }
     }
 }
 
 /// Waits until peers have acknowledged a socket's rooms, because an emit may be accepted on any
 /// node.
-async fn wait_for_peer_acks(state: &StateCell, socket: SocketKey) -> Option<()> {
+async fn wait_for_peer_room_acks(state: &ShardStateCell, socket: SocketKey) -> Option<()> {
     let (tx, rx) = oneshot::channel();
     state
         .borrow_mut()
-        .run_after_barrier(socket, BarrierAction::Wake(tx));
+        .run_after_peers_ack_rooms(socket, BarrierAction::WakeTask(tx));
     rx.await.ok()
 }
 
 impl ShardState {
-    /// Validates a CONNECT packet and spawns `run_connect` for it.
-    pub(super) fn handle_connect(
+    /// Validates a CONNECT packet and spawns `run_namespace_connect` for it.
+    pub(super) fn handle_connect_packet(
         &mut self,
         key: ConnectionKey,
         namespace: String,
         auth: Option<String>,
     ) {
-        let plane = self.plane.clone();
+        let plane = self.data_plane.clone();
         if plane.is_draining() {
-            return self.close(key, Reason::ShuttingDown);
+            return self.close_connection(key, Reason::ShuttingDown);
         }
-        if plane.handler.namespace(&namespace).is_none() {
-            self.metrics.record_connect(ConnectOutcome::Refused);
+        if plane.client_handler.namespace_rules(&namespace).is_none() {
+            self.metrics.record_connect_outcome(ConnectOutcome::Refused);
             if let Some(connection) = self.connections.get_mut(key) {
                 let (name, ip) = (
                     rejection_log::redact_path(&namespace),
@@ -161,40 +175,45 @@ impl ShardState {
                 );
                 rejection_log::log_rejection(Cause::Namespace, || format!("{name} from {ip}"));
             }
-            let error_frame = socket::connect_error(&namespace, "Invalid namespace", None);
-            return self.send(key, &[error_frame], DropPolicy::Never);
+            let error_frame = socket::encode_connect_error(&namespace, "Invalid namespace", None);
+            return self.send_frames(key, &[error_frame], DropPolicy::Never);
         }
-        let joined = self.socket_in(key, &namespace).is_some();
+        let joined = self.socket_in_namespace(key, &namespace).is_some();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if plane.handler.is_linked(&namespace) && connection.handshake.headers.is_none() {
+        if plane.client_handler.is_namespace_linked(&namespace)
+            && connection.handshake.headers.is_none()
+        {
             // The connection predates the first linked server, so the headers that the server needs
             // were not retained.
-            return self.close(key, Reason::Unavailable);
+            return self.close_connection(key, Reason::Unavailable);
         }
-        let joining = connection.joining.iter().any(|other| **other == *namespace);
-        let namespace_count = connection.sockets.len() + connection.joining.len();
-        if joined || joining || namespace_count >= MAX_NAMESPACES {
-            return self.close(key, Reason::ParseError);
+        let joining = connection
+            .connecting_namespaces
+            .iter()
+            .any(|other| **other == *namespace);
+        let namespace_count = connection.sockets.len() + connection.connecting_namespaces.len();
+        if joined || joining || namespace_count >= MAX_NAMESPACES_PER_CONNECTION {
+            return self.close_connection(key, Reason::ParseError);
         }
         let namespace: Arc<str> = namespace.into();
-        connection.joining.push(namespace.clone());
+        connection.connecting_namespaces.push(namespace.clone());
         let handshake = connection.handshake.clone();
         // The packet's decoder has checked the syntax.
-        let auth = auth.and_then(|auth| RawValue::from_string(auth).ok());
+        let auth_payload = auth.and_then(|auth| RawValue::from_string(auth).ok());
         let request = ConnectRequest {
             namespace,
-            auth,
+            auth_payload,
             handshake,
         };
         if let Some(state) = self.state_cell() {
             tokio::task::spawn_local(async move {
-                let mut connecting = pin!(run_connect(state.clone(), key, request));
+                let mut connecting = pin!(run_namespace_connect(state.clone(), key, request));
                 let first_poll = poll_fn(|cx| Poll::Ready(connecting.as_mut().poll(cx))).await;
                 state
                     .borrow_mut()
-                    .step(|state| state.resume_after_connect(key));
+                    .run_step_and_flush(|state| state.resume_reading_after_connect(key));
                 if first_poll.is_pending() {
                     connecting.await;
                 }
@@ -204,39 +223,43 @@ impl ShardState {
 
     /// Applies the decision on a CONNECT. Returns `None` if the client was rejected, deferred or is
     /// gone.
-    fn apply_admission(
+    fn apply_admission_decision(
         &mut self,
         key: ConnectionKey,
         namespace: &Arc<str>,
         outcome: AdmissionResult,
-    ) -> Option<(Admission, SocketStart)> {
+    ) -> Option<(AdmittedClient, RecoveryStartMode)> {
         let connection = self.connections.get_mut(key);
         let connecting = connection.and_then(|connection| {
-            let at = connection.joining.iter().position(|it| it == namespace)?;
-            connection.joining.swap_remove(at);
+            let at = connection
+                .connecting_namespaces
+                .iter()
+                .position(|it| it == namespace)?;
+            connection.connecting_namespaces.swap_remove(at);
             Some(connection)
         });
         let Some(connection) = connecting else {
             // The client disconnected or left the namespace meanwhile.
             if let Ok((admission, start)) = &outcome {
-                self.abandon_takeover((admission, start));
+                self.release_claimed_recovery_record((admission, start));
             }
             return None;
         };
-        let rate_limit_class = connection.rate_limit_class;
+        let rate_limit_class = connection.handshake_limit_status;
         let (admission, start) = match outcome {
             Ok(accepted) => accepted,
             Err(ConnectError::Permanent { message, data }) => {
-                self.metrics.record_connect(ConnectOutcome::Refused);
+                self.metrics.record_connect_outcome(ConnectOutcome::Refused);
                 let data = data.as_deref().map(RawValue::get);
-                let error_frame = socket::connect_error(namespace, &message, data);
-                self.send(key, &[error_frame], DropPolicy::Never);
-                self.arm_rejection_timeout(key);
+                let error_frame = socket::encode_connect_error(namespace, &message, data);
+                self.send_frames(key, &[error_frame], DropPolicy::Never);
+                self.schedule_close_after_rejection(key);
                 return None;
             }
             Err(ConnectError::Transient(reason)) => {
-                self.metrics.record_connect(ConnectOutcome::Deferred);
-                self.close(key, reason);
+                self.metrics
+                    .record_connect_outcome(ConnectOutcome::Deferred);
+                self.close_connection(key, reason);
                 return None;
             }
         };
@@ -244,18 +267,22 @@ impl ShardState {
             // The session ended during admission; the retry will be rejected.
             Some(Reason::Unavailable)
         } else {
-            let is_returning = matches!(start, SocketStart::Returning(_));
-            (rate_limit_class == RateLimitClass::RecoveryOnly && !is_returning)
+            let is_returning = matches!(start, RecoveryStartMode::ResumeFromRecord(_));
+            (rate_limit_class == HandshakeLimitStatus::OverLimitUnlessRecovering && !is_returning)
                 .then_some(Reason::RateLimited)
         };
         if let Some(reason) = defer_reason {
-            self.metrics.record_connect(ConnectOutcome::Deferred);
-            self.abandon_takeover((&admission, &start));
-            self.close(key, reason);
+            self.metrics
+                .record_connect_outcome(ConnectOutcome::Deferred);
+            self.release_claimed_recovery_record((&admission, &start));
+            self.close_connection(key, reason);
             return None;
         }
-        self.connections.get_mut(key)?.machine.on_joined();
-        self.connections.rearm(key, &mut self.timers);
+        self.connections
+            .get_mut(key)?
+            .state_machine
+            .on_namespace_joined();
+        self.connections.rearm_timer(key, &mut self.timers);
         Some((admission, start))
     }
 
@@ -263,90 +290,109 @@ impl ShardState {
     /// client.
     fn create_socket(
         &mut self,
-        connection: ConnectionKey,
-        (name, auth): (Arc<str>, Option<Box<RawValue>>),
-        admission: Admission,
-        start: SocketStart,
+        connection_key: ConnectionKey,
+        (name, auth_payload): (Arc<str>, Option<Box<RawValue>>),
+        admission: AdmittedClient,
+        start: RecoveryStartMode,
     ) -> Option<(SocketKey, Option<Box<ReturningClient>>)> {
-        let namespaces = &self.plane.room_index.namespaces;
-        let rules = self.plane.handler.namespace(&name);
-        let namespace = match rules.is_some_and(|rules| rules.is_static) {
-            true => namespaces.intern(&name),
-            false => namespaces.acquire(&name),
+        let namespaces = &self.data_plane.room_index.namespaces;
+        let rules = self.data_plane.client_handler.namespace_rules(&name);
+        let namespace = match rules.is_some_and(|rules| rules.is_configured_by_name) {
+            true => namespaces.get_or_create_id(&name),
+            false => namespaces.get_or_create_id_and_add_socket(&name),
         };
         let Some(namespace) = namespace else {
-            self.metrics.record_connect(ConnectOutcome::Deferred);
-            self.abandon_takeover((&admission, &start));
-            self.close(connection, Reason::Unavailable);
+            self.metrics
+                .record_connect_outcome(ConnectOutcome::Deferred);
+            self.release_claimed_recovery_record((&admission, &start));
+            self.close_connection(connection_key, Reason::Unavailable);
             return None;
         };
         let user = admission.user.as_deref();
         let (id, record, rooms) = match &start {
-            SocketStart::NoRecovery => (self.plane.ids.socket(), None, admission.rooms),
-            SocketStart::Fresh {
-                pid,
-                owner,
-                stale_offset,
+            RecoveryStartMode::NoRecovery => (
+                self.data_plane.id_generator.new_socket_id(),
+                None,
+                admission.initial_rooms,
+            ),
+            RecoveryStartMode::NewRecord {
+                private_session_id,
+                owning_connection,
+                previous_session_offset,
             } => {
-                let record = OwnedRecord::fresh(pid.clone(), *owner, user, stale_offset.clone());
-                (self.plane.ids.socket(), Some(record), admission.rooms)
+                let record = OwnedRecoveryRecord::new_unwritten(
+                    private_session_id.clone(),
+                    *owning_connection,
+                    user,
+                    previous_session_offset.clone(),
+                );
+                (
+                    self.data_plane.id_generator.new_socket_id(),
+                    Some(record),
+                    admission.initial_rooms,
+                )
             }
-            SocketStart::Returning(returning) => {
-                let record = OwnedRecord::taken_over(returning, user);
+            RecoveryStartMode::ResumeFromRecord(returning) => {
+                let record = OwnedRecoveryRecord::taken_over(returning, user);
                 let rooms = returning.rooms.iter();
                 let rooms = rooms.map(|room| Arc::from(room.as_str())).collect();
-                (Arc::from(returning.sid.as_str()), Some(record), rooms)
+                (Arc::from(returning.socket_id.as_str()), Some(record), rooms)
             }
         };
-        let linked = self.plane.handler.is_linked(&name);
-        let linked = linked.then(|| {
-            let servers = &self.plane.linked_servers;
-            let events = servers.settings.events_per_second;
+        let linked = self.data_plane.client_handler.is_namespace_linked(&name);
+        let linked_server_state = linked.then(|| {
+            let servers = &self.data_plane.linked_servers;
+            let events = servers.settings.max_events_per_second;
             Box::new(match &start {
-                SocketStart::Returning(_) => LinkedSocket::recovered(events, servers, &id),
+                RecoveryStartMode::ResumeFromRecord(_) => {
+                    LinkedSocket::new_recovered(events, servers, &id)
+                }
                 _ => LinkedSocket::new(events),
             })
         });
-        let owner = record.as_ref().map(|record| record.owner);
+        let owner = record.as_ref().map(|record| record.owning_connection);
         let index = self.sockets.insert(Socket {
             generation: 0,
             id,
             namespace,
             namespace_name: name,
-            connection,
+            connection_key,
             user: admission.user,
-            session: admission.session,
-            expires_ms: admission.expires_ms,
-            recovered: false,
-            recovery: record.map(|record| Box::new(RecoveryState::with_record(record))),
-            interest_seq: 0,
-            connect_buffer: Some(ConnectBuffer::default()),
+            session: admission.session_id,
+            session_expires_at_ms: admission.session_expires_at_ms,
+            is_recovered: false,
+            recovery_state: record
+                .map(|record| Box::new(RecoveryState::with_recovery_record(record))),
+            room_announcement_seq: 0,
+            pre_connect_buffer: Some(PreConnectBuffer::default()),
             snapshot_buffer: None,
-            acks: HashMap::new(),
-            auth,
-            phase: ConnectPhase::Preparing,
-            linked,
+            pending_acks: HashMap::new(),
+            auth_payload,
+            connect_phase: ConnectPhase::NotYetAnnounced,
+            linked_server_state,
         });
-        self.metrics.sockets.fetch_add(1, Relaxed);
+        self.metrics.socket_count.fetch_add(1, Relaxed);
         if let Some(owner) = owner {
-            self.recovery.add_owner(owner, index);
+            self.recovery_tracker.add_record_owner(owner, index);
         }
         self.connections
-            .get_mut(connection)?
+            .get_mut(connection_key)?
             .sockets
             .push((namespace, index));
-        self.join(index, &Arc::from(BROADCAST_ROOM));
+        self.join_room(index, &Arc::from(BROADCAST_ROOM));
         for room in &rooms {
-            self.join(index, room);
+            self.join_room(index, room);
         }
-        self.follow_own_room(index);
+        self.subscribe_to_socket_id_room(index);
         let key = self.sockets.key_of(index);
-        let SocketStart::Returning(returning) = start else {
+        let RecoveryStartMode::ResumeFromRecord(returning) = start else {
             return Some((key, None));
         };
         // Block writes from now on: a record written before the missed events are read would reset
         // the rooms' start positions.
-        self.sockets.recovery_mut(key)?.begin_reading();
+        self.sockets
+            .recovery_state_mut(key)?
+            .begin_reading_missed_events();
         Some((key, Some(returning)))
     }
 }

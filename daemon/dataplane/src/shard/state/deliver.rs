@@ -8,7 +8,7 @@ use std::{slice, sync::Arc, time::Instant};
 
 use super::ShardState;
 use crate::{
-    event::{AckReport, Delivery, Emit},
+    event::{AckReport, DeliveryMode, EncodedEmit},
     protocol::reason::Reason,
     shard::{
         keys::SocketIndex,
@@ -19,126 +19,145 @@ use crate::{
 
 impl ShardState {
     /// Delivers an emit to its recipients on this shard.
-    pub(super) fn emit(&mut self, emit: &Arc<Emit>) {
-        let before = self.counters.deliveries;
-        self.dispatch_emit(emit);
-        if self.counters.deliveries > before {
-            self.delivery.track_unflushed(slice::from_ref(emit));
+    pub(super) fn deliver_emit(&mut self, emit: &Arc<EncodedEmit>) {
+        let before = self.counters.delivery_count;
+        self.dispatch_by_delivery_mode(emit);
+        if self.counters.delivery_count > before {
+            self.delivery.record_emit_start_times(slice::from_ref(emit));
         }
     }
 
-    fn dispatch_emit(&mut self, emit: &Arc<Emit>) {
-        match &emit.delivery {
-            Delivery::Conflated { .. } => self.conflate(emit, Instant::now()),
-            Delivery::Acknowledged(call) => {
+    fn dispatch_by_delivery_mode(&mut self, emit: &Arc<EncodedEmit>) {
+        match &emit.delivery_mode {
+            DeliveryMode::Conflated { .. } => self.conflate_emit(emit, Instant::now()),
+            DeliveryMode::AckRequested(call) => {
                 let call = call.clone();
-                let sent = self.deliver_with_ack(emit);
-                let _ = call.reports.send(AckReport::Sent(sent));
+                let sent = self.deliver_with_ack_request(emit);
+                let _ = call.report_tx.send(AckReport::SentToSockets(sent));
             }
-            Delivery::Live | Delivery::Volatile | Delivery::Recoverable { .. } => {
-                self.deliver(emit);
+            DeliveryMode::Live | DeliveryMode::Volatile | DeliveryMode::Recoverable { .. } => {
+                self.deliver_to_recipients(emit);
             }
         }
     }
 
-    fn deliver(&mut self, emit: &Arc<Emit>) {
-        let targets = self.begin_delivery(slice::from_ref(emit));
+    fn deliver_to_recipients(&mut self, emit: &Arc<EncodedEmit>) {
+        let targets = self.select_and_report_recipients(slice::from_ref(emit));
         for index in &targets {
-            self.deliver_to(*index, emit);
+            self.deliver_to_socket(*index, emit);
         }
-        self.delivery.recycle_recipients(targets);
+        self.delivery.recycle_recipient_list(targets);
     }
 
     /// Delivers an emit that requests acknowledgements, and returns the recipients' ids.
-    fn deliver_with_ack(&mut self, emit: &Arc<Emit>) -> Vec<Arc<str>> {
-        let targets = self.begin_delivery(slice::from_ref(emit));
+    fn deliver_with_ack_request(&mut self, emit: &Arc<EncodedEmit>) -> Vec<Arc<str>> {
+        let targets = self.select_and_report_recipients(slice::from_ref(emit));
         let mut sent = Vec::with_capacity(targets.len());
         for index in &targets {
-            self.deliver_to(*index, emit);
-            if let Some(socket) = self.sockets.at(*index) {
+            self.deliver_to_socket(*index, emit);
+            if let Some(socket) = self.sockets.get_by_index(*index) {
                 sent.push(socket.id.clone());
             }
         }
-        self.delivery.recycle_recipients(targets);
+        self.delivery.recycle_recipient_list(targets);
         sent
     }
 
     /// Returns the recipients that `emits` share, and reports the delivery to the Admin UI.
-    fn begin_delivery(&mut self, emits: &[Arc<Emit>]) -> Vec<SocketIndex> {
+    fn select_and_report_recipients(&mut self, emits: &[Arc<EncodedEmit>]) -> Vec<SocketIndex> {
         let targets = self
             .delivery
             .select_recipients(&emits[0], &self.rooms, &self.sockets);
-        self.admin
-            .report_sent(&targets, emits, &self.sockets, &self.plane.room_index);
+        self.admin_reporter.report_sent_emits(
+            &targets,
+            emits,
+            &self.sockets,
+            &self.data_plane.room_index,
+        );
         targets
     }
 
     /// Delivers an emit to one socket, or buffers it during a CONNECT or a snapshot.
-    pub(super) fn deliver_to(&mut self, index: SocketIndex, emit: &Arc<Emit>) {
-        let Some(socket) = self.sockets.at_mut(index) else {
+    pub(super) fn deliver_to_socket(&mut self, index: SocketIndex, emit: &Arc<EncodedEmit>) {
+        let Some(socket) = self.sockets.get_by_index_mut(index) else {
             return;
         };
-        let connection = socket.connection;
-        if let Some(held) = &mut socket.connect_buffer {
+        let connection = socket.connection_key;
+        if let Some(held) = &mut socket.pre_connect_buffer {
             if held.push(BufferedItem::Emit(emit.clone())) > MAX_BUFFERED_BYTES {
-                self.close(connection, Reason::Unavailable);
+                self.close_connection(connection, Reason::Unavailable);
             }
             return;
         }
         if let Some(buffer) = &mut socket.snapshot_buffer
-            && buffer.must_buffer(emit)
+            && buffer.must_buffer_emit(emit)
         {
             if buffer.push(emit.clone()) > MAX_BUFFERED_BYTES {
-                self.close(connection, Reason::Unavailable);
+                self.close_connection(connection, Reason::Unavailable);
             }
             return;
         }
-        if let Delivery::Recoverable {
+        if let DeliveryMode::Recoverable {
             offset,
-            copy_id: Some(id),
-        } = &emit.delivery
-            && let Some(recovery) = &mut socket.recovery
+            multi_room_emit_id: Some(id),
+        } = &emit.delivery_mode
+            && let Some(recovery) = &mut socket.recovery_state
         {
             let room = &emit.rooms[0];
-            if !self
-                .recovery
-                .receive_copy(recovery, id, room, offset.position)
-            {
+            if !self.recovery_tracker.mark_multi_room_emit_received(
+                recovery,
+                id,
+                room,
+                offset.position,
+            ) {
                 // The socket already got this emit through another room.
-                recovery.advance(room, *offset);
+                recovery.try_advance_cursor(room, *offset);
                 return;
             }
         }
-        let policy = match &emit.delivery {
-            Delivery::Live | Delivery::Acknowledged(_) | Delivery::Recoverable { .. } => {
-                DropPolicy::Never
+        let policy = match &emit.delivery_mode {
+            DeliveryMode::Live
+            | DeliveryMode::AckRequested(_)
+            | DeliveryMode::Recoverable { .. } => DropPolicy::Never,
+            DeliveryMode::Volatile => DropPolicy::WhenFull,
+            DeliveryMode::Conflated { conflation_key, .. } => {
+                DropPolicy::ReplaceByKey(*conflation_key)
             }
-            Delivery::Volatile => DropPolicy::Volatile,
-            Delivery::Conflated { key, .. } => DropPolicy::Conflate(*key),
         };
-        if let Delivery::Acknowledged(call) = &emit.delivery {
-            socket.acks.insert(call.id, call.clone());
+        if let DeliveryMode::AckRequested(call) = &emit.delivery_mode {
+            socket.pending_acks.insert(call.packet_id, call.clone());
         }
-        self.counters.deliveries += 1;
-        let recovery = socket.recovery.as_mut();
-        match (&emit.delivery, recovery.filter(|it| it.has_record())) {
-            (Delivery::Recoverable { offset, .. }, Some(recovery)) => {
+        self.counters.delivery_count += 1;
+        let recovery = socket.recovery_state.as_mut();
+        match (
+            &emit.delivery_mode,
+            recovery.filter(|it| it.has_recovery_record()),
+        ) {
+            (DeliveryMode::Recoverable { offset, .. }, Some(recovery)) => {
                 // A log entry always has exactly one room.
-                if !recovery.advance(&emit.rooms[0], *offset) {
+                if !recovery.try_advance_cursor(&emit.rooms[0], *offset) {
                     return;
                 }
-                match emit.body.offset_frames() {
-                    Some(frames) if recovery.cursor().is_exactly(*offset) => {
-                        self.send(connection, frames, policy);
+                match emit.encoded_event.frames_with_log_offset() {
+                    Some(frames) if recovery.cursor().equals_single_offset(*offset) => {
+                        self.send_frames(connection, frames, policy);
                     }
                     _ => {
-                        let frames = emit.body.frames_with_cursor(recovery.cursor());
-                        self.send(connection, &frames, policy);
+                        let frames = emit.encoded_event.frames_with_cursor(recovery.cursor());
+                        self.send_frames(connection, &frames, policy);
                     }
                 }
             }
-            (_, Some(_)) => self.send(connection, emit.body.pid_frames(), policy),
-            (_, None) => self.send(connection, emit.body.plain_frames(), policy),
+            (_, Some(_)) => self.send_frames(
+                connection,
+                emit.encoded_event.frames_for_recovery_clients(),
+                policy,
+            ),
+            (_, None) => self.send_frames(
+                connection,
+                emit.encoded_event.frames_without_recovery(),
+                policy,
+            ),
         }
     }
 }

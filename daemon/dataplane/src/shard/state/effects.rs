@@ -29,25 +29,28 @@ impl ShardState {
         index: SocketIndex,
         decide: impl FnOnce(&mut SocketContext<'_>),
     ) {
-        let rooms: Vec<Arc<str>> = self.rooms.of(index).cloned().collect();
+        let rooms: Vec<Arc<str>> = self.rooms.rooms_of_socket(index).cloned().collect();
         let mut effects = Vec::new();
-        let outcome = self.sockets.view(index, &self.connections).map(|socket| {
-            let mut context = SocketContext {
-                socket,
-                rooms: &rooms,
-                effects: &mut effects,
-            };
-            catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
-        });
+        let outcome = self
+            .sockets
+            .socket_view_for_handler(index, &self.connections)
+            .map(|socket| {
+                let mut context = SocketContext {
+                    socket,
+                    rooms: &rooms,
+                    requested_effects: &mut effects,
+                };
+                catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
+            });
         match outcome {
             Some(Ok(())) => {
                 let key = self.sockets.key_of(index);
                 self.apply_effects(key, effects);
             }
             Some(Err(_)) => {
-                self.counters.panics += 1;
-                let connection = self.sockets[index].connection;
-                self.close(connection, Reason::ForcedClose);
+                self.counters.handler_panic_count += 1;
+                let connection = self.sockets[index].connection_key;
+                self.close_connection(connection, Reason::ForcedClose);
             }
             None => {}
         }
@@ -56,12 +59,12 @@ impl ShardState {
     /// Applies effects in order. An acknowledgement that follows a room change waits until the
     /// socket's record is committed and peers know of the change.
     pub(in crate::shard) fn apply_effects(&mut self, key: SocketKey, effects: Vec<Effect>) {
-        self.run_effects(key, effects, false);
+        self.apply_effects_inner(key, effects, false);
     }
 
     /// Implements `apply_effects`. If `joins_confirmed`, acknowledgements do not wait for joins
     /// that preceded this call.
-    pub(super) fn run_effects(
+    pub(super) fn apply_effects_inner(
         &mut self,
         key: SocketKey,
         effects: Vec<Effect>,
@@ -74,26 +77,29 @@ impl ShardState {
                 return;
             }
             match effect {
-                Effect::Join(room) => match RoomName::new(room) {
-                    Ok(room) if self.join_or_rejoin(key, &room) => {
+                Effect::JoinRoom(room) => match RoomName::new(room) {
+                    Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
                         rooms_changed = true;
-                        self.notify_room_change(key, &room, true);
+                        self.notify_server_of_room_change(key, &room, true);
                     }
                     Ok(_) => {}
                     Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
                 },
-                Effect::Leave(room) => {
-                    if self.leave_after_commit(key, &room) {
+                Effect::LeaveRoom(room) => {
+                    if self.leave_room_after_record_commit(key, &room) {
                         rooms_changed = true;
-                        self.notify_room_change(key, &room, false);
+                        self.notify_server_of_room_change(key, &room, false);
                     }
                 }
-                Effect::Snapshot { rooms, work } => {
+                Effect::ReadAndSendSnapshot {
+                    buffered_rooms,
+                    read_snapshot,
+                } => {
                     if std::mem::take(&mut rooms_changed) {
                         must_wait = true;
-                        self.write_record(key);
+                        self.write_recovery_record(key);
                     }
-                    self.schedule_snapshot(key, rooms, work);
+                    self.schedule_snapshot(key, buffered_rooms, read_snapshot);
                 }
                 Effect::Ack {
                     id,
@@ -102,25 +108,27 @@ impl ShardState {
                 } => {
                     if std::mem::take(&mut rooms_changed) {
                         must_wait = true;
-                        self.write_record(key);
+                        self.write_recovery_record(key);
                     }
                     self.queue_ack(key, id, &args, &attachments, must_wait);
                 }
-                Effect::Emit(event) => self.emit_to(key, &event),
-                Effect::Disconnect { close } => self.disconnect(key, close),
-                Effect::Admit => self.approve(key),
-                Effect::Reject { message, data } => {
-                    self.reject(key, &message, Some(data.get()));
+                Effect::EmitToSocket(event) => self.emit_to_socket(key, &event),
+                Effect::Disconnect { close_connection } => {
+                    self.disconnect_socket(key, close_connection)
                 }
-                Effect::Defer => self.defer_connect(key),
-                Effect::WithSender(take) => take(self.effect_sender(key)),
-                Effect::Broadcast(request) => self.broadcast(request),
-                Effect::Spawn(work) => self.spawn_handler_work(key, work),
-                Effect::Callback(decision) => self.call_handler(key.index, decision),
+                Effect::AdmitClient => self.approve_socket(key),
+                Effect::RejectClient { message, data } => {
+                    self.reject_socket(key, &message, Some(data.get()));
+                }
+                Effect::CloseForRetry => self.close_for_connect_retry(key),
+                Effect::ProvideEffectSender(take) => take(self.make_effect_sender(key)),
+                Effect::Broadcast(request) => self.queue_handler_broadcast(request),
+                Effect::SpawnTask(work) => self.submit_handler_job(key, work),
+                Effect::RunCallback(decision) => self.call_handler(key.index, decision),
             }
         }
         if rooms_changed {
-            self.write_record(key);
+            self.write_recovery_record(key);
         }
     }
 
@@ -135,60 +143,60 @@ impl ShardState {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let connection = socket.connection;
+        let connection = socket.connection_key;
         let args: Vec<&str> = args.iter().map(|arg| arg.get()).collect();
         let frames = socket::encode_ack(&socket.namespace_name, id, &args, attachments);
         match must_wait {
-            true => self.run_after_barrier(key, BarrierAction::SendAck(frames)),
-            false => self.send(connection, &frames, DropPolicy::Never),
+            true => self.run_after_peers_ack_rooms(key, BarrierAction::SendAck(frames)),
+            false => self.send_frames(connection, &frames, DropPolicy::Never),
         }
     }
 
     /// Sends a live event to one socket.
-    fn emit_to(&mut self, key: SocketKey, event: &Event) {
+    fn emit_to_socket(&mut self, key: SocketKey, event: &Event) {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let connection = socket.connection;
+        let connection = socket.connection_key;
         let body = EncodedEvent::new(&socket.namespace_name, event, None);
-        self.admin.report_handler_emit(socket, event);
-        let frames = if socket.has_record() {
-            body.pid_frames()
+        self.admin_reporter.report_handler_emit(socket, event);
+        let frames = if socket.has_recovery_record() {
+            body.frames_for_recovery_clients()
         } else {
-            body.plain_frames()
+            body.frames_without_recovery()
         };
-        self.send(connection, frames, DropPolicy::Never);
+        self.send_frames(connection, frames, DropPolicy::Never);
     }
 
-    fn effect_sender(&self, socket: SocketKey) -> EffectSender {
-        let shard = self.plane.shards[self.index].clone();
+    fn make_effect_sender(&self, socket: SocketKey) -> EffectSender {
+        let shard = self.data_plane.shards[self.index].clone();
         EffectSender::new(move |effects| {
             let shard = shard.clone();
             Box::pin(async move {
-                let done = Command::Effects {
+                let done = Command::ApplyHandlerEffects {
                     socket,
                     effects,
                     snapshot_id: None,
                 };
                 let _ = shard.mailbox.send(done).await;
                 // A client is waiting, so skip the cooldown.
-                shard.metrics.mark_urgent();
-                shard.wake.notify_one();
+                shard.metrics.request_flush_cooldown_skip();
+                shard.loop_waker.notify_one();
             })
         })
     }
 
-    fn broadcast(&mut self, request: EmitRequest) {
-        if self.plane.emits.try_send(request).is_err() {
+    fn queue_handler_broadcast(&mut self, request: EmitRequest) {
+        if self.data_plane.handler_emit_tx.try_send(request).is_err() {
             tracing::warn!("the handlers' emit queue is full; an emit was dropped");
         }
     }
 
-    fn spawn_handler_work(&mut self, socket: SocketKey, work: BoxFuture<Vec<Effect>>) {
-        let mailbox = self.plane.shards[self.index].mailbox.clone();
+    fn submit_handler_job(&mut self, socket: SocketKey, work: BoxFuture<Vec<Effect>>) {
+        let mailbox = self.data_plane.shards[self.index].mailbox.clone();
         let work = async move {
             let effects = work.await;
-            let done = Command::Effects {
+            let done = Command::ApplyHandlerEffects {
                 socket,
                 effects,
                 snapshot_id: None,
@@ -196,6 +204,6 @@ impl ShardState {
             let _ = mailbox.send(done).await;
         };
         // Not tied to the connection: the request completes even if the client disconnects.
-        self.submit_job(Box::pin(work), None);
+        self.submit_control_plane_job(Box::pin(work), None);
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::ShardState;
 use crate::{
-    linked_servers::message::{Packet, ToServer},
+    linked_servers::message::{MessageToServer, Packet},
     protocol::{reason::Reason, socket},
     shard::{
         connections::state_machine::IncomingPacket,
@@ -25,97 +25,121 @@ use crate::{
 impl ShardState {
     /// Asks a socket's linked server to approve its CONNECT.
     pub(super) fn request_server_approval(&mut self, key: SocketKey) {
-        let Some(connection) = self.sockets.get(key).map(|socket| socket.connection) else {
+        let Some(connection) = self.sockets.get(key).map(|socket| socket.connection_key) else {
             return;
         };
         if let Some(own) = self.connections.get_mut(connection) {
-            self.linked
-                .bind(connection, own, &self.plane.linked_servers, self.index);
+            self.linked_clients.bind_to_server(
+                connection,
+                own,
+                &self.data_plane.linked_servers,
+                self.index,
+            );
         }
-        let info = self
-            .sockets
-            .linked_info(key.index, &self.connections, &self.rooms);
+        let info =
+            self.sockets
+                .socket_info_for_linked_server(key.index, &self.connections, &self.rooms);
         if let Some(info) = info
-            && let Some(binding) = self.connections.binding(connection)
+            && let Some(binding) = self.connections.linked_server_binding(connection)
         {
-            binding.server().send(ToServer::Connect(Box::new(info)));
+            binding
+                .server()
+                .send(MessageToServer::SocketConnectRequest(Box::new(info)));
         }
     }
 
     /// Forwards a client's event to its server, and pauses the client when it reaches its rate
     /// limit.
-    pub(super) fn forward_event(
+    pub(super) fn forward_event_to_server(
         &mut self,
         key: ConnectionKey,
         index: SocketIndex,
         incoming: IncomingPacket,
     ) {
-        let linked = self.sockets[index].linked.as_mut();
-        if let Some(at) = linked.and_then(|linked| linked.count_event()) {
-            self.pause_until(key, at);
+        let linked = self.sockets[index].linked_server_state.as_mut();
+        if let Some(at) = linked.and_then(|linked| linked.apply_event_rate_limit()) {
+            self.pause_reading_until(key, at);
         }
-        let (count, data) = (incoming.attachments.len(), &incoming.data);
-        let text = socket::event_text(&incoming.namespace, incoming.id, count, data);
-        self.forward_packet(key, text, incoming.attachments);
+        let (count, data) = (incoming.attachments.len(), &incoming.json_payload);
+        let text = socket::encode_event_text(&incoming.namespace, incoming.ack_id, count, data);
+        self.forward_packet_to_server(key, text, incoming.attachments);
     }
 
     /// Forwards a client's acknowledgement to its server.
-    pub(super) fn forward_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
-        let (count, data) = (incoming.attachments.len(), &incoming.data);
-        let id = incoming.id.unwrap_or_default();
-        let text = socket::ack_text(&incoming.namespace, id, count, data);
-        self.forward_packet(key, text, incoming.attachments);
+    pub(super) fn forward_ack_to_server(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
+        let (count, data) = (incoming.attachments.len(), &incoming.json_payload);
+        let id = incoming.ack_id.unwrap_or_default();
+        let text = socket::encode_ack_text(&incoming.namespace, id, count, data);
+        self.forward_packet_to_server(key, text, incoming.attachments);
     }
 
-    fn forward_packet(&mut self, key: ConnectionKey, text: String, attachments: Vec<Bytes>) {
+    fn forward_packet_to_server(
+        &mut self,
+        key: ConnectionKey,
+        text: String,
+        attachments: Vec<Bytes>,
+    ) {
         let packet = Packet { text, attachments };
-        let limit = self.plane.linked_servers.settings.max_queue_bytes;
-        let Some(binding) = self.connections.binding(key) else {
+        let limit = self.data_plane.linked_servers.settings.max_queue_bytes;
+        let Some(binding) = self.connections.linked_server_binding(key) else {
             return;
         };
         if !binding
             .server()
-            .forward_packet(binding.client(), packet, limit)
+            .forward_packet(binding.client_number(), packet, limit)
         {
-            self.pause_for_queue_space(key);
+            self.pause_reading_for_server_queue(key);
         }
     }
 
     /// Notifies the server of a join or leave that it did not request.
-    pub(super) fn notify_room_change(&mut self, key: SocketKey, room: &Arc<str>, joined: bool) {
+    pub(super) fn notify_server_of_room_change(
+        &mut self,
+        key: SocketKey,
+        room: &Arc<str>,
+        joined: bool,
+    ) {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        if socket.linked.is_none() || !socket.phase.is_admitted() {
+        if socket.linked_server_state.is_none() || !socket.connect_phase.is_admitted() {
             return;
         }
-        if let Some(binding) = self.connections.binding(socket.connection) {
+        if let Some(binding) = self
+            .connections
+            .linked_server_binding(socket.connection_key)
+        {
             binding.notify_room_change(socket.namespace_name.clone(), room, joined);
         }
     }
 
     /// Notifies the server of a disconnect. Call before the socket leaves its rooms.
-    pub(super) fn notify_disconnect(&mut self, index: SocketIndex, reason: Reason) {
-        let Some(snapshot) = self
-            .sockets
-            .linked_info(index, &self.connections, &self.rooms)
+    pub(super) fn notify_server_of_disconnect(&mut self, index: SocketIndex, reason: Reason) {
+        let Some(snapshot) =
+            self.sockets
+                .socket_info_for_linked_server(index, &self.connections, &self.rooms)
         else {
             return;
         };
         let socket = &self.sockets[index];
-        let connection = socket.connection;
-        if snapshot.resumed && socket.has_record() && reason.is_recoverable() {
-            self.plane
+        let connection = socket.connection_key;
+        if snapshot.was_admitted_by_lost_server
+            && socket.has_recovery_record()
+            && reason.is_recoverable()
+        {
+            self.data_plane
                 .linked_servers
-                .retain_data(snapshot.id.clone(), snapshot.data.clone());
+                .retain_socket_data(snapshot.id.clone(), snapshot.socket_data.clone());
         }
-        let gone = ToServer::Disconnected {
-            client: snapshot.client,
+        let gone = MessageToServer::SocketDisconnected {
+            client_number: snapshot.client_number,
             namespace: snapshot.namespace.clone(),
             reason,
-            snapshot: snapshot.resumed.then(|| Box::new(snapshot)),
+            last_socket_info: snapshot
+                .was_admitted_by_lost_server
+                .then(|| Box::new(snapshot)),
         };
-        if let Some(binding) = self.connections.binding(connection) {
+        if let Some(binding) = self.connections.linked_server_binding(connection) {
             binding.server().send(gone);
         }
     }

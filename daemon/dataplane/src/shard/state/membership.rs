@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::ShardState;
 use crate::{
     event::{BROADCAST_ROOM, NamespaceId, RoomClass, RoomName},
-    room_index::RoomUser,
+    room_index::UserInRoom,
     shard::{
         keys::{SocketIndex, SocketKey},
         rooms::{JoinOutcome, LeaveOutcome, MAX_ROOMS_PER_SOCKET},
@@ -20,12 +20,13 @@ use crate::{
 
 impl ShardState {
     /// Adds a socket to a room. Returns `false` if it was already a member or is in too many rooms.
-    pub(super) fn join(&mut self, index: SocketIndex, room: &Arc<str>) -> bool {
+    pub(super) fn join_room(&mut self, index: SocketIndex, room: &Arc<str>) -> bool {
         let socket = &self.sockets[index];
         let (namespace, name) = (socket.namespace, &socket.namespace_name);
-        let plane = &self.plane;
+        let plane = &self.data_plane;
         let joined = self.rooms.join(namespace, room, index);
-        if joined == JoinOutcome::TooManyRooms && self.rooms.rejected_joins().is_power_of_two() {
+        if joined == JoinOutcome::TooManyRooms && self.rooms.rejected_join_count().is_power_of_two()
+        {
             let (socket, limit) = (&*socket.id, MAX_ROOMS_PER_SOCKET);
             tracing::warn!(
                 socket,
@@ -39,74 +40,90 @@ impl ShardState {
         ) {
             return false;
         }
-        let class = plane.handler.class(name, room);
-        if joined == JoinOutcome::FirstMember {
+        let class = plane.client_handler.room_class(name, room);
+        if joined == JoinOutcome::AddedAsFirstMember {
             let announce = || {
-                let interest_seq = plane.peers.announce_interest(name, room);
+                let interest_seq = plane.peers.announce_room_has_members(name, room);
                 if interest_seq > 0 && matches!(class, RoomClass::Conflated(_)) {
-                    plane.peers.first_members.push(name, room);
+                    plane.peers.latest_value_fetch_queue.push(name, room);
                 }
                 interest_seq
             };
             plane
                 .room_index
-                .registry
-                .add(namespace, room, self.index, announce);
+                .shards_by_room
+                .add_shard_to_room(namespace, room, self.index, announce);
         }
         if let Some((room_user, socket)) = self.presence_entry(index, room) {
-            plane.room_index.presence.enter(room_user, socket);
+            plane
+                .room_index
+                .presence
+                .on_socket_joined(room_user, socket);
         }
         if class == RoomClass::Recoverable {
             let socket = &mut self.sockets[index];
             // Subscribe now, even during a record write, so that the socket gets the very next
             // emit.
-            let is_due = socket.phase.is_known_to_app();
-            let joining = is_due.then(|| plane.recovery.listen(&socket.namespace_name, room));
-            let recovery = socket.recovery.get_or_insert_default();
-            recovery.join(room, joining);
+            let is_due = socket.connect_phase.is_known_to_app();
+            let joining = is_due.then(|| {
+                plane
+                    .recovery_service
+                    .subscribe_to_room(&socket.namespace_name, room)
+            });
+            let recovery = socket.recovery_state.get_or_insert_default();
+            recovery.join_room(room, joining);
         }
-        let plane = &self.plane;
+        let plane = &self.data_plane;
         if plane.peers.cluster().is_some() {
             // Wait for the room's announcement even if another socket caused it; it may still be
             // unacknowledged.
-            let interest_seq = plane.room_index.registry.interest_seq(namespace, room);
+            let interest_seq = plane
+                .room_index
+                .shards_by_room
+                .peer_announcement_seq(namespace, room);
             let socket = &mut self.sockets[index];
-            socket.interest_seq = socket.interest_seq.max(interest_seq);
+            socket.room_announcement_seq = socket.room_announcement_seq.max(interest_seq);
         }
         if self.sockets[index].is_connected() {
-            self.admin.report_joined(&self.sockets[index], room);
-            self.send_latest_value(index, namespace, room);
+            self.admin_reporter
+                .report_room_joined(&self.sockets[index], room);
+            self.send_latest_conflated_value(index, namespace, room);
         }
         true
     }
 
     /// Removes a socket from a room. Returns `false` if it was not a member.
-    pub(super) fn leave(&mut self, index: SocketIndex, room: &str) -> bool {
+    pub(super) fn leave_room(&mut self, index: SocketIndex, room: &str) -> bool {
         let namespace = self.sockets[index].namespace;
         match self.rooms.leave(namespace, room, index) {
             LeaveOutcome::NotMember => return false,
             LeaveOutcome::Removed => {}
-            LeaveOutcome::LastMember => self.on_room_emptied(namespace, room),
+            LeaveOutcome::RemovedLastMember => self.on_room_emptied(namespace, room),
         }
         if let Some((room_user, _)) = self.presence_entry(index, &Arc::from(room)) {
-            self.plane.room_index.presence.leave(&room_user);
+            self.data_plane
+                .room_index
+                .presence
+                .on_socket_left(&room_user);
         }
-        self.admin.report_left(&self.sockets[index], room);
+        self.admin_reporter
+            .report_room_left(&self.sockets[index], room);
         true
     }
 
     pub(super) fn on_room_emptied(&mut self, namespace: NamespaceId, room: &str) {
-        let plane = &self.plane;
+        let plane = &self.data_plane;
         let withdraw = || {
-            if let Some(name) = plane.room_index.namespaces.name(namespace) {
-                plane.peers.withdraw_interest(&name, room);
+            if let Some(name) = plane.room_index.namespaces.name_of(namespace) {
+                plane.peers.announce_room_is_empty(&name, room);
             }
         };
         plane
             .room_index
-            .registry
-            .remove(namespace, room, self.index, withdraw);
-        self.delivery.remove_room(namespace, room, &mut self.timers);
+            .shards_by_room
+            .remove_shard_from_room(namespace, room, self.index, withdraw);
+        self.delivery
+            .remove_conflated_room(namespace, room, &mut self.timers);
     }
 
     /// Returns a socket's presence key and id, if it has a user and the room has presence enabled.
@@ -114,11 +131,14 @@ impl ShardState {
         &self,
         index: SocketIndex,
         room: &Arc<str>,
-    ) -> Option<(RoomUser, &Arc<str>)> {
-        let socket = self.sockets.at(index)?;
+    ) -> Option<(UserInRoom, &Arc<str>)> {
+        let socket = self.sockets.get_by_index(index)?;
         let (namespace, user) = (&socket.namespace_name, socket.user.as_ref()?);
-        let has_presence = self.plane.handler.has_presence(namespace, room);
-        let room_user = || RoomUser {
+        let has_presence = self
+            .data_plane
+            .client_handler
+            .is_presence_enabled(namespace, room);
+        let room_user = || UserInRoom {
             namespace: namespace.clone(),
             room: room.clone(),
             user: user.clone(),
@@ -127,16 +147,16 @@ impl ShardState {
     }
 
     /// Joins a room, or cancels a pending leave. Returns whether the socket's rooms changed.
-    pub(super) fn join_or_rejoin(&mut self, key: SocketKey, room: &RoomName) -> bool {
-        let recovery = self.sockets.recovery_mut(key);
-        let stays = recovery.is_some_and(|recovery| recovery.rejoin(room));
+    pub(super) fn join_or_cancel_pending_leave(&mut self, key: SocketKey, room: &RoomName) -> bool {
+        let recovery = self.sockets.recovery_state_mut(key);
+        let stays = recovery.is_some_and(|recovery| recovery.cancel_room_leave(room));
         if stays && let Some((room_user, socket)) = self.presence_entry(key.index, room) {
-            self.plane
+            self.data_plane
                 .room_index
                 .presence
                 .resend_user_list(&room_user, socket);
         }
-        self.join(key.index, room) || stays
+        self.join_room(key.index, room) || stays
     }
 
     /// Leaves a room, and returns whether the socket's rooms changed.
@@ -144,23 +164,23 @@ impl ShardState {
     /// A recoverable room keeps delivering until a record without it is committed. Otherwise other
     /// rooms of the slot would advance the cursor, and a client that recovered in between would
     /// have a gap in a room that it is still in.
-    pub(super) fn leave_after_commit(&mut self, key: SocketKey, room: &str) -> bool {
+    pub(super) fn leave_room_after_record_commit(&mut self, key: SocketKey, room: &str) -> bool {
         if room == BROADCAST_ROOM {
             return false;
         }
-        let plane = self.plane.clone();
-        let Some(socket) = self.sockets.at_mut(key.index) else {
+        let plane = self.data_plane.clone();
+        let Some(socket) = self.sockets.get_by_index_mut(key.index) else {
             return false;
         };
-        let is_member = self.rooms.contains(socket.namespace, room, key.index);
+        let is_member = self.rooms.has_member(socket.namespace, room, key.index);
         let name = &socket.namespace_name;
         if is_member
-            && let Some(recovery) = &mut socket.recovery
-            && plane.handler.class(name, room) == RoomClass::Recoverable
-            && recovery.leave(room)
+            && let Some(recovery) = &mut socket.recovery_state
+            && plane.client_handler.room_class(name, room) == RoomClass::Recoverable
+            && recovery.leave_room(room)
         {
             return true;
         }
-        self.leave(key.index, room)
+        self.leave_room(key.index, room)
     }
 }

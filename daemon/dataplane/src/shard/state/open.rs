@@ -12,7 +12,7 @@ use crate::{
     handler::Handshake,
     protocol::{engine, reason::Transport},
     shard::{
-        connections::{Connection, RateLimitClass, state_machine::ConnectionMachine},
+        connections::{Connection, HandshakeLimitStatus, state_machine::ConnectionStateMachine},
         keys::ConnectionKey,
     },
     transport::outbox::{DropPolicy, Outbox},
@@ -20,46 +20,47 @@ use crate::{
 
 impl ShardState {
     /// Opens a connection, and queues `preface` followed by the handshake packet.
-    pub fn open(
+    pub fn open_connection(
         &mut self,
         transport: Transport,
         raw: bool,
         handshake: Arc<Handshake>,
-        rate_limit_class: RateLimitClass,
+        rate_limit_class: HandshakeLimitStatus,
         preface: Option<Bytes>,
     ) -> ConnectionKey {
         let now = Instant::now();
-        let plane = self.plane.clone();
-        let sid = plane.ids.connection(self.index);
+        let plane = self.data_plane.clone();
+        let sid = plane.id_generator.new_connection_id(self.index);
         let upgrades: &[&str] = match transport {
-            Transport::Polling => &plane.settings.upgrades,
+            Transport::Polling => &plane.settings.upgrade_transports,
             Transport::WebSocket => &[],
         };
         let hello = engine::Handshake {
             sid: &sid,
             upgrades,
-            ping_interval: plane.settings.timing.ping_interval,
-            ping_timeout: plane.settings.timing.ping_timeout,
+            ping_interval: plane.settings.timeouts.ping_interval,
+            ping_timeout: plane.settings.timeouts.ping_timeout,
             max_payload: plane.settings.max_payload_bytes,
         };
         let mut outbox = Outbox::default();
         if let Some(preface) = preface {
-            outbox.push_control(preface);
+            outbox.push_control_frame(preface);
         }
-        outbox.push(hello.packet(), DropPolicy::Never, 0);
-        self.counters.update_outbox_bytes(0, outbox.bytes());
-        self.counters.polling += usize::from(transport == Transport::Polling);
-        let mut machine = ConnectionMachine::new(transport, raw, &plane.settings.timing, now);
-        if rate_limit_class == RateLimitClass::RecoveryOnly {
+        outbox.push(hello.encode_open_packet(), DropPolicy::Never, 0);
+        self.counters.update_outbox_bytes(0, outbox.queued_bytes());
+        self.counters.polling_connection_count += usize::from(transport == Transport::Polling);
+        let mut machine =
+            ConnectionStateMachine::new(transport, raw, &plane.settings.timeouts, now);
+        if rate_limit_class == HandshakeLimitStatus::OverLimitUnlessRecovering {
             machine.shorten_connect_timeout(now);
         }
-        if !self.needs_sweep() {
-            self.event_loop.wake();
+        if !self.needs_expiry_sweep() {
+            self.loop_status.wake();
         }
         let connection = Connection::new(sid, machine, outbox, handshake, rate_limit_class, now);
         let key = self.connections.insert(connection);
-        self.metrics.connections.fetch_add(1, Relaxed);
-        self.connections.rearm(key, &mut self.timers);
+        self.metrics.connection_count.fetch_add(1, Relaxed);
+        self.connections.rearm_timer(key, &mut self.timers);
         key
     }
 }

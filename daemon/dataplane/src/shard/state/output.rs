@@ -11,65 +11,69 @@ use crate::{
 impl ShardState {
     /// Queues a heartbeat ping. For a polling client it skips the queue, because a backlog may take
     /// many polls and the client would time out.
-    pub(super) fn ping(&mut self, key: ConnectionKey) {
+    pub(super) fn send_ping(&mut self, key: ConnectionKey) {
         let connection = self.connections.get_mut(key);
         let Some(connection) = connection.filter(|connection| connection.websocket.is_none())
         else {
-            return self.send(key, &[engine::ping()], DropPolicy::Never);
+            return self.send_frames(key, &[engine::ping_frame()], DropPolicy::Never);
         };
-        connection.queue_first(engine::ping(), &mut self.counters);
-        self.after_enqueue(key, None);
+        connection.queue_frame_at_front(engine::ping_frame(), &mut self.counters);
+        self.schedule_flush_or_close(key, None);
     }
 
     /// Queues frames for a connection, and closes it if they do not fit.
-    pub(super) fn send(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
+    pub(super) fn send_frames(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
         let limits = self.outbox_limits();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         let counters = &mut self.counters;
-        if policy == DropPolicy::Volatile && !connection.is_writable() {
-            counters.dropped += 1;
+        if policy == DropPolicy::WhenFull && !connection.is_writable() {
+            counters.volatile_frames_dropped += 1;
             return;
         }
         let close_reason = connection.queue_frames(frames, policy, limits, counters);
-        self.after_enqueue(key, close_reason);
+        self.schedule_flush_or_close(key, close_reason);
     }
 
     /// Marks a connection dirty after queueing, or closes it if there is a `close_reason`.
-    pub(super) fn after_enqueue(&mut self, key: ConnectionKey, close_reason: Option<Reason>) {
+    pub(super) fn schedule_flush_or_close(
+        &mut self,
+        key: ConnectionKey,
+        close_reason: Option<Reason>,
+    ) {
         match close_reason {
-            None => self.mark_dirty(key),
+            None => self.schedule_flush(key),
             Some(reason) => {
-                self.counters.slow_readers += u64::from(reason == Reason::SlowReader);
-                self.close(key, reason);
+                self.counters.slow_readers_closed += u64::from(reason == Reason::SlowReader);
+                self.close_connection(key, reason);
             }
         }
     }
 
     /// Queues replayed frames, which are exempt from the outbox limit.
-    pub(super) fn send_replay(&mut self, key: ConnectionKey, frames: Vec<Frame>) {
+    pub(super) fn send_replayed_frames(&mut self, key: ConnectionKey, frames: Vec<Frame>) {
         let limits = self.outbox_limits();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        connection.queue_replay(frames, limits, &mut self.counters);
-        self.mark_dirty(key);
+        connection.queue_replayed_frames(frames, limits, &mut self.counters);
+        self.schedule_flush(key);
     }
 
     /// Schedules a connection for the next flush.
-    pub(super) fn mark_dirty(&mut self, key: ConnectionKey) {
+    pub(super) fn schedule_flush(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if self.delivery.mark_dirty(key, connection) {
-            self.event_loop.wake_unless_in_step();
+        if self.delivery.schedule_flush(key, connection) {
+            self.loop_status.wake_unless_running_step();
         }
     }
 
     /// Flushes replies to clients outside the regular flush, or between two of its slices.
     pub(in crate::shard) fn flush_replies(&mut self) {
-        for key in self.delivery.take_replies() {
+        for key in self.delivery.take_connections_for_inline_flush() {
             self.flush_connection(key);
         }
     }
@@ -78,7 +82,7 @@ impl ShardState {
     ///
     /// Kernel work between flushes evicts most of them from the CPU cache. A first pass of
     /// independent reads prefetches them all in parallel.
-    pub(in crate::shard) fn flush_slice(&mut self, keys: &[ConnectionKey]) {
+    pub(in crate::shard) fn flush_connections(&mut self, keys: &[ConnectionKey]) {
         let connections = keys.iter().filter_map(|key| self.connections.get(*key));
         let waiting = connections.filter(|it| it.has_writable_output()).count();
         std::hint::black_box(waiting);
@@ -90,21 +94,21 @@ impl ShardState {
     /// Writes as much of a connection's outbox as its transport accepts now.
     pub(super) fn flush_connection(&mut self, key: ConnectionKey) {
         let (payload, limit) = (
-            self.plane.settings.max_payload_bytes,
-            self.plane.settings.max_outbox_bytes,
+            self.data_plane.settings.max_payload_bytes,
+            self.data_plane.settings.max_outbox_bytes,
         );
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         if !connection.flush(payload, limit, &mut self.counters) {
-            self.close(key, Reason::TransportClose);
+            self.close_connection(key, Reason::TransportClose);
         }
     }
 
     /// Returns the current limits for one client's outbox.
     pub(super) fn outbox_limits(&self) -> OutboxLimits {
         OutboxLimits::new(
-            self.plane.settings.max_outbox_bytes,
+            self.data_plane.settings.max_outbox_bytes,
             self.counters.outbox_bytes,
         )
     }

@@ -13,14 +13,14 @@ use crate::{
     protocol::reason::Reason,
     shard::{
         keys::SocketIndex,
-        target::{SocketAction, SocketInfo, Target},
+        target::{SocketAction, SocketInfo, SocketSelector},
     },
 };
 
 impl ShardState {
     /// Returns the connected sockets that match `target`.
-    pub(crate) fn list_sockets(&mut self, target: &Target) -> Vec<SocketInfo> {
-        let found = self.sockets.matching_connected(target, &self.rooms);
+    pub(crate) fn list_sockets(&mut self, target: &SocketSelector) -> Vec<SocketInfo> {
+        let found = self.sockets.find_matching_connected(target, &self.rooms);
         found
             .into_iter()
             .filter_map(|key| self.socket_info(key.index))
@@ -30,11 +30,11 @@ impl ShardState {
     /// Returns the number of matching sockets, and the `limit` lowest ids after `after`, unsorted.
     pub(crate) fn list_sockets_page(
         &mut self,
-        target: &Target,
+        target: &SocketSelector,
         after: Option<&str>,
         limit: usize,
     ) -> (usize, Vec<SocketInfo>) {
-        let found = self.sockets.matching_connected(target, &self.rooms);
+        let found = self.sockets.find_matching_connected(target, &self.rooms);
         let ids = found.iter().map(|key| {
             let socket = &self.sockets[key.index];
             (&socket.id, key.index)
@@ -54,14 +54,21 @@ impl ShardState {
     }
 
     fn socket_info(&self, index: SocketIndex) -> Option<SocketInfo> {
-        self.sockets
-            .info(index, &self.connections, &self.rooms, self.plane.name())
+        self.sockets.socket_info_for_operator(
+            index,
+            &self.connections,
+            &self.rooms,
+            self.data_plane.node_name(),
+        )
     }
 
     /// Returns the member count of each of a namespace's rooms on this shard.
-    pub(crate) fn count_rooms(&mut self, namespace: NamespaceId) -> Vec<(Arc<str>, usize)> {
+    pub(crate) fn count_members_per_room(
+        &mut self,
+        namespace: NamespaceId,
+    ) -> Vec<(Arc<str>, usize)> {
         self.rooms
-            .all()
+            .iter_member_counts()
             .filter(|(other, name, _)| *other == namespace && ***name != *BROADCAST_ROOM)
             .map(|(_, name, members)| (name.clone(), members))
             .collect()
@@ -69,36 +76,38 @@ impl ShardState {
 
     /// Applies an action to the matching sockets. Returns their number, and one receiver per record
     /// write in flight, which closes when the write is done.
-    pub(crate) fn apply_action(
+    pub(crate) fn apply_socket_action(
         &mut self,
-        target: &Target,
+        target: &SocketSelector,
         action: &SocketAction,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
-        let found = self.sockets.matching(target, &self.rooms);
+        let found = self.sockets.find_matching(target, &self.rooms);
         for key in &found {
             match action {
-                SocketAction::Join(rooms) => self.apply_effects(*key, effects(rooms, Effect::Join)),
-                SocketAction::Leave(rooms) => {
-                    self.apply_effects(*key, effects(rooms, Effect::Leave))
+                SocketAction::Join(rooms) => {
+                    self.apply_effects(*key, make_room_effects(rooms, Effect::JoinRoom))
                 }
-                SocketAction::Disconnect { close } => self.disconnect(*key, *close),
+                SocketAction::Leave(rooms) => {
+                    self.apply_effects(*key, make_room_effects(rooms, Effect::LeaveRoom))
+                }
+                SocketAction::Disconnect { close } => self.disconnect_socket(*key, *close),
                 SocketAction::CloseTransport => {
                     if let Some(socket) = self.sockets.get(*key) {
-                        let connection = socket.connection;
-                        self.close(connection, Reason::ForcedClose);
+                        let connection = socket.connection_key;
+                        self.close_connection(connection, Reason::ForcedClose);
                     }
                 }
             }
         }
         let mut pending_commits = Vec::new();
         for key in &found {
-            pending_commits.extend(self.sockets.write_waiter(*key).flatten());
+            pending_commits.extend(self.sockets.watch_recovery_record_write(*key).flatten());
         }
         (found.len(), pending_commits)
     }
 }
 
-fn effects(rooms: &[String], effect: impl Fn(Arc<str>) -> Effect) -> Vec<Effect> {
+fn make_room_effects(rooms: &[String], effect: impl Fn(Arc<str>) -> Effect) -> Vec<Effect> {
     rooms
         .iter()
         .map(|room| effect(Arc::from(room.as_str())))

@@ -6,17 +6,17 @@ use std::{
 };
 
 use super::ShardState;
-use crate::shard::{sockets::Socket, target::EndedSessionOwners};
+use crate::shard::{sockets::Socket, target::NewUserByEndedSession};
 
 impl ShardState {
     /// Disconnects a user's sockets in the given sessions, and returns their number.
-    pub(crate) fn end_sessions(&mut self, user: &str, sessions: &[String]) -> usize {
+    pub(crate) fn disconnect_session_sockets(&mut self, user: &str, sessions: &[String]) -> usize {
         let has_ended = |session: &Arc<str>| sessions.iter().any(|ended| **ended == **session);
-        let ended = self.sockets.keys_where(|_, socket| {
+        let ended = self.sockets.keys_matching(|_, socket| {
             socket.user.as_deref() == Some(user) && socket.session.as_ref().is_some_and(has_ended)
         });
         for key in &ended {
-            self.disconnect(*key, false);
+            self.disconnect_socket(*key, false);
         }
         let sessions = sessions.iter().map(|session| (session.clone(), None));
         self.sockets.remember_ended_sessions(sessions);
@@ -32,7 +32,7 @@ impl ShardState {
     /// to the session's new user.
     pub(crate) fn apply_session_changes(
         &mut self,
-        ended: &EndedSessionOwners,
+        ended: &NewUserByEndedSession,
         new_expiries: &HashMap<String, u64>,
     ) {
         self.sockets.renew_sessions(new_expiries);
@@ -41,8 +41,8 @@ impl ShardState {
             let owner = session.and_then(|session| ended.get(session));
             owner.is_some_and(|user| user.is_none() || user.as_deref() != socket.user.as_deref())
         };
-        for key in self.sockets.keys_where(is_gone) {
-            self.disconnect(key, false);
+        for key in self.sockets.keys_matching(is_gone) {
+            self.disconnect_socket(key, false);
         }
         let ended = ended
             .iter()

@@ -13,28 +13,28 @@ use crate::clock::now_ms;
 /// Encodes the responses of one connection into a reused buffer.
 #[derive(Default)]
 pub(super) struct ResponseEncoder {
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
     /// Cached value of the `Date` header, and the Unix second that it is valid for.
-    date: (String, u64),
+    cached_date_header: (String, u64),
 }
 
 impl ResponseEncoder {
     /// Buffer capacity retained between responses.
-    const RETAINED_CAPACITY: usize = 4 << 10;
+    const RETAINED_BUFFER_CAPACITY: usize = 4 << 10;
 
-    /// Encodes a response and returns its status and bytes. `is_at_eof` adds `Connection: close`.
+    /// Encodes a response and returns its status and bytes. `is_last` adds `Connection: close`.
     pub(super) fn encode(&mut self, outcome: ApiResult, is_last: bool) -> (StatusCode, &[u8]) {
         let second = now_ms() / 1000;
-        if second != self.date.1 {
-            self.date = (httpdate::fmt_http_date(SystemTime::now()), second);
+        if second != self.cached_date_header.1 {
+            self.cached_date_header = (httpdate::fmt_http_date(SystemTime::now()), second);
         }
         let (JsonResponse { status, body }, extra_headers) = match outcome {
             Ok(response) => (response, Vec::new()),
-            Err(error) => (error.to_json_response(), error.headers()),
+            Err(error) => (error.to_json_response(), error.extra_headers()),
         };
-        let bytes = &mut self.bytes;
+        let bytes = &mut self.buffer;
         bytes.clear();
-        bytes.shrink_to(Self::RETAINED_CAPACITY);
+        bytes.shrink_to(Self::RETAINED_BUFFER_CAPACITY);
         let reason = status.canonical_reason().unwrap_or_default();
         for part in ["HTTP/1.1 ", status.as_str(), " ", reason, "\r\n"] {
             bytes.extend_from_slice(part.as_bytes());
@@ -54,7 +54,7 @@ impl ResponseEncoder {
         if is_last {
             header("connection", b"close");
         }
-        header("date", self.date.0.as_bytes());
+        header("date", self.cached_date_header.0.as_bytes());
         // Writing to a `Vec` cannot fail.
         let _ = write!(bytes, "content-length: {}\r\n\r\n", body.len());
         bytes.extend_from_slice(&body);

@@ -6,8 +6,8 @@
 use std::mem::MaybeUninit;
 
 use super::super::{
-    bearer,
     emit_command::IDEMPOTENCY_KEY_HEADER,
+    parse_bearer_token,
     routes::{self, Operation, PathParams},
 };
 use crate::app::keys::Scope;
@@ -26,7 +26,7 @@ const UNSUPPORTED_HEADERS: [&str; 4] =
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseResult<'a> {
     /// A complete simple emit.
-    Emit(SimpleEmit<'a>),
+    CompleteEmit(FastPathEmitRequest<'a>),
     /// The input may become a simple emit once more bytes arrive.
     Incomplete,
     /// The request must be handled by hyper.
@@ -35,28 +35,30 @@ pub(super) enum ParseResult<'a> {
 
 /// An HTTP/1.1 POST to an emit route, with an API key and a small body of known length.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::http::private) struct SimpleEmit<'a> {
+pub(in crate::http::private) struct FastPathEmitRequest<'a> {
     pub(super) operation: Operation,
-    pub(super) params: PathParams,
+    pub(super) path_params: PathParams,
     /// Scope that the API key must have.
-    pub(super) scope: Scope,
-    pub(super) token: &'a str,
+    pub(super) required_scope: Scope,
+    pub(super) bearer_token: &'a str,
     /// Value of the `Idempotency-Key` header, if present.
     pub(super) idempotency_key: Option<&'a [u8]>,
     pub(super) body: &'a [u8],
     /// Total length of the request, in bytes.
-    pub(super) len: usize,
+    pub(super) request_len: usize,
 }
 
 /// Parses the request at the start of `bytes`. Its body may have at most `limit` bytes.
 pub(super) fn parse(bytes: &[u8], limit: usize) -> ParseResult<'_> {
-    candidate(bytes, limit).unwrap_or(ParseResult::Unsupported)
+    try_parse_fast_path_emit(bytes, limit).unwrap_or(ParseResult::Unsupported)
 }
 
-fn candidate(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
-    const PREFIX: &[u8] = b"POST /";
-    if !bytes.starts_with(PREFIX) {
-        return PREFIX.starts_with(bytes).then_some(ParseResult::Incomplete);
+fn try_parse_fast_path_emit(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
+    const POST_REQUEST_PREFIX: &[u8] = b"POST /";
+    if !bytes.starts_with(POST_REQUEST_PREFIX) {
+        return POST_REQUEST_PREFIX
+            .starts_with(bytes)
+            .then_some(ParseResult::Incomplete);
     }
     let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut []);
@@ -64,9 +66,11 @@ fn candidate(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
     let httparse::Status::Complete(head_len) = parsed else {
         return (bytes.len() < MAX_REQUEST_BYTES).then_some(ParseResult::Incomplete);
     };
-    let path = head.path.filter(|path| path.bytes().all(is_path_byte))?;
-    let (route, params) = routes::find("POST", path).ok()?;
-    if head.version != Some(1) || !route.operation.is_buffered_emit() {
+    let path = head
+        .path
+        .filter(|path| path.bytes().all(is_valid_url_path_byte))?;
+    let (route, path_params) = routes::find_route("POST", path).ok()?;
+    if head.version != Some(1) || !route.operation.is_non_streaming_emit() {
         return None;
     }
     let (mut length, mut key, mut idempotency_key) = (None, None, None);
@@ -89,60 +93,60 @@ fn candidate(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
             return None;
         }
     }
-    let token = bearer(str::from_utf8(key.filter(|key| key.is_ascii())?).ok()?)?;
+    let bearer_token = parse_bearer_token(str::from_utf8(key.filter(|key| key.is_ascii())?).ok()?)?;
     let length = length.filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
     let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
-    let len = head_len.checked_add(length)?;
-    if length > limit || len > MAX_REQUEST_BYTES {
+    let request_len = head_len.checked_add(length)?;
+    if length > limit || request_len > MAX_REQUEST_BYTES {
         return None;
     }
-    let Some(body) = bytes.get(head_len..len) else {
+    let Some(body) = bytes.get(head_len..request_len) else {
         return Some(ParseResult::Incomplete);
     };
-    Some(ParseResult::Emit(SimpleEmit {
+    Some(ParseResult::CompleteEmit(FastPathEmitRequest {
         operation: route.operation,
-        params,
-        scope: route.scope?,
-        token,
+        path_params,
+        required_scope: route.required_scope?,
+        bearer_token,
         idempotency_key,
         body,
-        len,
+        request_len,
     }))
 }
 
 /// Returns whether RFC 3986, section 3.3, allows `byte` in a path.
-fn is_path_byte(byte: u8) -> bool {
+fn is_valid_url_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:@".contains(&byte)
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, proptest};
-    use tidings_test_support::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, with_random_mutations};
 
     use super::*;
 
-    const QUOTE_REQUEST: &str = "POST /api/v1/quotes/EUR%2FUSD HTTP/1.1\r\nHost: a\r\nConnection: Keep-Alive\r\n\
+    const SAMPLE_QUOTE_REQUEST: &str = "POST /api/v1/quotes/EUR%2FUSD HTTP/1.1\r\nHost: a\r\nConnection: Keep-Alive\r\n\
         AUTHORIZATION: bearer tk_a\r\nIdempotency-Key: k\r\nX-A: 1\r\ncontent-length: 2\r\n\r\n{}";
 
     #[test]
     fn parses_emit_up_to_content_length() {
-        let expected = SimpleEmit {
+        let expected = FastPathEmitRequest {
             operation: Operation::Quote,
-            params: vec!["EUR/USD".to_owned()],
-            scope: Scope::Emit,
-            token: "tk_a",
+            path_params: vec!["EUR/USD".to_owned()],
+            required_scope: Scope::Emit,
+            bearer_token: "tk_a",
             idempotency_key: Some(b"k"),
             body: b"{}",
-            len: QUOTE_REQUEST.len(),
+            request_len: SAMPLE_QUOTE_REQUEST.len(),
         };
         assert_eq!(
-            parse(QUOTE_REQUEST.repeat(2).as_bytes(), 2),
-            ParseResult::Emit(expected)
+            parse(SAMPLE_QUOTE_REQUEST.repeat(2).as_bytes(), 2),
+            ParseResult::CompleteEmit(expected)
         );
-        for len in 0..QUOTE_REQUEST.len() {
+        for len in 0..SAMPLE_QUOTE_REQUEST.len() {
             assert_eq!(
-                parse(&QUOTE_REQUEST.as_bytes()[..len], 2),
+                parse(&SAMPLE_QUOTE_REQUEST.as_bytes()[..len], 2),
                 ParseResult::Incomplete,
                 "{len}"
             );
@@ -184,14 +188,14 @@ mod tests {
             ("X-A: 1\r\n", &"X-A: 1\r\n".repeat(MAX_HEADERS)),
             ("X-A: 1", &long),
         ] {
-            let other = QUOTE_REQUEST.replace(this, that);
+            let other = SAMPLE_QUOTE_REQUEST.replace(this, that);
             assert_eq!(
                 parse(other.as_bytes(), 100),
                 ParseResult::Unsupported,
                 "{other}"
             );
         }
-        let endless = QUOTE_REQUEST.replace("X-A: 1", &long);
+        let endless = SAMPLE_QUOTE_REQUEST.replace("X-A: 1", &long);
         assert_eq!(
             parse(&endless.as_bytes()[..MAX_REQUEST_BYTES], 100),
             ParseResult::Unsupported
@@ -200,11 +204,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn memory_and_length_are_bounded_for_any_input(bytes in mutated(Just(QUOTE_REQUEST.into()))) {
+        fn memory_and_length_are_bounded_for_any_input(bytes in with_random_mutations(Just(SAMPLE_QUOTE_REQUEST.into()))) {
             // Load the lazily initialized route table before measuring memory.
-            let _ = routes::find("POST", "/");
+            let _ = routes::find_route("POST", "/");
             let is_within = assert_memory_bound_with_base(1 << 10, 100, &bytes, || match parse(&bytes, 100) {
-                ParseResult::Emit(emit) => bytes[..emit.len].ends_with(emit.body),
+                ParseResult::CompleteEmit(emit) => bytes[..emit.request_len].ends_with(emit.body),
                 ParseResult::Incomplete | ParseResult::Unsupported => true,
             });
             assert!(is_within);

@@ -3,34 +3,34 @@
 use fastrand::Rng;
 use serde_json::json;
 
-use super::{super::orders::tests::order, *};
+use super::{super::orders::tests::build_market_order, *};
 use crate::order::OrderEvent;
 
 /// True state of the order at the fake broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ActualState {
+enum ActualOrderState {
     NeverPlaced,
     Open,
     /// Filled this many days ago.
-    Filled(u32),
-    Canceled(u32),
+    FilledDaysAgo(u32),
+    CanceledDaysAgo(u32),
 }
 
 /// Fake broker with one order, which has client id `one` and broker id 7.
 struct FakeBroker {
-    actual: ActualState,
-    chance: Rng,
+    actual_order_state: ActualOrderState,
+    rng: Rng,
     /// Whether this session has fetched the order list before.
-    has_listed: bool,
+    has_served_order_list: bool,
 }
 
 impl FakeBroker {
-    fn row(&self, names: [&str; 4]) -> Option<Value> {
-        let (status, filled) = match self.actual {
-            ActualState::NeverPlaced => return None,
-            ActualState::Open => ("Submitted", 0),
-            ActualState::Filled(_) => ("Filled", 5),
-            ActualState::Canceled(_) => ("Cancelled", 0),
+    fn build_order_row(&self, names: [&str; 4]) -> Option<Value> {
+        let (status, filled) = match self.actual_order_state {
+            ActualOrderState::NeverPlaced => return None,
+            ActualOrderState::Open => ("Submitted", 0),
+            ActualOrderState::FilledDaysAgo(_) => ("Filled", 5),
+            ActualOrderState::CanceledDaysAgo(_) => ("Cancelled", 0),
         };
         let [id, state, size, fills] = names;
         Some(
@@ -38,51 +38,64 @@ impl FakeBroker {
         )
     }
 
-    fn is_from_today(&self) -> bool {
-        !matches!(self.actual, ActualState::Filled(days) | ActualState::Canceled(days) if days > 0)
+    fn is_order_from_today(&self) -> bool {
+        !matches!(self.actual_order_state, ActualOrderState::FilledDaysAgo(days) | ActualOrderState::CanceledDaysAgo(days) if days > 0)
     }
 
     /// Returns `None` (a 503) at random, or if the order is from an earlier day.
-    fn status(&mut self) -> Option<OrderReport> {
+    fn simulate_status_response(&mut self) -> Option<OrderReport> {
         let names = ["order_id", "order_status", "total_size", "cum_fill"];
-        let row = self.row(names).filter(|_| self.is_from_today())?;
-        (self.chance.u32(0..4) > 0).then(|| parse_report(&row).unwrap())
+        let row = self
+            .build_order_row(names)
+            .filter(|_| self.is_order_from_today())?;
+        (self.rng.u32(0..4) > 0).then(|| parse_order_report(&row).unwrap())
     }
 
-    fn orders(&mut self) -> OrderList {
-        let is_known = std::mem::replace(&mut self.has_listed, true) && self.chance.u32(0..4) > 0;
+    fn simulate_order_list(&mut self) -> OrderList {
+        let is_known =
+            std::mem::replace(&mut self.has_served_order_list, true) && self.rng.u32(0..4) > 0;
         let names = ["orderId", "status", "totalSize", "filledQuantity"];
-        let row = self.row(names).filter(|_| is_known && self.is_from_today());
+        let row = self
+            .build_order_row(names)
+            .filter(|_| is_known && self.is_order_from_today());
         let rows: Vec<Value> = row.into_iter().collect();
         let response = json!({"orders": rows, "snapshot": is_known});
         OrderList::parse(&response, "U1").unwrap()
     }
 
-    fn trades(&self) -> Value {
-        match self.actual {
-            ActualState::Filled(days) if days < 7 => {
+    fn simulate_trade_list(&self) -> Value {
+        match self.actual_order_state {
+            ActualOrderState::FilledDaysAgo(days) if days < 7 => {
                 json!([{"order_ref": "one", "size": 5, "price": "10"}])
             }
             _ => json!([]),
         }
     }
 
-    fn look_up(&mut self, order: &Order) -> LookupResult {
-        let status_report = order.last_report.is_some().then(|| self.status()).flatten();
+    fn look_up_order(&mut self, order_to_find: &Order) -> OrderLookupResult {
+        let status_report = order_to_find
+            .last_broker_report
+            .is_some()
+            .then(|| self.simulate_status_response())
+            .flatten();
         let claimed = HashSet::new();
-        let mut evidence = OrderEvidence {
-            order,
+        let mut evidence = OrderLookupResponses {
+            order_to_find,
             status_report,
-            orders: None,
-            trades: None,
-            claimed: &claimed,
-            leg_errors: vec![],
-            are_exits_overdue: false,
+            order_list: None,
+            trade_list: None,
+            other_orders_broker_ids: &claimed,
+            exit_rejection_reasons: vec![],
+            are_exit_legs_overdue: false,
         };
         loop {
-            match evidence.evaluate().unwrap() {
-                LookupResult::NeedsOrderList => evidence.orders = Some(Arc::new(self.orders())),
-                LookupResult::NeedsTrades => evidence.trades = Some(self.trades()),
+            match evidence.determine_result().unwrap() {
+                OrderLookupResult::NeedsOrderList => {
+                    evidence.order_list = Some(Arc::new(self.simulate_order_list()))
+                }
+                OrderLookupResult::NeedsTradeList => {
+                    evidence.trade_list = Some(self.simulate_trade_list())
+                }
                 result => return result,
             }
         }
@@ -95,44 +108,50 @@ fn lookup_never_contradicts_actual_state() {
         let mut rng = Rng::with_seed(seed);
         let days = rng.u32(0..3);
         let states = [
-            ActualState::NeverPlaced,
-            ActualState::Open,
-            ActualState::Filled(days),
-            ActualState::Canceled(days),
+            ActualOrderState::NeverPlaced,
+            ActualOrderState::Open,
+            ActualOrderState::FilledDaysAgo(days),
+            ActualOrderState::CanceledDaysAgo(days),
         ];
-        let actual = states[rng.usize(0..states.len())];
-        let mut order = order("one", 5);
-        if actual != ActualState::NeverPlaced && rng.bool() {
+        let actual_order_state = states[rng.usize(0..states.len())];
+        let mut order = build_market_order("one", 5);
+        if actual_order_state != ActualOrderState::NeverPlaced && rng.bool() {
             let known = json!({"order_id": 7, "order_status": "Submitted"});
-            order.apply(&OrderEvent::Sending, 0);
-            order.apply(&OrderEvent::Reported(parse_report(&known).unwrap()), 0);
+            order.apply_event(&OrderEvent::AboutToSend, 0);
+            order.apply_event(
+                &OrderEvent::ReportedByBroker(parse_order_report(&known).unwrap()),
+                0,
+            );
         }
         let mut broker = FakeBroker {
-            actual,
-            chance: rng,
-            has_listed: false,
+            actual_order_state,
+            rng,
+            has_served_order_list: false,
         };
         let mut is_resolved = false;
         for _ in 0..20 {
-            if broker.chance.u32(0..8) == 0 {
+            if broker.rng.u32(0..8) == 0 {
                 // A new session.
-                broker.has_listed = false;
+                broker.has_served_order_list = false;
             }
-            let status = match broker.look_up(&order) {
-                LookupResult::Found(report) => Some(report.status),
-                LookupResult::Absent => None,
-                LookupResult::Inconclusive => continue,
+            let status = match broker.look_up_order(&order) {
+                OrderLookupResult::Found(report) => Some(report.status),
+                OrderLookupResult::NotAtBroker => None,
+                OrderLookupResult::Inconclusive => continue,
                 other => panic!("seed {seed}: {other:?}"),
             };
             is_resolved = true;
-            let expected = match actual {
-                ActualState::Open => Some(BrokerStatus::Open),
-                ActualState::Filled(_) => Some(BrokerStatus::Filled),
-                ActualState::Canceled(0) => Some(BrokerStatus::Canceled),
-                ActualState::NeverPlaced | ActualState::Canceled(_) => None,
+            let expected = match actual_order_state {
+                ActualOrderState::Open => Some(BrokerOrderStatus::Open),
+                ActualOrderState::FilledDaysAgo(_) => Some(BrokerOrderStatus::Filled),
+                ActualOrderState::CanceledDaysAgo(0) => Some(BrokerOrderStatus::Canceled),
+                ActualOrderState::NeverPlaced | ActualOrderState::CanceledDaysAgo(_) => None,
             };
-            assert_eq!(status, expected, "seed {seed}: {actual:?}");
+            assert_eq!(status, expected, "seed {seed}: {actual_order_state:?}");
         }
-        assert!(is_resolved, "seed {seed}: {actual:?} was never resolved");
+        assert!(
+            is_resolved,
+            "seed {seed}: {actual_order_state:?} was never resolved"
+        );
     }
 }

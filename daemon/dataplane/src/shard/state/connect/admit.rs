@@ -7,40 +7,52 @@ use serde_json::value::RawValue;
 use tidings_storage::json;
 
 use crate::{
-    handler::{Admission, ConnectError, ConnectRequest},
-    recovery::socket_state::SocketStart,
+    handler::{AdmittedClient, ConnectError, ConnectRequest},
+    recovery::socket_state::RecoveryStartMode,
     shard::context::DataPlane,
 };
 
 /// Decides on a CONNECT. Runs on the control plane.
-pub(super) async fn admit(
+pub(super) async fn admit_client(
     plane: &DataPlane,
     request: ConnectRequest,
-) -> Result<(Admission, SocketStart), ConnectError> {
+) -> Result<(AdmittedClient, RecoveryStartMode), ConnectError> {
     let namespace = request.namespace.clone();
-    let recovery_request = RecoveryRequest::from_connect(plane, &request);
-    let admission = plane.handler.connect(request).await?;
+    let recovery_request = RecoveryRequest::from_connect_packet(plane, &request);
+    let admission = plane.client_handler.authorize_connect(request).await?;
     let start = match recovery_request {
-        RecoveryRequest::Disabled => SocketStart::NoRecovery,
-        RecoveryRequest::Enabled { pid, offset } => {
-            let recovery = &plane.recovery;
-            recovery.open(&namespace, &admission, pid, offset).await?
+        RecoveryRequest::Disabled => RecoveryStartMode::NoRecovery,
+        RecoveryRequest::Enabled {
+            recovery_id,
+            offset,
+        } => {
+            let recovery = &plane.recovery_service;
+            recovery
+                .take_over_or_create_record(&namespace, &admission, recovery_id, offset)
+                .await?
         }
     };
     Ok((admission, start))
 }
 
-/// Fast path for `admit`. Returns `None` if the handler or a record lookup would have to wait.
-pub(super) fn admit_now(
+/// Decides on a CONNECT without leaving the shard. Returns `None` if the handler or a record lookup
+/// would have to wait; use `admit_client` then.
+pub(super) fn try_admit_without_waiting(
     plane: &DataPlane,
     request: &ConnectRequest,
-) -> Option<Result<(Admission, SocketStart), ConnectError>> {
-    let start = match RecoveryRequest::from_connect(plane, request) {
-        RecoveryRequest::Disabled => SocketStart::NoRecovery,
-        RecoveryRequest::Enabled { pid: Some(_), .. } => return None,
-        RecoveryRequest::Enabled { pid: None, offset } => plane.recovery.new_record(offset),
+) -> Option<Result<(AdmittedClient, RecoveryStartMode), ConnectError>> {
+    let start = match RecoveryRequest::from_connect_packet(plane, request) {
+        RecoveryRequest::Disabled => RecoveryStartMode::NoRecovery,
+        RecoveryRequest::Enabled {
+            recovery_id: Some(_),
+            ..
+        } => return None,
+        RecoveryRequest::Enabled {
+            recovery_id: None,
+            offset,
+        } => plane.recovery_service.start_new_recovery_record(offset),
     };
-    let decided = plane.handler.connect_now(request)?;
+    let decided = plane.client_handler.try_authorize_connect(request)?;
     Some(decided.map(|admission| (admission, start)))
 }
 
@@ -49,37 +61,40 @@ enum RecoveryRequest {
     /// The namespace has no recovery, or the client opted out.
     Disabled,
     Enabled {
-        pid: Option<String>,
+        recovery_id: Option<String>,
         offset: Option<String>,
     },
 }
 
 impl RecoveryRequest {
-    fn from_connect(plane: &DataPlane, request: &ConnectRequest) -> Self {
+    fn from_connect_packet(plane: &DataPlane, request: &ConnectRequest) -> Self {
         let recoverable = plane
-            .handler
-            .namespace(&request.namespace)
-            .is_some_and(|rules| rules.recoverable);
-        if !recoverable || !request.handshake.recovery {
+            .client_handler
+            .namespace_rules(&request.namespace)
+            .is_some_and(|rules| rules.has_recoverable_rooms);
+        if !recoverable || !request.handshake.accepts_recovery {
             return RecoveryRequest::Disabled;
         }
         // The rest of the payload belongs to the handler.
-        let auth = request.auth.as_deref().map_or("null", RawValue::get);
-        let found = json::members(auth, ["pid", "offset", "recovery"]);
+        let auth = request
+            .auth_payload
+            .as_deref()
+            .map_or("null", RawValue::get);
+        let found = json::extract_object_members(auth, ["pid", "offset", "recovery"]);
         let [pid, offset, recovery] = found.unwrap_or_default();
         if recovery.is_some_and(|recovery| recovery.get() == "false") {
             return RecoveryRequest::Disabled;
         }
         RecoveryRequest::Enabled {
-            pid: pid.and_then(string_value),
-            offset: offset.and_then(string_value),
+            recovery_id: pid.and_then(parse_json_string),
+            offset: offset.and_then(parse_json_string),
         }
     }
 }
 
 /// Returns the value of a JSON string, or `None` for other types. A string with a lone surrogate
 /// yields its raw JSON, which matches no `pid` or offset.
-fn string_value(member: &RawValue) -> Option<String> {
+fn parse_json_string(member: &RawValue) -> Option<String> {
     let json = member.get();
     let is_string = json.starts_with('"');
     is_string.then(|| serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()))

@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use crate::{
     cursor::slot::Position,
-    event::{Delivery, EncodedEvent},
+    event::{DeliveryMode, EncodedEvent},
     protocol::{reason::Reason, socket},
-    recovery::socket_state::Replay,
+    recovery::socket_state::MissedEventsReplay,
     shard::{
-        connections::RateLimitClass,
+        connections::HandshakeLimitStatus,
         keys::{SocketIndex, SocketKey},
         metrics::ConnectOutcome,
         sockets::{BufferedItem, ConnectPhase},
@@ -22,7 +22,11 @@ use crate::{
 
 impl ShardState {
     /// Completes a CONNECT for an admitted socket, replaying `missed` events if it recovered.
-    pub(super) fn complete_connect(&mut self, key: SocketKey, missed: Option<Box<Replay>>) {
+    pub(super) fn complete_connect(
+        &mut self,
+        key: SocketKey,
+        missed: Option<Box<MissedEventsReplay>>,
+    ) {
         match missed {
             Some(missed) => self.complete_recovery(key, *missed),
             None => {
@@ -36,84 +40,89 @@ impl ShardState {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let own = || socket.linked.as_ref().and_then(|linked| linked.pid.clone());
+        let own = || {
+            socket
+                .linked_server_state
+                .as_ref()
+                .and_then(|linked| linked.server_recovery_id.clone())
+        };
         let pid = socket
-            .record()
-            .map(|record| record.pid.clone())
+            .recovery_record()
+            .map(|record| record.private_session_id.clone())
             .or_else(own);
-        let reply = socket::connect(&socket.namespace_name, &socket.id, pid.as_deref());
-        let connection = socket.connection;
-        self.send(connection, &[reply], DropPolicy::Never);
+        let reply =
+            socket::encode_connect_reply(&socket.namespace_name, &socket.id, pid.as_deref());
+        let connection = socket.connection_key;
+        self.send_frames(connection, &[reply], DropPolicy::Never);
     }
 
     /// Replies to a recovered client with its previous ids, then sends the missed and the buffered
     /// events.
-    fn complete_recovery(&mut self, key: SocketKey, replay: Replay) {
-        let Replay {
-            cursor_before,
-            entries,
-            cursor_after,
-            received_copies,
-            replayed_upto,
+    fn complete_recovery(&mut self, key: SocketKey, replay: MissedEventsReplay) {
+        let MissedEventsReplay {
+            cursor_before_replay,
+            missed_events,
+            cursor_after_replay,
+            received_multi_room_emits,
+            replay_end_by_room,
             ..
         } = replay;
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
         let user = socket.user.clone().unwrap_or_default();
-        let connection = socket.connection;
-        if let Some(recovery) = &mut socket.recovery {
-            recovery.reset_cursor(cursor_before);
+        let connection = socket.connection_key;
+        if let Some(recovery) = &mut socket.recovery_state {
+            recovery.reset_cursor(cursor_before_replay);
         }
         self.send_connect_reply(key);
-        for missed in entries {
+        for missed in missed_events {
             let Some(socket) = self.sockets.get_mut(key) else {
                 return;
             };
-            let Some(recovery) = &mut socket.recovery else {
+            let Some(recovery) = &mut socket.recovery_state else {
                 return;
             };
-            recovery.set_position(missed.offset);
+            recovery.set_cursor_position(missed.offset);
             let body = EncodedEvent::new(&socket.namespace_name, &missed.event, None);
             let frames = body.frames_with_cursor(recovery.cursor());
-            self.send_replay(connection, frames);
+            self.send_replayed_frames(connection, frames);
         }
-        let Some(recovery) = self.sockets.recovery_mut(key) else {
+        let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
         };
-        recovery.finish_replay(cursor_after, replayed_upto);
-        self.mark_copies_received(key.index, &received_copies);
+        recovery.finish_replay(cursor_after_replay, replay_end_by_room);
+        self.mark_multi_room_emits_received(key.index, &received_multi_room_emits);
         if self
-            .plane
-            .recovery
-            .reconnect_allowance()
-            .try_free_recovery(&user)
+            .data_plane
+            .recovery_service
+            .reconnect_limit_exemptions()
+            .try_exempt_recovery(&user)
         {
             if let Some(connection) = self.connections.get_mut(connection) {
-                connection.refund_handshake(&self.plane.limits);
+                connection.refund_handshake_quota(&self.data_plane.limits);
             }
-        } else if self
-            .connections
-            .get_mut(connection)
-            .is_some_and(|c| c.rate_limit_class == RateLimitClass::RecoveryOnly)
-        {
-            return self.close(connection, Reason::RateLimited);
+        } else if self.connections.get_mut(connection).is_some_and(|c| {
+            c.handshake_limit_status == HandshakeLimitStatus::OverLimitUnlessRecovering
+        }) {
+            return self.close_connection(connection, Reason::RateLimited);
         }
         self.activate_socket(key);
     }
 
     /// Marks copied emits as received, so that the socket gets no further copy of them.
-    fn mark_copies_received(
+    fn mark_multi_room_emits_received(
         &mut self,
         index: SocketIndex,
         received_copies: &[(Bytes, (Arc<str>, Position))],
     ) {
-        let socket = self.sockets.at_mut(index);
-        let Some(recovery) = socket.and_then(|socket| socket.recovery.as_mut()) else {
+        let socket = self.sockets.get_by_index_mut(index);
+        let Some(recovery) = socket.and_then(|socket| socket.recovery_state.as_mut()) else {
             return;
         };
         for (id, (room, position)) in received_copies {
-            self.recovery.receive_copy(recovery, id, room, *position);
+            self.recovery_tracker
+                .mark_multi_room_emit_received(recovery, id, room, *position);
         }
     }
 
@@ -122,47 +131,50 @@ impl ShardState {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        let connection = socket.connection;
-        socket.phase = ConnectPhase::Admitted;
+        let connection = socket.connection_key;
+        socket.connect_phase = ConnectPhase::Admitted;
         let (items, disconnect) = socket
-            .connect_buffer
+            .pre_connect_buffer
             .take()
             .unwrap_or_default()
             .into_parts();
-        self.metrics.record_connect(ConnectOutcome::Accepted);
+        self.metrics
+            .record_connect_outcome(ConnectOutcome::Accepted);
         for item in items {
             match item {
-                // `send_latest_value` below supplies each conflated room's value.
-                BufferedItem::Emit(emit) if matches!(emit.delivery, Delivery::Conflated { .. }) => {
+                // `send_latest_conflated_value` below supplies each conflated room's value.
+                BufferedItem::Emit(emit)
+                    if matches!(emit.delivery_mode, DeliveryMode::Conflated { .. }) => {}
+                BufferedItem::Emit(emit) => self.deliver_to_socket(key.index, &emit),
+                BufferedItem::DirectFrames(frames) => {
+                    self.send_frames(connection, &frames, DropPolicy::Never)
                 }
-                BufferedItem::Emit(emit) => self.deliver_to(key.index, &emit),
-                BufferedItem::Frames(frames) => self.send(connection, &frames, DropPolicy::Never),
             }
             if !self.sockets.contains(key) {
                 return;
             }
         }
         let namespace = self.sockets[key.index].namespace;
-        let rooms: Vec<Arc<str>> = self.rooms.of(key.index).cloned().collect();
+        let rooms: Vec<Arc<str>> = self.rooms.rooms_of_socket(key.index).cloned().collect();
         for room in rooms {
-            self.send_latest_value(key.index, namespace, &room);
+            self.send_latest_conflated_value(key.index, namespace, &room);
             if !self.sockets.contains(key) {
                 return;
             }
         }
         let describe = || {
             self.sockets
-                .admin_view(key.index, &self.connections, &self.rooms)
+                .socket_view_for_admin_ui(key.index, &self.connections, &self.rooms)
         };
-        self.admin.report_connected(describe);
-        let handler = self.plane.handler.clone();
-        self.call_handler(key.index, |context| handler.connected(context));
+        self.admin_reporter.report_connected(describe);
+        let handler = self.data_plane.client_handler.clone();
+        self.call_handler(key.index, |context| handler.on_connected(context));
         if let Some(leave) = disconnect {
-            self.send(connection, &[leave], DropPolicy::Never);
+            self.send_frames(connection, &[leave], DropPolicy::Never);
             if self.sockets.contains(key) {
-                self.end_socket(key.index, Reason::ServerDisconnect);
+                self.tear_down_socket(key.index, Reason::ServerDisconnect);
             }
         }
-        self.close_if_requested(connection);
+        self.close_if_server_requested(connection);
     }
 }

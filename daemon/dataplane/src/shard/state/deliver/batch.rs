@@ -3,65 +3,67 @@
 use std::sync::Arc;
 
 use crate::{
-    event::Emit,
+    event::EncodedEmit,
     shard::{delivery::CoalescedFrames, keys::SocketIndex, state::ShardState},
 };
 
 impl ShardState {
-    /// Batches an emit if possible. It is delivered no later than the next `deliver_batch`.
-    pub(in crate::shard) fn batch_emit(&mut self, emit: &Arc<Emit>) {
+    /// Batches an emit if possible. It is delivered no later than the next `deliver_emit_batch`.
+    pub(in crate::shard) fn batch_or_deliver_emit(&mut self, emit: &Arc<EncodedEmit>) {
         if self.delivery.add_to_batch(emit) {
             return;
         }
-        self.deliver_batch();
+        self.deliver_emit_batch();
         if !self.delivery.add_to_batch(emit) {
-            self.emit(emit);
+            self.deliver_emit(emit);
         }
     }
 
     /// Delivers the current batch. Must be called before any other operation on the shard.
-    pub(in crate::shard) fn deliver_batch(&mut self) {
+    pub(in crate::shard) fn deliver_emit_batch(&mut self) {
         let batch = self.delivery.take_batch();
         match batch.emits() {
             [] => {}
-            [emit] => self.emit(emit),
+            [emit] => self.deliver_emit(emit),
             emits => {
-                let before = self.counters.deliveries;
-                let targets = self.begin_delivery(emits);
+                let before = self.counters.delivery_count;
+                let targets = self.select_and_report_recipients(emits);
                 let coalesced = CoalescedFrames::from_emits(emits);
                 for index in &targets {
-                    self.deliver_batch_to(*index, emits, &coalesced);
+                    self.deliver_batch_to_socket(*index, emits, &coalesced);
                 }
-                self.delivery.recycle_recipients(targets);
-                if self.counters.deliveries > before {
-                    self.delivery.track_unflushed(emits);
+                self.delivery.recycle_recipient_list(targets);
+                if self.counters.delivery_count > before {
+                    self.delivery.record_emit_start_times(emits);
                 }
             }
         }
         self.delivery.recycle_batch(batch);
     }
 
-    fn deliver_batch_to(
+    fn deliver_batch_to_socket(
         &mut self,
         index: SocketIndex,
-        emits: &[Arc<Emit>],
+        emits: &[Arc<EncodedEmit>],
         coalesced: &CoalescedFrames,
     ) {
         let limits = self.outbox_limits();
-        let Some(socket) = self.sockets.at(index) else {
+        let Some(socket) = self.sockets.get_by_index(index) else {
             return;
         };
-        let key = socket.connection;
-        let bytes = coalesced.for_client(socket.has_record());
-        let is_held = socket.connect_buffer.is_some() || socket.snapshot_buffer.is_some();
+        let key = socket.connection_key;
+        let bytes = coalesced.for_client(socket.has_recovery_record());
+        let is_held = socket.pre_connect_buffer.is_some() || socket.snapshot_buffer.is_some();
         let connection = self.connections.get_mut(key);
         let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
             // Poll responses and buffers need individual packets.
-            return emits.iter().for_each(|emit| self.deliver_to(index, emit));
+            return emits
+                .iter()
+                .for_each(|emit| self.deliver_to_socket(index, emit));
         };
-        let close_reason = connection.queue_coalesced(bytes, limits, &mut self.counters);
-        self.counters.deliveries += emits.len() as u64;
+        let close_reason = connection.queue_coalesced_frames(bytes, limits, &mut self.counters);
+        self.counters.delivery_count += emits.len() as u64;
         self.counters.packets_out += emits.len() as u64;
-        self.after_enqueue(key, close_reason);
+        self.schedule_flush_or_close(key, close_reason);
     }
 }

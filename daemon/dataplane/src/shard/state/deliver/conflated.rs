@@ -3,25 +3,25 @@
 use std::{slice, sync::Arc, time::Instant};
 
 use crate::{
-    event::{Emit, NamespaceId},
+    event::{EncodedEmit, NamespaceId},
     shard::{delivery::ConflateOutcome, keys::SocketIndex, state::ShardState},
 };
 
 impl ShardState {
     /// Offers a new value to each of its rooms that has members, and delivers it where it is due.
-    pub(super) fn conflate(&mut self, emit: &Arc<Emit>, now: Instant) {
+    pub(super) fn conflate_emit(&mut self, emit: &Arc<EncodedEmit>, now: Instant) {
         for room in &emit.rooms {
-            if self.rooms.members(emit.namespace, room).is_empty() {
+            if self.rooms.members(emit.namespace_id, room).is_empty() {
                 continue;
             }
             let timers = &mut self.timers;
             match self
                 .delivery
-                .offer_value(emit.namespace, room, emit, now, timers)
+                .offer_conflated_value(emit.namespace_id, room, emit, now, timers)
             {
-                Some(ConflateOutcome::DeliverNow) => self.deliver(emit),
-                Some(ConflateOutcome::Replaced | ConflateOutcome::Stale) => {
-                    self.counters.conflated += 1
+                Some(ConflateOutcome::DeliverNow) => self.deliver_to_recipients(emit),
+                Some(ConflateOutcome::ReplacedPendingValue | ConflateOutcome::Stale) => {
+                    self.counters.conflated_values_replaced += 1
                 }
                 Some(ConflateOutcome::Deferred { .. }) | None => {}
             }
@@ -29,38 +29,47 @@ impl ShardState {
     }
 
     /// Delivers a conflated room's pending value at the end of its interval.
-    pub(in crate::shard) fn deliver_due_value(&mut self, room: u64, now: Instant) {
-        if let Some(emit) = self.delivery.take_due_value(room, now) {
-            self.deliver(&emit);
+    pub(in crate::shard) fn deliver_due_conflated_value(&mut self, room: u64, now: Instant) {
+        if let Some(emit) = self.delivery.take_due_conflated_value(room, now) {
+            self.deliver_to_recipients(&emit);
         }
     }
 
     /// Sends a conflated room's current value to a new member. The node's latest value is offered
     /// to the conflator first, in case it is still in the mailbox, so that no member sees an older
     /// value after it.
-    pub(in crate::shard) fn send_latest_value(
+    pub(in crate::shard) fn send_latest_conflated_value(
         &mut self,
         index: SocketIndex,
         namespace: NamespaceId,
         room: &Arc<str>,
     ) {
-        let Some(latest) = self.plane.room_index.latest_values.find(namespace, room) else {
+        let Some(latest) = self
+            .data_plane
+            .room_index
+            .latest_values
+            .find(namespace, room)
+        else {
             return;
         };
-        let (latest, timers) = (latest.emit, &mut self.timers);
+        let (latest, timers) = (latest.encoded_emit, &mut self.timers);
         match self
             .delivery
-            .offer_value(namespace, room, &latest, Instant::now(), timers)
+            .offer_conflated_value(namespace, room, &latest, Instant::now(), timers)
         {
             None => return,
-            Some(ConflateOutcome::DeliverNow) => return self.deliver(&latest),
+            Some(ConflateOutcome::DeliverNow) => return self.deliver_to_recipients(&latest),
             Some(_) => {}
         }
-        if let Some(emit) = self.delivery.delivered_value(namespace, room) {
+        if let Some(emit) = self.delivery.last_conflated_value(namespace, room) {
             let emits = slice::from_ref(&emit);
-            self.admin
-                .report_sent(&[index], emits, &self.sockets, &self.plane.room_index);
-            self.deliver_to(index, &emit);
+            self.admin_reporter.report_sent_emits(
+                &[index],
+                emits,
+                &self.sockets,
+                &self.data_plane.room_index,
+            );
+            self.deliver_to_socket(index, &emit);
         }
     }
 }

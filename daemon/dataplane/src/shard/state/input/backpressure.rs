@@ -14,32 +14,32 @@ use crate::{
 
 impl ShardState {
     /// Pauses reading until the client's linked server has queue space.
-    pub(in crate::shard) fn pause_for_queue_space(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.connections.begin_pause(key) {
-            pause.set_awaits_queue_space(true);
+    pub(in crate::shard) fn pause_reading_for_server_queue(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.connections.pause_reading(key) {
+            pause.set_awaits_server_queue_space(true);
         }
     }
 
     /// Pauses reading until the client's CONNECT task has been polled once.
-    pub(super) fn pause_for_connect(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.connections.begin_pause(key) {
-            pause.set_awaits_connect_start(true);
+    pub(super) fn pause_reading_for_connect(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.connections.pause_reading(key) {
+            pause.set_awaits_connect_task_start(true);
         }
     }
 
-    /// Ends the pause that `pause_for_connect` began.
-    pub(in crate::shard) fn resume_after_connect(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.connections.pause_mut(key) {
-            pause.set_awaits_connect_start(false);
-            self.try_resume(key, Instant::now());
+    /// Ends the pause that `pause_reading_for_connect` began.
+    pub(in crate::shard) fn resume_reading_after_connect(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.connections.read_pause_mut(key) {
+            pause.set_awaits_connect_task_start(false);
+            self.try_resume_reading(key, Instant::now());
             // A poll response may have been held back for the POST.
-            self.mark_dirty(key);
+            self.schedule_flush(key);
         }
     }
 
     /// Pauses reading until `at`.
-    pub(in crate::shard) fn pause_until(&mut self, key: ConnectionKey, at: Instant) {
-        if let Some(pause) = self.connections.begin_pause(key) {
+    pub(in crate::shard) fn pause_reading_until(&mut self, key: ConnectionKey, at: Instant) {
+        if let Some(pause) = self.connections.pause_reading(key) {
             pause.extend_until(at);
             self.timers
                 .rearm(TimerKey::ResumeReading(key), None, Some(at));
@@ -47,72 +47,79 @@ impl ShardState {
     }
 
     /// Resumes clients whose linked servers have queue space again.
-    pub(crate) fn resume_clients(&mut self, clients: &[ClientNumber]) {
+    pub(crate) fn resume_backpressured_clients(&mut self, clients: &[ClientNumber]) {
         for client in clients {
-            if let Some(key) = self.linked.find(*client) {
-                self.resume_after_queue_space(key);
+            if let Some(key) = self.linked_clients.find_connection(*client) {
+                self.resume_reading_on_queue_space(key);
             }
         }
     }
 
-    /// Ends the pause that `pause_for_queue_space` began.
-    pub(in crate::shard) fn resume_after_queue_space(&mut self, key: ConnectionKey) {
-        if let Some(pause) = self.connections.pause_mut(key) {
-            pause.set_awaits_queue_space(false);
-            self.try_resume(key, Instant::now());
+    /// Ends the pause that `pause_reading_for_server_queue` began.
+    pub(in crate::shard) fn resume_reading_on_queue_space(&mut self, key: ConnectionKey) {
+        if let Some(pause) = self.connections.read_pause_mut(key) {
+            pause.set_awaits_server_queue_space(false);
+            self.try_resume_reading(key, Instant::now());
         }
     }
 
     /// Handles buffered input and resumes reading, if no reason to pause remains.
-    pub(in crate::shard) fn try_resume(&mut self, key: ConnectionKey, now: Instant) {
-        let timing = self.plane.settings.timing;
+    pub(in crate::shard) fn try_resume_reading(&mut self, key: ConnectionKey, now: Instant) {
+        let timing = self.data_plane.settings.timeouts;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        let Some(pause) = connection.pause.take_if(|pause| pause.is_over(now)) else {
+        let Some(pause) = connection.read_pause.take_if(|pause| pause.is_over(now)) else {
             return;
         };
-        connection.machine.resume(&timing, now);
-        let mut unread = pause.into_unread();
+        connection.state_machine.resume_timeouts(&timing, now);
+        let mut unread = pause.into_unread_input();
         while let Some(input) = unread.pop_front() {
-            self.process_unread(key, input);
-            if let Some(pause) = self.connections.pause_mut(key) {
-                pause.append(&mut unread);
+            self.process_unread_input(key, input);
+            if let Some(pause) = self.connections.read_pause_mut(key) {
+                pause.append_unread_input(&mut unread);
             }
         }
-        self.connections.rearm(key, &mut self.timers);
+        self.connections.rearm_timer(key, &mut self.timers);
         let connection = self.connections.get_mut(key);
-        let connection = connection.filter(|connection| connection.pause.is_none());
+        let connection = connection.filter(|connection| connection.read_pause.is_none());
         if let Some(websocket) = connection.and_then(|connection| connection.websocket.as_mut()) {
-            websocket.wake();
+            websocket.wake_reader_task();
         }
     }
 
-    fn process_unread(&mut self, key: ConnectionKey, input: UnreadInput) {
+    fn process_unread_input(&mut self, key: ConnectionKey, input: UnreadInput) {
         match input {
             UnreadInput::Message(websocket, message) => {
-                self.handle_message(key, websocket, message)
+                self.handle_websocket_message(key, websocket, message)
             }
-            UnreadInput::Post(post) => self.read_post(key, post),
+            UnreadInput::Post(post) => self.process_post_packets(key, post),
         }
     }
 
     /// Empties the buffer of a closing connection. After a transport failure or during shutdown,
     /// all of it is still handled, regardless of limits.
-    pub(in crate::shard) fn drain_unread(&mut self, key: ConnectionKey, reason: Reason) {
+    pub(in crate::shard) fn drain_unread_input(&mut self, key: ConnectionKey, reason: Reason) {
         let should_process = matches!(
             reason,
             Reason::TransportClose | Reason::TransportError | Reason::ShuttingDown
         );
         let mut unread = VecDeque::new();
         loop {
-            if let Some(mut pause) = self.connections.get_mut(key).and_then(|it| it.pause.take()) {
-                pause.append(&mut unread);
-                unread = pause.into_unread();
+            if let Some(mut pause) = self
+                .connections
+                .get_mut(key)
+                .and_then(|it| it.read_pause.take())
+            {
+                pause.append_unread_input(&mut unread);
+                unread = pause.into_unread_input();
             }
             match unread.pop_front() {
-                Some(input) if should_process => self.process_unread(key, input),
-                Some(UnreadInput::Post(post)) => drop(post.reply.send(PostResponse::ok().0)),
+                Some(input) if should_process => self.process_unread_input(key, input),
+                Some(UnreadInput::Post(post)) => drop(
+                    post.response_tx
+                        .send(PostResponse::ok_with_written_signal().0),
+                ),
                 Some(UnreadInput::Message(..)) => {}
                 None => return,
             }

@@ -21,13 +21,13 @@ use crate::{
 };
 
 impl ShardState {
-    pub(super) fn engine_packet(
+    pub(super) fn handle_engine_packet(
         &mut self,
         key: ConnectionKey,
         packet: Result<engine::Packet<'_>, DecodeError>,
         via: PacketSource,
     ) {
-        let timing = self.plane.settings.timing;
+        let timing = self.data_plane.settings.timeouts;
         self.counters.packets_in += 1;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
@@ -35,7 +35,7 @@ impl ShardState {
         let mut actions = Vec::new();
         match packet {
             Ok(packet) => {
-                connection.machine.engine_packet(
+                connection.state_machine.on_engine_packet(
                     packet,
                     via,
                     &timing,
@@ -43,118 +43,139 @@ impl ShardState {
                     &mut actions,
                 );
             }
-            Err(_) => connection.machine.on_malformed(via, &mut actions),
+            Err(_) => connection
+                .state_machine
+                .on_malformed_packet(via, &mut actions),
         }
-        self.apply_machine_actions(key, actions);
-        self.connections.rearm(key, &mut self.timers);
+        self.apply_state_machine_actions(key, actions);
+        self.connections.rearm_timer(key, &mut self.timers);
     }
 
-    pub(in crate::shard) fn tick_connection(&mut self, key: ConnectionKey, now: Instant) {
-        let timing = self.plane.settings.timing;
+    pub(in crate::shard) fn handle_connection_timers(&mut self, key: ConnectionKey, now: Instant) {
+        let timing = self.data_plane.settings.timeouts;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         let mut actions = Vec::new();
-        connection.machine.tick(&timing, now, &mut actions);
-        self.apply_machine_actions(key, actions);
-        self.connections.rearm(key, &mut self.timers);
+        connection
+            .state_machine
+            .handle_expired_timers(&timing, now, &mut actions);
+        self.apply_state_machine_actions(key, actions);
+        self.connections.rearm_timer(key, &mut self.timers);
     }
 
     /// Performs the actions that a connection's state machine returned.
-    fn apply_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
+    fn apply_state_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Ping => self.ping(key),
-                Action::SendProbe(frame) => self.send_probe(key, frame),
-                Action::ReleasePoll => self.release_poll(key),
-                Action::Upgrade => self.upgrade(key),
-                Action::CloseProbe => self.close_probe(key),
-                Action::Close(reason) => self.close(key, reason),
-                Action::Connect { namespace, auth } => self.handle_connect(key, namespace, auth),
-                Action::Leave { namespace } => self.handle_leave(key, &namespace),
-                Action::Event(incoming) => self.handle_event(key, incoming),
-                Action::Ack(incoming) => self.handle_ack(key, incoming),
-                Action::Raw(message) => self.handle_raw(key, message),
+                Action::SendPing => self.send_ping(key),
+                Action::SendOnUpgradeProbe(frame) => self.send_on_upgrade_probe(key, frame),
+                Action::AnswerPendingPoll => self.answer_poll_with_noop(key),
+                Action::UpgradeToWebSocket => self.upgrade_to_websocket(key),
+                Action::CloseUpgradeProbe => self.close_upgrade_probe(key),
+                Action::Close(reason) => self.close_connection(key, reason),
+                Action::JoinNamespace { namespace, auth } => {
+                    self.handle_connect_packet(key, namespace, auth)
+                }
+                Action::LeaveNamespace { namespace } => {
+                    self.handle_namespace_disconnect(key, &namespace)
+                }
+                Action::HandleEvent(incoming) => self.handle_client_event(key, incoming),
+                Action::HandleAck(incoming) => self.handle_client_ack(key, incoming),
+                Action::HandleRawMessage(message) => self.handle_raw_message(key, message),
             }
         }
     }
 
     /// Handles a client's DISCONNECT from a namespace.
-    fn handle_leave(&mut self, key: ConnectionKey, namespace: &str) {
-        match self.socket_in(key, namespace) {
-            Some(index) => self.end_socket(index, Reason::ClientDisconnect),
+    fn handle_namespace_disconnect(&mut self, key: ConnectionKey, namespace: &str) {
+        match self.socket_in_namespace(key, namespace) {
+            Some(index) => self.tear_down_socket(index, Reason::ClientDisconnect),
             None => {
                 if let Some(connection) = self.connections.get_mut(key) {
-                    connection.joining.retain(|name| **name != *namespace);
+                    connection
+                        .connecting_namespaces
+                        .retain(|name| **name != *namespace);
                 }
             }
         }
-        self.close_if_requested(key);
+        self.close_if_server_requested(key);
     }
 
     /// Passes a client's event to the handler or to its linked server.
-    fn handle_event(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
-        self.counters.events += 1;
-        let Some(index) = self.socket_in(key, &incoming.namespace) else {
-            return self.close(key, Reason::ParseError);
+    fn handle_client_event(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
+        self.counters.events_received += 1;
+        let Some(index) = self.socket_in_namespace(key, &incoming.namespace) else {
+            return self.close_connection(key, Reason::ParseError);
         };
-        if self.sockets[index].connect_buffer.is_some() {
+        if self.sockets[index].pre_connect_buffer.is_some() {
             // The client sent an event before its CONNECT was answered.
-            return self.close(key, Reason::ParseError);
+            return self.close_connection(key, Reason::ParseError);
         }
-        let Ok(event) = socket::event(&incoming.data) else {
-            return self.close(key, Reason::ParseError);
+        let Ok(event) = socket::parse_event(&incoming.json_payload) else {
+            return self.close_connection(key, Reason::ParseError);
         };
-        self.admin
-            .report_received(&self.sockets[index], &incoming.data);
-        let handler = self.plane.handler.clone();
-        let is_linked = self.sockets[index].linked.is_some();
-        if is_linked && !handler.handles_event(&incoming.namespace, &event.name) {
-            return self.forward_event(key, index, incoming);
+        self.admin_reporter
+            .report_received_event(&self.sockets[index], &incoming.json_payload);
+        let handler = self.data_plane.client_handler.clone();
+        let is_linked = self.sockets[index].linked_server_state.is_some();
+        if is_linked && !handler.intercepts_linked_event(&incoming.namespace, &event.name) {
+            return self.forward_event_to_server(key, index, incoming);
         }
         let attachments = &incoming.attachments;
         self.call_handler(index, |context| {
             let event = ClientEvent {
                 event,
                 attachments,
-                ack: incoming.id,
+                ack_id: incoming.ack_id,
             };
-            handler.event(context, event);
+            handler.on_client_event(context, event);
         });
     }
 
     /// Handles a client's acknowledgement. Unexpected ones are ignored.
-    fn handle_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
-        let Some(index) = self.socket_in(key, &incoming.namespace) else {
-            return self.close(key, Reason::ParseError);
+    fn handle_client_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
+        let Some(index) = self.socket_in_namespace(key, &incoming.namespace) else {
+            return self.close_connection(key, Reason::ParseError);
         };
         let socket = &mut self.sockets[index];
-        let call = incoming.id.and_then(|id| socket.acks.remove(&id));
+        let call = incoming
+            .ack_id
+            .and_then(|id| socket.pending_acks.remove(&id));
         if let Some(call) = call {
-            let response = (socket.id.clone(), incoming.data, incoming.attachments);
-            let _ = call.reports.send(AckReport::Acked(response));
-        } else if socket.linked.is_some() {
-            self.forward_ack(key, incoming);
+            let response = (
+                socket.id.clone(),
+                incoming.json_payload,
+                incoming.attachments,
+            );
+            let _ = call.report_tx.send(AckReport::SocketAcked(response));
+        } else if socket.linked_server_state.is_some() {
+            self.forward_ack_to_server(key, incoming);
         }
     }
 
     /// Handles a message on the raw Engine.IO endpoint.
-    fn handle_raw(&mut self, key: ConnectionKey, message: RawMessage) {
-        let frame = match self.plane.handler.clone().raw(message) {
-            Some(RawMessage::Text(text)) => engine::message(&text),
+    fn handle_raw_message(&mut self, key: ConnectionKey, message: RawMessage) {
+        let frame = match self
+            .data_plane
+            .client_handler
+            .clone()
+            .on_raw_engine_io_message(message)
+        {
+            Some(RawMessage::Text(text)) => engine::encode_message(&text),
             Some(RawMessage::Binary(bytes)) => Frame::binary(&bytes),
             None => return,
         };
-        self.send(key, &[frame], DropPolicy::Never);
+        self.send_frames(key, &[frame], DropPolicy::Never);
     }
 
     /// Returns a connection's socket in a namespace.
-    pub(in crate::shard) fn socket_in(
+    pub(in crate::shard) fn socket_in_namespace(
         &self,
         key: ConnectionKey,
         namespace: &str,
     ) -> Option<SocketIndex> {
-        let namespace = self.plane.room_index.namespaces.find(namespace)?;
-        self.connections.get(key)?.socket_in(namespace)
+        let namespace = self.data_plane.room_index.namespaces.id_of(namespace)?;
+        self.connections.get(key)?.socket_in_namespace(namespace)
     }
 }

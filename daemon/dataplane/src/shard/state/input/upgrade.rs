@@ -14,85 +14,89 @@ use crate::{
 impl ShardState {
     /// Attaches a WebSocket as the upgrade probe of a polling connection. Returns the connection
     /// and the id for its reader task.
-    pub(crate) fn adopt(
+    pub(crate) fn attach_upgrade_probe(
         &mut self,
         sid: &str,
         detached: DetachedWebSocket,
     ) -> Option<(ConnectionKey, u64)> {
-        let plane = self.plane.clone();
+        let plane = self.data_plane.clone();
         let id = self.connections.next_websocket_id();
-        let key = self.connections.find(sid)?;
+        let key = self.connections.find_by_sid(sid)?;
         let connection = self.connections.get_mut(key)?;
         if !connection
-            .machine
-            .open_probe(&plane.settings.timing, Instant::now())
+            .state_machine
+            .try_start_upgrade_probe(&plane.settings.timeouts, Instant::now())
         {
             return None;
         }
-        match WebSocket::attach(id, detached) {
+        match WebSocket::from_detached(id, detached) {
             Ok(websocket) => {
-                connection.probe = Some(Box::new((websocket, Outbox::default())));
-                self.connections.rearm(key, &mut self.timers);
+                connection.upgrade_probe_websocket = Some(Box::new((websocket, Outbox::default())));
+                self.connections.rearm_timer(key, &mut self.timers);
                 Some((key, id))
             }
             Err(_) => {
-                connection.machine.on_probe_lost();
+                connection.state_machine.on_upgrade_probe_closed();
                 None
             }
         }
     }
 
-    pub(super) fn send_probe(&mut self, key: ConnectionKey, packet: Frame) {
+    pub(super) fn send_on_upgrade_probe(&mut self, key: ConnectionKey, packet: Frame) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         // Nothing may follow a close frame.
-        if let Some(probe) = &mut connection.probe
+        if let Some(probe) = &mut connection.upgrade_probe_websocket
             && !probe.0.is_closing()
         {
             probe.1.push(packet, DropPolicy::Never, 0);
-            self.flush_probe(key);
+            self.flush_upgrade_probe(key);
         }
     }
 
-    pub(super) fn flush_probe(&mut self, key: ConnectionKey) {
+    pub(super) fn flush_upgrade_probe(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        let Some(probe) = &mut connection.probe else {
+        let Some(probe) = &mut connection.upgrade_probe_websocket else {
             return;
         };
         let (websocket, outbox) = &mut **probe;
-        if !websocket.is_blocked() && websocket.write(outbox) == WriteStatus::Broken {
-            self.close_probe(key);
+        if !websocket.is_write_blocked()
+            && websocket.write_outbox(outbox) == WriteStatus::StreamFailed
+        {
+            self.close_upgrade_probe(key);
         }
     }
 
     /// Promotes the probing WebSocket to the connection's transport.
-    pub(super) fn upgrade(&mut self, key: ConnectionKey) {
-        self.counters.polling = self.counters.polling.saturating_sub(1);
-        self.release_poll(key);
+    pub(super) fn upgrade_to_websocket(&mut self, key: ConnectionKey) {
+        self.counters.polling_connection_count =
+            self.counters.polling_connection_count.saturating_sub(1);
+        self.answer_poll_with_noop(key);
         let connection = self.connections.get_mut(key);
-        if !connection.is_some_and(|it| it.promote_probe(&mut self.counters)) {
+        if !connection.is_some_and(|it| it.promote_probe_to_transport(&mut self.counters)) {
             return;
         }
-        self.mark_dirty(key);
+        self.schedule_flush(key);
         if let Some(connection) = self.connections.get(key) {
-            self.admin.report_upgraded(connection, &self.sockets);
+            self.admin_reporter
+                .report_transport_upgraded(connection, &self.sockets);
         }
-        if let Some(binding) = self.connections.binding(key) {
+        if let Some(binding) = self.connections.linked_server_binding(key) {
             binding.notify_upgrade();
         }
     }
 
-    pub(super) fn close_probe(&mut self, key: ConnectionKey) {
+    pub(super) fn close_upgrade_probe(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        connection.machine.on_probe_lost();
-        if let Some(mut probe) = connection.probe.take() {
-            probe.0.wake();
+        connection.state_machine.on_upgrade_probe_closed();
+        if let Some(mut probe) = connection.upgrade_probe_websocket.take() {
+            probe.0.wake_reader_task();
         }
-        self.connections.rearm(key, &mut self.timers);
+        self.connections.rearm_timer(key, &mut self.timers);
     }
 }

@@ -11,8 +11,8 @@ use crate::{
         state::ShardState,
     },
     transport::{
-        reader::{CLOSE_MESSAGE_TOO_BIG, WsMessage},
-        websocket::{DetachedWebSocket, ReadStep, WebSocket},
+        reader::{MESSAGE_TOO_BIG_CLOSE_CODE, WsMessage},
+        websocket::{DetachedWebSocket, StreamReadResult, WebSocket},
     },
 };
 
@@ -25,17 +25,21 @@ const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
 impl ShardState {
     /// Attaches the WebSocket of a connection that was opened with one. Returns the id for its
     /// reader task.
-    pub fn attach(&mut self, key: ConnectionKey, detached: DetachedWebSocket) -> Option<u64> {
+    pub fn attach_websocket(
+        &mut self,
+        key: ConnectionKey,
+        detached: DetachedWebSocket,
+    ) -> Option<u64> {
         let id = self.connections.next_websocket_id();
         let connection = self.connections.get_mut(key)?;
-        match WebSocket::attach(id, detached) {
+        match WebSocket::from_detached(id, detached) {
             Ok(websocket) => connection.websocket = Some(Box::new(websocket)),
             Err(_) => {
-                self.close(key, Reason::TransportError);
+                self.close_connection(key, Reason::TransportError);
                 return None;
             }
         }
-        self.mark_dirty(key);
+        self.schedule_flush(key);
         Some(id)
     }
 
@@ -47,50 +51,53 @@ impl ShardState {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<()> {
-        let limit = self.plane.settings.max_outbox_bytes;
+        let limit = self.data_plane.settings.max_outbox_bytes;
         for _ in 0..MAX_READS_PER_POLL {
             let mut received = Vec::new();
-            let is_paused = self.connections.is_paused(key);
-            let Some((websocket, outbox, via, decoders)) = self.connections.websocket(key, id)
+            let is_paused = self.connections.is_reading_paused(key);
+            let Some((websocket, outbox, via, decoders)) =
+                self.connections.websocket_parts_mut(key, id)
             else {
                 return Poll::Ready(());
             };
-            let before = outbox.bytes();
-            let unblocked = websocket.poll_unblocked(cx);
-            let step = if is_paused && via == PacketSource::Transport {
-                // `try_resume` wakes this task.
+            let before = outbox.queued_bytes();
+            let unblocked = websocket.poll_write_unblocked(cx);
+            let step = if is_paused && via == PacketSource::CurrentTransport {
+                // `try_resume_reading` wakes this task.
                 Poll::Pending
             } else if websocket.decode_read_ahead(decoders, outbox, &mut received) {
-                Poll::Ready(ReadStep::Buffered)
+                Poll::Ready(StreamReadResult::DecodedReadAhead)
             } else {
                 websocket.poll_read(cx, buffer)
             };
-            if let Poll::Ready(ReadStep::Bytes(len)) = step {
-                websocket.receive(&buffer[..len], decoders, outbox, &mut received);
+            if let Poll::Ready(StreamReadResult::BytesRead(len)) = step {
+                websocket.decode_received_bytes(&buffer[..len], decoders, outbox, &mut received);
             }
-            let after = outbox.bytes();
+            let after = outbox.queued_bytes();
             let needs_flush = unblocked || !outbox.is_empty();
-            if via == PacketSource::Transport {
+            if via == PacketSource::CurrentTransport {
                 self.counters.update_outbox_bytes(before, after);
             }
             if after > before && limit > 0 && after > limit + CONTROL_FRAME_ALLOWANCE_BYTES {
                 // The client sends pings without reading the pongs.
-                self.counters.slow_readers += 1;
+                self.counters.slow_readers_closed += 1;
                 self.handle_stream_end(key, via, Reason::SlowReader);
                 return Poll::Ready(());
             }
             if needs_flush {
                 match via {
-                    PacketSource::Transport => self.mark_dirty(key),
-                    PacketSource::Probe => self.flush_probe(key),
+                    PacketSource::CurrentTransport => self.schedule_flush(key),
+                    PacketSource::UpgradeProbe => self.flush_upgrade_probe(key),
                 }
             }
             match step {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(ReadStep::Bytes(_) | ReadStep::Buffered) => {
-                    self.handle_messages(key, id, received);
+                Poll::Ready(
+                    StreamReadResult::BytesRead(_) | StreamReadResult::DecodedReadAhead,
+                ) => {
+                    self.handle_websocket_messages(key, id, received);
                 }
-                Poll::Ready(ReadStep::End) => {
+                Poll::Ready(StreamReadResult::EndOfStream) => {
                     self.handle_stream_end(key, via, Reason::TransportClose);
                     return Poll::Ready(());
                 }
@@ -103,49 +110,59 @@ impl ShardState {
 
     fn handle_stream_end(&mut self, key: ConnectionKey, via: PacketSource, reason: Reason) {
         match via {
-            PacketSource::Transport => self.close(key, reason),
-            PacketSource::Probe => self.close_probe(key),
+            PacketSource::CurrentTransport => self.close_connection(key, reason),
+            PacketSource::UpgradeProbe => self.close_upgrade_probe(key),
         }
     }
 
     /// Handles the messages from one read, and buffers the rest if one of them pauses the
     /// connection.
-    fn handle_messages(&mut self, key: ConnectionKey, id: u64, messages: Vec<WsMessage>) {
+    fn handle_websocket_messages(&mut self, key: ConnectionKey, id: u64, messages: Vec<WsMessage>) {
         let mut messages = messages.into_iter();
         while let Some(message) = messages.next() {
-            let before = self.connections.pending_connects(key);
-            self.handle_message(key, id, message);
-            if messages.len() > 0 && self.connections.pending_connects(key) > before {
-                self.pause_for_connect(key);
+            let before = self.connections.pending_connect_count(key);
+            self.handle_websocket_message(key, id, message);
+            if messages.len() > 0 && self.connections.pending_connect_count(key) > before {
+                self.pause_reading_for_connect(key);
             }
-            if self.connections.is_paused(key) && self.connections.is_transport(key, id) {
+            if self.connections.is_reading_paused(key)
+                && self.connections.is_websocket_active_transport(key, id)
+            {
                 let unread = messages.map(|message| UnreadInput::Message(id, message));
-                return self.connections.buffer_unread(key, unread);
+                return self.connections.buffer_unread_input(key, unread);
             }
         }
     }
 
     /// Handles one WebSocket message.
-    pub(super) fn handle_message(&mut self, key: ConnectionKey, id: u64, message: WsMessage) {
+    pub(super) fn handle_websocket_message(
+        &mut self,
+        key: ConnectionKey,
+        id: u64,
+        message: WsMessage,
+    ) {
         self.counters.bytes_in += message.len() as u64;
-        let Some((websocket, outbox, via, _)) = self.connections.websocket(key, id) else {
+        let Some((websocket, outbox, via, _)) = self.connections.websocket_parts_mut(key, id)
+        else {
             return;
         };
         match message {
-            WsMessage::Text(text) => self.engine_packet(key, engine::decode_text(&text), via),
+            WsMessage::Text(text) => {
+                self.handle_engine_packet(key, engine::decode_text_packet(&text), via)
+            }
             WsMessage::Binary(bytes) => {
-                self.engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
+                self.handle_engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
             }
             WsMessage::Close => {
                 websocket.mark_closed_by_peer();
                 self.handle_stream_end(key, via, Reason::TransportClose);
             }
             WsMessage::Invalid(code, detail) => {
-                websocket.close(outbox, code, detail);
+                websocket.queue_close_frame(outbox, code, detail);
                 self.log_oversized_message(key, code);
                 match via {
-                    PacketSource::Transport => self.flush_connection(key),
-                    PacketSource::Probe => self.flush_probe(key),
+                    PacketSource::CurrentTransport => self.flush_connection(key),
+                    PacketSource::UpgradeProbe => self.flush_upgrade_probe(key),
                 }
                 self.handle_stream_end(key, via, Reason::TransportClose);
             }
@@ -154,7 +171,7 @@ impl ShardState {
 
     /// Logs the rejection of a message, if the close code says that it was too large.
     fn log_oversized_message(&mut self, key: ConnectionKey, code: u16) {
-        if code == CLOSE_MESSAGE_TOO_BIG
+        if code == MESSAGE_TOO_BIG_CLOSE_CODE
             && let Some(connection) = self.connections.get(key)
         {
             let ip = connection.handshake.ip;

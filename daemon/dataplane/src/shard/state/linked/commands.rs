@@ -10,7 +10,7 @@ use crate::{
     protocol::{
         frame::Frame,
         reason::Reason,
-        socket::{self, Kind},
+        socket::{self, PacketKind},
     },
     shard::{
         connections::ServerBinding,
@@ -31,44 +31,46 @@ struct ConnectReply {
 impl ShardState {
     /// Applies a server's commands in order. Ignores those for clients that have failed over to
     /// another server.
-    pub(crate) fn apply_client_commands(
+    pub(crate) fn apply_linked_server_commands(
         &mut self,
         server: u64,
         commands: Vec<(ClientNumber, ClientCommand)>,
     ) {
         for (client, command) in commands {
-            let Some(key) = self.linked.find(client) else {
+            let Some(key) = self.linked_clients.find_connection(client) else {
                 continue;
             };
-            let binding = self.connections.binding(key);
-            if binding.is_none_or(|binding| binding.server().number != server) {
+            let binding = self.connections.linked_server_binding(key);
+            if binding.is_none_or(|binding| binding.server().local_id != server) {
                 continue;
             }
             match command {
-                ClientCommand::Packet { packet, volatile } => {
+                ClientCommand::SendPacket { packet, volatile } => {
                     self.handle_server_packet(key, packet, volatile)
                 }
-                ClientCommand::Close => {
+                ClientCommand::CloseConnection => {
                     if let Some(binding) = self
                         .connections
                         .get_mut(key)
-                        .and_then(|it| it.server_binding.as_mut())
+                        .and_then(|it| it.linked_server_binding.as_mut())
                     {
-                        binding.request_close();
+                        binding.mark_close_requested();
                     }
-                    self.close_if_requested(key);
+                    self.close_if_server_requested(key);
                 }
-                ClientCommand::Join(namespace, rooms) => {
-                    self.update_rooms(key, &namespace, &rooms, true)
+                ClientCommand::JoinRooms(namespace, rooms) => {
+                    self.join_or_leave_rooms(key, &namespace, &rooms, true)
                 }
-                ClientCommand::Leave(namespace, rooms) => {
-                    self.update_rooms(key, &namespace, &rooms, false)
+                ClientCommand::LeaveRooms(namespace, rooms) => {
+                    self.join_or_leave_rooms(key, &namespace, &rooms, false)
                 }
-                ClientCommand::SetData(namespace, data) => {
-                    let index = self.socket_in(key, &namespace);
-                    let socket = index.and_then(|index| self.sockets.at_mut(index));
-                    if let Some(linked) = socket.and_then(|socket| socket.linked.as_mut()) {
-                        linked.data = Some(data);
+                ClientCommand::SetSocketData(namespace, data) => {
+                    let index = self.socket_in_namespace(key, &namespace);
+                    let socket = index.and_then(|index| self.sockets.get_by_index_mut(index));
+                    if let Some(linked) =
+                        socket.and_then(|socket| socket.linked_server_state.as_mut())
+                    {
+                        linked.server_socket_data = Some(data);
                     }
                 }
             }
@@ -77,109 +79,111 @@ impl ShardState {
 
     /// Handles a packet that a server sends to a client.
     fn handle_server_packet(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
-        let Ok(envelope) = socket::envelope(&packet.text) else {
+        let Ok(envelope) = socket::decode_envelope(&packet.text) else {
             return tracing::warn!("ignored an invalid packet from a linked server");
         };
-        let Some(index) = self.socket_in(key, envelope.namespace) else {
-            if envelope.kind == Kind::Connect
-                && let Some(binding) = self.connections.binding(key)
+        let Some(index) = self.socket_in_namespace(key, envelope.namespace) else {
+            if envelope.kind == PacketKind::Connect
+                && let Some(binding) = self.connections.linked_server_binding(key)
             {
                 binding.reject_stale_connect(envelope.namespace);
             }
             return;
         };
-        if self.sockets[index].linked.is_none() {
+        if self.sockets[index].linked_server_state.is_none() {
             return;
         }
         let socket = self.sockets.key_of(index);
-        let mut text = Frame::from_parts(&["4", &packet.text]);
+        let mut text = Frame::from_text_parts(&["4", &packet.text]);
         match envelope.kind {
-            Kind::Connect => return self.handle_server_connect(socket, envelope.data),
-            Kind::ConnectError => {
-                self.send(key, &[text], DropPolicy::Never);
-                return self.finish_rejection(socket);
+            PacketKind::Connect => {
+                return self.handle_server_connect_reply(socket, envelope.raw_payload);
             }
-            Kind::Disconnect => {
+            PacketKind::ConnectError => {
+                self.send_frames(key, &[text], DropPolicy::Never);
+                return self.remove_rejected_socket(socket);
+            }
+            PacketKind::Disconnect => {
                 let socket = &mut self.sockets[index];
                 if socket.awaits_connect_reply()
-                    && let Some(held) = &mut socket.connect_buffer
+                    && let Some(held) = &mut socket.pre_connect_buffer
                 {
-                    held.set_disconnect(text);
+                    held.defer_disconnect(text);
                     return;
                 }
-                self.send(key, &[text], DropPolicy::Never);
-                return self.end_socket(index, Reason::ServerDisconnect);
+                self.send_frames(key, &[text], DropPolicy::Never);
+                return self.tear_down_socket(index, Reason::ServerDisconnect);
             }
-            Kind::Event | Kind::BinaryEvent => {
+            PacketKind::Event | PacketKind::BinaryEvent => {
                 // A client with a `pid` takes any trailing string for its offset, so append a
                 // `null`.
-                let has_pid = self.sockets[index].has_record();
-                if has_pid && envelope.id.is_none() && packet.text.ends_with("\"]") {
+                let has_pid = self.sockets[index].has_recovery_record();
+                if has_pid && envelope.ack_id.is_none() && packet.text.ends_with("\"]") {
                     let start = &packet.text[..packet.text.len() - 1];
-                    text = Frame::from_parts(&["4", start, ",null]"]);
+                    text = Frame::from_text_parts(&["4", start, ",null]"]);
                 }
             }
-            Kind::Ack | Kind::BinaryAck => {}
+            PacketKind::Ack | PacketKind::BinaryAck => {}
         }
         let attachments = packet.attachments.iter().map(|bytes| Frame::binary(bytes));
         let frames: Vec<Frame> = [text].into_iter().chain(attachments).collect();
-        self.counters.deliveries += 1;
-        match &mut self.sockets[index].connect_buffer {
+        self.counters.delivery_count += 1;
+        match &mut self.sockets[index].pre_connect_buffer {
             Some(held) => {
-                if held.push(BufferedItem::Frames(frames)) > MAX_BUFFERED_BYTES {
-                    self.close(key, Reason::Unavailable);
+                if held.push(BufferedItem::DirectFrames(frames)) > MAX_BUFFERED_BYTES {
+                    self.close_connection(key, Reason::Unavailable);
                 }
             }
-            None if volatile => self.send(key, &frames, DropPolicy::Volatile),
-            None => self.send(key, &frames, DropPolicy::Never),
+            None if volatile => self.send_frames(key, &frames, DropPolicy::WhenFull),
+            None => self.send_frames(key, &frames, DropPolicy::Never),
         }
     }
 
     /// Closes a connection that its server asked to close, once all approved sockets have their
     /// CONNECT replies.
-    pub(in crate::shard) fn close_if_requested(&mut self, key: ConnectionKey) {
+    pub(in crate::shard) fn close_if_server_requested(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        let binding = connection.server_binding.as_deref();
+        let binding = connection.linked_server_binding.as_deref();
         if binding.is_some_and(ServerBinding::is_close_requested)
             && !self
                 .sockets
-                .of(connection)
+                .sockets_of_connection(connection)
                 .any(Socket::awaits_connect_reply)
         {
-            self.close(key, Reason::ForcedClose);
+            self.close_connection(key, Reason::ForcedClose);
         }
     }
 
-    fn handle_server_connect(&mut self, key: SocketKey, reply: &str) {
+    fn handle_server_connect_reply(&mut self, key: SocketKey, reply: &str) {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        let Some(linked) = &mut socket.linked else {
+        let Some(linked) = &mut socket.linked_server_state else {
             return;
         };
-        if socket.phase.is_admitted() {
+        if socket.connect_phase.is_admitted() {
             // An earlier server already approved the socket.
             return;
         }
         let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
-        linked.pid = reply.pid.map(Arc::from);
+        linked.server_recovery_id = reply.pid.map(Arc::from);
         if let Some(id) = reply.sid.filter(|id| **id != *socket.id) {
-            self.sockets.change_id(key.index, id.into());
-            self.write_record(key);
+            self.sockets.change_socket_id(key.index, id.into());
+            self.write_recovery_record(key);
         }
-        self.approve(key);
+        self.approve_socket(key);
     }
 
-    fn update_rooms(
+    fn join_or_leave_rooms(
         &mut self,
         connection: ConnectionKey,
         namespace: &str,
         rooms: &[String],
         joins: bool,
     ) {
-        let Some(index) = self.socket_in(connection, namespace) else {
+        let Some(index) = self.socket_in_namespace(connection, namespace) else {
             return;
         };
         let key = self.sockets.key_of(index);
@@ -189,18 +193,18 @@ impl ShardState {
                 return;
             };
             // A socket is implicitly in the room named by its id.
-            if **room == *socket.id && self.plane.ids.is_local_socket_id(room) {
+            if **room == *socket.id && self.data_plane.id_generator.is_local_socket_id(room) {
                 continue;
             }
             changed |= match RoomName::new(room.as_str()) {
-                Ok(room) if joins => self.join_or_rejoin(key, &room),
-                Ok(room) => self.leave_after_commit(key, &room),
+                Ok(room) if joins => self.join_or_cancel_pending_leave(key, &room),
+                Ok(room) => self.leave_room_after_record_commit(key, &room),
                 // The link has already logged the invalid name.
                 Err(_) => false,
             };
         }
         if changed {
-            self.write_record(key);
+            self.write_recovery_record(key);
         }
     }
 }

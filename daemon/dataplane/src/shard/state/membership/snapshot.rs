@@ -34,8 +34,8 @@ impl ShardState {
             return;
         };
         let buffer = socket.snapshot_buffer.get_or_insert_default();
-        buffer.add(snapshot_id, rooms, work);
-        self.run_after_barrier(key, BarrierAction::StartSnapshot(snapshot_id));
+        buffer.add_pending_snapshot(snapshot_id, rooms, work);
+        self.run_after_peers_ack_rooms(key, BarrierAction::StartSnapshot(snapshot_id));
     }
 
     /// Marks a snapshot as past the interest barrier, and starts it unless a record write is in
@@ -45,9 +45,9 @@ impl ShardState {
             return;
         };
         if let Some(buffer) = &mut socket.snapshot_buffer {
-            buffer.pass_barrier(snapshot_id);
+            buffer.mark_peer_ack_barrier_passed(snapshot_id);
         }
-        if !socket.is_writing() {
+        if !socket.has_recovery_io_in_flight() {
             self.start_ready_snapshots(key);
         }
     }
@@ -58,26 +58,30 @@ impl ShardState {
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        let connection = socket.connection;
+        let connection = socket.connection_key;
         let Some(buffer) = &mut socket.snapshot_buffer else {
             return;
         };
-        for (snapshot_id, work) in buffer.take_ready() {
-            let mailbox = self.plane.shards[self.index].mailbox.clone();
+        for (snapshot_id, work) in buffer.take_ready_snapshots() {
+            let mailbox = self.data_plane.shards[self.index].mailbox.clone();
             let done = async move {
                 // Catch panics, or the buffered emits would never be released.
                 let outcome = AssertUnwindSafe(work).catch_unwind().await;
-                let effects = outcome.unwrap_or_else(|_| vec![Effect::Disconnect { close: true }]);
+                let effects = outcome.unwrap_or_else(|_| {
+                    vec![Effect::Disconnect {
+                        close_connection: true,
+                    }]
+                });
                 let finished = Some(snapshot_id);
-                let done = Command::Effects {
+                let done = Command::ApplyHandlerEffects {
                     socket: key,
                     effects,
                     snapshot_id: finished,
                 };
                 let _ = mailbox.send(done).await;
             };
-            if !self.submit_job(Box::pin(done), Some(connection)) {
-                return self.close(connection, Reason::Unavailable);
+            if !self.submit_control_plane_job(Box::pin(done), Some(connection)) {
+                return self.close_connection(connection, Reason::Unavailable);
             }
         }
     }
@@ -89,15 +93,15 @@ impl ShardState {
         snapshot_id: u64,
         effects: Vec<Effect>,
     ) {
-        self.run_effects(key, effects, true);
+        self.apply_effects_inner(key, effects, true);
         let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
         let Some(buffer) = &mut socket.snapshot_buffer else {
             return;
         };
-        let emits = buffer.complete(snapshot_id);
-        if !buffer.has_snapshots() {
+        let emits = buffer.complete_snapshot(snapshot_id);
+        if !buffer.has_pending_snapshots() {
             socket.snapshot_buffer = None;
         }
         let namespace = socket.namespace;
@@ -108,9 +112,10 @@ impl ShardState {
             let id = socket.id.clone();
             let rooms = &self.rooms;
             // The socket may have left the room meanwhile.
-            let is_in = |room: &Arc<str>| *room == id || rooms.contains(namespace, room, key.index);
+            let is_in =
+                |room: &Arc<str>| *room == id || rooms.has_member(namespace, room, key.index);
             if emit.rooms.iter().any(is_in) {
-                self.deliver_to(key.index, &emit);
+                self.deliver_to_socket(key.index, &emit);
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Reacts when a socket's record is taken over or lost, a room is reset, or a slot changes owner.
 
-use tidings_history::slots::RecordOwner;
+use tidings_history::slots::RecoveryRecordOwner;
 
 use crate::{
     cursor::slot::SlotNo,
     event::NamespaceId,
     protocol::{reason::Reason, socket::EventTemplate},
-    recovery::socket_state::{OwnedRecord, RecoveryState},
+    recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
         state::ShardState,
@@ -16,89 +16,96 @@ use crate::{
 
 impl ShardState {
     /// Closes the connection that owned a recovery record, after another one has taken it over.
-    pub(crate) fn close_record_owner(&mut self, owner: RecordOwner) {
-        if let Some(socket) = self.recovery.find_owner(owner, &self.sockets) {
-            self.close(socket.connection, Reason::Replaced);
+    pub(crate) fn close_replaced_connection(&mut self, owner: RecoveryRecordOwner) {
+        if let Some(socket) = self
+            .recovery_tracker
+            .find_socket_owning_record(owner, &self.sockets)
+        {
+            self.close_connection(socket.connection_key, Reason::Replaced);
         }
     }
 
     /// Disconnects the members of a recoverable room whose feed may have a gap. They reconnect, and
     /// either recover or learn that they cannot.
-    pub(crate) fn reset_room(&mut self, namespace: NamespaceId, room: &str) {
+    pub(crate) fn disconnect_room_members(&mut self, namespace: NamespaceId, room: &str) {
         let members = self.rooms.members(namespace, room).to_vec();
-        let named = self.sockets.find(namespace, room);
+        let named = self.sockets.find_by_id(namespace, room);
         for index in members.into_iter().chain(named) {
             // Closing an earlier member's connection may have removed this socket too.
-            if let Some(socket) = self.sockets.at(index) {
-                self.close_after_reset(socket.connection);
+            if let Some(socket) = self.sockets.get_by_index(index) {
+                self.close_after_room_reset(socket.connection_key);
             }
         }
     }
 
     /// Rewrites this shard's records in `slot` after the slot's owner has changed.
-    pub(crate) fn rewrite_records(&mut self, slot: SlotNo) {
-        let is_in = |record: &OwnedRecord| record.slot == slot;
+    pub(crate) fn rewrite_records_stored_in_slot(&mut self, slot: SlotNo) {
+        let is_in = |record: &OwnedRecoveryRecord| record.slot == slot;
         for key in self
             .sockets
-            .keys_where(|_, socket| socket.record().is_some_and(is_in))
+            .keys_matching(|_, socket| socket.recovery_record().is_some_and(is_in))
         {
-            self.write_record(key);
+            self.write_recovery_record(key);
         }
     }
 
     /// Rewrites the records that have rooms in `slot`.
-    pub(crate) fn renew_records(&mut self, slot: SlotNo) {
-        let is_in =
-            |recovery: &RecoveryState| recovery.has_record() && recovery.has_room_in_slot(slot);
+    pub(crate) fn rewrite_records_with_rooms_in_slot(&mut self, slot: SlotNo) {
+        let is_in = |recovery: &RecoveryState| {
+            recovery.has_recovery_record() && recovery.has_room_in_slot(slot)
+        };
         for key in self
             .sockets
-            .keys_where(|_, socket| socket.recovery.as_deref().is_some_and(is_in))
+            .keys_matching(|_, socket| socket.recovery_state.as_deref().is_some_and(is_in))
         {
-            self.write_record(key);
+            self.write_recovery_record(key);
         }
     }
 
     /// Closes a connection after one of its rooms was reset. First voids the offsets of sockets
     /// whose records are not quorum-committed and may be lost with the reset.
-    pub(super) fn close_after_reset(&mut self, key: ConnectionKey) {
+    pub(super) fn close_after_room_reset(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
         for (_, index) in connection.sockets.clone() {
-            self.void_offset(index);
+            self.invalidate_offset_if_uncommitted(index);
         }
-        self.close(key, Reason::Unavailable);
+        self.close_connection(key, Reason::Unavailable);
     }
 
     /// Voids a client's offset if its record's last write is not quorum-committed. Returns whether
     /// that was the case.
-    fn void_offset(&mut self, index: SocketIndex) -> bool {
-        let Some(socket) = self.sockets.at(index) else {
+    fn invalidate_offset_if_uncommitted(&mut self, index: SocketIndex) -> bool {
+        let Some(socket) = self.sockets.get_by_index(index) else {
             return false;
         };
-        let Some(event_name) = socket.record().and_then(OwnedRecord::void_offset) else {
+        let Some(event_name) = socket
+            .recovery_record()
+            .and_then(OwnedRecoveryRecord::offset_reset_event_name)
+        else {
             return false;
         };
         // A client that awaits its CONNECT reply ignores events, and retries with its previous
         // offset.
         if socket.is_connected() {
             let void = EventTemplate::new(&socket.namespace_name, &event_name, &[], &[]);
-            let connection = socket.connection;
-            self.send(connection, &void.frames(None), DropPolicy::Never);
+            let connection = socket.connection_key;
+            self.send_frames(connection, &void.build_frames(None), DropPolicy::Never);
         }
         true
     }
 
     /// Closes a connection that lost its record, either to another connection or with a dropped
     /// branch.
-    pub(super) fn on_record_lost(&mut self, key: SocketKey) {
+    pub(super) fn on_recovery_record_lost(&mut self, key: SocketKey) {
         let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        let connection = socket.connection;
-        match self.void_offset(key.index) {
-            true => self.close(connection, Reason::Unavailable),
-            false => self.close(connection, Reason::Replaced),
+        let connection = socket.connection_key;
+        match self.invalidate_offset_if_uncommitted(key.index) {
+            true => self.close_connection(connection, Reason::Unavailable),
+            false => self.close_connection(connection, Reason::Replaced),
         }
     }
 }
