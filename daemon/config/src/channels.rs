@@ -120,7 +120,7 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
 pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 3] = [
     key!(
         value_type::CHARACTER_SET_TYPE,
-        allowed_chars,
+        chars,
         "Characters allowed in the client's value."
     ),
     ConfigKey {

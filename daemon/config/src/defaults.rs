@@ -67,7 +67,7 @@ pub(super) fn host_name() -> String {
 pub(super) fn built_in_channels() -> BTreeMap<String, Channel> {
     let recoverable = |room| single_room_channel(room, DeliveryClass::Recoverable);
     let symbol = ParamRule {
-        allowed_chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
+        chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
         max_len: 32,
         converts_to_uppercase: true,
     };

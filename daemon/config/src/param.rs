@@ -12,7 +12,7 @@ const DEFAULT_CHAR_SET_SPEC: &str = "A-Za-z0-9_.@:=^/-";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParamRule {
     /// Allowed characters.
-    pub allowed_chars: CharSet,
+    pub chars: CharSet,
     /// Maximum length in characters.
     pub max_len: usize,
     /// Whether the value is upper-cased before validation.
@@ -27,12 +27,12 @@ impl ParamRule {
         }
         let value = match self.converts_to_uppercase {
             false => raw.to_owned(),
-            true if self.allowed_chars.is_ascii() => raw.to_ascii_uppercase(),
+            true if self.chars.is_ascii() => raw.to_ascii_uppercase(),
             true => raw.to_uppercase(),
         };
         value
             .chars()
-            .all(|c| self.allowed_chars.contains(c))
+            .all(|c| self.chars.contains(c))
             .then_some(value)
     }
 }
@@ -40,7 +40,7 @@ impl ParamRule {
 impl Default for ParamRule {
     fn default() -> Self {
         Self {
-            allowed_chars: CharSet::parse(DEFAULT_CHAR_SET_SPEC)
+            chars: CharSet::parse(DEFAULT_CHAR_SET_SPEC)
                 .expect("the default character set is valid"),
             max_len: DEFAULT_MAX_PARAM_CHARS,
             converts_to_uppercase: false,
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn param_rule_enforces_length_and_allowed_characters() {
         let symbol = ParamRule {
-            allowed_chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
+            chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
             max_len: 5,
             converts_to_uppercase: true,
         };
@@ -183,9 +183,9 @@ mod tests {
     fn any_text_accepts_unicode_but_not_control_characters() {
         let names = ["my room", "général", "日本語", "🎲", "a:b/c"];
         for chars in [CharSet::ANY_TEXT_SPEC, " -\u{10ffff}"] {
-            let allowed_chars = CharSet::parse(chars).unwrap();
+            let chars = CharSet::parse(chars).unwrap();
             let param = ParamRule {
-                allowed_chars,
+                chars,
                 max_len: 7,
                 converts_to_uppercase: false,
             };
