@@ -58,20 +58,29 @@ fn unknown_cost_basis_affects_only_unexplained_shares() {
     for (steps, expected) in [
         (
             "=100 +10@100 =110 -100@110 =10 -10@110 =0",
-            "- HeldBefore 100",
+            "- HeldBeforeFirstKnownTrade 100",
         ),
         // Data from a release that did not record positions.
-        ("-5@110 +5@100 =100", "HeldBefore HeldBefore"),
+        (
+            "-5@110 +5@100 =100",
+            "HeldBeforeFirstKnownTrade HeldBeforeFirstKnownTrade",
+        ),
         // A split, seen before the sale or only after it.
         (
             "=0 +10@1000 =10 =100 -100@110 =0 +1@100 -1@101 =0",
-            "- PositionChanged - 1",
+            "- PositionChangedWithoutTrade - 1",
         ),
-        ("=0 +10@1000 =10 -5@110 =95", "- PositionChanged"),
+        (
+            "=0 +10@1000 =10 -5@110 =95",
+            "- PositionChangedWithoutTrade",
+        ),
         // A reverse split; the sale before it is not affected.
-        ("=0 +110@1 -10@2 =100 =10 -10@11 =0", "- 10 PositionChanged"),
+        (
+            "=0 +110@1 -10@2 =100 =10 -10@11 =0",
+            "- 10 PositionChangedWithoutTrade",
+        ),
         // Shares were transferred in and sold during an outage.
-        ("=0 -10@100 =0 +10@90 =10", "PositionChanged -"),
+        ("=0 -10@100 =0 +10@90 =10", "PositionChangedWithoutTrade -"),
     ] {
         assert_eq!(
             compute_profits_from_script(steps, HOUR_MS),
@@ -97,16 +106,19 @@ fn lagging_positions_do_not_affect_profit() {
     );
     // Only the order reveals this split, as the position may be the one from before the purchase.
     let split = compute_profits_from_script("=0 +10@1000 !100@110 =0 +1@100 =-89", 1_000);
-    assert_eq!(split, "- PositionChanged -");
+    assert_eq!(split, "- PositionChangedWithoutTrade -");
 }
 
 #[test]
 fn profit_is_unknown_while_mismatch_could_be_stock_split_or_lag() {
     for steps in ["=0 +10@100 -20@52 =0", "=0 +10@100 =10 -10@55 =10"] {
-        assert_eq!(compute_profits_from_script(steps, 1_000), "- Unconfirmed");
+        assert_eq!(
+            compute_profits_from_script(steps, 1_000),
+            "- BrokerPositionMismatch"
+        );
         assert_eq!(
             compute_profits_from_script(steps, HOUR_MS),
-            "- PositionChanged"
+            "- PositionChangedWithoutTrade"
         );
     }
 }
