@@ -82,7 +82,7 @@ macro_rules! never {
 
         impl $of {
             $(pub fn $does $with -> $gives {
-                unreachable_count!("no MongoDB was opened")
+                unreachable!("no MongoDB was opened")
             })*
         }
     )*};
@@ -99,7 +99,7 @@ never! {
         fn find(&self, _: &str, _: &FindQuery) -> MongoFuture<Vec<String>, FindError>;
         fn any_recent_document_has_field(&self, _: &str, _: &str, _: &[&str]) -> MongoFuture<bool>;
         fn health(&self) -> MongoHealth;
-        fn indexes(&self, _: &str) -> MongoFuture<Vec<Index>>;
+        fn list_indexes(&self, _: &str) -> MongoFuture<Vec<Index>>;
         fn is_majority_lagging(&self) -> bool;
         fn renew_lease(&self, _: &str, _: LeaseUpdate) -> MongoFuture<bool>;
         fn read_lease(&self, _: &str) -> MongoFuture<LeaseDocument>;
@@ -124,7 +124,7 @@ never! {
     }
 
     impl ChangedDocument {
-        fn json(&self, _: &[String]) -> Option<String>;
+        fn to_json(&self, _: &[String]) -> Option<String>;
         fn field_as_string(&self, _: &str) -> Option<String>;
     }
 
