@@ -112,7 +112,11 @@ fn tests_dir() -> PathBuf {
 async fn demo_runs_without_trader_binary() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let program = dir.path().join("tidings");
-    std::fs::copy(tidings_binary_path(), &program).expect("copy binary");
+    // Copy in a child process. If this process had the file open for writing, a fork in another
+    // test could inherit the descriptor, and running the copy would fail with ETXTBSY.
+    let mut copy = Command::new("cp");
+    let copied = copy.arg(tidings_binary_path()).arg(&program).status().await;
+    assert!(copied.expect("run cp").success());
     let demo = RunningDemo::start_from_binary(&program).await;
     let log = demo.process.log();
     assert!(
