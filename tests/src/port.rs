@@ -22,7 +22,7 @@ pub fn find_free_port() -> u16 {
     port.expect("no free port")
 }
 
-/// Returns `127.0.0.1:PORT` with a port from [`free`].
+/// Returns `127.0.0.1:PORT` with a port from [`find_free_port`].
 pub fn free_loopback_address() -> String {
     format!("127.0.0.1:{}", find_free_port())
 }

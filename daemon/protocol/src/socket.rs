@@ -12,7 +12,7 @@
 //!   `2` and drops it later. ACK must have an id.
 //! - CONNECT_ERROR from a client is a decode error. The reference rejects it one layer up.
 //! - Namespaces must not contain control characters, so echoing one cannot split a polling payload.
-//! - Nesting is limited to [`MAX_DEPTH`](super::MAX_DEPTH).
+//! - Nesting is limited to [`MAX_NESTING_DEPTH`](super::MAX_NESTING_DEPTH).
 //!
 //! A `?` in a namespace is part of its name, as in the reference; only Engine.IO 3 treated it as
 //! the start of a query. A lone surrogate (`"\ud800"`), which JavaScript clients do send, is

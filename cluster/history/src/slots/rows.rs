@@ -2,7 +2,7 @@
 //!
 //! A slot's log is stored as rows: entries keyed by slot and sequence number, and other state under
 //! byte keys. The writes of one or more actions become one [`RowChanges`], which is stored
-//! atomically. The promises and assignments of all slots form one [`PromiseTable`], which is
+//! atomically. The promises and assignments of all slots form one [`EpochPromiseTable`], which is
 //! rewritten and fsynced as a whole. The membership is a single value too.
 //!
 //! Every value starts with a format version, so that a newer format can be distinguished from

@@ -13,7 +13,7 @@ pub fn room_log_key(namespace: &str, room: &str) -> Room {
     key.freeze()
 }
 
-/// Splits a [`key`] into namespace and room name.
+/// Splits a [`room_log_key`] into namespace and room name.
 pub fn split_room_log_key(key: &Bytes) -> Option<(&str, &str)> {
     std::str::from_utf8(key).ok()?.split_once('\0')
 }

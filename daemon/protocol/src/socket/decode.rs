@@ -51,7 +51,7 @@ pub struct Packet<'a> {
 /// # Errors
 ///
 /// Any [`DecodeError`] that applies. Placeholders are not checked; use
-/// [`check_attachment_placeholders`](super::check_placeholders) for that.
+/// [`check_attachment_placeholders`](super::check_attachment_placeholders) for that.
 pub fn decode(text: &str) -> Result<Packet<'_>, DecodeError> {
     let (envelope, attachment_count) = split_envelope(text)?;
     let data = Some(envelope.raw_payload).filter(|data| !data.is_empty());
