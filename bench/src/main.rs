@@ -1,7 +1,7 @@
 //! `tidings-load`: a Socket.IO load generator that reports its measurements as one line of JSON.
 //!
-//! It runs as a separate process, so that the server's CPU time and memory in `/proc` exclude the
-//! load generator. One thread drives all clients, a second emits, and a third runs the probes.
+//! The generator is a separate process, so that the server's CPU time and memory in `/proc` exclude
+//! it. One thread drives all clients, a second emits, and a third runs the probes.
 
 use std::{
     io::{self, Write},

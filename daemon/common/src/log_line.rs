@@ -5,6 +5,8 @@
 
 use std::{borrow::Cow, fmt::Write};
 
+use crate::utf8::truncate_utf8;
+
 /// Maximum length of a log line. journald splits longer ones, and the rest would look like a
 /// separate entry.
 pub const MAX_LINE_BYTES: usize = 16 << 10;
@@ -38,11 +40,8 @@ pub fn escape_truncated(text: &str, max_len: usize) -> Cow<'_, str> {
     if line.len() <= max_len {
         return line;
     }
-    let mut end = max_len.saturating_sub(ELLIPSIS.len());
-    while !line.is_char_boundary(end) {
-        end -= 1;
-    }
-    Cow::Owned(format!("{}{ELLIPSIS}", &line[..end]))
+    let kept = truncate_utf8(&line, max_len.saturating_sub(ELLIPSIS.len()));
+    Cow::Owned(format!("{kept}{ELLIPSIS}"))
 }
 
 /// Returns whether `ch` is a control character other than tab, a Unicode line separator, or a

@@ -66,8 +66,9 @@ struct SessionCacheShared {
     refresh_queue: SessionRefreshQueue,
     /// Channel of updates for the shards. The watcher takes the receiver.
     ///
-    /// It is unbounded because reads must never block on their consumer. Stream changes are limited
-    /// by `pending_change_permits`, and updates from reads by the number of cached sessions.
+    /// The channel is unbounded because reads must never block on their consumer. Stream changes
+    /// are limited by `pending_change_permits`, and updates from reads by the number of cached
+    /// sessions.
     update_channel: (
         mpsc::UnboundedSender<SessionUpdate>,
         Mutex<Option<mpsc::UnboundedReceiver<SessionUpdate>>>,

@@ -1,7 +1,7 @@
 //! Stub of the MongoDB API for builds without the driver.
 //!
-//! It declares the names that the daemon uses. No [`Mongo`] can be opened, so none of its methods
-//! is ever called.
+//! The stub declares the names that the daemon uses. No [`Mongo`] can be opened, so none of its
+//! methods is ever called.
 
 // All items are documented in the real implementation.
 #![expect(missing_docs, clippy::should_implement_trait)]

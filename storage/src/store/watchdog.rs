@@ -1,8 +1,8 @@
 //! The watchdog thread, which samples the heartbeats and probes the disk during a fault.
 //!
-//! It fails waiting calls within seconds of a stall, and signals when only a restart helps. It is a
-//! plain thread because a tokio timer would tie the store to one runtime, and would fire
-//! immediately in tests that pause the clock.
+//! The watchdog fails waiting calls within seconds of a stall, and signals when only a restart
+//! helps. It is a plain thread because a tokio timer would tie the store to one runtime, and would
+//! fire immediately in tests that pause the clock.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};

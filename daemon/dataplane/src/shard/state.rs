@@ -1,7 +1,7 @@
 //! `ShardState`, which holds everything that a shard owns, and the operations that span its parts.
 //!
-//! It needs no locks, because only one thread has it at a time: the shard's own, or an emitter's
-//! during `inline_delivery`.
+//! The state needs no locks, because only one thread has it at a time: the shard's own, or an
+//! emitter's during `inline_delivery`.
 //!
 //! The submodules add methods to `ShardState` and form one layer, because they call each other:
 //! queueing output may close a connection, and closing one may handle its buffered input.

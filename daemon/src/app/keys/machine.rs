@@ -1,7 +1,7 @@
 //! The machine key: an API key that the node writes to its data directory at startup.
 //!
-//! It lets programs that run as the node's user or group link without any setup. It has only the
-//! `backend` scope and is valid until the next start.
+//! The key lets programs that run as the node's user or group link without any setup. It has only
+//! the `backend` scope and is valid until the next start.
 
 use std::{
     fs::{self, Permissions},

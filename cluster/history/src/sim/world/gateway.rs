@@ -23,8 +23,8 @@ pub(super) struct RoomMembership {
     /// Position up to which the socket has all events of the room.
     pub(super) delivered_up_to: Position,
     /// Whether the socket has left the room but its record without the room is not committed yet.
-    /// It receives all events until then: if the client reconnects earlier, it is still in the room
-    /// and its cursor must be valid for it.
+    /// The socket receives all events until then: if the client reconnects earlier, it is still in
+    /// the room and its cursor must be valid for it.
     pub(super) is_leaving: bool,
 }
 

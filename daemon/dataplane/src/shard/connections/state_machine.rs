@@ -1,7 +1,7 @@
 //! PURE: the Engine.IO and Socket.IO state machine of one connection.
 //!
-//! It takes packets and the current time, and returns actions for the shard to perform. Sources:
-//! Engine.IO protocol 4 and Socket.IO protocol 5.
+//! The machine takes packets and the current time, and returns actions for the shard to perform.
+//! Sources: Engine.IO protocol 4 and Socket.IO protocol 5.
 
 use std::time::{Duration, Instant};
 
