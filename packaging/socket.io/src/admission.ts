@@ -1,5 +1,6 @@
 import { type IncomingMessage, ServerResponse } from "node:http";
 import type { AllowRequest } from "./internals";
+import { OriginNotAllowedError } from "./origin";
 import type { ClientRequest } from "./request";
 
 /** A middleware of the engine, as Express has them. */
@@ -58,7 +59,8 @@ export function admit(
     const middleware = middlewares[nth];
     if (!middleware) return allowed();
     ask(middleware, request, response, (error) => {
-      if (error) done({ code: BAD_REQUEST, context: { name: "MIDDLEWARE_FAILURE", error } });
+      if (error instanceof OriginNotAllowedError) done({ code: FORBIDDEN, context: { name: "ORIGIN_NOT_ALLOWED", error } });
+      else if (error) done({ code: BAD_REQUEST, context: { name: "MIDDLEWARE_FAILURE", error } });
       else run(nth + 1);
     });
   };

@@ -2,10 +2,11 @@ import { Agent, type ClientRequest as Onward, type IncomingMessage, request as h
 import { Agent as SecureAgent, request as https, type RequestOptions } from "node:https";
 import { isIP } from "node:net";
 import { checkServerIdentity } from "node:tls";
-import { HELD, isOwnPage, onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
+import { onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
 import type { Link } from "./link";
 import type { Links } from "./links";
 import type { Options } from "./options";
+import { originHeaders } from "./origin";
 import { search } from "./request";
 import type { Hello } from "./words";
 
@@ -19,8 +20,6 @@ const LEFT: ReadonlySet<string | undefined> = new Set(["ECONNRESET", "EPIPE"]);
 export interface Asked {
   request: IncomingMessage;
   server: HttpServer;
-  /** Whether the application judges its origin, not the node. */
-  judged: boolean;
   /** The proxies in front, if the application names them. */
   trusts: Trusts | undefined;
 }
@@ -58,8 +57,7 @@ export class Carrier {
     const node = link.node.public;
     const host = new URL(link.url).hostname.replace(/^\[|\]$/g, "");
     const isTrusted = (asked.trusts ?? trustsOf(node))(peer);
-    const { origin, ...headers } = onward(request.headers, peer, node, isTrusted);
-    const judged = asked.judged || (!isTrusted && isOwnPage(request.headers));
+    const headers = onward(request.headers, peer, node, isTrusted);
     return {
       protocol: node.secure ? "https:" : "http:",
       ...(node.secure ? this.known(node, host) : { agent: this.agents.http }),
@@ -68,7 +66,7 @@ export class Carrier {
       method: request.method,
       // As Engine.IO, which takes all that begins with its path.
       path: node.path + search(request.url ?? ""),
-      headers: { ...headers, ...(origin && { [judged ? `${HELD}origin` : "origin"]: origin }) },
+      headers: { ...headers, ...originHeaders(request, link.node.protocol) },
     };
   }
 

@@ -88,7 +88,7 @@ export function onward(
   const naming = header === "auto" ? USUAL : [header];
   const believed = new Set([...USUAL, "x-forwarded-proto", header]);
   const passed: IncomingHttpHeaders = {};
-  const dropped = new Set([...OF_CONNECTION, ...list(headers.connection)]);
+  const dropped = new Set([...OF_CONNECTION, "origin", ...list(headers.connection)]);
   for (const [name, value] of Object.entries(headers)) {
     if (dropped.has(name) || name.startsWith(HELD)) continue;
     passed[!isTrusted && believed.has(name) ? HELD + name : name] = value;
@@ -103,15 +103,6 @@ export function onward(
   const saysScheme = "x-forwarded-proto" in passed || ("forwarded" in passed && naming.includes("forwarded"));
   if (!saysScheme) passed["x-forwarded-proto"] = scheme;
   return passed;
-}
-
-/**
- * Whether a page is of the host that it asks, as far as whoever is in front says how it was reached. Only
- * browsers tell of pages, and no page can make them say another scheme.
- */
-export function isOwnPage(headers: IncomingHttpHeaders): boolean {
-  const scheme = list(headers["x-forwarded-proto"]).at(-1);
-  return headers.origin !== undefined && headers.origin.toLowerCase() === `${scheme}://${headers.host?.toLowerCase()}`;
 }
 
 /** An address without what only this machine makes of it. */

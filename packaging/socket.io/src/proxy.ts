@@ -7,7 +7,6 @@ import type {
 } from "node:http";
 import type { RequestOptions } from "node:https";
 import type { Duplex } from "node:stream";
-import cors from "cors";
 import { isHandshake, refusalOf, refuse, refusedUpgrade, unsent } from "./admission";
 import { singleUse } from "./agent";
 import { type Asked, Carrier } from "./carrier";
@@ -16,6 +15,7 @@ import { trusts } from "./forwarding";
 import { REQUEST } from "./handshakes";
 import type { Cors } from "./internals";
 import type { Options } from "./options";
+import { enforceCors } from "./origin";
 import { asked, type ClientRequest } from "./request";
 
 /** How long somebody else may take to answer an upgrade that is not ours, as with Engine.IO. */
@@ -49,7 +49,7 @@ export class Proxy {
     this.carrier = new Carrier(engine.links, ca, failed);
   }
 
-  /** Takes what comes to a server below a path. With the option `cors` the application judges origins, not the node. */
+  /** Takes what comes to a server below a path. */
   attach(server: HttpServer, options: Options): void {
     if (this.attached.has(server)) return;
     this.attached.add(server);
@@ -57,9 +57,9 @@ export class Proxy {
     const named = trustProxy === undefined ? undefined : trusts(trustProxy);
     const ours = path.replace(/\/$/, "") + (addTrailingSlash === false ? "" : "/");
     const isOurs = (request: IncomingMessage): boolean => request.url?.startsWith(ours) ?? false;
-    const judge = options.cors ? (cors(options.cors) as Cors) : undefined;
+    const judge = options.cors ? enforceCors(options.cors) : undefined;
     const coming = (request: IncomingMessage): Coming => {
-      return { request: asked(request), server, judged: judge !== undefined, trusts: named, cors: judge };
+      return { request: asked(request), server, trusts: named, cors: judge };
     };
     const others = server.listeners("request") as Listener[];
     server.removeAllListeners("request");

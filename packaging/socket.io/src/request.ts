@@ -1,10 +1,11 @@
 import { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { HELD } from "./forwarding";
+import { ORIGIN_CHECK } from "./origin";
 import type { Opened } from "./words";
 
 /** What the package and a node say to one another in headers. */
-const OURS: ReadonlySet<string> = new Set(["tidings-application", "tidings-request", "tidings-server"]);
+const OURS: ReadonlySet<string> = new Set(["tidings-application", "tidings-request", "tidings-server", ORIGIN_CHECK]);
 
 /** A request as Engine.IO hands it on. */
 export type ClientRequest = IncomingMessage & { _query: Record<string, string> };
