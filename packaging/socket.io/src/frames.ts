@@ -1,5 +1,7 @@
 /** Frames of a WebSocket as its client has them, without extensions: RFC 6455, section 5. */
 
+import { constants } from "node:buffer";
+
 export const BINARY = 2;
 export const CLOSE = 8;
 export const PING = 9;
@@ -14,8 +16,8 @@ const HIGH = 0x80;
 const MEDIUM = 126;
 const LONG = 127;
 
-/** Bytes in a message from the server. */
-const MOST = 100 * 2 ** 20;
+/** Maximum size of a message from the node, which already limits each part of a client's packet. */
+const MOST = Math.min(constants.MAX_LENGTH, 2 ** 32 - 1);
 
 /** Bytes before the payload of a client's frame, at most. */
 export const HEAD = 14;
