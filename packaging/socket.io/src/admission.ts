@@ -44,7 +44,7 @@ export function admit(
   middlewares: readonly Middleware[],
   { allowRequest: allow, transports }: Rules,
   request: ClientRequest,
-  response: ServerResponse,
+  response: () => ServerResponse,
   done: (refusal?: Refusal) => void,
 ): void {
   const allowed = (): void => {
@@ -58,13 +58,23 @@ export function admit(
   const run = (nth: number): void => {
     const middleware = middlewares[nth];
     if (!middleware) return allowed();
-    ask(middleware, request, response, (error) => {
+    ask(middleware, request, response(), (error) => {
       if (error instanceof OriginNotAllowedError) done({ code: FORBIDDEN, context: { name: "ORIGIN_NOT_ALLOWED", error } });
       else if (error) done({ code: BAD_REQUEST, context: { name: "MIDDLEWARE_FAILURE", error } });
       else run(nth + 1);
     });
   };
   run(0);
+}
+
+/** Returns a refusal with status 403. `name` tells listeners of `connection_error` why. */
+export function forbidden(name: string): Refusal {
+  return { code: FORBIDDEN, context: { name } };
+}
+
+/** Returns the refusal for a `generateId` that failed. */
+export function idGenerationFailure(error: unknown): Refusal {
+  return { code: BAD_REQUEST, context: { name: "ID_GENERATION_ERROR", error } };
 }
 
 /** Whether a client begins with this request. */

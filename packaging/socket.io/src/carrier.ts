@@ -1,115 +1,87 @@
-import { Agent, type ClientRequest as Onward, type IncomingMessage, request as http, type Server as HttpServer } from "node:http";
-import { Agent as SecureAgent, request as https, type RequestOptions } from "node:https";
-import { isIP } from "node:net";
-import { checkServerIdentity } from "node:tls";
+import type { IncomingMessage, OutgoingHttpHeaders } from "node:http";
+import { isIP, type Server, type Socket } from "node:net";
+import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls";
 import { onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
 import type { Link } from "./link";
-import type { Links } from "./links";
 import type { Options } from "./options";
 import { originHeaders } from "./origin";
 import { search } from "./request";
+import { UpstreamPool } from "./upstream";
 import type { Hello } from "./words";
 
-/** How long a client waits for a node, in milliseconds. */
-const PATIENCE = 5000;
-
-/** How a connection ends that somebody has left: nothing is wrong. */
-const LEFT: ReadonlySet<string | undefined> = new Set(["ECONNRESET", "EPIPE"]);
-
-/** What came to a server of the application. */
-export interface Asked {
-  request: IncomingMessage;
-  server: HttpServer;
-  /** The proxies in front, if the application names them. */
-  trusts: Trusts | undefined;
+/** How a request goes to a node. */
+export interface Route {
+  pool: UpstreamPool;
+  path: string;
+  headers: OutgoingHttpHeaders;
+  /** Who asks, if that is the client itself and no proxy in front; the address is written as Node does. */
+  client: Peer | undefined;
 }
 
 /** Carries requests to a node, which is told who asks. */
 export class Carrier {
-  private readonly agents = { http: new Agent({ keepAlive: true }), https: new SecureAgent({ keepAlive: true }) };
+  /** The pool of each link, and the greeting that it was made for. */
+  private readonly pools = new Map<Link, { node: Hello; pool: UpstreamPool }>();
 
   /** `ca` are the authorities by which nodes are known; `failed` hears why requests cannot be carried. */
   constructor(
-    private readonly links: Links,
     private readonly ca: Options["ca"],
     private readonly failed: (error: Error) => void,
   ) {}
 
   close(): void {
-    this.agents.http.destroy();
-    this.agents.https.destroy();
+    for (const { pool } of this.pools.values()) pool.close();
+    this.pools.clear();
   }
 
-  /** Who asks, if that is the client itself and no proxy in front; the address is written as Node does. */
-  client(asked: Asked): Peer | undefined {
-    const node = this.links.linked[0]?.node?.public;
-    const peer = peerOf(asked);
-    if (!peer || !node || (asked.trusts ?? trustsOf(node))(peer)) return undefined;
-    return { ...peer, address: asked.request.socket.remoteAddress };
-  }
-
-  /** The way on; nothing if there is no node in time, or nobody waits any more. */
-  async way(asked: Asked): Promise<RequestOptions | undefined> {
-    const { request } = asked;
-    const peer = peerOf(asked);
-    const link = this.links.linked[0] ?? (await this.linked());
-    if (!link?.node || !peer) return undefined;
-    const node = link.node.public;
-    const host = new URL(link.url).hostname.replace(/^\[|\]$/g, "");
-    const isTrusted = (asked.trusts ?? trustsOf(node))(peer);
-    const headers = onward(request.headers, peer, node, isTrusted);
+  /**
+   * Returns the route to the node of `link`, unless the node or the client is gone. `trusts` are the proxies in front,
+   * if the application names them.
+   */
+  route(request: IncomingMessage, link: Link, trusts: Trusts | undefined): Route | undefined {
+    const { node } = link;
+    const peer = peerOf(request.socket);
+    if (!node || !peer) return undefined;
+    const isTrusted = (trusts ?? trustsOf(node.public))(peer);
+    const headers = onward(request.headers, peer, node.public, isTrusted);
+    const pool = this.poolOf(link, node);
+    // HTTP/1.0 clients may omit it.
+    headers.host ??= "localhost";
     return {
-      protocol: node.secure ? "https:" : "http:",
-      ...(node.secure ? this.known(node, host) : { agent: this.agents.http }),
-      host,
-      port: node.port,
-      method: request.method,
+      pool,
       // As Engine.IO, which takes all that begins with its path.
-      path: node.path + search(request.url ?? ""),
-      headers: { ...headers, ...originHeaders(request, link.node.protocol) },
+      path: node.public.path + search(request.url ?? ""),
+      headers: Object.assign(headers, originHeaders(request, node.protocol)),
+      client: isTrusted ? undefined : { address: request.socket.remoteAddress, secure: peer.secure },
     };
   }
 
-  /** Begins to ask a node. */
-  ask(way: RequestOptions): Onward {
-    const { protocol, host, port } = way;
-    const onward = protocol === "https:" ? https(way) : http(way);
-    onward.on("error", (error: NodeJS.ErrnoException) => {
-      if (LEFT.has(error.code)) return;
-      const hint = "syscall" in error ? "" : "; the option ca names the authorities by which nodes are known";
-      this.failed(new Error(`${protocol}//${host}:${port}: ${error.message}${hint}`));
-    });
-    return onward;
+  private poolOf(link: Link, node: Hello): UpstreamPool {
+    const known = this.pools.get(link);
+    if (known?.node === node) return known.pool;
+    known?.pool.close();
+    const host = new URL(link.url).hostname.replace(/^\[|\]$/g, "");
+    const { port, secure, name } = node.public;
+    const pool = new UpstreamPool({ host, port, tls: secure ? this.known(name ?? host) : undefined }, this.failed);
+    this.pools.set(link, { node, pool });
+    return pool;
   }
 
   /** How a node is known: its certificate is for the name that clients use, not for that of its private side. */
-  private known(node: Hello["public"], host: string): RequestOptions {
-    const name = node.name ?? host;
+  private known(name: string): ConnectionOptions {
     return {
-      agent: this.agents.https,
-      ca: this.ca,
+      // Shared, because parsing the certificates costs more than a handshake.
+      secureContext: createSecureContext({ ca: this.ca }),
       servername: isIP(name) ? "" : name,
       checkServerIdentity: (_host, certificate) => checkServerIdentity(name, certificate),
     };
   }
-
-  private linked(): Promise<Link | undefined> {
-    return new Promise((resolve) => {
-      const done = (): void => {
-        clearTimeout(timer);
-        this.links.off("up", done);
-        resolve(this.links.linked[0]);
-      };
-      const timer = setTimeout(done, PATIENCE);
-      this.links.on("up", done);
-    });
-  }
 }
 
 /** Who asks; nobody if they have gone. */
-function peerOf({ request, server }: Asked): Peer | undefined {
-  const { socket } = request;
+function peerOf(socket: Socket): Peer | undefined {
   const secure = "encrypted" in socket;
-  if (typeof server.address() === "string") return { address: undefined, secure };
-  return socket.remoteAddress === undefined ? undefined : { address: plain(socket.remoteAddress), secure };
+  if (socket.remoteAddress !== undefined) return { address: plain(socket.remoteAddress), secure };
+  const isUnixSocket = typeof (socket as Socket & { server?: Server }).server?.address() === "string";
+  return isUnixSocket ? { address: undefined, secure } : undefined;
 }

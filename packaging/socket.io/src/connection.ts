@@ -1,5 +1,7 @@
 import { EventEmitter } from "node:events";
 import type { Socket } from "socket.io-stock";
+import type { Engine } from "./engine";
+import type { SessionKey } from "./exchange";
 import { inside } from "./internals";
 import type { Link } from "./link";
 import type { ClientRequest } from "./request";
@@ -10,6 +12,9 @@ export interface WriteOptions {
   compress?: boolean;
   volatile?: boolean;
 }
+
+/** Called when a packet has been handed to the node. */
+type SendCallback = (transport: Connection["transport"]) => void;
 
 /** The reasons that Socket.IO has a name for; all others are Tidings' own. */
 const REASONS: ReadonlySet<string> = new Set([
@@ -31,10 +36,15 @@ interface Word {
 
 /** One client, as Engine.IO's socket. */
 export class Connection extends EventEmitter {
-  readonly id: string;
+  /** Replaced before `connection` is emitted, if the application generates its own ids. */
+  id: string;
   readonly protocol = 4;
   readonly remoteAddress: string;
   readyState: "open" | "closing" | "closed" = "open";
+  /** Whether the client began with another transport. */
+  upgraded = false;
+  /** The node reports only completed upgrades. */
+  readonly upgrading = false;
   /** What Socket.IO looks at before it writes what may be dropped. */
   readonly transport: { name: string; writable: boolean };
   /** What is being written in this turn. */
@@ -56,19 +66,17 @@ export class Connection extends EventEmitter {
   private spoke = -1;
 
   constructor(
+    readonly server: Engine,
     readonly link: Link,
     readonly opened: Opened,
     public request: ClientRequest,
+    /** Set for a client of the application's port. */
+    readonly session: SessionKey | undefined,
   ) {
     super();
     this.id = `${link.node?.node ?? ""}:${opened.c}`;
     this.remoteAddress = opened.address;
     this.transport = { name: opened.transport, writable: true };
-  }
-
-  /** Engine.IO tells its users of an upgrade by this. */
-  get upgraded(): boolean {
-    return this.transport.name === "websocket";
   }
 
   /** Socket.IO listens from here on. */
@@ -135,7 +143,11 @@ export class Connection extends EventEmitter {
   }
 
   /** Sends a part of a packet: its text, or an attachment of the text before. */
-  write(data: string | Uint8Array, options: WriteOptions = {}): this {
+  write(data: string | Uint8Array, given?: WriteOptions | SendCallback | null, callback?: SendCallback): this {
+    if (typeof given === "function") return this.write(data, undefined, given);
+    if (this.readyState !== "open") return this;
+    if (callback) this.once("drain", () => callback(this.transport));
+    const options = given ?? {};
     const written = { type: "message", data, options };
     this.emit("packetCreate", written);
     this.writeBuffer.push(written);
@@ -154,6 +166,11 @@ export class Connection extends EventEmitter {
       this.busy();
     }
     return this;
+  }
+
+  /** Engine.IO's other name for `write`. */
+  send(data: string | Uint8Array, options?: WriteOptions | SendCallback | null, callback?: SendCallback): this {
+    return this.write(data, options, callback);
   }
 
   /** Ends the connection. */
@@ -201,9 +218,11 @@ export class Connection extends EventEmitter {
     this.transport.writable = false;
     setImmediate(() => {
       this.emit("flush", this.writeBuffer);
+      this.server.emit("flush", this, this.writeBuffer);
       this.writeBuffer = [];
       this.transport.writable = true;
       this.emit("drain");
+      this.server.emit("drain", this);
     });
   }
 }

@@ -1,8 +1,12 @@
 import { EventEmitter } from "node:events";
 import type { IncomingMessage, OutgoingHttpHeaders, Server as HttpServer, ServerResponse } from "node:http";
-import { admit, type Middleware, type Refusal, refuse, type Rules, told, unsent } from "./admission";
+import type { Duplex } from "node:stream";
+import { Server as EngineIoServer, type Socket as EngineIoSocket } from "engine.io";
+import { admit, idGenerationFailure, type Middleware, type Refusal, refuse, type Rules, told, unsent } from "./admission";
+import { BoundEngine, type ForeignEngine } from "./bound-engine";
 import { Connection } from "./connection";
 import { Handshakes } from "./handshakes";
+import { type Feature, InProcessEngine } from "./in-process";
 import type { Cors } from "./internals";
 import type { Link } from "./link";
 import type { Links } from "./links";
@@ -17,6 +21,9 @@ const PULSE = 25_000;
 /** The transports that nodes have. */
 const BOTH = ["polling", "websocket"] as const;
 
+/** Maximum time for which a request waits for a link. */
+const LINK_TIMEOUT_MS = 5000;
+
 /** When warnings were shown last: several servers of a process meet the same. */
 const shown = new Map<string, number>();
 
@@ -27,6 +34,15 @@ const ONCE = 1000;
 export class Engine extends EventEmitter {
   /** The options that the server was attached with. */
   opts: Options;
+  /** This server's clients of both kinds, by their ids. */
+  readonly clients: Record<string, Connection | EngineIoSocket> = {};
+  clientsCount = 0;
+  readonly inProcess: InProcessEngine;
+  /** Resolves when the clients of the application's port have got what was sent before the latest `close`. */
+  drained: Promise<void> = Promise.resolve();
+  private readonly bound: BoundEngine[] = [];
+  /** Callbacks of `whenLinked`. */
+  private readonly waiting = new Set<() => void>();
   private readonly connections = new Map<Link, Map<number, Connection>>();
   readonly handshakes = new Handshakes();
   private readonly middlewares: Middleware[] = [];
@@ -46,20 +62,86 @@ export class Engine extends EventEmitter {
     this.opts = options;
     this.judge();
     this.proxy = new Proxy(this, options.ca);
+    this.inProcess = new InProcessEngine(this);
     links.on("word", (link, word) => this.heard(link, word));
     links.on("up", (link) => {
       this.complaints.clear();
       this.emit("linked", link.url);
+      for (const callback of this.waiting) callback();
     });
     links.on("down", (link) => this.down(link));
     links.on("failed", (error) => this.failed(error, "not linked to Tidings"));
   }
 
-  /** How many clients this server has. */
-  get clientsCount(): number {
-    let count = 0;
-    for (const clients of this.connections.values()) count += clients.size;
-    return count;
+  /** Returns the id of a new client. Applications may replace it. */
+  generateId(request: IncomingMessage): string | PromiseLike<string> {
+    return EngineIoServer.prototype.generateId.call(this, request);
+  }
+
+  /** Whether the application has replaced `generateId`. */
+  get hasCustomIds(): boolean {
+    return this.generateId !== defaultGenerateId;
+  }
+
+  /** Returns the transports to which a client can upgrade from `transport`. */
+  upgrades(transport: string): string[] {
+    return this.opts.allowUpgrades !== false && transport === "polling" ? ["websocket", "webtransport"] : [];
+  }
+
+  /** Handles a polling request that the application has routed here itself. */
+  handleRequest(request: IncomingMessage, response: ServerResponse): void {
+    this.proxy.handleRequest(request, response);
+  }
+
+  /** Handles an upgrade that the application has routed here itself. */
+  handleUpgrade(request: IncomingMessage, socket: Duplex, head: Buffer): void {
+    this.proxy.handleUpgrade(request, socket, head);
+  }
+
+  /** Serves a session of the application's own HTTP/3 server. */
+  async onWebTransportSession(session: { close(): unknown }): Promise<unknown> {
+    if (!this.inProcess.isDecided) await new Promise<void>((resolve) => this.whenLinked(resolve));
+    // As in Engine.IO: there is no request that middlewares could check.
+    const hasMiddlewares = this.middlewares.length > 0 || Boolean(this.opts.cors);
+    if (hasMiddlewares || !this.inProcess.permits('the transport "webtransport"')) return session.close();
+    return this.inProcess.onWebTransportSession(session);
+  }
+
+  /** Adds an engine of the application's own. `accept` hands its clients to Socket.IO. */
+  bind(foreign: ForeignEngine, feature: Feature, accept: (socket: EngineIoSocket) => void): void {
+    this.bound.push(new BoundEngine(this, foreign, feature, accept));
+    // Middlewares can be added to it at any time.
+    this.links.judge();
+    // The application's own listener decides how long the process lives.
+    this.links.release();
+  }
+
+  override emit(event: string | symbol, ...args: unknown[]): boolean {
+    let hasListeners = super.emit(event, ...args);
+    for (const bound of this.bound) hasListeners = bound.forward(event, args) || hasListeners;
+    return hasListeners;
+  }
+
+  /** Adds a client to `clients` until it closes. */
+  register(client: Connection | EngineIoSocket): void {
+    const { id } = client as unknown as { id: string };
+    this.clients[id] = client;
+    this.clientsCount += 1;
+    client.on("close", () => {
+      if (this.clients[id] === client) delete this.clients[id];
+      this.clientsCount -= 1;
+    });
+  }
+
+  /** Calls `callback` when the next link is up, or after a timeout. */
+  whenLinked(callback: () => void): void {
+    const done = (): void => {
+      clearTimeout(timer);
+      this.waiting.delete(done);
+      callback();
+    };
+    const timer = setTimeout(done, LINK_TIMEOUT_MS);
+    this.waiting.add(done);
   }
 
   /** A client by its link and its number there. */
@@ -77,11 +159,11 @@ export class Engine extends EventEmitter {
   }
 
   /** Lets clients come to the application's own port as well. */
-  attach(server: HttpServer, options: Options): void {
-    this.opts = options;
+  attach(server: HttpServer, options: Options = {}): void {
+    this.opts = { ...this.opts, ...options };
     this.judge();
     this.links.serve(options.path);
-    if (options.proxy !== false) this.proxy.attach(server, options);
+    if (this.opts.proxy !== false) this.proxy.attach(server, options);
     this.follow(server);
     this.links.take();
     this.start();
@@ -97,10 +179,26 @@ export class Engine extends EventEmitter {
   close(): this {
     this.open = false;
     clearInterval(this.pulse);
+    this.closeProxiedClients();
     this.links.close();
-    this.proxy.close();
+    this.drained = this.proxy.close();
+    this.inProcess.close();
+    for (const { foreign } of this.bound) foreign.close?.();
     for (const link of [...this.connections.keys()]) this.down(link);
     return this;
+  }
+
+  /** Has the nodes close the clients of the application's port, behind everything that was sent to them. */
+  private closeProxiedClients(): void {
+    const sessions = new Set<string>();
+    for (const clients of this.connections.values()) {
+      for (const { session, link, opened, readyState } of clients.values()) {
+        if (!session) continue;
+        sessions.add(session.value);
+        if (readyState === "open") link.say({ close: { c: opened.c } });
+      }
+    }
+    this.proxy.markClosing(sessions);
   }
 
   /** Ends with the last server, as the process then may; begins again with one that listens again. */
@@ -152,6 +250,7 @@ export class Engine extends EventEmitter {
 
   private upgraded(connection: Connection): void {
     connection.transport.name = "websocket";
+    connection.upgraded = true;
     connection.emit("upgrade", connection.transport);
   }
 
@@ -164,7 +263,7 @@ export class Engine extends EventEmitter {
   /** Asks the application whether a client may make a request; `done` hears why not. */
   admit(
     request: ClientRequest,
-    response: ServerResponse,
+    response: () => ServerResponse,
     cors: Cors | undefined,
     done: (refusal?: Refusal) => void,
   ): void {
@@ -173,6 +272,19 @@ export class Engine extends EventEmitter {
       if (refusal) this.refused(request, refusal);
       done(refusal);
     });
+  }
+
+  /** Like `admit`, for a client of a node's own port. It must also pass the checks of bound engines. */
+  private admitDirect(request: ClientRequest, response: ServerResponse, done: (refusal?: Refusal) => void): void {
+    const next = (nth: number): void => {
+      if (nth === this.bound.length) return done();
+      this.bound[nth].admit(request, response, (refusal) => {
+        if (!refusal) return next(nth + 1);
+        this.refused(request, refusal);
+        done(refusal);
+      });
+    };
+    this.admit(request, () => response, undefined, (refusal) => (refusal ? done(refusal) : next(0)));
   }
 
   /** Tells that a request was refused. */
@@ -192,13 +304,13 @@ export class Engine extends EventEmitter {
     const response = unsent(client, ({ statusCode: status }, body) => {
       link.say({ verdict: { q, status, headers: pairs(response.getHeaders()), body } });
     });
-    this.admit(client, response, undefined, (refusal) => {
+    this.admitDirect(client, response, (refusal) => {
       if (refusal) return refuse(response, refusal);
       // Some middlewares add their headers at this moment.
       response.writeHead(200);
       const headers = { ...response.getHeaders() };
       this.headers(headers, client);
-      link.say({ verdict: { q, token: this.handshakes.keep(client), headers: pairs(headers) } });
+      link.say({ verdict: { q, token: this.handshakes.keep({ request: client }), headers: pairs(headers) } });
     });
   }
 
@@ -206,14 +318,11 @@ export class Engine extends EventEmitter {
   private opened(link: Link, opened: Opened): void {
     const known = this.handshakes.take(opened);
     const { address = opened.address, secure = opened.secure } = known?.peer ?? {};
-    const connection = new Connection(link, { ...opened, address, secure }, known?.request ?? request(opened));
+    const first = known?.request ?? request(opened);
+    const connection = new Connection(this, link, { ...opened, address, secure }, first, known?.session);
     const clients = this.connections.get(link) ?? new Map<number, Connection>();
     this.connections.set(link, clients.set(opened.c, connection));
-    const begin = (): void => {
-      if (connection.readyState !== "open") return;
-      this.emit("connection", connection);
-      connection.begin();
-    };
+    const begin = (): void => (this.hasCustomIds ? void this.announceWithCustomId(connection) : this.announce(connection));
     if (known) return begin();
     // There is nobody to read an answer, but one means that the client may not come.
     const response = unsent(connection.request, ({ statusCode }) => {
@@ -221,16 +330,32 @@ export class Engine extends EventEmitter {
       this.refused(connection.request, { code: 4, context: { error } });
       connection.close();
     });
-    this.admit(connection.request, response, undefined, (refusal) => (refusal ? connection.close() : begin()));
+    this.admitDirect(connection.request, response, (refusal) => (refusal ? connection.close() : begin()));
+  }
+
+  /** Hands an admitted client to Socket.IO. */
+  private announce(connection: Connection): void {
+    if (connection.readyState !== "open") return;
+    this.register(connection);
+    this.emit("connection", connection);
+    connection.begin();
+  }
+
+  private async announceWithCustomId(connection: Connection): Promise<void> {
+    try {
+      connection.id = await this.generateId(connection.request);
+    } catch (error) {
+      this.refused(connection.request, idGenerationFailure(error));
+      return void connection.close();
+    }
+    this.announce(connection);
   }
 
   /** Tells why something between here and the nodes does not work. */
   failed(error: Error, what: string): void {
     if (this.complaints.has(error.message)) return;
     this.complaints.add(error.message);
-    if (this.listenerCount("link_error") > 0) {
-      this.emit("link_error", error);
-    } else {
+    if (!this.emit("link_error", error)) {
       const warning = `${what}: ${error.message}`;
       const isNew = Date.now() - (shown.get(warning) ?? 0) > ONCE;
       shown.set(warning, Date.now());
@@ -239,6 +364,8 @@ export class Engine extends EventEmitter {
     }
   }
 }
+
+const defaultGenerateId = Engine.prototype.generateId;
 
 /** Headers as nodes have them. */
 function pairs(headers: OutgoingHttpHeaders): [string, string][] {

@@ -59,7 +59,13 @@ export function trusts(named: boolean | string | readonly string[]): Trusts {
       throw new TypeError(`trustProxy: ${JSON.stringify(network)} is neither an address nor a network`);
     }
   }
-  return ({ address }) => address === undefined || proxies.check(address, isIP(address) === 6 ? "ipv6" : "ipv4");
+  // A check is expensive, and behind a proxy most requests come from the same address.
+  let last = { address: "", isTrusted: false };
+  return ({ address }) => {
+    if (address === undefined) return true;
+    if (address !== last.address) last = { address, isTrusted: proxies.check(address, isIP(address) === 6 ? "ipv6" : "ipv4") };
+    return last.isTrusted;
+  };
 }
 
 /** The proxies that nodes trust, by what they said of themselves. */
@@ -86,12 +92,12 @@ export function onward(
   const scheme = peer.secure ? "https" : "http";
   const header = node.client_ip_header ?? "auto";
   const naming = header === "auto" ? USUAL : [header];
-  const believed = new Set([...USUAL, "x-forwarded-proto", header]);
+  const isBelieved = (name: string): boolean => USUAL.includes(name) || name === "x-forwarded-proto" || name === header;
   const passed: IncomingHttpHeaders = {};
-  const dropped = new Set([...OF_CONNECTION, "origin", ...list(headers.connection)]);
-  for (const [name, value] of Object.entries(headers)) {
-    if (dropped.has(name) || name.startsWith(HELD)) continue;
-    passed[!isTrusted && believed.has(name) ? HELD + name : name] = value;
+  const dropped = list(headers.connection);
+  for (const name of Object.keys(headers)) {
+    if (OF_CONNECTION.includes(name) || dropped.includes(name) || name === "origin" || name.startsWith(HELD)) continue;
+    passed[!isTrusted && isBelieved(name) ? HELD + name : name] = headers[name];
   }
   if (address !== undefined && !naming.some((name) => name in passed)) {
     if (header === "forwarded") {

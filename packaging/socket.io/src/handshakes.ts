@@ -1,4 +1,5 @@
-import { randomBytes } from "node:crypto";
+import { randomUUID } from "node:crypto";
+import type { SessionKey } from "./exchange";
 import type { Peer } from "./forwarding";
 import type { ClientRequest } from "./request";
 import type { Opened } from "./words";
@@ -13,30 +14,39 @@ const PATIENCE = 60_000;
 interface Handshake {
   request: ClientRequest;
   /** Who made it, where that is known better here than at the node. */
-  peer: Peer | undefined;
+  peer?: Peer | undefined;
+  /** Set for a client of the application's port. */
+  session?: SessionKey;
 }
 
 /** First requests of clients that the application has let in, until a node says that they are there. */
 export class Handshakes {
-  private readonly kept = new Map<string, Handshake>();
+  /** Two generations share one timer: an entry lives for one to two times `PATIENCE`. */
+  private recent = new Map<string, Handshake>();
+  private older = new Map<string, Handshake>();
+  private timer: NodeJS.Timeout | undefined;
 
   /** Keeps a request, and who made it. What it is known by nobody can guess. */
-  keep(request: ClientRequest, peer?: Peer): string {
-    const secret = randomBytes(18).toString("base64url");
-    this.kept.set(secret, { request, peer });
-    setTimeout(() => this.forget(secret), PATIENCE).unref();
+  keep(handshake: Handshake): string {
+    // Unlike `randomBytes`, this draws its entropy in batches.
+    const secret = randomUUID();
+    this.recent.set(secret, handshake);
+    this.timer ??= setTimeout(() => this.expire(), PATIENCE).unref();
     return secret;
-  }
-
-  forget(secret: string): void {
-    this.kept.delete(secret);
   }
 
   /** The request with which a client was let in. */
   take({ headers }: Opened): Handshake | undefined {
-    const [, secret = ""] = headers?.find(([name]) => name.toLowerCase() === REQUEST) ?? [];
-    const handshake = this.kept.get(secret);
-    this.forget(secret);
+    const secret = headers?.find((header) => header[0].toLowerCase() === REQUEST)?.[1] ?? "";
+    const handshake = this.recent.get(secret) ?? this.older.get(secret);
+    if (!this.recent.delete(secret)) this.older.delete(secret);
     return handshake;
+  }
+
+  private expire(): void {
+    this.older = this.recent;
+    this.recent = new Map();
+    if (this.older.size > 0) this.timer?.refresh();
+    else this.timer = undefined;
   }
 }

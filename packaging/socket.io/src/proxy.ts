@@ -1,17 +1,11 @@
-import type {
-  IncomingHttpHeaders,
-  IncomingMessage,
-  OutgoingHttpHeaders,
-  Server as HttpServer,
-  ServerResponse,
-} from "node:http";
-import type { RequestOptions } from "node:https";
+import type { IncomingMessage, Server as HttpServer, ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { isHandshake, refusalOf, refuse, refusedUpgrade, unsent } from "./admission";
-import { singleUse } from "./agent";
-import { type Asked, Carrier } from "./carrier";
+import { forbidden, isHandshake, type Refusal, refuse, refusedUpgrade, unsent } from "./admission";
+import { Carrier, type Route } from "./carrier";
+import { Drain, drainBeforeExit } from "./drain";
 import type { Engine } from "./engine";
-import { trusts } from "./forwarding";
+import { type Exchange, PollExchange, type SessionKey, TunnelExchange } from "./exchange";
+import { type Trusts, trusts } from "./forwarding";
 import { REQUEST } from "./handshakes";
 import type { Cors } from "./internals";
 import type { Options } from "./options";
@@ -21,176 +15,196 @@ import { asked, type ClientRequest } from "./request";
 /** How long somebody else may take to answer an upgrade that is not ours, as with Engine.IO. */
 const OTHERS = 1000;
 
-/** Headers of an answer that speak of its connection; the client's has its own. */
-const OF_CONNECTION: ReadonlySet<string> = new Set(["connection", "keep-alive", "transfer-encoding"]);
-
 /** Upgrades that one of the servers in this process has taken. */
 const taken = new WeakSet<Duplex>();
 
 type Listener = (request: IncomingMessage, response: ServerResponse) => void;
 
-/** A request that came here, and who may come by it. */
-interface Coming extends Asked {
-  request: ClientRequest;
+/** The options that apply to the requests of one HTTP server. */
+interface PortRules {
   cors: Cors | undefined;
+  /** The proxies in front, if the application names them. */
+  trusts: Trusts | undefined;
+}
+
+/** What can be done with a request, or with an upgrade. */
+interface Outcomes {
+  reject(refusal: Refusal): void;
+  /** No node is linked. */
+  unavailable(): void;
+  serveInProcess(): void;
+  /** Returns the exchange that relays the request. */
+  relay(route: Route, session: SessionKey): Exchange;
 }
 
 /** Clients that come to the application's own port are carried to a node, if the application lets them in. */
 export class Proxy {
+  /** Client connections over which something was relayed. */
   private readonly carried = new Set<Duplex>();
+  private readonly exchanges = new Set<Exchange>();
+  private readonly drains = new Set<Drain>();
   private readonly attached = new WeakSet<HttpServer>();
   private readonly carrier: Carrier;
+  /** For requests that the application passes in itself. */
+  private defaultRules: PortRules | undefined;
 
   constructor(
-    private readonly engine: Engine,
+    readonly engine: Engine,
     ca: Options["ca"],
   ) {
-    const failed = (error: Error): void => engine.failed(error, "clients are not passed on to Tidings");
-    this.carrier = new Carrier(engine.links, ca, failed);
+    this.carrier = new Carrier(ca, (error) => engine.failed(error, "clients are not passed on to Tidings"));
   }
 
   /** Takes what comes to a server below a path. */
   attach(server: HttpServer, options: Options): void {
     if (this.attached.has(server)) return;
     this.attached.add(server);
-    const { path = "/socket.io", trustProxy, addTrailingSlash, destroyUpgrade, destroyUpgradeTimeout } = options;
-    const named = trustProxy === undefined ? undefined : trusts(trustProxy);
+    const { path = "/engine.io", addTrailingSlash, destroyUpgrade, destroyUpgradeTimeout } = options;
+    const rules = (this.defaultRules = rulesOf(this.engine.opts));
     const ours = path.replace(/\/$/, "") + (addTrailingSlash === false ? "" : "/");
     const isOurs = (request: IncomingMessage): boolean => request.url?.startsWith(ours) ?? false;
-    const judge = options.cors ? enforceCors(options.cors) : undefined;
-    const coming = (request: IncomingMessage): Coming => {
-      return { request: asked(request), server, trusts: named, cors: judge };
-    };
     const others = server.listeners("request") as Listener[];
     server.removeAllListeners("request");
     server.on("request", (request: IncomingMessage, response: ServerResponse) => {
-      if (isOurs(request)) this.answer(coming(request), response);
+      if (isOurs(request)) this.handleRequest(request, response, rules);
       else for (const other of others) other.call(server, request, response);
     });
     server.on("upgrade", (request: IncomingMessage, socket: Duplex, head: Buffer) => {
-      if (isOurs(request)) return this.upgrade(coming(request), socket, head);
+      if (isOurs(request)) return this.handleUpgrade(request, socket, head, rules);
+      if (destroyUpgrade === false) return;
       const unanswered = (): void => {
         const isSilent = "bytesWritten" in socket && socket.bytesWritten === 0;
         if (socket.writable && isSilent && !taken.has(socket)) socket.end();
       };
-      if (destroyUpgrade !== false) setTimeout(unanswered, destroyUpgradeTimeout ?? OTHERS).unref();
+      // The HTTP server has removed its own listener, so a reset would end the process.
+      socket.on("error", () => undefined);
+      setTimeout(unanswered, destroyUpgradeTimeout ?? OTHERS).unref();
     });
   }
 
-  /** Ends what is carried. */
-  close(): void {
-    for (const socket of this.carried) socket.destroy();
-    this.carried.clear();
-    this.carrier.close();
+  handleRequest(message: IncomingMessage, response: ServerResponse, rules = this.rules): void {
+    const request = asked(message);
+    request.res ??= response;
+    const outcomes: Outcomes = {
+      reject: (refusal) => refuse(response, refusal),
+      unavailable: () => response.writeHead(503, { "retry-after": "1" }).end(),
+      serveInProcess: () => this.engine.inProcess.handleRequest(request, response),
+      relay: ({ pool }, session) => new PollExchange(this, request, pool.acquire(), session, response),
+    };
+    const admitted = (refusal?: Refusal): void => {
+      if (refusal) outcomes.reject(refusal);
+      else this.dispatch(request, rules, outcomes, () => response.headersSent || response.destroyed);
+    };
+    this.engine.admit(request, () => response, rules.cors, admitted);
   }
 
-  private answer(coming: Coming, response: ServerResponse): void {
-    this.engine.admit(coming.request, response, coming.cors, (refusal) => {
-      if (refusal) refuse(response, refusal);
-      else if (!response.headersSent && !response.destroyed) void this.carry(coming, response);
-    });
-  }
-
-  private async carry(coming: Coming, response: ServerResponse): Promise<void> {
-    const { request } = coming;
-    const way = await this.carrier.way(coming);
-    if (!way) return void response.writeHead(503, { "retry-after": "1" }).end();
-    this.hold(request.socket);
-    const onward = this.carrier.ask(this.known(coming, way));
-    onward.on("response", (answer) => {
-      const headers = ofAnswer(answer.headers);
-      if (answer.statusCode === 200) this.engine.headers(headers, request);
-      else this.refused(request, answer);
-      response.writeHead(answer.statusCode ?? 502, headers);
-      answer.pipe(response);
-    });
-    onward.on("error", () => (response.headersSent ? response.destroy() : response.writeHead(502).end()));
-    response.on("close", () => onward.destroy());
-    request.pipe(onward);
-  }
-
-  private upgrade(coming: Coming, socket: Duplex, head: Buffer): void {
+  handleUpgrade(message: IncomingMessage, socket: Duplex, head: Buffer, rules = this.rules): void {
+    const request = asked(message);
     taken.add(socket);
-    socket.on("error", () => socket.destroy());
-    const response = unsent(coming.request, () => socket.destroy());
-    socket.once("close", () => response.emit("close"));
-    this.engine.admit(coming.request, response, coming.cors, (refusal) => {
-      if (refusal) return void socket.end(refusedUpgrade(refusal), () => socket.destroy());
+    socket.on("error", destroySocket);
+    // Only middlewares need one.
+    let response: ServerResponse | undefined;
+    const end = (text: string): void => void socket.end(text, () => socket.destroy());
+    const headers = () => ({ ...response?.getHeaders() });
+    const outcomes: Outcomes = {
+      reject: (refusal) => end(refusedUpgrade(refusal)),
+      unavailable: () => end("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n"),
+      serveInProcess: () => this.engine.inProcess.handleUpgrade(request, socket, head, headers()),
+      relay: ({ pool }, session) => new TunnelExchange(this, request, pool.connect(), session, socket, head, headers()),
+    };
+    const admitted = (refusal?: Refusal): void => {
+      if (refusal) return outcomes.reject(refusal);
       // Some middlewares add their headers at this moment.
-      response.writeHead(101);
-      if (!socket.destroyed) void this.carryUpgrade(coming, response, socket, head);
-    });
+      response?.writeHead(101);
+      this.dispatch(request, rules, outcomes, () => socket.destroyed);
+    };
+    this.engine.admit(request, () => (response ??= upgradeResponse(request, socket)), rules.cors, admitted);
   }
 
-  private async carryUpgrade(coming: Coming, response: ServerResponse, socket: Duplex, head: Buffer): Promise<void> {
-    const { request } = coming;
-    const way = await this.carrier.way(coming);
-    if (!way) return void socket.end("HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\n\r\n");
-    this.hold(socket);
-    const headers = { ...way.headers, connection: "Upgrade", upgrade: request.headers.upgrade };
-    const onward = this.carrier.ask(this.known(coming, { ...way, headers, agent: singleUse(way.protocol) }));
-    onward.on("upgrade", (answer, node, ahead) => {
-      const more = { ...response.getHeaders() };
-      this.engine.headers(more, request);
-      socket.write(status(answer, more));
-      if (ahead.length > 0) socket.write(ahead);
-      if (head.length > 0) node.write(head);
-      node.on("error", () => socket.destroy());
-      node.on("close", () => socket.destroy());
-      socket.on("close", () => node.destroy());
-      socket.pipe(node).pipe(socket);
-    });
-    onward.on("response", (answer) => {
-      this.refused(request, answer);
-      socket.write(status(answer));
-      answer.pipe(socket);
-    });
-    onward.on("error", () => socket.destroy());
-    onward.end();
+  /** Notes that the nodes were asked to close these sessions, and so will end their exchanges. */
+  markClosing(sessions: ReadonlySet<string>): void {
+    for (const exchange of this.exchanges) exchange.isClosing ||= sessions.has(exchange.session.value);
   }
 
-  /** The same way, on which a client is known again that begins with this request. */
-  private known(coming: Coming, way: RequestOptions): RequestOptions {
+  /** Relays what is still under way, and resolves when the clients' connections are closed. */
+  async close(): Promise<void> {
+    this.carrier.close();
+    if (this.carried.size > 0) {
+      const drain = new Drain(new Set(this.exchanges), [...this.carried]);
+      this.carried.clear();
+      this.drains.add(drain);
+      void drain.done.then(() => this.drains.delete(drain));
+    }
+    await Promise.all([...this.drains].map(({ done }) => done));
+  }
+
+  /** Relays what is still under way, while the process exits. */
+  drainBeforeExit(): void {
+    drainBeforeExit([...this.exchanges]);
+  }
+
+  /** Forgets an exchange that has ended. */
+  finished(exchange: Exchange): void {
+    this.exchanges.delete(exchange);
+    for (const drain of this.drains) drain.finished(exchange);
+  }
+
+  private get rules(): PortRules {
+    return (this.defaultRules ??= rulesOf(this.engine.opts));
+  }
+
+  /** Passes an admitted request to a node or to the in-process server, unless it `isAbandoned`. */
+  private dispatch(request: ClientRequest, rules: PortRules, to: Outcomes, isAbandoned: () => boolean, mayWait = true): void {
+    if (isAbandoned()) return;
+    const { inProcess, links } = this.engine;
+    const feature = inProcess.featureFor(request);
+    if (inProcess.owns(request) || (feature && inProcess.permits(feature))) return to.serveInProcess();
+    const [link] = links.linked;
+    if (!link && mayWait) return this.engine.whenLinked(() => this.dispatch(request, rules, to, isAbandoned, false));
+    const route = link && this.carrier.route(request, link, rules.trusts);
+    if (!route) return to.unavailable();
+    if (feature === "the option parser") {
+      const refusal = forbidden("SESSION_REQUIRED");
+      this.engine.refused(request, refusal);
+      return to.reject(refusal);
+    }
+    const exchange = to.relay(route, this.identify(request, route));
+    this.exchanges.add(exchange);
+    this.hold(exchange.client);
+    exchange.start(route.path, route.headers);
+  }
+
+  /** Adds the headers by which the node assigns a client to this server, and this server recognises it. */
+  private identify(request: ClientRequest, { headers, client }: Route): SessionKey {
     const { id, application, protocol } = this.engine.links;
-    if (protocol < 2) return way;
-    const { request } = coming;
-    const keep = (): string => this.engine.handshakes.keep(request, this.carrier.client(coming));
-    const first = isHandshake(request) && { [REQUEST]: keep() };
-    const named = application && { "tidings-application": encodeURIComponent(application) };
-    return { ...way, headers: { ...way.headers, "tidings-server": id, ...named, ...first } };
-  }
-
-  /** The node answers a request as Engine.IO does that it refuses. */
-  private refused(request: ClientRequest, answer: IncomingMessage): void {
-    let text = "";
-    answer.on("data", (part: Buffer) => (text += part.toString()));
-    answer.on("end", () => {
-      const refusal = refusalOf(request, text);
-      if (refusal) this.engine.refused(request, refusal);
-    });
+    const session = { value: request._query.sid ?? "" };
+    if (protocol < 2) return session;
+    headers["tidings-server"] = id;
+    if (application) headers["tidings-application"] = encodeURIComponent(application);
+    if (isHandshake(request)) {
+      headers[REQUEST] = session.value = this.engine.handshakes.keep({ request, peer: client, session });
+    }
+    return session;
   }
 
   private hold(socket: Duplex): void {
     if (this.carried.has(socket)) return;
     this.carried.add(socket);
-    socket.once("close", () => this.carried.delete(socket));
+    socket.on("close", () => this.carried.delete(socket));
   }
 }
 
-/** What the client is told of the headers of an answer. */
-function ofAnswer(headers: IncomingHttpHeaders): OutgoingHttpHeaders {
-  const passed = Object.entries(headers).filter(([name, value]) => value !== undefined && !OF_CONNECTION.has(name));
-  return Object.fromEntries(passed);
+function rulesOf({ cors, trustProxy }: Options): PortRules {
+  return { cors: cors ? enforceCors(cors) : undefined, trusts: trustProxy === undefined ? undefined : trusts(trustProxy) };
 }
 
-/** The head of an answer, as it came, with more headers. */
-function status(answer: IncomingMessage, more: OutgoingHttpHeaders = {}): string {
-  const lines = [`HTTP/1.1 ${answer.statusCode} ${answer.statusMessage}`];
-  for (let at = 0; at < answer.rawHeaders.length; at += 2) {
-    lines.push(`${answer.rawHeaders[at]}: ${answer.rawHeaders[at + 1]}`);
-  }
-  for (const [name, value] of Object.entries(more)) {
-    for (const one of [value].flat()) lines.push(`${name}: ${one}`);
-  }
-  return `${lines.join("\r\n")}\r\n\r\n`;
+/** Returns the response that middlewares see for an upgrade. Ending it closes the connection, as in Engine.IO. */
+function upgradeResponse(request: IncomingMessage, socket: Duplex): ServerResponse {
+  const response = unsent(request, () => socket.destroy());
+  socket.once("close", () => response.emit("close"));
+  return response;
+}
+
+function destroySocket(this: Duplex): void {
+  this.destroy();
 }

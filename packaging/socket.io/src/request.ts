@@ -1,4 +1,4 @@
-import { IncomingMessage } from "node:http";
+import { IncomingMessage, type ServerResponse } from "node:http";
 import type { Socket } from "node:net";
 import { HELD } from "./forwarding";
 import { ORIGIN_CHECK } from "./origin";
@@ -8,7 +8,10 @@ import type { Opened } from "./words";
 const OURS: ReadonlySet<string> = new Set(["tidings-application", "tidings-request", "tidings-server", ORIGIN_CHECK]);
 
 /** A request as Engine.IO hands it on. */
-export type ClientRequest = IncomingMessage & { _query: Record<string, string> };
+export type ClientRequest = IncomingMessage & { _query: Record<string, string>; res?: ServerResponse };
+
+/** A query string that `URL` would leave unchanged. */
+const PLAIN_QUERY = /^\?[\w%&=.+~-]+$/;
 
 /** A request that came here, with what Engine.IO adds to it. */
 export function asked(message: IncomingMessage): ClientRequest {
@@ -20,7 +23,9 @@ export function asked(message: IncomingMessage): ClientRequest {
 /** What stands behind the path of a request, as it may be sent on. */
 export function search(url: string): string {
   const at = url.indexOf("?");
-  return at === -1 ? "" : new URL(`http://localhost/${url.slice(at)}`).search;
+  if (at === -1) return "";
+  const text = url.slice(at);
+  return PLAIN_QUERY.test(text) ? text : new URL(`http://localhost/${text}`).search;
 }
 
 /** What a client showed at its first request, as middlewares and handlers expect it. */

@@ -1,0 +1,236 @@
+/** Relays one proxied request, or one WebSocket, between a client and a node. */
+import type { OutgoingHttpHeaders, ServerResponse } from "node:http";
+import type { Duplex, Readable, Writable } from "node:stream";
+import { refusalOf } from "./admission";
+import type { Engine } from "./engine";
+import type { ClientRequest } from "./request";
+import { parseHeaders, type ResponseHead } from "./response-parser";
+import { formatHeaders, type Receiver, type Upstream } from "./upstream";
+
+/** Response headers that describe the connection to the node. The client's connection has its own. */
+const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"] as const;
+
+/** Finds the session id in Engine.IO's `open` packet. */
+const OPEN_PACKET_SID = /^0\{.*?"sid":"([^"]+)"/;
+
+/** Identifies the Engine.IO session of a proxied request. */
+export interface SessionKey {
+  /** The `sid`, or the handshake's token for as long as the `sid` is unknown. */
+  value: string;
+}
+
+/** What an exchange needs of its proxy. */
+export interface ExchangeOwner {
+  readonly engine: Engine;
+  finished(exchange: Exchange): void;
+}
+
+/** What both kinds of exchange have in common. */
+export abstract class Exchange implements Receiver {
+  /** Whether the node was asked to close the session, and so will end this exchange. */
+  isClosing = false;
+  protected status = 0;
+  /** The body of a response with which the node rejects the request. */
+  private rejection = "";
+  protected isFinished = false;
+
+  constructor(
+    protected readonly owner: ExchangeOwner,
+    protected readonly request: ClientRequest,
+    readonly upstream: Upstream,
+    readonly client: Duplex,
+    readonly session: SessionKey,
+  ) {}
+
+  /** Sends the request to the node. */
+  abstract start(path: string, headers: OutgoingHttpHeaders): void;
+  abstract head(head: ResponseHead): void;
+  abstract body(part: Buffer, isLast: boolean): void;
+  abstract aborted(): void;
+
+  /** Closes both connections at once. */
+  destroy(): void {
+    if (this.isFinished) return;
+    this.upstream.destroy();
+    this.client.destroy();
+    this.finish();
+  }
+
+  protected finish(): void {
+    this.isFinished = true;
+    this.owner.finished(this);
+  }
+
+  /** Reports a rejection as `connection_error`. The node words it as Engine.IO does. */
+  protected readRejection(part: Buffer, isLast: boolean): void {
+    this.rejection += part.toString();
+    const refusal = isLast && refusalOf(this.request, this.rejection);
+    if (refusal) this.owner.engine.refused(this.request, refusal);
+  }
+
+  /** Writes `part`, and pauses its source while the target is congested. */
+  protected forward(part: Buffer, source: Readable, target: Writable): void {
+    const wasCongested = target.writableNeedDrain;
+    if (target.write(part) || wasCongested) return;
+    source.pause();
+    target.once("drain", () => this.isFinished || source.resume());
+  }
+}
+
+/** A polling request. */
+export class PollExchange extends Exchange {
+  private isRequestSent = false;
+
+  constructor(
+    owner: ExchangeOwner,
+    request: ClientRequest,
+    upstream: Upstream,
+    session: SessionKey,
+    private readonly response: ServerResponse,
+  ) {
+    super(owner, request, upstream, request.socket, session);
+  }
+
+  start(path: string, headers: OutgoingHttpHeaders): void {
+    const { request, upstream } = this;
+    const isChunked = request.headers["transfer-encoding"] !== undefined;
+    const length = isChunked ? undefined : Number(request.headers["content-length"] ?? 0);
+    if (isChunked) Object.assign(headers, { "transfer-encoding": "chunked", "content-length": undefined });
+    this.response.on("close", () => this.destroy());
+    this.isRequestSent = length === 0;
+    if (!this.isRequestSent) {
+      // A small body has arrived with the head, and leaves with it.
+      upstream.socket.cork();
+      setImmediate(() => upstream.socket.uncork());
+    }
+    upstream.send(request.method ?? "GET", path, headers, this);
+    if (!this.isRequestSent) this.sendBody(length);
+  }
+
+  head(head: ResponseHead): void {
+    this.status = head.status;
+    const headers = parseHeaders(head);
+    for (const name of CONNECTION_HEADERS) if (name in headers) delete headers[name];
+    if (head.status === 200) this.owner.engine.headers(headers, this.request);
+    // A middleware may have answered meanwhile, such as one for timeouts.
+    if (this.response.headersSent) return this.destroy();
+    this.response.writeHead(head.status, headers);
+  }
+
+  body(part: Buffer, isLast: boolean): void {
+    if (this.isFinished) return;
+    if (this.status !== 200) this.readRejection(part, isLast);
+    else if (!this.request._query.sid) this.readSid(part);
+    if (!isLast) return this.forward(part, this.upstream.socket, this.response);
+    if (this.isRequestSent) this.upstream.release();
+    else this.upstream.destroy();
+    this.end(part);
+  }
+
+  aborted(): void {
+    if (this.response.headersSent) return this.destroy();
+    this.response.writeHead(502);
+    this.end();
+  }
+
+  private end(lastPart?: Buffer): void {
+    this.response.end(lastPart);
+    // The rest of a rejected body is discarded.
+    if (!this.isRequestSent) this.request.resume();
+    this.finish();
+  }
+
+  /** Sends a body of `length` bytes, or in chunks if its length is unknown. */
+  private sendBody(length: number | undefined): void {
+    const { request } = this;
+    const { socket } = this.upstream;
+    let remaining = length ?? Infinity;
+    const onEnd = (): void => {
+      if (this.isFinished) return;
+      // A middleware has consumed a part of the body. The node must not wait for it.
+      if (length !== undefined && remaining > 0) return void socket.end();
+      if (length === undefined) socket.write("0\r\n\r\n");
+      this.isRequestSent = true;
+    };
+    if (request.readableEnded) return onEnd();
+    request.on("end", onEnd).on("data", (data: Buffer | string) => {
+      const part = typeof data === "string" ? Buffer.from(data, request.readableEncoding ?? undefined) : data;
+      remaining -= part.length;
+      if (this.isFinished || part.length === 0) return;
+      if (remaining < 0) return this.destroy();
+      this.forward(length === undefined ? toChunk(part) : part, request, socket);
+    });
+  }
+
+  private readSid(part: Buffer): void {
+    this.session.value = OPEN_PACKET_SID.exec(part.toString("latin1"))?.[1] ?? this.session.value;
+  }
+}
+
+/** A WebSocket: its handshake, and then its bytes in both directions. */
+export class TunnelExchange extends Exchange {
+  constructor(
+    owner: ExchangeOwner,
+    request: ClientRequest,
+    upstream: Upstream,
+    session: SessionKey,
+    client: Duplex,
+    /** Bytes that the client sent directly after its request. */
+    private early: Buffer | undefined,
+    /** Response headers from middlewares. */
+    private readonly extraHeaders: OutgoingHttpHeaders,
+  ) {
+    super(owner, request, upstream, client, session);
+  }
+
+  start(path: string, headers: OutgoingHttpHeaders): void {
+    headers.connection = "Upgrade";
+    headers.upgrade = this.request.headers.upgrade;
+    headers["content-length"] = undefined;
+    this.client.on("close", () => this.destroy());
+    this.upstream.send(this.request.method ?? "GET", path, headers, this);
+  }
+
+  head(head: ResponseHead): void {
+    const { client, upstream, extraHeaders } = this;
+    this.status = head.status;
+    if (head.status !== 101) {
+      // The end of the connection delimits the body.
+      const text = head.text.replace(/\r\n(connection|transfer-encoding):.*/gi, "");
+      return void client.write(`${text}\r\nconnection: close\r\n\r\n`, "latin1");
+    }
+    this.owner.engine.headers(extraHeaders, this.request);
+    // The `open` packet usually follows in the same read.
+    client.cork();
+    process.nextTick(() => client.uncork());
+    client.write(`${head.text}\r\n${formatHeaders(extraHeaders)}\r\n`, "latin1");
+    if (this.early?.length) upstream.socket.write(this.early);
+    this.early = undefined;
+    client.on("data", (part: Buffer) => this.isFinished || this.forward(part, client, upstream.socket));
+    if (client.readableEnded) upstream.socket.end();
+    else client.on("end", () => upstream.socket.end());
+  }
+
+  body(part: Buffer, isLast: boolean): void {
+    if (this.isFinished) return;
+    if (this.status !== 101) this.readRejection(part, isLast);
+    if (part.length > 0) this.forward(part, this.upstream.socket, this.client);
+    if (isLast) this.aborted();
+  }
+
+  aborted(): void {
+    this.upstream.destroy();
+    closeAfterFlush(this.client);
+    this.finish();
+  }
+}
+
+/** Closes a connection once its buffered output is written. */
+export function closeAfterFlush(socket: Duplex): void {
+  // Unread input would turn the close into a reset, which discards output.
+  socket.resume().end(() => socket.destroy());
+}
+
+function toChunk(part: Buffer): Buffer {
+  return Buffer.concat([Buffer.from(`${part.length.toString(16)}\r\n`), part, Buffer.from("\r\n")]);
+}
