@@ -12,6 +12,7 @@
 //! | `public`, `engine` | routing on the public listener; the Engine.IO endpoint |
 //! | `admission` | asks a linked server whether a client may connect |
 //! | `upgrade` | WebSocket upgrades, and handing them to the right shard |
+//! | `negotiation` | PURE: which compression a client accepts |
 //! | `webtransport` | bridges WebTransport clients to WebSockets |
 //! | `login`, `client_files`, `site`, `health` | the daemon's own public routes |
 //! | `private`, `admin` | the private listener; the admin socket |
@@ -27,6 +28,7 @@ pub(crate) mod engine;
 mod first_request;
 pub mod health;
 pub mod login;
+mod negotiation;
 pub mod origin;
 pub(crate) mod private;
 mod proxy_protocol;

@@ -359,7 +359,7 @@ settings! {
         abuse_windows: u32 = 3, LIMIT_OR_UNLIMITED_TYPE;
     }
 
-    /// Engine.IO heartbeats and transports.
+    /// Engine.IO heartbeats, transports and compression.
     engine: EngineIoSettings {
         /// Interval between pings to a client. A shorter one detects dead clients sooner, but costs
         /// traffic and battery life.
@@ -371,6 +371,16 @@ settings! {
         /// Transports that clients may use. Without "polling", clients behind a proxy that blocks
         /// WebSocket cannot connect.
         transports: EnabledTransports = EnabledTransports { polling: true, websocket: true }, TRANSPORT_LIST_TYPE;
+        /// Compress poll responses with gzip or deflate, for clients that accept it.
+        http_compression: bool = true, BOOLEAN_TYPE;
+        /// Minimum size of a poll response that is compressed.
+        http_compression_threshold: usize = KIB, BYTE_SIZE_TYPE;
+        /// Compress WebSocket messages for clients that offer permessage-deflate, as browsers do.
+        /// It saves traffic on large events, and costs CPU time on the node and the clients.
+        per_message_deflate: bool = false, BOOLEAN_TYPE;
+        /// Minimum size of a WebSocket message that is compressed. Messages under about 500 bytes
+        /// hardly shrink.
+        per_message_deflate_threshold: usize = KIB, BYTE_SIZE_TYPE;
     }
 
     /// Event history of recoverable rooms, replayed to clients that reconnect.

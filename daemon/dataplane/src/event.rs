@@ -4,7 +4,7 @@ mod room;
 
 use std::{
     collections::HashSet,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use tidings_codec::{Decode, Encode};
 use tokio::sync::mpsc;
 
 use crate::{
+    compression::CompressedEvent,
     cursor::{Cursor, slot::LogOffset},
     protocol::{
         frame::Frame,
@@ -154,6 +155,8 @@ pub(crate) struct EncodedEvent {
     /// Frames of a recoverable event whose last argument is the event's own log offset, encoded as
     /// a cursor.
     frames_with_log_offset: Option<Vec<Frame>>,
+    /// Created for the first recipient that uses permessage-deflate.
+    compressed: OnceLock<Box<CompressedEvent>>,
 }
 
 impl EncodedEvent {
@@ -172,6 +175,7 @@ impl EncodedEvent {
             frames_without_recovery: frame_template.build_frames(None),
             frames_for_recovery_clients,
             frames_with_log_offset,
+            compressed: OnceLock::new(),
             frame_template,
         }
     }
@@ -189,6 +193,7 @@ impl EncodedEvent {
             frame_template,
             frames_for_recovery_clients: None,
             frames_with_log_offset: None,
+            compressed: OnceLock::new(),
         }
     }
 
@@ -242,6 +247,23 @@ impl EncodedEvent {
     pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
         self.frame_template
             .build_frames(Some(&cursor_as_json_string(&cursor.encode())))
+    }
+
+    /// Compresses a frame that one of the methods above returned. The work is shared by all
+    /// recipients.
+    pub(crate) fn compress_frame(&self, frame: &Frame) -> Frame {
+        let create = || {
+            let frames = &self.frames_without_recovery;
+            let variants = [
+                &self.frames_for_recovery_clients,
+                &self.frames_with_log_offset,
+            ];
+            // The variants have their own text frame, and the same attachments.
+            let text_frames = variants.into_iter().flatten().map(|frames| &frames[0]);
+            let prefix_len = frames[0].payload().len() - "]".len();
+            CompressedEvent::new(prefix_len, frames.iter().chain(text_frames).cloned())
+        };
+        CompressedEvent::get_or_create(&self.compressed, create).compress(frame)
     }
 }
 

@@ -2,6 +2,7 @@
 //! other nodes. `daemon/src/lib.rs` lists all layers.
 
 pub mod admin_events;
+pub mod compression;
 pub mod cursor;
 pub mod event;
 pub mod handler;

@@ -15,6 +15,7 @@
 //! | `sessions` | looks up sessions that have not been replicated here yet |
 //! | `revocation` | ends sessions on all nodes |
 //! | `proxied_request` | PURE: wire format of a proxied poll or POST |
+//! | `tunnel_header` | PURE: wire format of the header that opens a WebSocket tunnel |
 //! | `client_proxy` | proxies clients to the node that holds their connection |
 //! | `query` | cluster-wide queries and operator actions |
 //! | `admin_watchers` | the Admin UI across nodes |
@@ -32,6 +33,7 @@ mod replication;
 mod revocation;
 mod rpc;
 mod sessions;
+mod tunnel_header;
 
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -13,6 +13,9 @@ const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 const CLOSE_FRAME_FIRST_BYTE: u8 = 0x88;
 
+/// The bit RSV1 of a frame's first byte, which marks a compressed message (RFC 7692, section 6).
+pub const COMPRESSED_FLAG: u8 = 0x40;
+
 /// Largest payload that fits a two-byte header. Also the limit for control frames.
 const MAX_SHORT_PAYLOAD_BYTES: usize = 125;
 /// Value of the second header byte when a 16-bit length follows.
@@ -52,6 +55,20 @@ impl Frame {
         Self(buffer.freeze())
     }
 
+    /// Returns a frame of the same type whose payload is the concatenation of `parts`, marked as
+    /// compressed. Only for a WebSocket that has negotiated permessage-deflate.
+    pub fn with_compressed_payload(&self, parts: &[&[u8]]) -> Self {
+        let len = parts.iter().map(|part| part.len()).sum();
+        let mut buffer = new_buffer_with_frame_header(self.0[0] | COMPRESSED_FLAG, len);
+        parts.iter().for_each(|part| buffer.put_slice(part));
+        Self(buffer.freeze())
+    }
+
+    /// Returns whether one frame is a clone of the other.
+    pub fn shares_buffer_with(&self, other: &Self) -> bool {
+        self.0.as_ptr() == other.0.as_ptr()
+    }
+
     /// Wraps static bytes that already include the WebSocket header.
     pub(super) const fn from_static(ws: &'static [u8]) -> Self {
         Self(Bytes::from_static(ws))
@@ -75,7 +92,7 @@ impl Frame {
 
     /// Returns whether the payload is a binary attachment rather than text.
     pub fn is_binary(&self) -> bool {
-        self.0[0] == BINARY_FRAME_FIRST_BYTE
+        self.0[0] & !COMPRESSED_FLAG == BINARY_FRAME_FIRST_BYTE
     }
 
     /// Same as [`Frame::websocket_len`]; never zero.

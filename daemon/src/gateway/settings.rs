@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::{StartError, TestOptions};
 use crate::{
     app::mongo_sessions::{CacheTtls, MongoSessionCache},
+    compression::CompressionSettings,
     config::{AuthMode, Config, Secret},
     http::{
         client_ip::TrustedProxies,
@@ -76,7 +77,20 @@ pub(super) fn shard_settings(config: &Config) -> ShardSettings {
         upgrade_transports: allowed_upgrade_transports(config),
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
+        compression: compression_settings(config),
     }
+}
+
+fn compression_settings(config: &Config) -> CompressionSettings {
+    let engine = &config.engine;
+    CompressionSettings::new(
+        engine
+            .http_compression
+            .then_some(engine.http_compression_threshold),
+        engine
+            .per_message_deflate
+            .then_some(engine.per_message_deflate_threshold),
+    )
 }
 
 /// Returns the transports that polling clients may upgrade to.

@@ -9,8 +9,8 @@ use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Body as _, Incoming},
     header::{
-        ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, ORIGIN, RETRY_AFTER,
-        SEC_WEBSOCKET_EXTENSIONS, USER_AGENT,
+        ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue,
+        ORIGIN, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, USER_AGENT,
     },
 };
 use tokio::sync::oneshot;
@@ -18,12 +18,14 @@ use tokio::sync::oneshot;
 use super::{
     admission::{self, AdmissionError, AdmissionHeaders},
     body_budget::BudgetExhausted,
+    negotiation::{self, DeflateOffer},
     public::{ClientInfo, json_response},
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
 };
 use crate::{
     clock::now_ms,
+    compression::{CompressionSettings, compress_poll_body},
     cookies,
     handler::Handshake,
     ids::{ConnectionLocation, NodeBootHash},
@@ -287,6 +289,11 @@ fn validate_handshake<B>(
     Ok(())
 }
 
+/// Returns the compression settings that apply to a request.
+fn compression_settings(ctx: &PublicConnectionContext) -> CompressionSettings {
+    ctx.listener_state.node.settings.compression
+}
+
 /// Accepts a WebSocket, either for a new connection or as the upgrade of a polling one.
 async fn accept_websocket<B>(
     ctx: &PublicConnectionContext,
@@ -296,6 +303,18 @@ async fn accept_websocket<B>(
     query: EngineIoQuery,
     request: &Request<B>,
 ) -> Result<(Response<Full<Bytes>>, UpgradeTarget), Rejection> {
+    let offer = || DeflateOffer::from_headers(request.headers());
+    let per_message_deflate = compression_settings(ctx)
+        .per_message_deflate
+        .filter(|_| offer().is_some());
+    let confirm_extension = |mut response: Response<Full<Bytes>>, target: UpgradeTarget| {
+        if target.uses_deflate()
+            && let Some(offer) = offer()
+        {
+            offer.accept(response.headers_mut());
+        }
+        (response, target)
+    };
     if let Some(sid) = query.sid {
         let location = ctx.shard.data_plane.locate_connection(&sid)?;
         if transport != Transport::WebSocket {
@@ -304,13 +323,22 @@ async fn accept_websocket<B>(
         let response =
             upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;
         let purpose = match location {
-            ConnectionLocation::Local(_) => UpgradeTarget::LocalPollingConnection { sid },
+            ConnectionLocation::Local(_) => UpgradeTarget::LocalPollingConnection {
+                sid,
+                per_message_deflate,
+            },
             // Boxed because this future is large and rarely needed.
             ConnectionLocation::Remote(boot) => {
-                Box::pin(open_tunnel_to_owner_node(ctx, boot, &sid)).await?
+                Box::pin(open_tunnel_to_owner_node(
+                    ctx,
+                    boot,
+                    &sid,
+                    offer().is_some(),
+                ))
+                .await?
             }
         };
-        return Ok((response, purpose));
+        return Ok(confirm_extension(response, purpose));
     }
     validate_handshake(client, &query, transport, Transport::WebSocket, request)?;
     let mut response =
@@ -322,8 +350,9 @@ async fn accept_websocket<B>(
         is_raw_engine_io,
         rate_limit_status: check_connection_limits(ctx, client)?,
         handshake: Arc::new(build_handshake(ctx, client, &query, request)),
+        per_message_deflate,
     };
-    Ok((response, purpose))
+    Ok(confirm_extension(response, purpose))
 }
 
 /// Opens a tunnel that forwards a WebSocket to the cluster node that owns the connection `sid`.
@@ -331,13 +360,14 @@ async fn open_tunnel_to_owner_node(
     ctx: &PublicConnectionContext,
     boot: NodeBootHash,
     sid: &str,
+    offers_deflate: bool,
 ) -> Result<UpgradeTarget, Rejection> {
     let node = &ctx.listener_state.node;
     if node.is_draining() {
         // The client keeps polling, through another node.
         return Err(Rejection::ShuttingDown);
     }
-    let tunnel = node.relay.open_tunnel(boot, sid).await?;
+    let tunnel = node.relay.open_tunnel(boot, sid, offers_deflate).await?;
     Ok(UpgradeTarget::TunnelToPeer(Box::new(tunnel)))
 }
 
@@ -355,22 +385,25 @@ async fn serve_existing_connection(
     let sid: Arc<str> = sid.into();
     match *request.method() {
         _ if transport != Transport::Polling => Err(Rejection::BadRequest),
-        Method::GET => poll_response_to_http(match location {
-            ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
-                let (reply_tx, response) = oneshot::channel();
-                ctx.shard
-                    .state
-                    .borrow_mut()
-                    .handle_long_poll(&sid, reply_tx);
-                node.wait_for_poll_response(owner, sid, response).await
-            }
-            ConnectionLocation::Local(owner) => node.route_long_poll_to_shard(owner, sid).await,
-            ConnectionLocation::Remote(boot) => {
-                let proxied = node.relay.proxy_poll(boot, &sid);
-                let proxied = ctx.shard.run_until_cancelled_by_drain(proxied).await;
-                proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
-            }
-        }),
+        Method::GET => {
+            let response = match location {
+                ConnectionLocation::Local(owner) if owner == ctx.shard.index => {
+                    let (reply_tx, response) = oneshot::channel();
+                    ctx.shard
+                        .state
+                        .borrow_mut()
+                        .handle_long_poll(&sid, reply_tx);
+                    node.wait_for_poll_response(owner, sid, response).await
+                }
+                ConnectionLocation::Local(owner) => node.route_long_poll_to_shard(owner, sid).await,
+                ConnectionLocation::Remote(boot) => {
+                    let proxied = node.relay.proxy_poll(boot, &sid);
+                    let proxied = ctx.shard.run_until_cancelled_by_drain(proxied).await;
+                    proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
+                }
+            };
+            compress_poll_response(response, compression_settings(ctx), request.headers()).await
+        }
         Method::POST => {
             if location == ConnectionLocation::Local(ctx.shard.index)
                 && !ctx.shard.state.borrow().has_connection(&sid)
@@ -523,6 +556,28 @@ fn poll_response_to_http(response: PollResponse) -> Result<Response<Full<Bytes>>
         }
         PollResponse::Rejected(rejection) => Err(rejection),
     }
+}
+
+/// Like `poll_response_to_http`, but compresses a large body if the client accepts that.
+async fn compress_poll_response(
+    response: PollResponse,
+    settings: CompressionSettings,
+    request_headers: &HeaderMap,
+) -> Result<Response<Full<Bytes>>, Rejection> {
+    if let PollResponse::Packets(body, _) = &response
+        && settings
+            .http_threshold_bytes
+            .is_some_and(|threshold| body.len() >= threshold)
+        && let Some(coding) = negotiation::preferred_content_coding(request_headers)
+    {
+        // Boxed, so that a pending poll does not carry this future's state.
+        let body = Box::pin(compress_poll_body(body.clone(), coding)).await;
+        let mut response = poll_response_to_http(PollResponse::Packets(body, None))?;
+        let coding = HeaderValue::from_static(coding.name());
+        response.headers_mut().insert(CONTENT_ENCODING, coding);
+        return Ok(response);
+    }
+    poll_response_to_http(response)
 }
 
 fn post_response_to_http(response: PostResponse) -> Result<Response<Full<Bytes>>, Rejection> {

@@ -178,6 +178,7 @@ async fn serve_plaintext(
                 stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: None,
                 read_ahead_bytes: prefix[length..].to_vec(),
+                per_message_deflate: purpose.per_message_deflate(),
             };
             return upgrade::attach_websocket(&ctx.shard, purpose, response, detached).await;
         }

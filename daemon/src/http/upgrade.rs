@@ -21,6 +21,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::first_request::PrefixedStream;
 use crate::{
+    compression::PerMessageDeflate,
     handler::Handshake,
     ids::ConnectionLocation,
     protocol::reason::Transport,
@@ -70,11 +71,40 @@ pub(crate) enum UpgradeTarget {
         handshake: Arc<Handshake>,
         /// How the connection counts against its address's rate limit.
         rate_limit_status: HandshakeLimitStatus,
+        per_message_deflate: Option<PerMessageDeflate>,
     },
     /// An existing polling connection on this node.
-    LocalPollingConnection { sid: String },
+    LocalPollingConnection {
+        sid: String,
+        per_message_deflate: Option<PerMessageDeflate>,
+    },
     /// An existing polling connection on a peer, reached through a tunnel.
     TunnelToPeer(Box<WebSocketTunnel>),
+}
+
+impl UpgradeTarget {
+    /// Returns the compression that this node applies to the WebSocket.
+    pub(crate) fn per_message_deflate(&self) -> Option<PerMessageDeflate> {
+        match self {
+            Self::NewConnection {
+                per_message_deflate,
+                ..
+            }
+            | Self::LocalPollingConnection {
+                per_message_deflate,
+                ..
+            } => *per_message_deflate,
+            Self::TunnelToPeer(_) => None,
+        }
+    }
+
+    /// Returns whether this node or the peer accepts the client's offer of permessage-deflate.
+    pub(crate) fn uses_deflate(&self) -> bool {
+        match self {
+            Self::TunnelToPeer(tunnel) => tunnel.uses_deflate(),
+            local => local.per_message_deflate().is_some(),
+        }
+    }
 }
 
 /// Spawns a task that takes the stream over from hyper once the response has been written.
@@ -92,7 +122,7 @@ pub(crate) fn spawn_websocket_upgrade(
             let join = tunnel.copy_bidirectional(TokioIo::new(upgraded));
             return shard.run_peer_tunnel(join).await;
         }
-        if let Some(detached) = detach_from_hyper(upgraded) {
+        if let Some(detached) = detach_from_hyper(upgraded, target.per_message_deflate()) {
             attach_websocket(&shard, target, None, detached).await;
         }
     });
@@ -111,6 +141,7 @@ pub(crate) async fn attach_websocket(
             is_raw_engine_io,
             handshake,
             rate_limit_status,
+            ..
         } => {
             let opened = {
                 let mut state = shard.state.borrow_mut();
@@ -127,7 +158,7 @@ pub(crate) async fn attach_websocket(
                 shard.spawn_websocket_reader(key, id);
             }
         }
-        UpgradeTarget::LocalPollingConnection { sid } => {
+        UpgradeTarget::LocalPollingConnection { sid, .. } => {
             move_websocket_to_owner_shard(shard, &sid, detached).await
         }
         // Callers handle tunnels themselves.
@@ -156,7 +187,10 @@ async fn move_websocket_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: D
 }
 
 /// Takes the stream and any TLS state back from hyper.
-fn detach_from_hyper(upgraded: Upgraded) -> Option<DetachedWebSocket> {
+fn detach_from_hyper(
+    upgraded: Upgraded,
+    per_message_deflate: Option<PerMessageDeflate>,
+) -> Option<DetachedWebSocket> {
     match upgraded.downcast::<TokioIo<PrefixedStream>>() {
         Ok(parts) => {
             let PrefixedStream { prefix, stream } = parts.io.into_inner();
@@ -165,6 +199,7 @@ fn detach_from_hyper(upgraded: Upgraded) -> Option<DetachedWebSocket> {
                 stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: None,
                 read_ahead_bytes,
+                per_message_deflate,
             })
         }
         Err(upgraded) => {
@@ -174,6 +209,7 @@ fn detach_from_hyper(upgraded: Upgraded) -> Option<DetachedWebSocket> {
                 stream: MovableTcpStream::RegisteredWithRuntime(stream),
                 tls: Some(Box::new(tls)),
                 read_ahead_bytes: parts.read_buf.into(),
+                per_message_deflate,
             })
         }
     }
@@ -184,7 +220,10 @@ fn header_has_token(headers: &HeaderMap, name: &str, token: &str) -> bool {
 }
 
 /// Iterates over the comma-separated tokens in all lines of a header.
-fn header_tokens<'h>(headers: &'h HeaderMap, name: &str) -> impl Iterator<Item = &'h str> {
+pub(super) fn header_tokens<'h>(
+    headers: &'h HeaderMap,
+    name: &str,
+) -> impl Iterator<Item = &'h str> {
     let lines = headers.get_all(name).iter();
     let texts = lines.filter_map(|value| value.to_str().ok());
     let tokens = texts.flat_map(|value| value.split(',')).map(str::trim);

@@ -24,6 +24,7 @@ use tokio::{
 use super::{
     ClusterRelay,
     proxied_request::{ProxiedRequest, decode_response, encode_response},
+    tunnel_header::{DEFLATE_ACCEPTED, TunnelHeader},
 };
 use crate::{
     hub::LocalNode,
@@ -66,6 +67,8 @@ pub struct ProxyStats {
 pub struct WebSocketTunnel {
     peer_stream: ClientTunnel,
     relay: Arc<ClusterRelay>,
+    /// Whether the peer accepted the client's offer of permessage-deflate.
+    uses_deflate: bool,
 }
 
 /// Increments a gauge, and decrements it on drop.
@@ -85,6 +88,11 @@ impl Drop for GaugeGuard<'_> {
 }
 
 impl WebSocketTunnel {
+    /// Returns whether the peer accepted the client's offer of permessage-deflate.
+    pub fn uses_deflate(&self) -> bool {
+        self.uses_deflate
+    }
+
     /// Copies bytes between the tunnel and the client's stream until both end or either fails.
     pub async fn copy_bidirectional<S>(self, stream: S)
     where
@@ -144,11 +152,34 @@ impl ClusterRelay {
     }
 
     /// Opens a tunnel for a WebSocket to the node that holds its connection. Fails if that node is
-    /// unreachable or lacks the connection.
+    /// unreachable or lacks the connection. That node does the compressing, so it decides whether
+    /// to accept the client's offer of permessage-deflate.
     pub async fn open_tunnel(
         self: &Arc<Self>,
         boot: NodeBootHash,
         sid: &str,
+        offers_deflate: bool,
+    ) -> Result<WebSocketTunnel, Rejection> {
+        let open = |offers_deflate| {
+            self.request_tunnel(
+                boot,
+                TunnelHeader {
+                    sid,
+                    offers_deflate,
+                },
+            )
+        };
+        match open(offers_deflate).await {
+            // The peer may run a release without compression.
+            Err(Rejection::UnknownSid) if offers_deflate => open(false).await,
+            opened => opened,
+        }
+    }
+
+    async fn request_tunnel(
+        self: &Arc<Self>,
+        boot: NodeBootHash,
+        header: TunnelHeader<'_>,
     ) -> Result<WebSocketTunnel, Rejection> {
         let (Some(cluster), Some(holder)) = (self.cluster(), self.peers.peer_by_boot_hash(boot))
         else {
@@ -156,7 +187,7 @@ impl ClusterRelay {
         };
         let opening = async {
             let mut peer_stream = cluster
-                .open_client_tunnel(&holder, sid.as_bytes())
+                .open_client_tunnel(&holder, &header.encode())
                 .await
                 .ok()?;
             let verdict = peer_stream.recv_header().await.ok()?;
@@ -165,7 +196,8 @@ impl ClusterRelay {
         let opened = timeout(TUNNEL_OPEN_TIMEOUT, opening).await.ok().flatten();
         let (peer_stream, verdict) =
             opened.ok_or_else(|| self.rejection_for_unreachable_peer(boot))?;
-        verdict.map(|_| WebSocketTunnel {
+        verdict.map(|body| WebSocketTunnel {
+            uses_deflate: body == DEFLATE_ACCEPTED,
             peer_stream,
             relay: self.clone(),
         })
@@ -191,9 +223,10 @@ impl ClusterRelay {
     }
 
     /// Accepts a WebSocket tunnel from a peer and serves it until it ends.
-    pub(super) async fn accept_tunnel(&self, sid: Bytes, mut peer_stream: ClientTunnel) {
-        let prepared = self.prepare_tunnel(&sid).await;
+    pub(super) async fn accept_tunnel(&self, header: Bytes, mut peer_stream: ClientTunnel) {
+        let prepared = self.prepare_tunnel(&header).await;
         let verdict = match &prepared {
+            Ok(tunnel) if tunnel.uses_deflate => Ok(Bytes::from_static(DEFLATE_ACCEPTED)),
             Ok(_) => Ok(Bytes::new()),
             Err(rejection) => Err(*rejection),
         };
@@ -206,6 +239,7 @@ impl ClusterRelay {
                 connection_shard,
                 attach_socket_command,
                 socket_pair_end,
+                ..
             }),
         ) = (sent, prepared)
         else {
@@ -226,10 +260,9 @@ impl ClusterRelay {
     }
 
     /// Checks that the connection exists on this node, and creates the socket pair for its tunnel.
-    async fn prepare_tunnel(&self, sid: &[u8]) -> Result<PreparedTunnel, Rejection> {
-        let sid: Arc<str> = std::str::from_utf8(sid)
-            .map_err(|_| Rejection::UnknownSid)?
-            .into();
+    async fn prepare_tunnel(&self, header: &[u8]) -> Result<PreparedTunnel, Rejection> {
+        let header = TunnelHeader::decode(header).ok_or(Rejection::UnknownSid)?;
+        let sid: Arc<str> = header.sid.into();
         let local = self.local_node().ok_or(Rejection::UnknownSid)?;
         let shard = local.local_shard_of_sid(&sid)?;
         let holder = &local.shards[shard];
@@ -246,10 +279,16 @@ impl ClusterRelay {
             tracing::warn!(%error, "failed to create a socket pair for a proxied WebSocket");
             Rejection::Unavailable
         })?;
+        let per_message_deflate = local
+            .settings
+            .compression
+            .per_message_deflate
+            .filter(|_| header.offers_deflate);
         let websocket = DetachedWebSocket {
             stream: MovableTcpStream::Unregistered(stream),
             tls: None,
             read_ahead_bytes: Vec::new(),
+            per_message_deflate,
         };
         let attach_socket_command = Command::AttachUpgradeWebSocket {
             sid,
@@ -260,6 +299,7 @@ impl ClusterRelay {
             connection_shard,
             attach_socket_command,
             socket_pair_end,
+            uses_deflate: per_message_deflate.is_some(),
         })
     }
 }
@@ -272,6 +312,8 @@ struct PreparedTunnel {
     attach_socket_command: Command,
     /// The tunnel's end of the socket pair.
     socket_pair_end: UnixStream,
+    /// Whether the client's offer of permessage-deflate is accepted.
+    uses_deflate: bool,
 }
 
 /// Serves a poll or POST for a connection on this node.

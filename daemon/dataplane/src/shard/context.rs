@@ -12,6 +12,7 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
+    compression::CompressionSettings,
     event::EmitRequest,
     handler::ApplicationHandler,
     ids::IdGenerator,
@@ -36,6 +37,8 @@ pub struct ShardSettings {
     pub max_payload_bytes: usize,
     /// Soft limit on the bytes queued for one client.
     pub max_outbox_bytes: usize,
+    /// Compression of poll responses and WebSocket messages.
+    pub compression: CompressionSettings,
 }
 
 /// The lifecycle phase of a node.

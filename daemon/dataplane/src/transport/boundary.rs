@@ -23,19 +23,34 @@ impl MessageBoundaryTracker {
     /// Advances over bytes that were read.
     pub(crate) fn advance(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.payload_remaining > 0 {
-                let skipped = self.payload_remaining.min(bytes.len() as u64);
-                self.payload_remaining -= skipped;
-                bytes = &bytes[skipped as usize..];
-                continue;
-            }
-            self.header[usize::from(self.header_bytes_read)] = bytes[0];
-            self.header_bytes_read += 1;
-            bytes = &bytes[1..];
-            if usize::from(self.header_bytes_read) == self.header_len() {
-                self.finish_header();
-            }
+            bytes = &bytes[self.step(bytes)..];
         }
+    }
+
+    /// Like `advance`, but first passes the first byte of each frame to `edit`.
+    pub(crate) fn advance_and_edit(&mut self, bytes: &mut [u8], mut edit: impl FnMut(&mut u8)) {
+        let mut at = 0;
+        while at < bytes.len() {
+            if self.header_bytes_read == 0 && self.payload_remaining == 0 {
+                edit(&mut bytes[at]);
+            }
+            at += self.step(&bytes[at..]);
+        }
+    }
+
+    /// Advances over one header byte or a run of payload, and returns the number of bytes.
+    fn step(&mut self, bytes: &[u8]) -> usize {
+        if self.payload_remaining > 0 {
+            let skipped = self.payload_remaining.min(bytes.len() as u64);
+            self.payload_remaining -= skipped;
+            return skipped as usize;
+        }
+        self.header[usize::from(self.header_bytes_read)] = bytes[0];
+        self.header_bytes_read += 1;
+        if usize::from(self.header_bytes_read) == self.header_len() {
+            self.finish_header();
+        }
+        1
     }
 
     /// Returns whether the stream is between two messages.

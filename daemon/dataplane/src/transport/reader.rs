@@ -3,8 +3,15 @@
 //! Nearly every read ends on a message boundary and leaves no state behind, so one `DecoderContext`
 //! serves all connections of a shard in turn. A connection keeps its own only while a message is
 //! partly received.
+//!
+//! Tungstenite rejects compressed messages, so it is shown them as plain binary ones. They stay
+//! compressed until they are handled, because one read can hold dozens that each inflate to the
+//! payload limit.
 
-use std::io::{self, Read, Write};
+use std::{
+    collections::VecDeque,
+    io::{self, Read, Write},
+};
 
 use tokio_tungstenite::tungstenite::{
     self, Message,
@@ -12,6 +19,18 @@ use tokio_tungstenite::tungstenite::{
 };
 
 use super::{boundary::MessageBoundaryTracker, outbox::Outbox};
+use crate::{
+    compression::{InflateError, inflate_message},
+    protocol::frame::COMPRESSED_FLAG,
+};
+
+/// The opcode's bits in the first byte of a frame, and the opcodes that start a message.
+const OPCODE_MASK: u8 = 0x0f;
+const TEXT_OPCODE: u8 = 1;
+const BINARY_OPCODE: u8 = 2;
+
+/// Bytes that a shard inflates before the connection that it is serving must let others run.
+const MAX_INFLATED_BYTES_PER_TURN: usize = 1 << 20;
 
 /// Initial size of tungstenite's buffer, which holds a partial frame between reads.
 const READ_BUFFER_BYTES: usize = 256;
@@ -25,18 +44,37 @@ pub(crate) enum WsMessage {
     Text(tungstenite::Utf8Bytes),
     /// A binary message.
     Binary(bytes::Bytes),
+    /// A message that is still compressed; see `DecoderPool::inflate`.
+    Compressed(CompressedMessage),
     /// The peer closed the WebSocket.
     Close,
     /// The peer violated the protocol or a limit. Holds the close code and reason.
     Invalid(u16, &'static str),
 }
 
+/// The payload and type of a compressed message.
+pub(crate) struct CompressedMessage {
+    payload: bytes::Bytes,
+    is_text: bool,
+}
+
+/// The type of a message, as given by its first frame.
+#[derive(Clone, Copy)]
+enum MessageKind {
+    Uncompressed,
+    Compressed { is_text: bool },
+}
+
 impl WsMessage {
+    const TOO_BIG: Self = Self::Invalid(MESSAGE_TOO_BIG_CLOSE_CODE, "message too big");
+    const NOT_UTF8: Self = Self::Invalid(1007, "text is not UTF-8");
+
     /// Returns the payload size in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             WsMessage::Text(text) => text.len(),
             WsMessage::Binary(bytes) => bytes.len(),
+            WsMessage::Compressed(message) => message.payload.len(),
             WsMessage::Close | WsMessage::Invalid(..) => 0,
         }
     }
@@ -46,6 +84,8 @@ impl WsMessage {
 struct DecoderContext {
     tungstenite_context: WebSocketContext,
     boundary_tracker: MessageBoundaryTracker,
+    /// The messages that tungstenite has read but not yet returned. Only with permessage-deflate.
+    pending_kinds: VecDeque<MessageKind>,
 }
 
 /// Pool of decoder contexts for the connections of one shard.
@@ -53,6 +93,8 @@ pub(crate) struct DecoderPool {
     config: WebSocketConfig,
     /// An idle context with no partial message.
     spare_context: Option<Box<DecoderContext>>,
+    /// Bytes inflated since `take_inflation_pause` last returned `true`.
+    inflated_bytes: usize,
 }
 
 impl DecoderPool {
@@ -67,7 +109,36 @@ impl DecoderPool {
         Self {
             config,
             spare_context: None,
+            inflated_bytes: 0,
         }
+    }
+
+    /// Returns `message` as text or binary of at most `limit` bytes, or else as invalid.
+    pub(crate) fn inflate(&mut self, message: &CompressedMessage, limit: usize) -> WsMessage {
+        let payload = match inflate_message(&message.payload, limit) {
+            Ok(payload) => bytes::Bytes::from(payload),
+            Err(InflateError::TooLarge) => return WsMessage::TOO_BIG,
+            Err(InflateError::InvalidData) => {
+                return WsMessage::Invalid(1007, "invalid compressed data");
+            }
+        };
+        self.inflated_bytes += payload.len();
+        match message.is_text {
+            true => payload
+                .try_into()
+                .map_or(WsMessage::NOT_UTF8, WsMessage::Text),
+            false => WsMessage::Binary(payload),
+        }
+    }
+
+    /// Returns whether so much was inflated that the current connection must pause. The size of a
+    /// read no longer bounds the work that it causes.
+    pub(crate) fn take_inflation_pause(&mut self) -> bool {
+        let is_due = self.inflated_bytes >= MAX_INFLATED_BYTES_PER_TURN;
+        if is_due {
+            self.inflated_bytes = 0;
+        }
+        is_due
     }
 
     fn acquire_context(&mut self) -> Box<DecoderContext> {
@@ -75,6 +146,7 @@ impl DecoderPool {
             Box::new(DecoderContext {
                 tungstenite_context: WebSocketContext::new(Role::Server, Some(self.config)),
                 boundary_tracker: MessageBoundaryTracker::default(),
+                pending_kinds: VecDeque::new(),
             })
         };
         self.spare_context.take().unwrap_or_else(fresh)
@@ -87,17 +159,17 @@ pub(crate) struct MessageDecoder(Option<Box<DecoderContext>>);
 
 impl MessageDecoder {
     /// Decodes `bytes` into `out`, and queues any pong or close reply in `outbox`. Returns `false`
-    /// if the stream closed or is invalid.
+    /// if the stream closed or is invalid. Compressed messages are invalid unless `allows_deflate`.
     pub(crate) fn decode(
         &mut self,
         pool: &mut DecoderPool,
         bytes: &[u8],
+        allows_deflate: bool,
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) -> bool {
         let mut context = self.0.take().unwrap_or_else(|| pool.acquire_context());
-        context.boundary_tracker.advance(bytes);
-        if !context.decode_messages(bytes, outbox, out) {
+        if !context.decode_messages(bytes, allows_deflate, outbox, out) {
             // Drop the context, which cannot be reused.
             return false;
         }
@@ -115,17 +187,28 @@ impl DecoderContext {
     fn decode_messages(
         &mut self,
         bytes: &[u8],
+        allows_deflate: bool,
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) -> bool {
         let mut stream = MemoryStream {
             unread: bytes,
             written: Vec::new(),
+            boundary_tracker: &mut self.boundary_tracker,
+            pending_kinds: allows_deflate.then_some(&mut self.pending_kinds),
         };
         let is_open = loop {
             match self.tungstenite_context.read(&mut stream) {
-                Ok(Message::Text(text)) => out.push(WsMessage::Text(text)),
-                Ok(Message::Binary(bytes)) => out.push(WsMessage::Binary(bytes)),
+                Ok(Message::Text(text)) => {
+                    stream.take_message_kind();
+                    out.push(WsMessage::Text(text));
+                }
+                Ok(Message::Binary(payload)) => out.push(match stream.take_message_kind() {
+                    MessageKind::Uncompressed => WsMessage::Binary(payload),
+                    MessageKind::Compressed { is_text } => {
+                        WsMessage::Compressed(CompressedMessage { payload, is_text })
+                    }
+                }),
                 Ok(Message::Ping(_)) => {
                     // The flush writes the pong; a failure shows up at the next read.
                     let _ = self.tungstenite_context.flush(&mut stream);
@@ -156,6 +239,17 @@ impl DecoderContext {
 struct MemoryStream<'a> {
     unread: &'a [u8],
     written: Vec<u8>,
+    boundary_tracker: &'a mut MessageBoundaryTracker,
+    /// Receives the kind of each message that is read; `None` without permessage-deflate.
+    pending_kinds: Option<&'a mut VecDeque<MessageKind>>,
+}
+
+impl MemoryStream<'_> {
+    /// Returns the kind of the message that tungstenite has just returned.
+    fn take_message_kind(&mut self) -> MessageKind {
+        let kind = self.pending_kinds.as_mut().and_then(|it| it.pop_front());
+        kind.unwrap_or(MessageKind::Uncompressed)
+    }
 }
 
 impl Read for MemoryStream<'_> {
@@ -163,8 +257,31 @@ impl Read for MemoryStream<'_> {
         if self.unread.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        self.unread.read(into)
+        let len = self.unread.read(into)?;
+        let (tracker, read) = (&mut self.boundary_tracker, &mut into[..len]);
+        match &mut self.pending_kinds {
+            None => tracker.advance(read),
+            Some(kinds) => tracker.advance_and_edit(read, |first_byte| {
+                kinds.extend(strip_compressed_flag(first_byte));
+            }),
+        }
+        Ok(len)
     }
+}
+
+/// Returns the kind of message that a frame starts, and rewrites a compressed one as binary. Other
+/// frames keep the flag, so that tungstenite rejects them (RFC 7692, section 6.1).
+fn strip_compressed_flag(first_byte: &mut u8) -> Option<MessageKind> {
+    let opcode = *first_byte & OPCODE_MASK;
+    if opcode != TEXT_OPCODE && opcode != BINARY_OPCODE {
+        return None;
+    }
+    if *first_byte & COMPRESSED_FLAG == 0 {
+        return Some(MessageKind::Uncompressed);
+    }
+    *first_byte = (*first_byte & !(COMPRESSED_FLAG | OPCODE_MASK)) | BINARY_OPCODE;
+    let is_text = opcode == TEXT_OPCODE;
+    Some(MessageKind::Compressed { is_text })
 }
 
 impl Write for MemoryStream<'_> {
@@ -180,10 +297,8 @@ impl Write for MemoryStream<'_> {
 
 fn ws_message_from_error(error: &tungstenite::Error) -> WsMessage {
     match error {
-        tungstenite::Error::Capacity(_) => {
-            WsMessage::Invalid(MESSAGE_TOO_BIG_CLOSE_CODE, "message too big")
-        }
-        tungstenite::Error::Utf8(_) => WsMessage::Invalid(1007, "text is not UTF-8"),
+        tungstenite::Error::Capacity(_) => WsMessage::TOO_BIG,
+        tungstenite::Error::Utf8(_) => WsMessage::NOT_UTF8,
         tungstenite::Error::Protocol(_) => WsMessage::Invalid(1002, "protocol error"),
         _ => WsMessage::Close,
     }
@@ -212,13 +327,18 @@ mod tests {
     }
 
     fn describe_messages(received: Vec<WsMessage>) -> Vec<String> {
+        let inflate = |one| match one {
+            WsMessage::Compressed(message) => DecoderPool::new(1000).inflate(&message, 1000),
+            other => other,
+        };
         let text = |one| match one {
+            WsMessage::Compressed(_) => unreachable!("inflated above"),
             WsMessage::Text(text) => text.to_string(),
             WsMessage::Binary(bytes) => format!("{bytes:?}"),
             WsMessage::Close => "close".into(),
             WsMessage::Invalid(code, reason) => format!("{code} {reason}"),
         };
-        received.into_iter().map(text).collect()
+        received.into_iter().map(inflate).map(text).collect()
     }
 
     #[test]
@@ -227,22 +347,24 @@ mod tests {
         let (mut one, mut other) = (MessageDecoder::default(), MessageDecoder::default());
         let (mut outbox, mut out) = (Outbox::default(), Vec::new());
         let hello = masked_client_frame(0x81, b"hello");
-        one.decode(&mut pool, &hello, &mut outbox, &mut out);
+        one.decode(&mut pool, &hello, false, &mut outbox, &mut out);
         assert!(one.0.is_none() && pool.spare_context.is_some());
-        one.decode(&mut pool, &hello[..4], &mut outbox, &mut out);
+        one.decode(&mut pool, &hello[..4], false, &mut outbox, &mut out);
         assert!(one.0.is_some() && pool.spare_context.is_none());
         other.decode(
             &mut pool,
             &masked_client_frame(0x81, b"other"),
+            false,
             &mut outbox,
             &mut out,
         );
-        one.decode(&mut pool, &hello[4..], &mut outbox, &mut out);
+        one.decode(&mut pool, &hello[4..], false, &mut outbox, &mut out);
         assert!(one.0.is_none() && other.0.is_none());
         // A message in two frames, a ping between them.
         one.decode(
             &mut pool,
             &masked_client_frame(0x01, b"in "),
+            false,
             &mut outbox,
             &mut out,
         );
@@ -250,6 +372,7 @@ mod tests {
         one.decode(
             &mut pool,
             &masked_client_frame(0x89, b"?"),
+            false,
             &mut outbox,
             &mut out,
         );
@@ -257,6 +380,7 @@ mod tests {
         one.decode(
             &mut pool,
             &masked_client_frame(0x80, b"two"),
+            false,
             &mut outbox,
             &mut out,
         );
@@ -278,12 +402,13 @@ mod tests {
             masked_client_frame(0x81, &[0xff]),
             masked_client_frame(0x88, &[]),
         ] {
-            MessageDecoder::default().decode(&mut pool, &bad, &mut outbox, &mut out);
+            MessageDecoder::default().decode(&mut pool, &bad, false, &mut outbox, &mut out);
             assert!(pool.spare_context.is_none());
         }
         MessageDecoder::default().decode(
             &mut pool,
             &masked_client_frame(0x81, b"ok"),
+            false,
             &mut outbox,
             &mut out,
         );
@@ -297,7 +422,77 @@ mod tests {
         assert_eq!(describe_messages(out), expected);
     }
 
+    /// The first byte and the payload of each frame.
+    type Frames<'a> = &'a [(u8, &'a [u8])];
+
+    /// "Hello" from RFC 7692, section 7.2.3.1.
+    const COMPRESSED_HELLO: &[u8] = b"\xf2\x48\xcd\xc9\xc9\x07\x00";
+
+    /// Decodes frames with permessage-deflate, in reads of `read_len` bytes.
+    fn decode_with_deflate(frames: Frames<'_>, read_len: usize) -> Vec<String> {
+        let frames = frames
+            .iter()
+            .map(|(first, payload)| masked_client_frame(*first, payload));
+        let (mut pool, mut decoder) = (DecoderPool::new(1000), MessageDecoder::default());
+        let (mut outbox, mut out) = (Outbox::default(), Vec::new());
+        for read in frames.collect::<Vec<_>>().concat().chunks(read_len) {
+            if !decoder.decode(&mut pool, read, true, &mut outbox, &mut out) {
+                break;
+            }
+        }
+        assert!(decoder.0.is_none());
+        describe_messages(out)
+    }
+
+    #[test]
+    fn invalid_compressed_messages_are_rejected() {
+        let not_utf8 = b"\x00\x01\x00\xfe\xff\xff\x00";
+        let cases: [(Frames<'_>, &str); 5] = [
+            (&[(0xc9, b"")], "1002 protocol error"),
+            (&[(0x41, b"\xf2"), (0xc0, b"\x48")], "1002 protocol error"),
+            (&[(0xe1, COMPRESSED_HELLO)], "1002 protocol error"),
+            (&[(0xc1, b"\xff")], "1007 invalid compressed data"),
+            (&[(0xc1, not_utf8)], "1007 text is not UTF-8"),
+        ];
+        for (frames, expected) in cases {
+            assert_eq!(decode_with_deflate(frames, 100), [expected]);
+        }
+    }
+
+    #[test]
+    fn inflating_many_bytes_requests_one_pause() {
+        let mut pool = DecoderPool::new(1000);
+        let hello = CompressedMessage {
+            payload: COMPRESSED_HELLO.into(),
+            is_text: true,
+        };
+        pool.inflated_bytes = MAX_INFLATED_BYTES_PER_TURN - "Hello".len();
+        assert!(!pool.take_inflation_pause());
+        pool.inflate(&hello, 1000);
+        assert!(pool.take_inflation_pause());
+        assert!(!pool.take_inflation_pause());
+    }
+
     proptest! {
+        #[test]
+        fn compressed_and_plain_messages_mix_in_any_reads(
+            choices in proptest::collection::vec(0..5_usize, 1..40),
+            cut in 0..=COMPRESSED_HELLO.len(),
+            read_len in 1..400_usize,
+        ) {
+            let (start, end) = COMPRESSED_HELLO.split_at(cut);
+            let messages: [(Frames<'_>, &str); 5] = [
+                (&[(0x81, b"plain")], "plain"),
+                (&[(0x82, b"\xc1")], r#"b"\xc1""#),
+                (&[(0xc1, COMPRESSED_HELLO)], "Hello"),
+                (&[(0xc2, COMPRESSED_HELLO)], r#"b"Hello""#),
+                (&[(0x41, start), (0x89, b"ping"), (0x80, end)], "Hello"),
+            ];
+            let frames: Vec<_> = choices.iter().flat_map(|it| messages[*it].0).copied().collect();
+            let expected: Vec<_> = choices.iter().map(|it| messages[*it].1).collect();
+            prop_assert_eq!(decode_with_deflate(&frames, read_len), expected);
+        }
+
         /// Splits two streams into arbitrary reads and interleaves them.
         #[test]
         fn streams_that_share_contexts_do_not_mix(
@@ -319,7 +514,7 @@ mod tests {
                 let which = usize::from(second);
                 let (now, later) = rest[which].split_at(len.min(rest[which].len()));
                 rest[which] = later;
-                reader[which].decode(&mut pool, now, &mut outbox, &mut out[which]);
+                reader[which].decode(&mut pool, now, false, &mut outbox, &mut out[which]);
             }
             for (letter, out) in ["a", "b"].into_iter().zip(out) {
                 let expected: Vec<String> = sizes.iter().map(|size| letter.repeat(*size)).collect();

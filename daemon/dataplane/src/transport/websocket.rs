@@ -25,7 +25,7 @@ use super::{
     outbox::Outbox,
     reader::{DecoderPool, MessageDecoder, WsMessage},
 };
-use crate::protocol::frame::encode_close_frame;
+use crate::{compression::PerMessageDeflate, protocol::frame::encode_close_frame};
 
 /// Maximum number of frames in one vectored write.
 const MAX_IO_SLICES: usize = 64;
@@ -65,6 +65,8 @@ pub struct DetachedWebSocket {
     pub tls: Option<Box<ServerConnection>>,
     /// Bytes that were read along with the upgrade request.
     pub read_ahead_bytes: Vec<u8>,
+    /// The compression that the handshake negotiated.
+    pub per_message_deflate: Option<PerMessageDeflate>,
 }
 
 /// A WebSocket that is attached to a connection on this shard.
@@ -74,6 +76,7 @@ pub(crate) struct WebSocket {
     stream: TcpStream,
     tls: Option<Box<ServerConnection>>,
     decoder: MessageDecoder,
+    per_message_deflate: Option<PerMessageDeflate>,
     /// Waker of the reader task.
     reader_task_waker: Option<Waker>,
     /// Whether the last write would have blocked.
@@ -126,11 +129,17 @@ impl WebSocket {
             stream: detached.stream.into_registered()?,
             tls: detached.tls,
             decoder: MessageDecoder::default(),
+            per_message_deflate: detached.per_message_deflate,
             reader_task_waker: None,
             write_blocked: false,
             close_frame_queued: false,
             read_ahead_bytes: Some(detached.read_ahead_bytes),
         })
+    }
+
+    /// Returns the compression that the handshake negotiated.
+    pub(crate) fn per_message_deflate(&self) -> Option<PerMessageDeflate> {
+        self.per_message_deflate
     }
 
     /// Returns whether the socket's send buffer is full.
@@ -210,7 +219,9 @@ impl WebSocket {
             let _ = tls.reader().read_to_end(&mut ahead);
         }
         if !ahead.is_empty() {
-            self.decoder.decode(pool, &ahead, outbox, out);
+            let allows_deflate = self.per_message_deflate.is_some();
+            self.decoder
+                .decode(pool, &ahead, allows_deflate, outbox, out);
             self.close_frame_queued |= out
                 .iter()
                 .any(|message| matches!(message, WsMessage::Close));
@@ -241,8 +252,9 @@ impl WebSocket {
         outbox: &mut Outbox,
         out: &mut Vec<WsMessage>,
     ) {
+        let (decoder, allows_deflate) = (&mut self.decoder, self.per_message_deflate.is_some());
         let Some(tls) = &mut self.tls else {
-            self.decoder.decode(pool, bytes, outbox, out);
+            decoder.decode(pool, bytes, allows_deflate, outbox, out);
             return;
         };
         let mut cipher = bytes;
@@ -260,7 +272,7 @@ impl WebSocket {
                         return;
                     }
                     Ok(len) => {
-                        if !self.decoder.decode(pool, &plain[..len], outbox, out) {
+                        if !decoder.decode(pool, &plain[..len], allows_deflate, outbox, out) {
                             return;
                         }
                     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::connection::Connection;
 use crate::{
+    compression::{PerMessageDeflate, compress_frame},
     protocol::{engine, frame::Frame, poll_response::PollResponse, reason::Reason},
     shard::metrics::LocalCounters,
     transport::{
@@ -45,10 +46,12 @@ impl OutboxLimits {
 }
 
 impl Connection {
-    /// Queues frames. Returns a reason to close the connection if they do not fit.
+    /// Queues frames. Those that this connection gets compressed are passed through `compress`.
+    /// Returns a reason to close the connection if they do not fit.
     pub(crate) fn queue_frames(
         &mut self,
         frames: &[Frame],
+        compress: impl Fn(&Frame) -> Frame,
         policy: DropPolicy,
         limits: OutboxLimits,
         counters: &mut LocalCounters,
@@ -64,6 +67,8 @@ impl Connection {
         let before = self.outbox.queued_bytes();
         let mut close_reason = None;
         for frame in frames {
+            let compressed = self.should_compress(frame).then(|| compress(frame));
+            let frame = compressed.as_ref().unwrap_or(frame);
             match self.queue_within_limits(limits, |outbox, limit| {
                 outbox.push(frame.clone(), policy, limit)
             }) {
@@ -101,13 +106,26 @@ impl Connection {
         counters: &mut LocalCounters,
     ) {
         let before = self.outbox.queued_bytes();
-        for frame in frames {
+        for mut frame in frames {
+            if self.should_compress(&frame) {
+                frame = compress_frame(&frame);
+            }
             // Cannot fail: the history's limits bound a replay.
             let _ = self.queue_within_limits(limits, |outbox, _| {
                 outbox.push_replayed_frame(frame.clone())
             });
         }
         counters.update_outbox_bytes(before, self.outbox.queued_bytes());
+    }
+
+    /// Returns the compression that the connection's WebSocket has negotiated.
+    pub(crate) fn per_message_deflate(&self) -> Option<PerMessageDeflate> {
+        self.websocket.as_ref()?.per_message_deflate()
+    }
+
+    fn should_compress(&self, frame: &Frame) -> bool {
+        self.per_message_deflate()
+            .is_some_and(|it| it.applies_to(frame))
     }
 
     /// Queues a frame ahead of all others.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
+    compression::PerMessageDeflate,
     event::{DeliveryMode, EncodedEmit, EncodedEvent},
     protocol::frame::{Frame, total_websocket_len},
 };
@@ -33,6 +34,9 @@ pub(crate) struct CoalescedFrames {
     /// Frames for clients with a recovery id (`pid`). Shares the buffer of `without_pid` unless an
     /// event ends in a string.
     for_recoverable_clients: Bytes,
+    /// Frames for clients that use permessage-deflate, by whether they have a `pid` and by their
+    /// settings. Each buffer is built for the first client that needs it.
+    compressed: Vec<((bool, PerMessageDeflate), Bytes)>,
 }
 
 impl EmitBatch {
@@ -82,6 +86,7 @@ impl CoalescedFrames {
         Self {
             for_plain_clients,
             for_recoverable_clients,
+            compressed: Vec::new(),
         }
     }
 
@@ -92,6 +97,45 @@ impl CoalescedFrames {
             false => &self.for_plain_clients,
         }
     }
+
+    /// Like `for_client`, for a client that uses permessage-deflate. `emits` must be those that
+    /// `from_emits` was given.
+    pub(crate) fn compressed_for_client(
+        &mut self,
+        emits: &[Arc<EncodedEmit>],
+        has_pid: bool,
+        deflate: PerMessageDeflate,
+    ) -> &Bytes {
+        let key = (has_pid, deflate);
+        let known = self.compressed.iter().position(|(other, _)| *other == key);
+        let index = known.unwrap_or_else(|| {
+            let bytes = concat_compressed_frames(emits, has_pid, deflate);
+            self.compressed.push((key, bytes));
+            self.compressed.len() - 1
+        });
+        &self.compressed[index].1
+    }
+}
+
+fn concat_compressed_frames(
+    emits: &[Arc<EncodedEmit>],
+    has_pid: bool,
+    deflate: PerMessageDeflate,
+) -> Bytes {
+    let mut bytes = BytesMut::new();
+    for event in emits.iter().map(|emit| &emit.encoded_event) {
+        let frames = match has_pid {
+            true => event.frames_for_recovery_clients(),
+            false => event.frames_without_recovery(),
+        };
+        for frame in frames {
+            let compressed = deflate
+                .applies_to(frame)
+                .then(|| event.compress_frame(frame));
+            bytes.extend_from_slice(compressed.as_ref().unwrap_or(frame).websocket_bytes());
+        }
+    }
+    bytes.freeze()
 }
 
 fn concat_frames(emits: &[Arc<EncodedEmit>], frames: impl Fn(&EncodedEvent) -> &[Frame]) -> Bytes {

@@ -128,8 +128,10 @@ impl ShardState {
             socket.pending_acks.insert(call.packet_id, call.clone());
         }
         self.counters.delivery_count += 1;
+        let event = &emit.encoded_event;
         let recovery = socket.recovery_state.as_mut();
-        match (
+        let own_frames;
+        let frames = match (
             &emit.delivery_mode,
             recovery.filter(|it| it.has_recovery_record()),
         ) {
@@ -138,26 +140,17 @@ impl ShardState {
                 if !recovery.try_advance_cursor(&emit.rooms[0], *offset) {
                     return;
                 }
-                match emit.encoded_event.frames_with_log_offset() {
-                    Some(frames) if recovery.cursor().equals_single_offset(*offset) => {
-                        self.send_frames(connection, frames, policy);
-                    }
+                match event.frames_with_log_offset() {
+                    Some(frames) if recovery.cursor().equals_single_offset(*offset) => frames,
                     _ => {
-                        let frames = emit.encoded_event.frames_with_cursor(recovery.cursor());
-                        self.send_frames(connection, &frames, policy);
+                        own_frames = event.frames_with_cursor(recovery.cursor());
+                        &own_frames
                     }
                 }
             }
-            (_, Some(_)) => self.send_frames(
-                connection,
-                emit.encoded_event.frames_for_recovery_clients(),
-                policy,
-            ),
-            (_, None) => self.send_frames(
-                connection,
-                emit.encoded_event.frames_without_recovery(),
-                policy,
-            ),
-        }
+            (_, Some(_)) => event.frames_for_recovery_clients(),
+            (_, None) => event.frames_without_recovery(),
+        };
+        self.send_event_frames(connection, event, frames, policy);
     }
 }

@@ -3,6 +3,8 @@
 
 use super::ShardState;
 use crate::{
+    compression::compress_frame,
+    event::EncodedEvent,
     protocol::{engine, frame::Frame, reason::Reason},
     shard::{connections::OutboxLimits, keys::ConnectionKey},
     transport::outbox::DropPolicy,
@@ -23,6 +25,27 @@ impl ShardState {
 
     /// Queues frames for a connection, and closes it if they do not fit.
     pub(super) fn send_frames(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
+        self.send_frames_with(key, frames, compress_frame, policy);
+    }
+
+    /// Like `send_frames`, for frames of `event`, whose recipients share the work of compressing.
+    pub(super) fn send_event_frames(
+        &mut self,
+        key: ConnectionKey,
+        event: &EncodedEvent,
+        frames: &[Frame],
+        policy: DropPolicy,
+    ) {
+        self.send_frames_with(key, frames, |frame| event.compress_frame(frame), policy);
+    }
+
+    fn send_frames_with(
+        &mut self,
+        key: ConnectionKey,
+        frames: &[Frame],
+        compress: impl Fn(&Frame) -> Frame,
+        policy: DropPolicy,
+    ) {
         let limits = self.outbox_limits();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
@@ -32,7 +55,7 @@ impl ShardState {
             counters.volatile_frames_dropped += 1;
             return;
         }
-        let close_reason = connection.queue_frames(frames, policy, limits, counters);
+        let close_reason = connection.queue_frames(frames, compress, policy, limits, counters);
         self.schedule_flush_or_close(key, close_reason);
     }
 

@@ -28,9 +28,9 @@ impl ShardState {
             emits => {
                 let before = self.counters.delivery_count;
                 let targets = self.select_and_report_recipients(emits);
-                let coalesced = CoalescedFrames::from_emits(emits);
+                let mut coalesced = CoalescedFrames::from_emits(emits);
                 for index in &targets {
-                    self.deliver_batch_to_socket(*index, emits, &coalesced);
+                    self.deliver_batch_to_socket(*index, emits, &mut coalesced);
                 }
                 self.delivery.recycle_recipient_list(targets);
                 if self.counters.delivery_count > before {
@@ -45,14 +45,14 @@ impl ShardState {
         &mut self,
         index: SocketIndex,
         emits: &[Arc<EncodedEmit>],
-        coalesced: &CoalescedFrames,
+        coalesced: &mut CoalescedFrames,
     ) {
         let limits = self.outbox_limits();
         let Some(socket) = self.sockets.get_by_index(index) else {
             return;
         };
         let key = socket.connection_key;
-        let bytes = coalesced.for_client(socket.has_recovery_record());
+        let has_pid = socket.has_recovery_record();
         let is_held = socket.pre_connect_buffer.is_some() || socket.snapshot_buffer.is_some();
         let connection = self.connections.get_mut(key);
         let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
@@ -60,6 +60,10 @@ impl ShardState {
             return emits
                 .iter()
                 .for_each(|emit| self.deliver_to_socket(index, emit));
+        };
+        let bytes = match connection.per_message_deflate() {
+            None => coalesced.for_client(has_pid),
+            Some(deflate) => coalesced.compressed_for_client(emits, has_pid, deflate),
         };
         let close_reason = connection.queue_coalesced_frames(bytes, limits, &mut self.counters);
         self.counters.delivery_count += emits.len() as u64;

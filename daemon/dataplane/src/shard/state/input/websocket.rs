@@ -1,6 +1,9 @@
 //! Reads messages from a connection's WebSockets.
 
-use std::task::{Context, Poll};
+use std::{
+    task::{Context, Poll},
+    time::{Duration, Instant},
+};
 
 use crate::{
     protocol::{engine, reason::Reason},
@@ -21,6 +24,9 @@ const MAX_READS_PER_POLL: usize = 2;
 
 /// Bytes of pongs that may be queued beyond the outbox limit.
 const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
+
+/// Pause in reading from a client whose messages have inflated to a large size.
+const INFLATION_PAUSE: Duration = Duration::from_millis(1);
 
 impl ShardState {
     /// Attaches the WebSocket of a connection that was opened with one. Returns the id for its
@@ -142,7 +148,12 @@ impl ShardState {
         message: WsMessage,
     ) {
         self.counters.bytes_in += message.len() as u64;
-        let Some((websocket, outbox, via, _)) = self.connections.websocket_parts_mut(key, id)
+        self.dispatch_websocket_message(key, id, message);
+    }
+
+    fn dispatch_websocket_message(&mut self, key: ConnectionKey, id: u64, message: WsMessage) {
+        let Some((websocket, outbox, via, decoders)) =
+            self.connections.websocket_parts_mut(key, id)
         else {
             return;
         };
@@ -152,6 +163,16 @@ impl ShardState {
             }
             WsMessage::Binary(bytes) => {
                 self.handle_engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
+            }
+            WsMessage::Compressed(message) => {
+                let inflated =
+                    decoders.inflate(&message, self.data_plane.settings.max_payload_bytes);
+                let must_pause =
+                    via == PacketSource::CurrentTransport && decoders.take_inflation_pause();
+                self.dispatch_websocket_message(key, id, inflated);
+                if must_pause {
+                    self.pause_reading_until(key, Instant::now() + INFLATION_PAUSE);
+                }
             }
             WsMessage::Close => {
                 websocket.mark_closed_by_peer();
