@@ -10,6 +10,7 @@ mod local_node;
 pub mod order;
 pub mod publish;
 pub mod query;
+pub(crate) mod subscribers;
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -25,6 +26,7 @@ use crate::{
         NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
+    linked_servers::reserved_rooms,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
     shard::{
         command::{Command, ShardHandle},
@@ -279,12 +281,16 @@ impl Hub {
         }
         let unknown = || EmitError::UnknownNamespace(request.namespace.clone());
         let name = &request.namespace;
-        let rules = plane
-            .client_handler
-            .namespace_rules(name)
-            .ok_or_else(unknown)?;
+        let rules = plane.client_handler.namespace_rules(name);
+        // A server that holds its own clients may use namespaces that the node does not serve.
+        if rules.is_none()
+            && reserved_rooms::find_sender(&request.excluded_rooms).is_none()
+            && !plane.linked_servers.subscriptions.has_namespace(name)
+        {
+            return Err(unknown());
+        }
         let known = &self.room_index.namespaces;
-        let namespace = match rules.is_configured_by_name {
+        let namespace = match rules.is_some_and(|rules| rules.is_configured_by_name) {
             true => known.get_or_create_id(name).ok_or_else(unknown)?,
             false => known.id_of(name).unwrap_or(UNKNOWN_NAMESPACE_ID),
         };

@@ -4,9 +4,11 @@
 //! | module | contents |
 //! |---|---|
 //! | `wire` | PURE: the MessagePack encoding |
+//! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `commands` | executes a server's requests in order |
 
 mod commands;
+mod subscriptions;
 mod wire;
 
 use std::{
@@ -63,8 +65,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between WebSocket pings to a server.
 const PING_INTERVAL: Duration = Duration::from_millis(2500);
 
-/// Silence after which a server counts as hung or gone.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Bounds of the silence after which a server counts as hung or gone. Within them, the server
+/// chooses.
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Size at which a batch of outbound messages is sent.
 const MAX_BATCH_BYTES: usize = 256 << 10;
@@ -76,8 +80,10 @@ enum CloseReason {
     ServerLeft,
     #[error("the connection ended")]
     ConnectionEnded,
-    #[error("the server sent nothing for {} s", IDLE_TIMEOUT.as_secs())]
-    TimedOut,
+    #[error("the server sent nothing for {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("the server reads events too slowly and has exceeded link.queue")]
+    QueueOverflowed,
     #[error("{0}")]
     ProtocolError(String),
     #[error("the API key no longer allows linking")]
@@ -92,7 +98,7 @@ impl CloseReason {
         let code = match self {
             Self::ConnectionEnded => return None,
             Self::ServerLeft => CloseCode::Normal,
-            Self::TimedOut | Self::NodeDraining => CloseCode::Again,
+            Self::TimedOut(_) | Self::QueueOverflowed | Self::NodeDraining => CloseCode::Again,
             Self::ProtocolError(_) => CloseCode::Protocol,
             Self::ApiKeyRevoked => CloseCode::Policy,
         };
@@ -182,7 +188,7 @@ impl ServerLink {
         };
         let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
-            .unwrap_or(Err(CloseReason::TimedOut));
+            .unwrap_or(Err(CloseReason::TimedOut(HANDSHAKE_TIMEOUT)));
         let (ready, rest) = match handshake {
             Ok(handshake) => handshake,
             Err(reason) => {
@@ -201,16 +207,20 @@ impl ServerLink {
             "linked server connected"
         );
         let accepts_clients = ready.accepts_clients;
+        let idle_timeout =
+            Duration::from_millis(ready.idle_timeout_ms).clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
         let server = local_node
             .linked_servers
             .register(server_info_from_ready(ready));
         if accepts_clients {
-            local_node.linked_servers.mark_accepting_clients(&server);
+            commands::start_accepting_clients(&local_node, &server);
         }
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
         // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(
+            server.clone(),
             last_received_at.clone(),
+            idle_timeout,
             api_key_revocation_watcher,
             drain_token,
         )));
@@ -279,24 +289,27 @@ impl ServerLink {
     }
 }
 
-/// Waits until the server has been silent for `IDLE_TIMEOUT`, its key is revoked, or the node
-/// drains.
+/// Waits until the server has been silent for `idle_timeout`, its queue overflows, its key is
+/// revoked, or the node drains.
 async fn wait_for_close_reason(
+    server: Arc<LinkedServer>,
     last_received_at: Arc<Mutex<Instant>>,
+    idle_timeout: Duration,
     revoked: AbortOnDropHandle<()>,
     draining: CancellationToken,
 ) -> CloseReason {
     let silent = async {
         loop {
             let since = *lock(&last_received_at);
-            match IDLE_TIMEOUT.checked_sub(since.elapsed()) {
+            match idle_timeout.checked_sub(since.elapsed()) {
                 Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
                 _ => return,
             }
         }
     };
     tokio::select! {
-        () = silent => CloseReason::TimedOut,
+        () = silent => CloseReason::TimedOut(idle_timeout),
+        () = server.queue_overflowed.notified() => CloseReason::QueueOverflowed,
         _ = revoked => CloseReason::ApiKeyRevoked,
         () = draining.cancelled() => CloseReason::NodeDraining,
     }
@@ -350,6 +363,7 @@ fn server_info_from_ready(ready: ReadyMessage) -> ServerInfo {
         application_name: ready.application.into(),
         url_path,
         supports_failover: ready.supports_failover,
+        delivers_events: ready.delivers_events,
     }
 }
 

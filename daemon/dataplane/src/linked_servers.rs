@@ -10,13 +10,19 @@
 //! | `selector` | PURE: chooses a server for a client |
 //! | `replay` | PURE: rebuilds a lost server's messages for its successor |
 //! | `verdict` | pending requests to vet a client before it connects |
+//! | `subscriptions` | the rooms in which servers hold members themselves |
+//! | `reports` | pending requests about those members |
+//! | `reserved_rooms` | PURE: room names with a special meaning |
 //! | `retained_data` | PURE: `socket.data` of disconnected clients that may recover |
 
 pub mod message;
 mod queue;
 pub(crate) mod replay;
+mod reports;
+pub(crate) mod reserved_rooms;
 mod retained_data;
 pub(crate) mod selector;
+pub(crate) mod subscriptions;
 pub mod verdict;
 
 use std::{
@@ -29,16 +35,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::{
+    event::AckReport,
     histogram::Histogram,
     locks::{lock, read, write},
 };
-use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet};
+use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet, RoomEvent};
 use queue::MessageQueue;
+use reports::PendingReports;
 use retained_data::RetainedSocketData;
 use selector::ServerSelector;
+use subscriptions::RoomSubscriptions;
 use verdict::{ConnectVerdict, PendingConnectVerdicts};
 
 /// Limits and timeouts for the clients of linked servers.
@@ -72,6 +81,8 @@ pub struct ServerInfo {
     /// Whether clients fail over to another server when this one is lost. If not, they are
     /// disconnected and reconnect.
     pub supports_failover: bool,
+    /// Whether the server forwards live events to the sockets in `SERVER_DELIVERY_ROOM` itself.
+    pub delivers_events: bool,
 }
 
 /// The linked server timed out or was lost before it returned a verdict.
@@ -92,7 +103,10 @@ pub struct LinkedServer {
     /// Whether the server must return a verdict before a client connects.
     requires_connect_verdict: AtomicBool,
     pending_connect_verdicts: PendingConnectVerdicts,
+    pending_reports: Mutex<PendingReports>,
     message_queue: Mutex<MessageQueue>,
+    /// Notified when a room event does not fit into the queue, which ends the link.
+    pub(crate) queue_overflowed: Notify,
     /// Notified when a message is queued.
     message_queued: Notify,
     /// When the link was lost.
@@ -114,6 +128,9 @@ pub struct LinkedServers {
     /// URL paths of all servers that have linked so far.
     known_url_paths: RwLock<BTreeSet<Arc<str>>>,
     retained_socket_data: Mutex<RetainedSocketData>,
+    pub(crate) subscriptions: RoomSubscriptions,
+    /// Whether a server with `ServerInfo::delivers_events` has ever linked.
+    has_delivering_server: AtomicBool,
     next_server_id: AtomicU64,
     next_client_number: AtomicU64,
     /// Notified when a server starts accepting clients or is lost.
@@ -129,7 +146,9 @@ impl LinkedServer {
             accepts_clients: AtomicBool::new(false),
             requires_connect_verdict: AtomicBool::new(false),
             pending_connect_verdicts: PendingConnectVerdicts::default(),
+            pending_reports: Mutex::default(),
             message_queue: Mutex::default(),
+            queue_overflowed: Notify::new(),
             message_queued: Notify::new(),
             link_lost_at: OnceLock::new(),
             ack_latency: Histogram::default(),
@@ -163,6 +182,34 @@ impl LinkedServer {
     pub fn send(&self, message: MessageToServer) {
         self.message_queue().push(Arc::new(message), Instant::now());
         self.message_queued.notify_one();
+    }
+
+    /// Queues an event for subscribed rooms. Never blocks; ends the link if more than `limit` bytes
+    /// of such events are waiting.
+    pub(crate) fn send_room_event(
+        &self,
+        event: Arc<RoomEvent>,
+        request_id: Option<u64>,
+        limit: usize,
+    ) {
+        let now = Instant::now();
+        let result = self
+            .message_queue()
+            .push_room_event(event, request_id, limit, now);
+        match result {
+            Ok(()) => self.message_queued.notify_one(),
+            Err(_) => self.queue_overflowed.notify_one(),
+        }
+    }
+
+    /// Returns the id for a request whose reports go to `report_tx`.
+    pub(crate) fn request_reports(&self, report_tx: mpsc::UnboundedSender<AckReport>) -> u64 {
+        lock(&self.pending_reports).register(report_tx)
+    }
+
+    /// Passes one of the server's reports to the request that waits for it.
+    pub(crate) fn deliver_report(&self, request_id: u64, report: AckReport) {
+        lock(&self.pending_reports).deliver(request_id, report);
     }
 
     /// Queues a message that a lost server did not acknowledge.
@@ -258,6 +305,8 @@ impl LinkedServers {
             placeholder_server,
             known_url_paths: RwLock::default(),
             retained_socket_data: Mutex::default(),
+            subscriptions: RoomSubscriptions::default(),
+            has_delivering_server: AtomicBool::new(false),
             next_server_id: AtomicU64::new(1),
             next_client_number: AtomicU64::new(1),
             availability_changed: Notify::new(),
@@ -272,9 +321,18 @@ impl LinkedServers {
                 paths.insert(path.clone());
             }
         }
+        self.has_delivering_server
+            .fetch_or(info.delivers_events, Relaxed);
         let server = LinkedServer::new(self.next_server_id.fetch_add(1, Relaxed), info);
         write(&self.connected_servers).push(server.clone());
         server
+    }
+
+    /// Excludes the sockets whose server forwards live events to them itself, if there can be any.
+    pub(crate) fn exclude_server_delivery(&self, excluded_rooms: &mut Vec<Arc<str>>) {
+        if self.has_delivering_server.load(Relaxed) {
+            excluded_rooms.push(reserved_rooms::SERVER_DELIVERY_ROOM.into());
+        }
     }
 
     /// Starts assigning clients to `server`.
@@ -292,6 +350,7 @@ impl LinkedServers {
     pub fn mark_lost(&self, server: &Arc<LinkedServer>) {
         let _ = server.link_lost_at.set(Instant::now());
         server.pending_connect_verdicts.cancel_all();
+        lock(&server.pending_reports).close();
         if !server.supports_failover() {
             server.message_queue().remove_matching(|_| true);
         }

@@ -122,6 +122,8 @@ pub(crate) struct PrivateApi {
     trader_registry: traders::TraderRegistry,
     /// URL path of Socket.IO on the public listener.
     socket_io_path: String,
+    /// Whether the clients of linked namespaces need a session.
+    linked_clients_need_session: bool,
     /// First domain of the ACME certificate, if ACME is configured.
     acme_domain: Option<String>,
     /// Channel to the task that reloads the settings.
@@ -150,6 +152,8 @@ impl PrivateApi {
             metrics: ApiMetrics::default(),
             trader_registry: traders::TraderRegistry::default(),
             socket_io_path: config.listen.path.clone(),
+            linked_clients_need_session: !config.is_auth_left_to_linked_server()
+                && config.auth.mode != crate::config::AuthMode::None,
             acme_domain: config.acme.domains.first().cloned(),
             reload_tx: None,
         }

@@ -1,6 +1,6 @@
-//! Dispatches events from the recovery log to the shards.
+//! Dispatches events from the recovery log to the shards and to subscribed servers.
 
-use std::sync::Arc;
+use std::{slice, sync::Arc};
 
 use tidings_history::{
     HistoryEvent,
@@ -8,7 +8,10 @@ use tidings_history::{
 };
 use tokio::sync::mpsc;
 
-use super::{LocalNode, RoomTarget};
+use super::{
+    LocalNode, RoomTarget,
+    subscribers::{DeliveredCopies, EmitPart, start_room_feed},
+};
 use crate::{
     cursor::{
         room,
@@ -23,6 +26,7 @@ pub async fn dispatch_history_events(
     node: Arc<LocalNode>,
     mut events: mpsc::Receiver<HistoryEvent>,
 ) {
+    let mut delivered_copies = DeliveredCopies::default();
     while let Some(event) = events.recv().await {
         match event {
             HistoryEvent::DeliverEntries {
@@ -31,7 +35,7 @@ pub async fn dispatch_history_events(
                 delivery_guard,
             } => {
                 for entry in &entries {
-                    deliver_log_entry(&node, slot, entry).await;
+                    deliver_log_entry(&node, slot, entry, &mut delivered_copies).await;
                 }
                 if let Some(last) = entries.last() {
                     node.hub
@@ -42,6 +46,9 @@ pub async fn dispatch_history_events(
             }
             HistoryEvent::RoomFeedInterrupted { room, .. } => {
                 if let Some((namespace, name)) = room::split_room_log_key(&room) {
+                    let start_feed = || start_room_feed(&node, namespace, name);
+                    let subscriptions = &node.linked_servers.subscriptions;
+                    subscriptions.restart_feed(namespace, name, start_feed);
                     node.hub.disconnect_room_members(namespace, name).await;
                 }
             }
@@ -62,11 +69,17 @@ pub async fn dispatch_history_events(
     }
 }
 
-/// Delivers a log entry to the shards with members in its room.
-async fn deliver_log_entry(node: &LocalNode, slot: SlotNo, entry: &Entry) {
+/// Delivers a log entry to the shards and servers with members in its room.
+async fn deliver_log_entry(
+    node: &LocalNode,
+    slot: SlotNo,
+    entry: &Entry,
+    delivered_copies: &mut DeliveredCopies,
+) {
     let HistoryEntryBody::Event {
         room,
         payload: Some(payload),
+        emit_id,
         ..
     } = &entry.body
     else {
@@ -82,8 +95,10 @@ async fn deliver_log_entry(node: &LocalNode, slot: SlotNo, entry: &Entry) {
     // A room's feed continues briefly after its last member has left.
     let shards = node
         .hub
-        .shard_mask_for_rooms(number, std::slice::from_ref(&room));
-    if shards == 0 {
+        .shard_mask_for_rooms(number, slice::from_ref(&room));
+    let subscriptions = &node.linked_servers.subscriptions;
+    let has_subscribers = !subscriptions.subscribers(namespace, &[name]).is_empty();
+    if shards == 0 && !has_subscribers {
         return;
     }
     let logged = match LoggedEvent::decode(payload) {
@@ -105,8 +120,23 @@ async fn deliver_log_entry(node: &LocalNode, slot: SlotNo, entry: &Entry) {
         slot,
         position: entry.position,
     };
-    let body = EncodedEvent::new(namespace, &logged.event, Some(offset));
     let multi_room_emit_id = entry.as_multi_room_event().map(|(_, id)| id.clone());
+    if has_subscribers {
+        let mut excluded_rooms = part.excluded_rooms.clone();
+        if let Some(id) = &multi_room_emit_id {
+            excluded_rooms.extend(delivered_copies.record(id, &part.room));
+        }
+        let for_servers = EmitPart {
+            namespace,
+            rooms: slice::from_ref(&part.room),
+            excluded_rooms: &excluded_rooms,
+            event: &logged.event,
+            volatile: false,
+            emit_id: &String::from_utf8_lossy(emit_id),
+        };
+        for_servers.send_to_subscribers(node);
+    }
+    let body = EncodedEvent::new(namespace, &logged.event, Some(offset));
     let delivery = DeliveryMode::Recoverable {
         offset,
         multi_room_emit_id,

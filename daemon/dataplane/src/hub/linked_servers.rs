@@ -11,7 +11,10 @@ use super::{
 };
 use crate::{
     event::{EmitRequest, RoomClass},
-    linked_servers::message::{ClientCommand, ClientNumber, shard_of_client},
+    linked_servers::{
+        message::{ClientCommand, ClientNumber, shard_of_client},
+        reserved_rooms,
+    },
     shard::{command::Command, context::DataPlane, state::ShardStateCell},
 };
 
@@ -208,12 +211,6 @@ impl Hub {
             self.query_shards(|state| state.close_clients_of_newly_linked_namespaces())
                 .await;
         }
-        if !plane.client_handler.has_linked_namespaces() {
-            tracing::warn!(
-                setting = "[[namespaces]]",
-                "a server has linked but will get no clients; set linked = true in its namespaces"
-            );
-        }
     }
 
     /// Fails the clients of lost servers over to live ones, or closes them, in batches.
@@ -236,5 +233,27 @@ impl Hub {
                 sleep(FAILOVER_BATCH_DELAY).await;
             }
         }
+    }
+}
+
+/// Adds to a backend's room names the rooms that linked servers name by the same numbers.
+pub(crate) fn add_numeric_aliases(plane: &DataPlane, namespace: &str, rooms: &mut Vec<String>) {
+    let handler = &plane.client_handler;
+    let alias_of = |room: &String| {
+        reserved_rooms::numeric_alias(room).filter(|_| {
+            handler.has_linked_namespaces()
+                && handler.room_class(namespace, room) == RoomClass::Live
+        })
+    };
+    let aliases: Vec<String> = rooms.iter().filter_map(alias_of).collect();
+    rooms.extend(aliases);
+}
+
+/// Applies `add_numeric_aliases` to an emit, unless a linked server sent it or a peer has already
+/// done so.
+pub(crate) fn add_numeric_aliases_to_emit(plane: &DataPlane, request: &mut EmitRequest) {
+    if !request.local_only && reserved_rooms::find_sender(&request.excluded_rooms).is_none() {
+        add_numeric_aliases(plane, &request.namespace, &mut request.rooms);
+        add_numeric_aliases(plane, &request.namespace, &mut request.excluded_rooms);
     }
 }

@@ -133,14 +133,14 @@ impl Hub {
         order: &mut EmitOrderTracker,
         request: &EmitRequest,
     ) -> Vec<EmitDependency> {
-        match self.room_index.namespaces.id_of(&request.namespace) {
-            Some(number) if !order.is_empty() => {
-                let rooms = unique_rooms_or_broadcast(&request.rooms);
-                self.wait_for_earlier_emits_in_rooms(plane, order, number, &rooms, request)
-                    .await
-            }
-            _ => Vec::new(),
+        if order.is_empty() {
+            return Vec::new();
         }
+        let number = self.room_index.namespaces.id_of(&request.namespace);
+        let number = number.unwrap_or(crate::room_index::UNKNOWN_NAMESPACE_ID);
+        let rooms = unique_rooms_or_broadcast(&request.rooms);
+        self.wait_for_earlier_emits_in_rooms(plane, order, number, &rooms, request)
+            .await
     }
 
     /// Waits until an emit to the non-recoverable `rooms` of `request` cannot overtake the
@@ -157,7 +157,7 @@ impl Hub {
             true => 0,
             false => plane.peers.peer_mask_for_emit(request),
         };
-        let shard_mask = self.shard_mask_for_rooms(namespace, rooms);
+        let shard_mask = self.local_recipient_mask(plane, (&request.namespace, namespace), rooms);
         order
             .wait_for_overlapping_appends(
                 &self.overdue_log_appends,
@@ -169,11 +169,24 @@ impl Hub {
             .await
     }
 
+    /// Returns the bitmask of shards with members in `rooms`. Subscribed servers share the highest
+    /// bit.
+    fn local_recipient_mask(
+        &self,
+        plane: &DataPlane,
+        (name, id): (&str, NamespaceId),
+        rooms: &[Arc<str>],
+    ) -> u64 {
+        let servers = plane.linked_servers.subscriptions.subscribers(name, rooms);
+        self.shard_mask_for_rooms(id, rooms) | u64::from(!servers.is_empty()) << 63
+    }
+
     /// Adds an emit's appends, one per room, to the emitter's `order`.
     pub(super) fn track_log_appends(
         &self,
+        plane: &DataPlane,
         order: &mut EmitOrderTracker,
-        namespace: NamespaceId,
+        namespace: (&str, NamespaceId),
         rooms: &[Arc<str>],
         appends: &[PendingLogAppend],
     ) {
@@ -189,7 +202,7 @@ impl Hub {
                 .as_ref()
                 .map(|it| (it.room_key.clone(), it.peer_mask));
             let (room_key, peer_mask) = remote.unwrap_or_default();
-            let shard_mask = self.shard_mask_for_rooms(namespace, slice::from_ref(name));
+            let shard_mask = self.local_recipient_mask(plane, namespace, slice::from_ref(name));
             let recipient_masks = RecipientMasks {
                 shard_mask,
                 peer_mask,
@@ -214,10 +227,13 @@ impl Hub {
             let named = room::split_room_log_key(&room_key);
             let number =
                 named.and_then(|(namespace, _)| self.room_index.namespaces.id_of(namespace));
-            let Some((number, (_, name))) = number.zip(named) else {
+            let Some((number, (namespace, name))) = number.zip(named) else {
                 continue;
             };
-            if self.room_index.shards_by_room.shard_mask(number, name) != 0 {
+            let subscriptions = &plane.linked_servers.subscriptions;
+            if self.room_index.shards_by_room.shard_mask(number, name) != 0
+                || !subscriptions.subscribers(namespace, &[name]).is_empty()
+            {
                 let slot = plane.recovery_service.event_log().slot_of_room(&room_key);
                 self.delivery_watermarks
                     .wait_until_delivered(slot, log_seq)

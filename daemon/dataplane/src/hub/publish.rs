@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashSet,
+    slice,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -15,7 +16,9 @@ use tokio::{sync::mpsc, time::Instant};
 use super::{
     AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByDeliveryClass,
     dedup::{self, EmitOrigin},
+    linked_servers::add_numeric_aliases_to_emit,
     order::{EmitOrderTracker, PendingLogAppend},
+    subscribers::EmitPart,
     unique_room_names,
 };
 use crate::{
@@ -26,6 +29,7 @@ use crate::{
     },
     histogram::Histogram,
     ids,
+    linked_servers::reserved_rooms,
     peers::frame::EmitDependency,
     shard::context::DataPlane,
 };
@@ -46,7 +50,7 @@ pub struct PendingEmit {
 #[must_use = "the acknowledgements must be collected"]
 pub struct PendingAcks {
     report_rx: mpsc::UnboundedReceiver<AckReport>,
-    /// Number of shards that deliver the emit.
+    /// Number of shards and subscribed servers that deliver the emit.
     delivering_shard_count: usize,
     deadline: Instant,
 }
@@ -87,10 +91,11 @@ impl Hub {
         &self,
         plane: &DataPlane,
         mut order: Option<&mut EmitOrderTracker>,
-        request: EmitRequest,
+        mut request: EmitRequest,
         skip_nodes: &[String],
     ) -> Result<PendingEmit, EmitError> {
         let namespace_id = self.validate_emit(plane, &request)?;
+        add_numeric_aliases_to_emit(plane, &mut request);
         let started_at = Instant::now();
         self.increment_accepted_emit_count(&request);
         let emit_id = request
@@ -139,6 +144,8 @@ impl Hub {
         });
         let is_duplicate = first_sender.is_some();
         for (room, interval) in conflated_rooms.into_iter().filter(|_| !is_duplicate) {
+            EmitPart::of(&request, &emit_id, slice::from_ref(&room), &excluded_rooms)
+                .send_to_subscribers(plane);
             let part = RoomTarget {
                 namespace_id,
                 room: room.clone(),
@@ -149,9 +156,17 @@ impl Hub {
         }
         let shards = match live_rooms.is_empty() || is_duplicate {
             true => 0,
-            false => self.shard_mask_for_rooms(namespace_id, &live_rooms),
+            false => {
+                plane
+                    .linked_servers
+                    .exclude_server_delivery(&mut excluded_rooms);
+                EmitPart::of(&request, &emit_id, &live_rooms, &excluded_rooms)
+                    .send_to_subscribers(plane);
+                self.shard_mask_for_rooms(namespace_id, &live_rooms)
+            }
         };
         if shards != 0 {
+            reserved_rooms::remove_sender_marker(&mut excluded_rooms);
             let delivery_mode = if request.volatile {
                 DeliveryMode::Volatile
             } else {
@@ -176,7 +191,8 @@ impl Hub {
             .map(append)
             .collect();
         if let Some(order) = order {
-            self.track_log_appends(order, namespace_id, &recoverable_rooms, &log_appends);
+            let namespace = (request.namespace.as_str(), namespace_id);
+            self.track_log_appends(plane, order, namespace, &recoverable_rooms, &log_appends);
         }
         // Forward only after local delivery, so that no peer delays local clients. Recoverable
         // rooms are fed by their slot owners instead.
@@ -228,10 +244,17 @@ impl Hub {
         let (sender, report_rx) = mpsc::unbounded_channel();
         let rooms = unique_rooms_or_broadcast(&request.rooms);
         let mask = self.shard_mask_for_rooms(namespace_id, &rooms);
+        let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
+        plane
+            .linked_servers
+            .exclude_server_delivery(&mut excluded_rooms);
+        let server_count = EmitPart::of(&request, "", &rooms, &excluded_rooms)
+            .send_to_subscribers_with_ack(plane, &sender);
+        reserved_rooms::remove_sender_marker(&mut excluded_rooms);
         let emit = EncodedEmit {
             namespace_id,
             rooms,
-            excluded_rooms: unique_room_names(&request.excluded_rooms),
+            excluded_rooms,
             encoded_event: EncodedEvent::with_ack_request(
                 &request.namespace,
                 &request.event,
@@ -242,7 +265,7 @@ impl Hub {
                 report_tx: sender,
             })),
         };
-        let delivering_shard_count = self.send_to_shards(mask, Arc::new(emit)).await;
+        let delivering_shard_count = server_count + self.send_to_shards(mask, Arc::new(emit)).await;
         Ok(PendingAcks {
             report_rx,
             delivering_shard_count,

@@ -9,8 +9,11 @@ use std::{
 use tidings_history::slots::RecoveryRecordOwner;
 use tokio::sync::oneshot;
 
-use super::Hub;
-use crate::shard::{command::Command, state::ShardState, target::NewUserByEndedSession};
+use super::{Hub, linked_servers::add_numeric_aliases, subscribers};
+use crate::linked_servers::reserved_rooms;
+use crate::shard::{
+    command::Command, context::DataPlane, state::ShardState, target::NewUserByEndedSession,
+};
 
 pub use crate::shard::target::{SocketAction, SocketInfo, SocketSelector};
 
@@ -66,9 +69,38 @@ impl Hub {
         all
     }
 
-    /// Applies an action to the matching sockets and returns their number. Waits up to a second for
-    /// joins of recoverable rooms to take effect.
-    pub async fn apply_socket_action(&self, target: SocketSelector, act: SocketAction) -> usize {
+    /// Applies an action to the matching sockets, including those that linked servers hold, and
+    /// returns their number.
+    pub async fn apply_socket_action(
+        &self,
+        plane: &DataPlane,
+        mut target: SocketSelector,
+        mut action: SocketAction,
+    ) -> usize {
+        // A server tells other servers itself, and names their rooms exactly.
+        if reserved_rooms::find_sender(&target.except).is_some() {
+            return self.apply_socket_action_in_shards(target, action).await;
+        }
+        if let Some(namespace) = &target.namespace {
+            add_numeric_aliases(plane, namespace, &mut target.rooms);
+            add_numeric_aliases(plane, namespace, &mut target.except);
+            if let SocketAction::Leave(rooms) = &mut action {
+                add_numeric_aliases(plane, namespace, rooms);
+            }
+        }
+        let (in_shards, in_servers) = tokio::join!(
+            self.apply_socket_action_in_shards(target.clone(), action.clone()),
+            subscribers::apply_socket_action(plane, &target, &action),
+        );
+        in_shards + in_servers
+    }
+
+    /// Waits up to a second for joins of recoverable rooms to take effect.
+    async fn apply_socket_action_in_shards(
+        &self,
+        target: SocketSelector,
+        act: SocketAction,
+    ) -> usize {
         const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
         let (target, act) = (Arc::new(target), Arc::new(act));
         let results = self

@@ -6,9 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::wire::{EmitMessage, LinkedServerRequest};
+use super::{
+    subscriptions::LinkSubscriptions,
+    wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
+};
 use crate::{
-    event::{EmitRequest, Event, RoomName},
+    event::{AckReport, EmitRequest, Event, RoomName},
     hub::{
         LocalNode,
         linked_servers::{EmitNodeScope, LinkThread},
@@ -18,10 +21,12 @@ use crate::{
     linked_servers::{
         LinkedServer,
         message::{ClientCommand, ClientNumber, DEFAULT_ACK_TIMEOUT, MessageToServer, Packet},
+        reserved_rooms,
         verdict::ConnectVerdict,
     },
     protocol::socket,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// Time reserved for acknowledgements to travel from a peer to the server.
@@ -32,6 +37,7 @@ pub(super) struct RequestHandler<H> {
     local_node: Arc<LocalNode>,
     relay: Arc<ClusterRelay>,
     linked_server: Arc<LinkedServer>,
+    subscriptions: LinkSubscriptions,
     /// The thread that serves the link.
     link_thread: H,
     /// Time of the last warning, for throttling the log.
@@ -53,6 +59,7 @@ impl<H: LinkThread> RequestHandler<H> {
         link_thread: H,
     ) -> Self {
         Self {
+            subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
             local_node,
             relay,
             linked_server,
@@ -118,6 +125,8 @@ impl<H: LinkThread> RequestHandler<H> {
                     to: recipient_id,
                     body,
                 } => {
+                    // The recipient may respond with an emit to a room that was just joined.
+                    self.flush_client_commands().await;
                     let message = InterServerMessage {
                         sender_id: self.linked_server.info.id.to_string(),
                         recipient_id,
@@ -125,6 +134,37 @@ impl<H: LinkThread> RequestHandler<H> {
                     };
                     self.relay
                         .send_to_linked_servers(&self.local_node, &message);
+                }
+                LinkedServerRequest::Subscribe { nsp, rooms } => {
+                    self.subscriptions.subscribe(&nsp, rooms)
+                }
+                LinkedServerRequest::Unsubscribe { nsp, rooms } => {
+                    self.subscriptions.unsubscribe(&nsp, &rooms)
+                }
+                LinkedServerRequest::Recipients {
+                    request_id,
+                    socket_ids,
+                } => {
+                    let sockets = socket_ids.into_iter().map(Arc::from).collect();
+                    self.linked_server
+                        .deliver_report(request_id, AckReport::SentToSockets(sockets));
+                }
+                LinkedServerRequest::RecipientAck {
+                    request_id,
+                    socket_id,
+                    packet,
+                } => self.report_ack(request_id, socket_id, packet),
+                LinkedServerRequest::Action(action) => {
+                    self.flush_client_commands().await;
+                    self.apply_socket_action(action).await;
+                }
+                LinkedServerRequest::Sync { request_id } => {
+                    self.flush_client_commands().await;
+                    let hub = &self.local_node.hub;
+                    hub.wait_for_local_delivery(&mut self.emit_order_tracker)
+                        .await;
+                    hub.query_shards(|_| ()).await;
+                    self.linked_server.send(MessageToServer::Synced(request_id));
                 }
                 LinkedServerRequest::AckMessages { count } => {
                     // Apply the server's replies before releasing the messages that caused them.
@@ -151,10 +191,9 @@ impl<H: LinkThread> RequestHandler<H> {
                     self.linked_server
                         .deliver_connect_verdict(request_id, verdict);
                 }
-                LinkedServerRequest::StartAcceptingClients {} => self
-                    .local_node
-                    .linked_servers
-                    .mark_accepting_clients(&self.linked_server),
+                LinkedServerRequest::StartAcceptingClients {} => {
+                    start_accepting_clients(&self.local_node, &self.linked_server)
+                }
                 LinkedServerRequest::Ready(_) => {}
                 LinkedServerRequest::Bye {} => {
                     self.flush_client_commands().await;
@@ -180,7 +219,50 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    /// Announces the rooms that a batch joins and waits for peers to acknowledge them. A recipient
+    /// Applies an action on all nodes before the server's next request, so that an emit reaches
+    /// the sockets that have just joined, whichever server they belong to.
+    async fn apply_socket_action(&mut self, mut message: ActionMessage) {
+        /// Maximum wait for peers. Healthy ones take about a millisecond.
+        const TIMEOUT: Duration = Duration::from_millis(250);
+        let action = match message.disconnect {
+            Some(scope) => SocketAction::Disconnect {
+                close: scope == DisconnectScope::Connection,
+            },
+            None if message.join.is_empty() => SocketAction::Leave(message.leave),
+            None => SocketAction::Join(message.join),
+        };
+        let sender = reserved_rooms::sender_marker(&self.linked_server.info.id);
+        message.except.push(sender);
+        let target = SocketSelector {
+            namespace: Some(message.nsp),
+            everybody: message.rooms.is_empty(),
+            rooms: message.rooms,
+            except: message.except,
+            users: Vec::new(),
+        };
+        let (node, relay) = (self.local_node.clone(), self.relay.clone());
+        let order = &mut self.emit_order_tracker;
+        node.hub.wait_for_local_delivery(order).await;
+        let applied = tokio::spawn(async move {
+            relay.apply_socket_action(&node, target, action).await;
+        });
+        let _ = tokio::time::timeout(TIMEOUT, applied).await;
+    }
+
+    /// Passes on the acknowledgement of a socket that the server holds itself.
+    fn report_ack(&mut self, request_id: u64, socket_id: String, packet: Packet) {
+        let args = socket::decode_envelope(&packet.text).map(|envelope| envelope.raw_payload);
+        match args.and_then(|args| socket::parse_ack_args(args).map(|_| args)) {
+            Ok(args) => {
+                let ack = (socket_id.into(), args.to_owned(), packet.attachments);
+                self.linked_server
+                    .deliver_report(request_id, AckReport::SocketAcked(ack));
+            }
+            Err(error) => self.warn_request_rejected(&error),
+        }
+    }
+
+    /// Announces the rooms that a batch joins or subscribes to, and waits for peers to acknowledge them. A recipient
     /// of a later request may react by emitting to those rooms on another node. An unresponsive
     /// peer delays a server only once.
     async fn announce_joins_to_peers(&mut self, requests: &[LinkedServerRequest]) {
@@ -189,7 +271,8 @@ impl<H: LinkThread> RequestHandler<H> {
         const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
         let peers = &self.relay.peers;
         let joins = requests.iter().filter_map(|requests| match requests {
-            LinkedServerRequest::JoinRooms { nsp, rooms, .. } => Some((nsp, rooms)),
+            LinkedServerRequest::JoinRooms { nsp, rooms, .. }
+            | LinkedServerRequest::Subscribe { nsp, rooms } => Some((nsp, rooms)),
             _ => None,
         });
         let rooms = joins.flat_map(|(nsp, rooms)| rooms.iter().map(move |room| (nsp, room)));
@@ -270,7 +353,7 @@ impl<H: LinkThread> RequestHandler<H> {
         let EmitMessage {
             nsp,
             rooms,
-            except: excluded_rooms,
+            except: mut excluded_rooms,
             volatile,
             packet: Packet { text, attachments },
             local_only,
@@ -283,6 +366,7 @@ impl<H: LinkThread> RequestHandler<H> {
             self.warn_request_rejected(&"the emit's packet is not an event");
             return None;
         };
+        excluded_rooms.push(reserved_rooms::sender_marker(&self.linked_server.info.id));
         let request = EmitRequest {
             namespace: nsp,
             rooms,
@@ -312,6 +396,17 @@ impl<H: LinkThread> RequestHandler<H> {
             self.last_warned_at = Some(Instant::now());
             tracing::warn!(backend = &*self.linked_server.info.name, %error, "rejected a request from a linked server");
         }
+    }
+}
+
+/// Starts assigning clients to a server, and warns if the configuration gives it none.
+pub(super) fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
+    node.linked_servers.mark_accepting_clients(server);
+    if !node.client_handler.has_linked_namespaces() {
+        tracing::warn!(
+            setting = "[[namespaces]]",
+            "a server has linked but will get no clients; set linked = true in its namespaces"
+        );
     }
 }
 

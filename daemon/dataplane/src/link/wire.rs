@@ -15,11 +15,11 @@ use serde_json::value::RawValue;
 
 use crate::{
     ids::is_anonymous,
-    linked_servers::message::{self, ConnectionInfo, MessageToServer},
+    linked_servers::message::{self, ConnectionInfo, MessageToServer, RoomAction, RoomChange},
 };
 
 /// The newest supported protocol version. All earlier versions are supported too.
-pub(super) const PROTOCOL_VERSION: u32 = 2;
+pub(super) const PROTOCOL_VERSION: u32 = 3;
 
 /// The node's first message to a linked server.
 #[derive(Clone, Debug, Serialize)]
@@ -33,6 +33,9 @@ pub struct HelloMessage {
     /// Software version of the node.
     #[serde(rename = "version")]
     software_version: &'static str,
+    /// Whether the clients of linked namespaces need a session, which only the node can check.
+    #[serde(rename = "authenticates")]
+    requires_session: bool,
     /// The node's public listener.
     #[serde(rename = "public")]
     public_endpoint: PublicEndpoint,
@@ -58,11 +61,12 @@ pub struct PublicEndpoint {
 
 impl HelloMessage {
     /// Creates the greeting of the named node.
-    pub fn new(node: &str, public_endpoint: PublicEndpoint) -> Self {
+    pub fn new(node: &str, public_endpoint: PublicEndpoint, requires_session: bool) -> Self {
         Self {
             protocol_version: PROTOCOL_VERSION,
             node_name: node.to_owned(),
             software_version: env!("CARGO_PKG_VERSION"),
+            requires_session,
             public_endpoint,
         }
     }
@@ -137,8 +141,45 @@ impl Serialize for OutboundMessage<'_> {
                 message!(to, "relay", "from" => from, "body" => MessagePackBinary(body))
             }
             MessageToServer::ServerLost(id) => message!(to, "lost", "id" => id),
+            MessageToServer::RoomEvent(it, request_id) => message!(
+                to, "event",
+                "q" => request_id,
+                "id" => it.emit_id,
+                "nsp" => it.namespace,
+                "rooms" => it.rooms,
+                "except" => it.excluded_rooms,
+                "volatile" => it.volatile,
+                "p" => PacketParts(&it.packet)
+            ),
+            MessageToServer::RoomAction(action, request_id) => {
+                serialize_room_action(to, *request_id, action)
+            }
+            MessageToServer::Synced(request_id) => message!(to, "synced", "q" => request_id),
         }
     }
+}
+
+fn serialize_room_action<S: Serializer>(
+    to: S,
+    request_id: u64,
+    action: &RoomAction,
+) -> Result<S::Ok, S::Error> {
+    let (join, leave, disconnect) = match &action.change {
+        RoomChange::Join(rooms) => (Some(rooms), None, None),
+        RoomChange::Leave(rooms) => (None, Some(rooms), None),
+        RoomChange::Disconnect { close: true } => (None, None, Some(DisconnectScope::Connection)),
+        RoomChange::Disconnect { close: false } => (None, None, Some(DisconnectScope::Namespace)),
+    };
+    message!(
+        to, "action",
+        "q" => request_id,
+        "nsp" => action.namespace,
+        "rooms" => action.rooms,
+        "except" => action.excluded_rooms,
+        "join" => join,
+        "leave" => leave,
+        "disconnect" => disconnect
+    )
 }
 
 /// Serializes a message that describes a connection. `number` is a request id or a client number,
@@ -314,6 +355,41 @@ pub(super) enum LinkedServerRequest {
         #[serde(deserialize_with = "bytes")]
         body: Bytes,
     },
+    /// The server holds members of these rooms itself, and wants their events.
+    Subscribe {
+        nsp: String,
+        #[serde(deserialize_with = "names_of")]
+        rooms: Vec<String>,
+    },
+    Unsubscribe {
+        nsp: String,
+        #[serde(deserialize_with = "names_of")]
+        rooms: Vec<String>,
+    },
+    /// The sockets that an `event` or `action` with a request id has reached.
+    Recipients {
+        #[serde(rename = "q")]
+        request_id: u64,
+        #[serde(rename = "sids", deserialize_with = "names_of")]
+        socket_ids: Vec<String>,
+    },
+    /// One recipient's acknowledgement of an `event`.
+    #[serde(rename = "ack")]
+    RecipientAck {
+        #[serde(rename = "q")]
+        request_id: u64,
+        #[serde(rename = "sid")]
+        socket_id: String,
+        #[serde(rename = "p", deserialize_with = "packet")]
+        packet: message::Packet,
+    },
+    /// Changes the rooms of the selected clients of all nodes, or disconnects them.
+    Action(ActionMessage),
+    /// Asks for a `synced` once all earlier requests are applied.
+    Sync {
+        #[serde(rename = "q")]
+        request_id: u64,
+    },
     /// The server has processed `count` more of the node's messages.
     #[serde(rename = "done")]
     AckMessages {
@@ -344,6 +420,12 @@ pub(super) struct ReadyMessage {
     #[serde(default = "yes")]
     #[serde(rename = "takes")]
     pub(super) accepts_clients: bool,
+    /// Whether the server forwards live events to some of the node's clients itself.
+    #[serde(default, rename = "delivers")]
+    pub(super) delivers_events: bool,
+    /// How long the server may be busy, and therefore silent.
+    #[serde(default, rename = "timeout")]
+    pub(super) idle_timeout_ms: u64,
 }
 
 fn yes() -> bool {
@@ -372,6 +454,31 @@ pub(super) struct EmitMessage {
     #[serde(default)]
     #[serde(rename = "skip")]
     pub(super) skip_nodes: Vec<String>,
+}
+
+/// A server's action on the sockets that nodes hold.
+#[derive(Debug, Deserialize, PartialEq)]
+pub(super) struct ActionMessage {
+    pub(super) nsp: String,
+    /// Rooms whose members are selected; empty for the whole namespace.
+    #[serde(default, deserialize_with = "names_of")]
+    pub(super) rooms: Vec<String>,
+    #[serde(default, deserialize_with = "names_of")]
+    pub(super) except: Vec<String>,
+    #[serde(default, deserialize_with = "names_of")]
+    pub(super) join: Vec<String>,
+    #[serde(default, deserialize_with = "names_of")]
+    pub(super) leave: Vec<String>,
+    #[serde(default)]
+    pub(super) disconnect: Option<DisconnectScope>,
+}
+
+/// What an action disconnects.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum DisconnectScope {
+    Namespace,
+    Connection,
 }
 
 /// Maximum nesting of arrays and maps. Known messages have five levels; unknown fields may have
@@ -567,6 +674,8 @@ mod tests {
                 path: None,
                 supports_failover: true,
                 accepts_clients: true,
+                delivers_events: false,
+                idle_timeout_ms: 0,
             }),
             LinkedServerRequest::SendPacket {
                 client: 65,
@@ -655,6 +764,9 @@ mod tests {
                 { "join": { "c": 65, "nsp": "/", "rooms": ["r"] } },
                 { "ask": { "q": 1, "timeout": 5, "emit": { "nsp": "/", "p": ["2[\"b\"]"] } } },
                 { "data": { "c": 65, "nsp": "/", "data": "x" } },
+                { "subscribe": { "nsp": "/", "rooms": ["r"] } },
+                { "recipients": { "q": 1, "sids": ["s"] } },
+                { "ack": { "q": 1, "sid": "s", "p": ["30[]"] } },
                 { "done": { "n": 3 } },
                 { "bye": {} },
             ])))),
@@ -698,8 +810,9 @@ mod golden {
             client_ip_header: "auto".into(),
         };
         let hello = HelloMessage {
+            protocol_version: 2,
             software_version: "1.2.3",
-            ..HelloMessage::new("a", public)
+            ..HelloMessage::new("a", public, true)
         };
         assert_matches_golden_file(
             "link-hello",

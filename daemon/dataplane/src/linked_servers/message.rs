@@ -38,6 +38,13 @@ pub struct Packet {
     pub attachments: Vec<Bytes>,
 }
 
+impl Packet {
+    /// Returns the size of the text and the attachments.
+    pub(super) fn byte_len(&self) -> usize {
+        self.text.len() + self.attachments.iter().map(Bytes::len).sum::<usize>()
+    }
+}
+
 /// Description of a connected or connecting socket, as sent to a linked server.
 #[derive(Clone, Debug)]
 pub struct LinkedSocketInfo {
@@ -68,6 +75,50 @@ pub struct ConnectionInfo {
     pub handshake: Arc<Handshake>,
     /// The current transport.
     pub transport: Transport,
+}
+
+/// An event for a server that has subscribed to one of its rooms.
+#[derive(Debug)]
+pub struct RoomEvent {
+    /// Namespace name.
+    pub namespace: String,
+    /// Target rooms; the empty name stands for the whole namespace.
+    pub rooms: Vec<Arc<str>>,
+    /// Rooms whose members are excluded.
+    pub excluded_rooms: Vec<Arc<str>>,
+    /// Whether the event may be dropped for a client that is not writable.
+    pub volatile: bool,
+    /// The emit's id, which is the same on every node.
+    pub emit_id: String,
+    /// The event, without an acknowledgement id.
+    pub packet: Packet,
+}
+
+/// A backend's action on sockets, for a server that has subscribed to one of its rooms.
+#[derive(Debug)]
+pub struct RoomAction {
+    /// Namespace name.
+    pub namespace: String,
+    /// Rooms whose members are selected; the empty name stands for the whole namespace.
+    pub rooms: Vec<Arc<str>>,
+    /// Rooms whose members are excluded.
+    pub excluded_rooms: Vec<String>,
+    /// What happens to the selected sockets.
+    pub change: RoomChange,
+}
+
+/// The effect of a `RoomAction`.
+#[derive(Debug)]
+pub enum RoomChange {
+    /// Adds the sockets to rooms.
+    Join(Vec<String>),
+    /// Removes the sockets from rooms.
+    Leave(Vec<String>),
+    /// Disconnects the sockets from their namespace.
+    Disconnect {
+        /// Whether to close their connections too.
+        close: bool,
+    },
 }
 
 /// A message from the node to a linked server.
@@ -115,6 +166,12 @@ pub enum MessageToServer {
     RelayedFromServer(Arc<str>, Bytes),
     /// The linked server with this id was lost.
     ServerLost(Arc<str>),
+    /// An event for subscribed rooms, with a request id if acknowledgements are requested.
+    RoomEvent(Arc<RoomEvent>, Option<u64>),
+    /// An action on the members of subscribed rooms, with its request id.
+    RoomAction(Arc<RoomAction>, u64),
+    /// The node has applied everything that the server sent before the `sync` with this request id.
+    Synced(u64),
 }
 
 impl MessageToServer {
@@ -133,16 +190,17 @@ impl MessageToServer {
             | Self::EmitRecipientCount(..)
             | Self::ClientAck(..)
             | Self::RelayedFromServer(..)
-            | Self::ServerLost(_) => None,
+            | Self::ServerLost(_)
+            | Self::RoomEvent(..)
+            | Self::RoomAction(..)
+            | Self::Synced(_) => None,
         }
     }
 
     /// Returns the size in bytes of a client packet, or 0 for other messages.
     pub(super) fn packet_len(&self) -> usize {
         match self {
-            Self::ClientPacket(_, Packet { text, attachments }) => {
-                text.len() + attachments.iter().map(Bytes::len).sum::<usize>()
-            }
+            Self::ClientPacket(_, packet) => packet.byte_len(),
             _ => 0,
         }
     }

@@ -1,7 +1,7 @@
 //! PURE: the outbound queue of a linked server, with the byte accounting for backpressure.
 //!
 //! A sent message stays queued until the server acknowledges it, so that it can be replayed to
-//! another server after a failover.
+//! another server after a failover. Room events are the exception: no other server needs them.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -9,10 +9,20 @@ use std::{
     time::Instant,
 };
 
-use super::message::{ClientNumber, MessageToServer};
+use super::message::{ClientNumber, MessageToServer, RoomEvent};
 
 /// Divisor of the queue's byte limit that gives the share one client may use.
 const PER_CLIENT_BYTE_LIMIT_DIVISOR: usize = 8;
+
+/// Divisor of the queue's byte limit above which volatile room events are dropped.
+const VOLATILE_BYTE_LIMIT_DIVISOR: usize = 8;
+
+/// Estimated memory of a queued room event, besides its packet.
+const ROOM_EVENT_OVERHEAD_BYTES: usize = 256;
+
+/// The server reads room events more slowly than they arrive, and the queue is full.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct QueueOverflow;
 
 /// Unsent and unacknowledged messages, in order.
 #[derive(Debug, Default)]
@@ -22,6 +32,8 @@ pub(super) struct MessageQueue {
     /// Bytes of client packets in `in_flight` and `unsent`.
     queued_bytes: usize,
     bytes_by_client: HashMap<ClientNumber, usize>,
+    /// Bytes of room events in `unsent`.
+    room_event_bytes: usize,
     /// Clients that are paused until the queue has space.
     paused_clients: HashSet<ClientNumber>,
 }
@@ -88,10 +100,35 @@ impl MessageQueue {
         self.unsent.push_back(QueuedMessage { message, queued_at });
     }
 
-    /// Returns all unsent messages and marks them as in flight.
+    /// Queues a room event, unless more than `limit` bytes of them are unsent already. Drops
+    /// volatile events much earlier.
+    pub(super) fn push_room_event(
+        &mut self,
+        event: Arc<RoomEvent>,
+        request_id: Option<u64>,
+        limit: usize,
+        queued_at: Instant,
+    ) -> Result<(), QueueOverflow> {
+        let exceeds = |share: usize| limit != 0 && self.room_event_bytes > share;
+        if event.volatile && request_id.is_none() && exceeds(limit / VOLATILE_BYTE_LIMIT_DIVISOR) {
+            return Ok(());
+        }
+        if exceeds(limit) {
+            return Err(QueueOverflow);
+        }
+        self.room_event_bytes += ROOM_EVENT_OVERHEAD_BYTES + event.packet.byte_len();
+        let message = MessageToServer::RoomEvent(event, request_id);
+        self.push(Arc::new(message), queued_at);
+        Ok(())
+    }
+
+    /// Returns all unsent messages, and marks those that need an acknowledgement as in flight.
     pub(super) fn take_unsent(&mut self) -> Vec<Arc<MessageToServer>> {
         let messages = self.unsent.iter().map(|it| it.message.clone()).collect();
-        self.in_flight.append(&mut self.unsent);
+        let needs_ack = |it: &QueuedMessage| !matches!(*it.message, MessageToServer::RoomEvent(..));
+        let sent = self.unsent.drain(..);
+        self.in_flight.extend(sent.filter(needs_ack));
+        self.room_event_bytes = 0;
         messages
     }
 
@@ -290,5 +327,29 @@ mod tests {
                 prop_assert_eq!(queue.queued_bytes(), queue.bytes_by_client.values().sum::<usize>());
             }
         }
+    }
+
+    #[test]
+    fn room_events_are_bounded_and_need_no_acknowledgement() {
+        let mut queue = MessageQueue::default();
+        let push = |queue: &mut MessageQueue, volatile| {
+            let event = RoomEvent {
+                namespace: "/".into(),
+                rooms: Vec::new(),
+                excluded_rooms: Vec::new(),
+                volatile,
+                emit_id: String::new(),
+                packet: crate::linked_servers::message::Packet {
+                    text: "x".repeat(1000),
+                    attachments: Vec::new(),
+                },
+            };
+            queue.push_room_event(Arc::new(event), None, 2000, Instant::now())
+        };
+        let results = [false, true, false, false].map(|volatile| push(&mut queue, volatile));
+        assert_eq!(results, [Ok(()), Ok(()), Ok(()), Err(QueueOverflow)]);
+        assert_eq!(queue.take_unsent().len(), 2, "the volatile one is dropped");
+        assert!(queue.is_empty());
+        assert_eq!(push(&mut queue, false), Ok(()));
     }
 }

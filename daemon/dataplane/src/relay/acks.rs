@@ -24,7 +24,10 @@ use super::{
 };
 use crate::{
     event::{ClientAck, EmitRequest},
-    hub::{AckResponses, EmitError, LocalNode, order::EmitOrderTracker, publish::AckProgress},
+    hub::{
+        AckResponses, EmitError, LocalNode, linked_servers::add_numeric_aliases_to_emit,
+        order::EmitOrderTracker, publish::AckProgress,
+    },
     locks::lock,
     peers::frame::RemoteAckRequest,
 };
@@ -178,11 +181,12 @@ impl ClusterRelay {
         &self,
         local: &LocalNode,
         order: &mut EmitOrderTracker,
-        request: EmitRequest,
+        mut request: EmitRequest,
         ack_timeout: Duration,
         peer_timeout: Duration,
         skip_nodes: &[String],
     ) -> Result<PendingClusterAcks, EmitError> {
+        add_numeric_aliases_to_emit(local, &mut request);
         let after = local
             .hub
             .wait_for_earlier_emits(local, order, &request)

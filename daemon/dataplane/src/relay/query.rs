@@ -107,7 +107,7 @@ impl ClusterRelay {
             action: act.clone(),
         };
         let here = async {
-            let count = local.hub.apply_socket_action(target, act).await;
+            let count = local.hub.apply_socket_action(local, target, act).await;
             self.peers.wait_for_all_announcement_acks().await;
             count
         };

@@ -115,7 +115,7 @@ impl ClusterRelay {
                 encode_json(&hub.room_member_counts(&namespace).await)
             }
             PeerRequest::ApplySocketAction { target, action } => {
-                let count = hub.apply_socket_action(target, action).await;
+                let count = hub.apply_socket_action(&local, target, action).await;
                 self.peers.wait_for_all_announcement_acks().await;
                 encode_json(&count)
             }

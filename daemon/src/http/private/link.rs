@@ -44,7 +44,11 @@ pub(super) fn accept_linked_server_websocket(
         };
         let node = &api.node;
         let link = ServerLink {
-            hello_message: HelloMessage::new(node.node_name(), public_endpoint(&api)),
+            hello_message: HelloMessage::new(
+                node.node_name(),
+                public_endpoint(&api),
+                api.linked_clients_need_session,
+            ),
             local_node: node.local_node.clone(),
             cluster_relay: node.relay().clone(),
             read_ahead_bytes,

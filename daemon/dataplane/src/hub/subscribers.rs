@@ -1,0 +1,223 @@
+//! Sends emits and socket actions to the linked servers that have subscribed to their rooms.
+//!
+//! Such a server holds members itself and is treated like one more shard: it gets an emit once,
+//! with all of its rooms and exclusions, and selects the recipients.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tidings_history::HistoryError;
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    cursor::room::room_log_key,
+    event::{AckReport, EmitRequest, Event, RoomClass, unique_rooms_or_broadcast},
+    linked_servers::{
+        LinkedServer,
+        message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},
+        reserved_rooms,
+        subscriptions::FeedTask,
+    },
+    protocol::socket,
+    shard::{
+        context::DataPlane,
+        target::{SocketAction, SocketSelector},
+    },
+};
+
+/// Maximum wait for servers to confirm a socket action.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay before a failed subscription to a room's feed is retried.
+const FEED_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The part of an emit that goes to some of its rooms.
+pub(super) struct EmitPart<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) rooms: &'a [Arc<str>],
+    pub(super) excluded_rooms: &'a [Arc<str>],
+    pub(super) event: &'a Event,
+    pub(super) volatile: bool,
+    pub(super) emit_id: &'a str,
+}
+
+impl<'a> EmitPart<'a> {
+    pub(super) fn of(
+        request: &'a EmitRequest,
+        emit_id: &'a str,
+        rooms: &'a [Arc<str>],
+        excluded_rooms: &'a [Arc<str>],
+    ) -> Self {
+        Self {
+            namespace: &request.namespace,
+            rooms,
+            excluded_rooms,
+            event: &request.event,
+            volatile: request.volatile,
+            emit_id,
+        }
+    }
+
+    /// Queues the event for the subscribers, except for the server that sent it.
+    pub(super) fn send_to_subscribers(&self, plane: &DataPlane) {
+        let servers = self.subscribers(plane);
+        if !servers.is_empty() {
+            let event = Arc::new(self.to_room_event());
+            let limit = plane.linked_servers.settings.max_queue_bytes;
+            for server in servers {
+                server.send_room_event(event.clone(), None, limit);
+            }
+        }
+    }
+
+    /// Like `send_to_subscribers`, but requests acknowledgements. Returns the number of servers,
+    /// each of which reports to `report_tx` as a shard does.
+    pub(super) fn send_to_subscribers_with_ack(
+        &self,
+        plane: &DataPlane,
+        report_tx: &mpsc::UnboundedSender<AckReport>,
+    ) -> usize {
+        let servers = self.subscribers(plane);
+        if !servers.is_empty() {
+            let event = Arc::new(self.to_room_event());
+            let limit = plane.linked_servers.settings.max_queue_bytes;
+            for server in &servers {
+                let request_id = server.request_reports(report_tx.clone());
+                server.send_room_event(event.clone(), Some(request_id), limit);
+            }
+        }
+        servers.len()
+    }
+
+    fn subscribers(&self, plane: &DataPlane) -> Vec<Arc<LinkedServer>> {
+        let subscriptions = &plane.linked_servers.subscriptions;
+        let mut servers = subscriptions.subscribers(self.namespace, self.rooms);
+        servers.retain(|it| Some(&*it.info.id) != reserved_rooms::find_sender(self.excluded_rooms));
+        servers
+    }
+
+    fn to_room_event(&self) -> RoomEvent {
+        let Event {
+            name,
+            args,
+            attachments,
+        } = self.event;
+        let mut data = format!("[{}", serde_json::Value::from(name.as_str()));
+        for arg in args {
+            data.extend([",", arg.get()]);
+        }
+        data.push(']');
+        let mut excluded_rooms = self.excluded_rooms.to_vec();
+        reserved_rooms::remove_sender_marker(&mut excluded_rooms);
+        RoomEvent {
+            namespace: self.namespace.to_owned(),
+            rooms: self.rooms.to_vec(),
+            excluded_rooms,
+            volatile: self.volatile,
+            emit_id: self.emit_id.to_owned(),
+            packet: Packet {
+                text: socket::encode_event_text(self.namespace, None, attachments.len(), &data),
+                attachments: attachments.clone(),
+            },
+        }
+    }
+}
+
+/// Has the subscribers apply an action to the sockets that they hold, and returns the number of
+/// those. Selectors by user never match, because only the node knows users.
+pub(super) async fn apply_socket_action(
+    plane: &DataPlane,
+    target: &SocketSelector,
+    action: &SocketAction,
+) -> usize {
+    let change = match action {
+        SocketAction::Join(rooms) => RoomChange::Join(rooms.clone()),
+        SocketAction::Leave(rooms) => RoomChange::Leave(rooms.clone()),
+        SocketAction::Disconnect { close } => RoomChange::Disconnect { close: *close },
+        SocketAction::CloseTransport => return 0,
+    };
+    let selects_rooms = target.everybody || !target.rooms.is_empty();
+    let Some(namespace) = target.namespace.as_ref().filter(|_| selects_rooms) else {
+        return 0;
+    };
+    let rooms = unique_rooms_or_broadcast(if target.everybody { &[] } else { &target.rooms });
+    let subscriptions = &plane.linked_servers.subscriptions;
+    let servers = subscriptions.subscribers(namespace, &rooms);
+    let action = Arc::new(RoomAction {
+        namespace: namespace.clone(),
+        rooms,
+        excluded_rooms: target.except.clone(),
+        change,
+    });
+    let (report_tx, mut report_rx) = mpsc::unbounded_channel();
+    for server in &servers {
+        let request_id = server.request_reports(report_tx.clone());
+        server.send(MessageToServer::RoomAction(action.clone(), request_id));
+    }
+    let mut count = 0;
+    let collect = async {
+        for _ in &servers {
+            if let Some(AckReport::SentToSockets(sockets)) = report_rx.recv().await {
+                count += sockets.len();
+            }
+        }
+    };
+    let _ = timeout(ACTION_TIMEOUT, collect).await;
+    count
+}
+
+/// Subscribes this node to a room's feed, if the room is recoverable.
+pub(crate) fn start_room_feed(plane: &DataPlane, namespace: &str, room: &str) -> Option<FeedTask> {
+    if plane.client_handler.room_class(namespace, room) != RoomClass::Recoverable {
+        return None;
+    }
+    let history = plane.recovery_service.event_log().clone();
+    let key = room_log_key(namespace, room);
+    // Not in the task, so that the server gets the very next emit.
+    let mut pending = history.subscribe(key.clone());
+    Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            match pending.wait().await {
+                Ok(_subscription) => return std::future::pending().await,
+                Err(HistoryError::ShuttingDown) => return,
+                Err(_) => tokio::time::sleep(FEED_RETRY_DELAY).await,
+            }
+            pending = history.subscribe(key.clone());
+        }
+    })))
+}
+
+/// The rooms in which subscribers have received each recent emit that was copied to many
+/// recoverable rooms. Later copies exclude them, so that a socket gets the event once.
+#[derive(Default)]
+pub(super) struct DeliveredCopies {
+    rooms_by_emit_id: HashMap<Bytes, Vec<Arc<str>>>,
+    /// Oldest first.
+    emit_ids: VecDeque<Bytes>,
+}
+
+impl DeliveredCopies {
+    /// Maximum number of emits tracked. Eviction can cause a duplicate, but never a loss.
+    const MAX_EMITS: usize = 256;
+
+    /// Records a copy, and returns the rooms of the earlier ones.
+    pub(super) fn record(&mut self, emit_id: &Bytes, room: &Arc<str>) -> Vec<Arc<str>> {
+        if !self.rooms_by_emit_id.contains_key(emit_id) {
+            if self.emit_ids.len() == Self::MAX_EMITS
+                && let Some(oldest) = self.emit_ids.pop_front()
+            {
+                self.rooms_by_emit_id.remove(&oldest);
+            }
+            self.emit_ids.push_back(emit_id.clone());
+        }
+        let rooms = self.rooms_by_emit_id.entry(emit_id.clone()).or_default();
+        let earlier_rooms = rooms.clone();
+        rooms.push(room.clone());
+        earlier_rooms
+    }
+}

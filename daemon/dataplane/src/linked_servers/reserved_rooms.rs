@@ -1,0 +1,64 @@
+//! PURE: room names with a special meaning for linked servers. `docs/link.md` lists them.
+
+use std::sync::Arc;
+
+/// Prefix of an exclusion that names no sockets, but the linked server that sent the emit. As an
+/// exclusion, it passes unchanged through peers of any version and through the log.
+const SENDER_PREFIX: &str = "\u{1}\u{1}from:";
+
+/// The room of sockets whose server forwards live events to them itself.
+pub(crate) const SERVER_DELIVERY_ROOM: &str = "\u{1}\u{1}server-delivery";
+
+/// Prefix of a room that a JavaScript server named by a number.
+const NUMBER_PREFIX: &str = "\u{2}number:";
+
+/// Returns the exclusion that marks an emit as sent by the server with this id.
+pub(crate) fn sender_marker(server_id: &str) -> String {
+    format!("{SENDER_PREFIX}{server_id}")
+}
+
+/// Returns the id of the linked server that sent an emit with these exclusions, if any did.
+pub(crate) fn find_sender(excluded_rooms: &[impl AsRef<str>]) -> Option<&str> {
+    let mut rooms = excluded_rooms.iter();
+    rooms.find_map(|room| room.as_ref().strip_prefix(SENDER_PREFIX))
+}
+
+/// Removes the sender's marker, which shards need not look up.
+pub(crate) fn remove_sender_marker(excluded_rooms: &mut Vec<Arc<str>>) {
+    excluded_rooms.retain(|room| !room.starts_with(SENDER_PREFIX));
+}
+
+/// Returns the room of the number that `room` spells, if it spells one. Backends name rooms only by
+/// text, so their `"42"` also means a server's room `42`.
+pub(crate) fn numeric_alias(room: &str) -> Option<String> {
+    /// Length of the longest text that JavaScript writes for a number.
+    const MAX_NUMBER_LEN: usize = 25;
+    let is_number = room.len() <= MAX_NUMBER_LEN
+        && room.starts_with(|first: char| first.is_ascii_digit() || first == '-')
+        && room.parse::<f64>().is_ok_and(f64::is_finite);
+    is_number.then(|| format!("{NUMBER_PREFIX}{room}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sender_marker_is_found_and_removed() {
+        let mut rooms: Vec<Arc<str>> = vec!["a".into(), sender_marker("s1").into()];
+        assert_eq!(find_sender(&rooms), Some("s1"));
+        remove_sender_marker(&mut rooms);
+        assert_eq!(rooms, ["a".into()]);
+        assert_eq!(find_sender(&rooms), None);
+    }
+
+    #[test]
+    fn only_numbers_have_a_numeric_alias() {
+        for room in ["42", "-1", "0.5", "1e+21"] {
+            assert_eq!(numeric_alias(room), Some(format!("\u{2}number:{room}")));
+        }
+        for room in ["", "-", "42a", "room:42", "inf", "-inf", "NaN"] {
+            assert_eq!(numeric_alias(room), None, "{room}");
+        }
+    }
+}
