@@ -1,5 +1,5 @@
 // One copy of the classes for both kinds of import.
 import all from "./index.js";
 
-export const { Server, Namespace, Socket } = all;
+export const { Server, Namespace, Socket, createAdapter } = all;
 export default all;

@@ -1,256 +1,342 @@
-import { decode, encode } from "@msgpack/msgpack";
+import { Adapter, type BroadcastFlags, type BroadcastOptions, type Room, type Session, type SocketId } from "socket.io-adapter";
+import { PacketType } from "socket.io-parser";
 import type { Namespace, Socket } from "socket.io-stock";
-import {
-  Adapter,
-  type BroadcastOptions,
-  ClusterAdapterWithHeartbeat,
-  type ClusterMessage,
-  type ClusterResponse,
-  MessageType,
-  type Room,
-  type Session,
-  type SocketId,
-} from "socket.io-adapter";
-import { Decoder } from "socket.io-parser";
-import { EVERYBODY } from "./applications";
+import { type AdapterContext, Broadcaster } from "./broadcaster";
+import { type Cluster, RequestTimeout } from "./cluster";
+import { type Message, MessageType } from "./cluster-messages";
 import { inside } from "./internals";
 import type { Links } from "./links";
-import { Memory } from "./memory";
-import { adopt, watched } from "./sockets";
-import { buffer, type Packet } from "./words";
+import { forEachSocket, LocalDelivery } from "./local-delivery";
+import { Memberships } from "./memberships";
+import { type DataPacket, PacketCodec } from "./packet-codec";
+import { Recovery, type SavedSession } from "./recovery";
+import { decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
+import { Subscriptions } from "./subscriptions";
+import type { Packet, RoomAction, SocketChange } from "./words";
 
-/** A packet before it is encoded. */
-interface Event {
-  type: number;
-  nsp?: string;
-  data: unknown[];
-  id?: number;
+/** `BroadcastOptions` in a message to other servers. */
+interface Selection {
+  rooms: string[];
+  except: string[];
+  flags: BroadcastFlags;
 }
 
-/** Rooms as Tidings has them, with a copy of this server's part; what is sent to them goes out there. */
-export class LinkAdapter extends ClusterAdapterWithHeartbeat {
-  /** What clients missed, with `connectionStateRecovery`. */
-  private readonly memory: Memory | undefined;
-  /** Rooms that something was sent to in this turn: their clients are still being written to. */
-  private readonly busy = new Set<string>();
+/** The fields of messages from other servers. Each type has some of them. */
+interface MessageData {
+  opts: Selection;
+  rooms: string[];
+  close: boolean;
+  /** Whether nodes have applied the change to the sockets that they serve. */
+  isAppliedByNodes?: boolean;
+  packet: unknown[];
+  p: Packet;
+  ackId?: number;
+  pid: string;
+  offset: string;
+}
 
-  constructor(
-    nsp: Namespace,
-    private readonly links: Links,
-  ) {
-    super(nsp, {});
-    // Nodes say who is gone: nobody has to listen for heartbeats, nor does the process go on for them.
-    clearInterval((this as unknown as { cleanupTimer: NodeJS.Timeout }).cleanupTimer);
-    Object.assign(this, { uid: links.id, scheduleHeartbeat: () => undefined });
-    const recovery = nsp.server._opts.connectionStateRecovery;
-    this.memory = recovery && new Memory(recovery.maxDisconnectionDuration);
-    adopt(nsp);
+interface SocketDetails {
+  rooms: string[];
+}
+
+/**
+ * The adapter of one namespace. Its own tables hold the rooms of this server's sockets, whether their connections are
+ * in this process or in a node.
+ */
+export class LinkAdapter extends Adapter {
+  readonly memberships: Memberships;
+  readonly broadcaster: Broadcaster;
+  /** Callbacks for the acknowledgements of events that go from server to server. */
+  readonly ackRequests = new Map<number, (...args: unknown[]) => void>();
+  /** Whether a socket that a node serves has a listener for `onAnyOutgoing`. */
+  hasOutgoingListeners = false;
+  private readonly context: AdapterContext;
+  private readonly subscriptions: Subscriptions;
+  private readonly recovery: Recovery | undefined;
+
+  constructor(nsp: Namespace, links: Links, cluster: Cluster) {
+    super(nsp);
+    const names = new RoomNames(links);
+    const codec = new PacketCodec(nsp);
+    this.subscriptions = new Subscriptions(links, nsp.name, () => cluster.trackSubscription());
+    const local = new LocalDelivery(nsp, names, codec, this.subscriptions);
+    this.context = { nsp, links, cluster, names, codec, local };
+    const recovery = nsp.server._opts?.connectionStateRecovery;
+    this.recovery = recovery ? new Recovery(nsp.name, cluster, this.subscriptions, codec, recovery.maxDisconnectionDuration) : undefined;
+    this.memberships = new Memberships(nsp.name, names, local, this.recovery !== undefined);
+    this.broadcaster = new Broadcaster(this.context, this.recovery?.log);
+    cluster.announce(nsp.name);
   }
 
-  private get space(): Namespace {
-    return this.nsp as Namespace;
+  /** The pending requests to other servers. */
+  get requests(): ReadonlyMap<string, unknown> {
+    return this.context.cluster.requests;
   }
 
+  override serverCount(): Promise<number> {
+    return Promise.resolve(1 + this.context.cluster.size);
+  }
+
+  // Rooms are mirrored first, because a listener of "join-room" or "leave-room" may broadcast.
   override addAll(id: SocketId, rooms: Set<Room>): void {
-    const before = this.sids.get(id);
-    // Many applications have a socket join with each event.
-    const joined = before ? [...rooms].filter((room) => !before.has(room)) : [...rooms];
-    void Adapter.prototype.addAll.call(this, id, rooms);
-    if (this.links.application === "") {
-      // Its own room each socket is in.
-      this.tell(id, joined.filter((room) => room !== id || !isNamedByNode(id)), "join");
-    } else {
-      this.tell(id, joined.includes(id) ? [...joined, EVERYBODY] : joined, "join");
+    for (const room of rooms) {
+      if (this.sids.get(id)?.has(room)) continue;
+      this.memberships.join(id, [room]);
+      void super.addAll(id, new Set([room]));
     }
   }
 
   override del(id: SocketId, room: Room): void {
-    void Adapter.prototype.del.call(this, id, room);
-    this.tell(id, [room], "leave");
+    this.memberships.leave(id, room);
+    void super.del(id, room);
   }
 
-  /** Somebody else has changed a socket's rooms. */
-  changed(id: SocketId, rooms: Room[], joined: boolean): void {
-    if (joined) void Adapter.prototype.addAll.call(this, id, new Set(rooms));
-    else for (const room of rooms) void Adapter.prototype.del.call(this, id, room);
+  override delAll(id: SocketId): void {
+    this.memberships.remove(id);
+    super.delAll(id);
   }
 
-  override broadcast(packet: Event, options: BroadcastOptions): Promise<void> {
-    const volatile = options.flags?.volatile === true;
-    const rooms = [...options.rooms].join("\n");
-    if (volatile && this.busy.has(rooms)) return Promise.resolve();
-    this.occupy(rooms);
-    if (!volatile && packet.id === undefined) this.memory?.remember(packet, options);
-    if (options.flags?.local) {
-      Adapter.prototype.broadcast.call(this, packet, options);
-      return Promise.resolve();
+  /** Applies a change of a socket's rooms that its node has made. */
+  applyRoomChange(id: SocketId, keys: string[], hasJoined: boolean): void {
+    // The socket may have been disconnected here meanwhile.
+    if (this.memberships.deliveryOf(id) === "process") return;
+    this.memberships.applyFromNode(id, keys, hasJoined);
+    const rooms = this.context.names.rooms(keys);
+    if (hasJoined) void super.addAll(id, new Set(rooms));
+    else for (const room of rooms) void super.del(id, room);
+  }
+
+  override broadcast(packet: DataPacket, options: BroadcastOptions): void {
+    // With recovery, `socket.emit` comes here too. Only this server can handle its acknowledgement.
+    if (packet.id !== undefined) return super.broadcast(packet, options);
+    if (options.flags?.local) return this.broadcastLocally(packet, options);
+    if (!this.context.codec.isRoutable(packet.data[0])) {
+      this.send(MessageType.Broadcast, { opts: encodeSelection(options), p: this.encodeForLink(packet) });
+      return this.broadcastLocally(packet, options);
     }
-    this.show(packet, options);
-    this.links.broadcast({ ...this.emitted(packet, options), volatile });
-    return Promise.resolve();
+    this.broadcaster.send(packet, options);
+    this.notifyOutgoingListeners(packet, options);
   }
 
   override broadcastWithAck(
-    packet: Event,
+    packet: DataPacket,
     options: BroadcastOptions,
-    counted: (clients: number) => void,
-    answered: (...args: unknown[]) => void,
+    onCount: (count: number) => void,
+    onAck: (...args: unknown[]) => void,
   ): void {
-    if (options.flags?.local) {
-      return Adapter.prototype.broadcastWithAck.call(this, packet, options, counted, answered);
-    }
-    this.show(packet, options);
-    // Socket.IO waits for a count from each server; Tidings has that of all clients.
-    const others = this.serverCount().then((servers) => servers - 1);
-    const all = (clients: number): void => {
-      counted(clients);
-      void others.then((count) => Array.from({ length: count }, () => counted(0)));
+    // Socket.IO waits for one count from each server.
+    const otherServers = this.context.cluster.size;
+    const onTotal = (total: number): void => {
+      onCount(total);
+      for (let nth = 0; nth < otherServers; nth += 1) onCount(0);
     };
-    const one = (answer: Packet): void => answered(...arguments_(answer));
-    const emit = { ...this.emitted(packet, options), volatile: false };
-    this.links.ask(emit, options.flags?.timeout, all, one);
+    if (options.flags?.local) return super.broadcastWithAck(packet, options, onTotal, onAck);
+    if (!this.context.codec.isRoutable(packet.data[0])) return this.relayWithAck(packet, options, onTotal, onAck);
+    this.broadcaster.sendWithAck(packet, options, onTotal, onAck);
+    this.notifyOutgoingListeners(packet, options);
   }
 
-  // At once for this server's own, as they are read by whoever asked.
-  override addSockets(options: BroadcastOptions, rooms: Room[]): Promise<void> {
-    this.ask({ type: MessageType.SOCKETS_JOIN, data: { opts: plain(options), rooms } }, options);
-    Adapter.prototype.addSockets.call(this, options, rooms);
-    return Promise.resolve();
+  override addSockets(options: BroadcastOptions, rooms: Room[]): void {
+    const keys = rooms.map((room) => this.context.names.key(room));
+    super.addSockets(options, rooms);
+    if (this.changeRemoteSockets(MessageType.SocketsJoin, options, { join: keys }, rooms)) this.broadcaster.trackRemoteJoin(keys);
   }
 
-  override delSockets(options: BroadcastOptions, rooms: Room[]): Promise<void> {
-    this.ask({ type: MessageType.SOCKETS_LEAVE, data: { opts: plain(options), rooms } }, options);
-    Adapter.prototype.delSockets.call(this, options, rooms);
-    return Promise.resolve();
+  override delSockets(options: BroadcastOptions, rooms: Room[]): void {
+    super.delSockets(options, rooms);
+    this.changeRemoteSockets(MessageType.SocketsLeave, options, { leave: rooms.map((room) => this.context.names.key(room)) }, rooms);
   }
 
-  override disconnectSockets(options: BroadcastOptions, close: boolean): Promise<void> {
-    this.ask({ type: MessageType.DISCONNECT_SOCKETS, data: { opts: plain(options), close } }, options);
-    Adapter.prototype.disconnectSockets.call(this, options, close);
-    return Promise.resolve();
+  override disconnectSockets(options: BroadcastOptions, close: boolean): void {
+    super.disconnectSockets(options, close);
+    this.changeRemoteSockets(MessageType.DisconnectSockets, options, { disconnect: close ? "connection" : "namespace" }, []);
   }
 
-  override doPublish(message: ClusterMessage): Promise<string> {
-    this.links.relay(null, this.body(message));
-    return Promise.resolve("");
+  override fetchSockets(options: BroadcastOptions): Promise<unknown[]> {
+    const own = super.fetchSockets(options);
+    if (options.flags?.local || this.context.cluster.isAlone) return own;
+    const data = { opts: encodeSelection(options) };
+    const others = this.request<{ sockets: SocketDetails[] }>(MessageType.FetchSockets, data, options.flags?.timeout);
+    const decodeSocket = (socket: SocketDetails): object => ({ ...socket, rooms: socket.rooms.map(decodeRoom) });
+    return Promise.all([own, others]).then(([sockets, responses]) => [
+      ...sockets,
+      ...responses.flatMap((response) => response.sockets.map(decodeSocket)),
+    ]);
   }
 
-  override doPublishResponse(to: string, response: ClusterResponse): Promise<void> {
-    this.links.relay(to, this.body(response));
-    return Promise.resolve();
+  /** Returns the rooms of all servers, as the Redis adapter does. */
+  async allRooms(): Promise<Set<Room>> {
+    const own = [...this.rooms.keys()];
+    const responses = await this.request<{ rooms: string[] }>(MessageType.AllRooms, {});
+    return new Set([...own, ...responses.flatMap(({ rooms }) => rooms.map(decodeRoom))]);
   }
 
-  /** Another server is gone. */
-  lost(id: string): void {
-    // A question that is just being asked has counted it already.
-    setImmediate(() => this.onMessage({ type: MessageType.ADAPTER_CLOSE, uid: id, nsp: this.space.name }));
+  override serverSideEmit(args: unknown[]): void {
+    const callback = args.at(-1);
+    if (typeof callback !== "function") return this.send(MessageType.ServerSideEmit, { packet: args });
+    const values = (responses: object[]): unknown[] => responses.map((it) => (it as { packet?: unknown }).packet);
+    this.request<object>(MessageType.ServerSideEmit, { packet: args.slice(0, -1) }).then(
+      (responses) => process.nextTick(callback, null, values(responses)),
+      (error: Error) => process.nextTick(callback, error, error instanceof RequestTimeout ? values(error.received) : []),
+    );
   }
 
-  /** The other servers that are known. */
-  private get others(): Map<string, number> {
-    return (this as unknown as { nodesMap: Map<string, number> }).nodesMap;
-  }
-
-  /** No node is there any more, and so no other server: nobody may wait for their answers. */
-  alone(): void {
-    for (const id of this.others.keys()) this.lost(id);
-  }
-
-  override persistSession(session: Omit<Session, "missedPackets">): void {
-    // What others send is not remembered here.
-    if (this.others.size === 0) this.memory?.leave(session);
+  override persistSession(session: SavedSession): void {
+    this.recovery?.persist(session, this.context.local.keysOf(session.sid));
   }
 
   override async restoreSession(pid: string, offset: string): Promise<Session> {
-    // What other servers have sent meanwhile is not known here.
-    const isAlone = (await this.serverCount()) === 1;
-    return (isAlone ? this.memory?.restore(pid, offset) : null) as Session;
+    const { links, cluster } = this.context;
+    // Older nodes do not send this server the events of other servers.
+    const isLogComplete = links.hasSubscriptions || cluster.size === 0;
+    return (isLogComplete ? await this.recovery?.restore(pid, offset) : null) as Session;
   }
 
-  override close(): void {
-    super.close();
-    this.memory?.close();
+  /** Subscribes again on a new primary link. Events of other servers may have been missed meanwhile. */
+  onPrimaryChanged(hadOtherServers: boolean): void {
+    if (hadOtherServers) this.recovery?.log.clear();
+    this.subscriptions.resend();
   }
 
-  private body(message: ClusterMessage | ClusterResponse): Uint8Array {
-    return encode({ ...message, application: this.links.application || undefined }, { ignoreUndefined: true });
+  /** Applies a backend's action to the sockets that this process holds. */
+  applyAction({ q, join, leave, disconnect, ...target }: RoomAction): void {
+    const { links, local, names } = this.context;
+    const sids = local.forEach(target, (socket) => {
+      if (join) void socket.join(names.rooms(join));
+      for (const room of names.rooms(leave ?? [])) void socket.leave(room);
+      if (disconnect) socket.disconnect(disconnect === "connection");
+    });
+    links.sendToPrimary({ recipients: { q, sids } });
   }
 
-  /** Asks the other servers, unless only this one's clients are meant. */
-  private ask(message: Parameters<LinkAdapter["publish"]>[0], options: BroadcastOptions): void {
-    if (!options.flags?.local) this.publish(message);
+  /** Handles a message from another server. */
+  onMessage(message: Message, respond: (data: object) => void): void {
+    const data = message.data as MessageData & { requestId?: string };
+    switch (message.type) {
+      case MessageType.SocketsJoin:
+        return this.forEachSelected(data, (socket) => void socket.join(data.rooms.map(decodeRoom)));
+      case MessageType.SocketsLeave:
+        return this.forEachSelected(data, (socket) => data.rooms.forEach((room) => void socket.leave(decodeRoom(room))));
+      case MessageType.DisconnectSockets:
+        return this.forEachSelected(data, (socket) => socket.disconnect(data.close));
+      case MessageType.FetchSockets: {
+        const sockets: object[] = [];
+        this.forEachSelected(data, (socket) => sockets.push(describe(socket)));
+        return respond({ sockets });
+      }
+      case MessageType.AllRooms:
+        return respond({ rooms: [...this.rooms.keys()].map(encodeRoom) });
+      case MessageType.ServerSideEmit: {
+        const callback = data.requestId === undefined ? [] : [once((packet) => respond({ packet }))];
+        return this.context.nsp._onServerSideEmit([...data.packet, ...callback] as [string, ...unknown[]]);
+      }
+      case MessageType.Broadcast:
+        return this.deliverRelayed(data, message.uid, respond);
+      case MessageType.BroadcastAck:
+        return this.ackRequests.get(data.ackId ?? -1)?.(...this.context.codec.decode(data.p));
+      case MessageType.FindSession:
+        return respond(this.recovery?.find(data.pid) ?? {});
+      case MessageType.ClaimSession:
+        return respond(this.recovery?.handOver(data.pid, data.offset) ?? {});
+    }
   }
 
-  private emitted(packet: Event, options: BroadcastOptions): {
-    nsp: string;
-    rooms: string[];
-    except: string[];
-    p: Packet;
-  } {
-    packet.nsp = this.space.name;
-    const p = inside(this.space.server).encoder.encode(packet) as Packet;
-    return { nsp: this.space.name, rooms: [...options.rooms], except: [...(options.except ?? [])], p };
+  private broadcastLocally(packet: DataPacket, options: BroadcastOptions): void {
+    if (!options.flags?.volatile) this.recovery?.log.addOwn(packet.data, this.context.names.target(options));
+    super.broadcast(packet, options);
   }
 
-  /** Shows what is sent to listeners of this server's sockets, where there are any. */
-  private show(packet: Event, options: BroadcastOptions): void {
-    if (!watched.has(this.space)) return;
-    packet.nsp = this.space.name;
-    const show = (socket: Socket): void => inside(socket).notifyOutgoingListeners(packet);
-    (this as unknown as { apply(to: BroadcastOptions, each: typeof show): void }).apply(options, show);
+  /** Sends an event that nodes do not accept to every other server, which writes it to each recipient. */
+  private relayWithAck(
+    packet: DataPacket,
+    options: BroadcastOptions,
+    onCount: (count: number) => void,
+    onAck: (...args: unknown[]) => void,
+  ): void {
+    const p = this.encodeForLink(packet);
+    const timeout = options.flags?.timeout;
+    let ownCount = 0;
+    super.broadcastWithAck(packet, options, (count) => (ownCount = count), onAck);
+    const ackId = packet.id as number;
+    this.ackRequests.set(ackId, onAck);
+    setTimeout(() => this.ackRequests.delete(ackId), timeout).unref();
+    this.request<{ count: number }>(MessageType.Broadcast, { opts: encodeSelection(options), p, ackId }, timeout).then(
+      (responses) => onCount(responses.reduce((sum, { count }) => sum + count, ownCount)),
+      // Socket.IO reports the timeout itself.
+      () => undefined,
+    );
   }
 
-  private tell(id: SocketId, rooms: Room[], word: "join" | "leave"): void {
-    if (rooms.length === 0) return;
-    const { name: nsp, sockets } = this.space;
-    const socket = sockets.get(id) ?? inside(this.space)._preConnectSockets.get(id);
-    const connection = socket && inside(socket).client.conn;
-    if (!connection) return;
-    const change = { c: connection.opened.c, nsp, rooms };
-    connection.link.say(word === "join" ? { join: change } : { leave: change });
+  private deliverRelayed({ opts, p, ackId }: MessageData, sender: string, respond: (data: object) => void): void {
+    const { cluster, codec, nsp } = this.context;
+    const packet = { type: PacketType.EVENT, data: codec.decode(p) };
+    if (ackId === undefined) return this.broadcastLocally(packet, decodeSelection(opts));
+    const onAck = (...args: unknown[]): void =>
+      cluster.send(nsp.name, MessageType.BroadcastAck, { ackId, p: codec.encodeAck(p, args) }, sender);
+    super.broadcastWithAck(packet, decodeSelection(opts), (count) => respond({ count }), onAck);
   }
 
-  private occupy(rooms: string): void {
-    if (this.busy.size === 0) setImmediate(() => this.busy.clear());
-    this.busy.add(rooms);
+  /**
+   * Changes the selected sockets of other servers, and returns whether there may be any. Nodes change those that they
+   * serve before this server's next broadcast.
+   */
+  private changeRemoteSockets(type: MessageType, options: BroadcastOptions, change: SocketChange, rooms: Room[]): boolean {
+    const { cluster, links, names, nsp } = this.context;
+    if (options.flags?.local || cluster.isAlone) return false;
+    const isAppliedByNodes = links.hasSubscriptions && rooms.every((room) => names.isReversible(room));
+    if (isAppliedByNodes) {
+      const { rooms: selected, except } = names.target(options);
+      links.sendToPrimary({ action: { nsp: nsp.name, rooms: selected, except: [...except, SERVER_DELIVERY], ...change } });
+    }
+    const close = change.disconnect === "connection";
+    this.send(type, { opts: encodeSelection(options), rooms: rooms.map(encodeRoom), close, isAppliedByNodes });
+    return true;
+  }
+
+  private forEachSelected({ opts, isAppliedByNodes }: MessageData, action: (socket: Socket) => void): void {
+    forEachSocket(this, decodeSelection(opts), (socket) => {
+      if (!isAppliedByNodes || this.memberships.deliveryOf(socket.id) !== "node") action(socket);
+    });
+  }
+
+  /** Calls the `onAnyOutgoing` listeners of the recipients that a node serves. */
+  private notifyOutgoingListeners(packet: DataPacket, options: BroadcastOptions): void {
+    if (!this.hasOutgoingListeners) return;
+    forEachSocket(this, options, (socket) => {
+      if (this.memberships.deliveryOf(socket.id) === "node") inside(socket).notifyOutgoingListeners(packet);
+    });
+  }
+
+  private encodeForLink(packet: DataPacket): Packet {
+    return this.context.codec.toLink(this.context.codec.encodeForClients(packet));
+  }
+
+  private send(type: MessageType, data: object): void {
+    this.context.cluster.send(this.context.nsp.name, type, data);
+  }
+
+  private request<Data>(type: MessageType, data: object, timeout?: number): Promise<Data[]> {
+    return this.context.cluster.request<Data>(this.context.nsp.name, type, data, { timeout });
   }
 }
 
-/** Options as servers say them to one another. */
-function plain({ rooms, except, flags }: BroadcastOptions): {
-  rooms: string[];
-  except: string[];
-  flags: NonNullable<BroadcastOptions["flags"]>;
-} {
-  return { rooms: [...rooms], except: [...(except ?? [])], flags: flags ?? {} };
+function encodeSelection({ rooms, except, flags }: BroadcastOptions): Selection {
+  return { rooms: Array.from(rooms, encodeRoom), except: Array.from(except ?? [], encodeRoom), flags: flags ?? {} };
 }
 
-/** What servers of an application say to one another, read again; nothing if it is for those of others. */
-export function relayed(body: Uint8Array, application: string): ClusterMessage | undefined {
-  const message = decode(body) as ClusterMessage & { application?: string };
-  return (message.application ?? "") === application ? (revive(message) as ClusterMessage) : undefined;
+function decodeSelection({ rooms, except, flags }: Selection): BroadcastOptions {
+  return { rooms: new Set(rooms.map(decodeRoom)), except: new Set(except.map(decodeRoom)), flags };
 }
 
-/** Bytes as Socket.IO's users know them. */
-function revive(value: unknown): unknown {
-  if (value instanceof Uint8Array) return buffer(value);
-  if (Array.isArray(value)) return value.map(revive);
-  if (value !== null && typeof value === "object" && !(value instanceof Date)) {
-    return Object.fromEntries(Object.entries(value).map(([key, it]) => [key, revive(it)]));
-  }
-  return value;
+/** Returns a socket as `fetchSockets` shows it to other servers. `express-session` puts its whole store in the handshake. */
+function describe({ id, handshake, rooms, data }: Socket): object {
+  return { id, handshake: { ...handshake, sessionStore: undefined }, rooms: Array.from(rooms, encodeRoom), data: data as unknown };
 }
 
-/** The arguments of an acknowledgement. */
-function arguments_(packet: Packet): unknown[] {
-  let args: unknown[] = [];
-  const decoder = new Decoder();
-  decoder.on("decoded", (decoded) => (args = (decoded.data ?? []) as unknown[]));
-  for (const part of packet) decoder.add(typeof part === "string" ? part : buffer(part));
-  return args;
-}
-
-/** Whether Tidings finds a socket by its id: others it knows by a room of that name. */
-function isNamedByNode(id: SocketId): boolean {
-  return id.length === 24;
+function once(callback: (value: unknown) => void): (value: unknown) => void {
+  let isCalled = false;
+  return (value) => {
+    if (!isCalled) callback(value);
+    isCalled = true;
+  };
 }

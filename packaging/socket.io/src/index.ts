@@ -4,7 +4,14 @@
  * | file | what it is |
  * |---|---|
  * | `server` | Socket.IO's `Server` with another engine and another adapter |
- * | `adapter` | rooms, broadcasts, and what servers say to one another |
+ * | `create-adapter` | the adapter alone, for an unmodified Socket.IO server |
+ * | `adapters`, `adapter` | a server's adapters; that of one namespace |
+ * | `broadcaster` | broadcasts to and from the nodes |
+ * | `memberships` | mirrors a socket's rooms to its node or to `local-delivery` |
+ * | `local-delivery` | the sockets to which this process writes broadcasts |
+ * | `subscriptions` | the rooms whose events this process needs |
+ * | `cluster`, `cluster-messages` | the application's other servers, and requests to them |
+ * | `room-names`, `packet-codec` | rooms and packets as nodes need them |
  * | `sockets` | a client that comes, or that another server had |
  * | `engine` | what Socket.IO takes for Engine.IO: clients come from the links |
  * | `connection` | one client, as Engine.IO's socket |
@@ -19,7 +26,7 @@
  * | `link` | the way to one node |
  * | `machine` | the key of a node on this machine |
  * | `words` | what is said on it |
- * | `memory` | `connectionStateRecovery` |
+ * | `recovery`, `recovery-log` | `connectionStateRecovery` |
  * | `options` | where the nodes are |
  * | `internals` | what of Socket.IO is used though it is not public |
  */
@@ -33,5 +40,6 @@ export type {
   RemoteSocket,
   ServerOptions,
 } from "socket.io-stock";
+export { type AdapterOptions, createAdapter } from "./create-adapter";
 export { Server } from "./server";
 export type { TidingsOptions } from "./options";

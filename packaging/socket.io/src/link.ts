@@ -1,7 +1,7 @@
 import { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
-import { inward, isEarly, outward, pathOf, type Seat } from "./applications";
+import { isEarly, pathOf, type Seat } from "./applications";
 import { machineKey } from "./machine";
 import type { TidingsOptions } from "./options";
 import { BROKEN, WebSocket } from "./websocket";
@@ -62,6 +62,9 @@ export class Link extends EventEmitter<Events> {
   /** Whether the process goes on for this link alone. */
   private keeps = true;
   private stream: Socket | undefined;
+  private readonly pendingSyncs = new Map<number, () => void>();
+  private lastSyncId = 0;
+  private isSilent = false;
 
   constructor(
     readonly url: string,
@@ -74,6 +77,16 @@ export class Link extends EventEmitter<Events> {
   /** The protocol that is spoken with the node; 0 while it is not there. */
   get protocol(): number {
     return Math.min(PROTOCOL, this.node?.protocol ?? 0);
+  }
+
+  /** Whether the node supports subscriptions to rooms. */
+  get hasSubscriptions(): boolean {
+    return this.protocol >= 3;
+  }
+
+  /** Whether this server forwards live events to the node's clients itself. */
+  get deliversEvents(): boolean {
+    return this.identity.delivers && this.hasSubscriptions;
   }
 
   /** Where the node is, without what of its address may be a secret. */
@@ -106,7 +119,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Says something, together with all else of this turn. */
   say(word: ToNode): void {
-    this.out.push(this.protocol < 2 ? word : outward(word, this.identity.application));
+    this.out.push(word);
     if (this.out.length >= MANY) {
       this.flush();
     } else if (!this.flushing) {
@@ -116,6 +129,14 @@ export class Link extends EventEmitter<Events> {
         this.flush();
       });
     }
+  }
+
+  /** Resolves once the node has applied everything that was sent before, or the link is lost. */
+  sync(): Promise<void> {
+    if (!this.hasSubscriptions) return Promise.resolve(this.flush());
+    const q = (this.lastSyncId += 1);
+    this.say({ sync: { q } });
+    return new Promise((resolve) => this.pendingSyncs.set(q, resolve));
   }
 
   /** From here on the process may end though there is this link. */
@@ -137,6 +158,7 @@ export class Link extends EventEmitter<Events> {
     }
     this.node = undefined;
     this.identity.linked.delete(this.url);
+    this.resolveSyncs();
     this.socket?.close();
   }
 
@@ -145,7 +167,13 @@ export class Link extends EventEmitter<Events> {
     if (!this.keeps) stream.unref();
   }
 
-  private flush(): void {
+  private resolveSyncs(): void {
+    for (const resolve of this.pendingSyncs.values()) resolve();
+    this.pendingSyncs.clear();
+  }
+
+  /** Writes what is waiting for the end of this turn. */
+  flush(): void {
     const words = this.out;
     this.out = [];
     if (words.length > 0) this.socket?.send(write(words));
@@ -154,14 +182,22 @@ export class Link extends EventEmitter<Events> {
   private received(message: Buffer): void {
     // What is still on its way goes to another server.
     if (this.closed) return;
+    this.isSilent = false;
     for (const word of read(message)) {
       if (word.hello) {
         this.greeted(word.hello);
+        continue;
+      }
+      // The node does not keep room events for another server.
+      if (!word.event) this.dealt += 1;
+      if (word.synced) {
+        this.pendingSyncs.get(word.synced.q)?.();
+        this.pendingSyncs.delete(word.synced.q);
       } else {
-        this.dealt += 1;
-        this.emit("word", this.protocol < 2 ? word : inward(word, this.identity.application));
+        this.emit("word", word);
       }
     }
+    if (this.dealt === 0) return;
     // Events reach the application's handlers a few steps later in this turn.
     this.flushing = true;
     setImmediate(() => {
@@ -179,7 +215,7 @@ export class Link extends EventEmitter<Events> {
   }
 
   private greeted(node: Hello): void {
-    const { id, name, nodes, application, survive, judges } = this.identity;
+    const { id, name, nodes, application, survive, judges, delivers, timeout } = this.identity;
     const path = pathOf(nodes, this.identity);
     const waits = this.identity.takes && isEarly(nodes, this.identity, this.url);
     const takes = this.identity.takes && !waits;
@@ -188,6 +224,7 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
     this.node = node;
     const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
+    if (this.protocol >= 3) Object.assign(part, { delivers, timeout });
     this.say({ ready: { protocol: this.protocol, id, name, ...part } });
     if (judges && this.protocol >= 2) this.say({ judge: {} });
     if (waits && this.protocol >= 2) this.takeLater(node);
@@ -209,7 +246,12 @@ export class Link extends EventEmitter<Events> {
 
   private heard(): void {
     clearTimeout(this.silence);
-    this.silence = setTimeout(() => this.socket?.terminate(), SILENCE).unref();
+    this.isSilent = false;
+    this.silence = setTimeout(() => {
+      // If this process was blocked, the node's pings are waiting to be read.
+      this.isSilent = true;
+      setImmediate(() => (this.isSilent ? this.socket?.terminate() : this.closed || this.heard()));
+    }, SILENCE).unref();
   }
 
   private fail(socket: WebSocket, error: Error): void {
@@ -222,6 +264,7 @@ export class Link extends EventEmitter<Events> {
     if (this.node) {
       this.node = undefined;
       this.identity.linked.delete(this.url);
+      this.resolveSyncs();
       if (reason && !this.closed) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
       this.emit("down");
     }

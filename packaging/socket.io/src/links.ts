@@ -25,6 +25,8 @@ interface Events {
   down: [Link];
   word: [Link, FromNode];
   failed: [Error];
+  /** The primary link has changed, or the last link is gone. */
+  primary: [Link | undefined];
 }
 
 /**
@@ -34,6 +36,8 @@ interface Events {
 export class Links extends EventEmitter<Events> {
   /** Tells this server from all others. */
   readonly id = randomBytes(9).toString("base64url");
+  /** The link for subscriptions and for messages between servers. It changes only when it is lost. */
+  primary: Link | undefined;
   private readonly all: Link[];
   private readonly questions = new Map<number, Question>();
   private question = 0;
@@ -45,20 +49,20 @@ export class Links extends EventEmitter<Events> {
   constructor(
     urls: string[],
     key: string,
-    { path, survive }: Pick<Part, "path" | "survive">,
+    role: Omit<Part, "application" | "takes">,
     private readonly given?: string,
     ca?: TidingsOptions["ca"],
   ) {
     super();
     const name = `${process.title} on ${hostname()}, process ${process.pid}`;
-    const part = { application: "", path, survive, takes: false };
+    const part = { application: "", takes: false, ...role };
     const seat = { nodes: urls.join(" "), isApart: false, linked: new Set<string>() };
     this.identity = { id: this.id, name, key, ...part, ...seat, judges: false };
     this.claim();
     this.all = urls.map((url) => new Link(url, this.identity, ca));
     for (const link of this.all) {
       link.on("up", () => this.up(link));
-      link.on("down", () => this.emit("down", link));
+      link.on("down", () => this.down(link));
       link.on("failed", (error) => this.emit("failed", error));
       link.on("word", (word) => this.heard(link, word));
     }
@@ -78,6 +82,7 @@ export class Links extends EventEmitter<Events> {
     for (const question of this.questions.values()) clearTimeout(question.timer);
     this.questions.clear();
     this.early = [];
+    this.setPrimary(undefined);
   }
 
   /** Has nodes that are linked from here on answer at this path, where clients of the application's port go. */
@@ -107,6 +112,36 @@ export class Links extends EventEmitter<Events> {
   /** What the server belongs to. Nodes of protocol 1 do not tell applications apart. */
   get application(): string {
     return this.protocol === 1 ? "" : this.identity.application;
+  }
+
+  /** Whether this server forwards live events to the clients that nodes hold for it. */
+  get deliversEvents(): boolean {
+    return this.identity.delivers;
+  }
+
+  /** How long a server of this application may be too busy to respond, in milliseconds. */
+  get busyTimeout(): number {
+    return this.identity.timeout;
+  }
+
+  /** Whether the primary link's node supports subscriptions to rooms. */
+  get hasSubscriptions(): boolean {
+    return this.primary?.hasSubscriptions ?? false;
+  }
+
+  /** Sends a message of protocol 3 on the primary link, or drops it if there is none that supports it. */
+  sendToPrimary(message: ToNode): void {
+    if (this.hasSubscriptions) this.primary?.say(message);
+  }
+
+  /** Writes what is waiting for the end of this turn. */
+  flush(): void {
+    for (const link of this.all) link.flush();
+  }
+
+  /** Resolves once the nodes have applied everything that was sent before. */
+  async sync(): Promise<void> {
+    await Promise.all(this.linked.map((link) => link.sync()));
   }
 
   /** From here on the process may end though there are links. */
@@ -143,6 +178,8 @@ export class Links extends EventEmitter<Events> {
     const q = (this.question += 1);
     const end = (): boolean => this.questions.delete(q);
     const timer = setTimeout(end, timeout ?? ANSWERS);
+    // The node reads only whole, non-negative numbers.
+    timeout = timeout === undefined ? undefined : Math.min(Math.max(Math.ceil(timeout) || 0, 0), 2 ** 31 - 1);
     timer.unref();
     this.questions.set(q, { counts: linked.length, clients: 0, counted, answered, timer });
     this.reach(linked, (link, reach) => link.say({ ask: { q, timeout, emit: { ...emit, ...reach } } }));
@@ -151,8 +188,7 @@ export class Links extends EventEmitter<Events> {
   /** Says something to another server, or to all others. */
   relay(to: string | null, body: Uint8Array): void {
     const word: ToNode = { relay: { to, body } };
-    const [first] = this.linked;
-    if (first) first.say(word);
+    if (this.primary) this.primary.say(word);
     else this.later(word);
   }
 
@@ -165,10 +201,11 @@ export class Links extends EventEmitter<Events> {
   }
 
   private reach(linked: Link[], say: (link: Link, reach: Reach) => void): void {
-    linked.forEach((link, nth) => {
-      const others = nth === 0 ? linked.slice(1) : [];
-      say(link, { near: nth > 0, skip: others.map((other) => other.node?.node ?? "") });
-    });
+    for (const link of linked) {
+      const near = link !== this.primary;
+      const others = near ? [] : linked.filter((other) => other !== link);
+      say(link, { near, skip: others.map((other) => other.node?.node ?? "") });
+    }
   }
 
   private later(word: ToNode): void {
@@ -176,8 +213,19 @@ export class Links extends EventEmitter<Events> {
   }
 
   private up(link: Link): void {
+    if (!this.primary) this.setPrimary(link);
     for (const word of this.early.splice(0)) link.say(word);
     this.emit("up", link);
+  }
+
+  private down(link: Link): void {
+    if (link === this.primary) this.setPrimary(this.linked[0]);
+    this.emit("down", link);
+  }
+
+  private setPrimary(link: Link | undefined): void {
+    this.primary = link;
+    this.emit("primary", link);
   }
 
   private heard(link: Link, word: FromNode): void {
@@ -185,7 +233,7 @@ export class Links extends EventEmitter<Events> {
       this.counted(word.count.q, word.count.n);
     } else if (word.ack) {
       this.questions.get(word.ack.q)?.answered(word.ack.p);
-    } else if (!(word.relay ?? word.lost) || link === this.linked[0]) {
+    } else if (!(word.relay ?? word.lost) || link === this.primary) {
       // What servers say to one another comes by each link.
       this.emit("word", link, word);
     }

@@ -56,3 +56,9 @@ export function nodes({ tidings }: Options): string[] {
 export function key(options: Options): string {
   return secret(options.key) || secret(process.env.TIDINGS_API_KEY);
 }
+
+/** How long Socket.IO's clients tolerate a server that is too busy to send a ping, in milliseconds. */
+export function busyTimeout({ pingInterval = 25_000, pingTimeout = 20_000 }: Partial<ServerOptions>): number {
+  const MAX_TIMEOUT_MS = 3_600_000;
+  return Math.min(Math.ceil(Number(pingInterval) + Number(pingTimeout)) || 0, MAX_TIMEOUT_MS);
+}

@@ -2,22 +2,21 @@ import type { Server as HttpServer } from "node:http";
 import type { Server as HttpsServer } from "node:https";
 import type { Http2SecureServer, Http2Server } from "node:http2";
 import { type DefaultEventsMap, type Namespace, Server as SocketServer, type ServerOptions } from "socket.io-stock";
-import { LinkAdapter, relayed } from "./adapter";
+import type { LinkAdapter } from "./adapter";
+import { Adapters } from "./adapters";
+import { isTidingsAdapter } from "./create-adapter";
 import { Engine } from "./engine";
 import { inside, type InsideServer } from "./internals";
 import type { Link } from "./link";
 import { Links } from "./links";
-import { key, nodes, type Options } from "./options";
-import { Keeper } from "./sockets";
+import { busyTimeout, key, nodes, type Options } from "./options";
+import { adopt, Keeper } from "./sockets";
 import type { FromNode } from "./words";
 
 type AnyHttpServer = HttpServer | HttpsServer | Http2SecureServer | Http2Server;
 /** What Socket.IO takes for a map of events; it does not export that. */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any
 type Events = Record<string, any>;
-
-/** How long nodes may say of a server that it is gone, after one of them has left; in milliseconds. */
-const FAREWELL = 1000;
 
 /** Longer than any client waits: nodes close those that ask for nothing. */
 const NEVER = 2 ** 31 - 1;
@@ -33,6 +32,7 @@ const portless = new WeakSet<object>();
 
 /** Engines of servers. One is needed while Socket.IO's constructor still runs. */
 const engines = new WeakMap<object, Engine>();
+const adaptersByEngine = new WeakMap<Engine, Adapters>();
 
 /**
  * Socket.IO's server. Its clients are connected to Tidings, which also sends what goes to rooms; several
@@ -52,9 +52,6 @@ export class Server<
     // As Socket.IO has it: null stands for a server that is attached later.
     const isServer = !(server instanceof Object) || "listen" in server;
     const own = isServer ? options : server;
-    if (own.adapter) {
-      process.emitWarning("an adapter was given: its rooms are not those of Tidings, which needs none");
-    }
     warn(own);
     super(isServer ? (server as HttpServer | number | undefined) : undefined, {
       ...own,
@@ -108,7 +105,8 @@ function setting(name: string, value: unknown): string {
 }
 
 function adapter(nsp: Namespace): LinkAdapter {
-  return new LinkAdapter(nsp, engineOf(nsp.server as unknown as SocketServer).links);
+  adopt(nsp);
+  return (adaptersByEngine.get(engineOf(nsp.server as unknown as SocketServer)) as Adapters).create(nsp);
 }
 
 /** The engine of a server, made when it is needed first. */
@@ -116,11 +114,16 @@ function engineOf(server: SocketServer): Engine {
   let engine = engines.get(server);
   if (!engine) {
     const options = server._opts as Options;
-    const part = { path: server.path(), survive: options.survive === true };
+    const survive = options.survive === true;
+    // With `survive`, clients must get broadcasts also while they have no server.
+    const delivers = Boolean(options.connectionStateRecovery) && !survive;
+    const part = { path: server.path(), survive, delivers, timeout: busyTimeout(options) };
     const links = new Links(nodes(options), key(options), part, options.application, options.ca);
     engine = new Engine(links, options);
     engines.set(server, engine);
-    listen(server, links);
+    const adapters = new Adapters(server, links);
+    adaptersByEngine.set(engine, adapters);
+    listen(engine, adapters);
   }
   return engine;
 }
@@ -136,41 +139,18 @@ function start(server: SocketServer): void {
   engine.start();
 }
 
-/** What is said of rooms and between servers goes to the namespaces. */
-function listen(server: SocketServer, links: Links): void {
+/** Applies the room changes that nodes make, and stores `socket.data` after a client's packets. */
+function listen(engine: Engine, adapters: Adapters): void {
   const keeper = new Keeper();
-  const spaces = inside(server)._nsps;
-  const adapterOf = (nsp: string): LinkAdapter | undefined => {
-    const found = spaces.get(nsp)?.adapter;
-    return found instanceof LinkAdapter ? found : undefined;
-  };
-  const touched = (link: Link, c: number): void => {
-    const connection = engineOf(server).find(link, c);
-    if (connection) keeper.touch(connection);
-  };
-  // Others may have taken this server for lost.
-  const announce = (): void => {
-    for (const nsp of spaces.keys()) adapterOf(nsp)?.init();
-  };
-  links.on("up", announce);
-  // A node that leaves says so of its servers. Those that have another are heard after that.
-  links.on("down", () => {
-    if (links.linked.length > 0) setTimeout(announce, FAREWELL).unref();
-    else for (const nsp of spaces.keys()) adapterOf(nsp)?.alone();
-  });
-  links.on("word", (link: Link, word: FromNode) => {
+  engine.links.on("word", (link: Link, word: FromNode) => {
     const about = word.join ?? word.leave;
     if (about) {
-      const socket = engineOf(server).find(link, about.c)?.sockets.get(about.nsp);
-      if (socket) adapterOf(about.nsp)?.changed(socket.id, about.rooms, word.join !== undefined);
-    } else if (word.relay) {
-      const message = relayed(word.relay.body, links.application);
-      if (message) adapterOf(message.nsp)?.onMessage(message);
-    } else if (word.lost) {
-      for (const nsp of spaces.keys()) adapterOf(nsp)?.lost(word.lost.id);
+      const socket = engine.find(link, about.c)?.sockets.get(about.nsp);
+      if (socket) adapters.find(about.nsp)?.applyRoomChange(socket.id, about.rooms, word.join !== undefined);
     } else {
       const client = word.packet ?? word.connect;
-      if (client) touched(link, client.c);
+      const connection = client && engine.find(link, client.c);
+      if (connection) keeper.touch(connection);
     }
   });
 }
@@ -202,6 +182,20 @@ Object.defineProperty(Server.prototype, "of", {
     awaited(nsp, engineOf(this).links);
     return nsp;
   },
+});
+
+// Both the option and the method come by here.
+Object.defineProperty(Server.prototype, "adapter", {
+  value(this: SocketServer, ...given: unknown[]): unknown {
+    // This server has that adapter built in.
+    if (isTidingsAdapter(given[0])) return this.adapter() ? this : this.adapter(adapter as never);
+    if (given.length > 0 && given[0] !== adapter) {
+      process.emitWarning("an adapter was given: its rooms are not those of Tidings, which needs none");
+    }
+    return Reflect.apply(SocketServer.prototype.adapter, this, given);
+  },
+  writable: true,
+  configurable: true,
 });
 
 // Socket.IO makes its engine here; the method is private, so it is replaced where types do not look.

@@ -1,15 +1,13 @@
 import { decode, encode } from "@msgpack/msgpack";
 import { type Namespace, Socket } from "socket.io-stock";
 import type { Session } from "socket.io-adapter";
-import type { Connection } from "./connection";
+import { LinkAdapter } from "./adapter";
+import { Connection } from "./connection";
 import { inside, type InsideClient, type SocketClass } from "./internals";
 import type { Entrant } from "./words";
 
 /** How soon `socket.data` is kept after something came from its client, in milliseconds. */
 const KEEP = 100;
-
-/** Namespaces where somebody wants to see what is sent. */
-export const watched = new WeakSet<Namespace>();
 
 /** Socket.IO's socket, which also knows whose it is. */
 export class LinkedSocket extends Socket {
@@ -17,12 +15,12 @@ export class LinkedSocket extends Socket {
   user: string | undefined;
 
   override onAnyOutgoing(listener: (...args: unknown[]) => void): this {
-    watched.add(this.nsp as unknown as Namespace);
+    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.hasOutgoingListeners = true;
     return super.onAnyOutgoing(listener);
   }
 
   override prependAnyOutgoing(listener: (...args: unknown[]) => void): this {
-    watched.add(this.nsp as unknown as Namespace);
+    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.hasOutgoingListeners = true;
     return super.prependAnyOutgoing(listener);
   }
 }
@@ -35,23 +33,26 @@ export function adopt(nsp: Namespace): void {
   const space = inside(nsp);
   // A client may answer another server than the one that asked: their questions must not share numbers.
   space._ids = Math.floor(Math.random() * 2 ** 30);
+  const createInProcess = space._createSocket.bind(nsp);
   space._createSocket = async (client: InsideClient, auth: Record<string, unknown>): Promise<Socket> => {
     const connection = client.conn;
+    if (!(connection instanceof Connection)) return createInProcess(client, auth);
+    const adapter = nsp.adapter instanceof LinkAdapter ? nsp.adapter : undefined;
     const entrant = connection.entrants.get(nsp.name);
     connection.entrants.delete(nsp.name);
     const known = entrant && earlier(entrant);
     const session = known ?? (entrant && (await restored(nsp, auth)));
+    // A restored socket joins its rooms in the constructor.
+    if (session) adapter?.memberships.addNodeSocket(session.sid, connection, session.sid === entrant?.sid);
     const made = new (LinkedSocket as unknown as SocketClass)(nsp, client, auth, session ?? undefined);
     const socket = made as LinkedSocket;
     if (entrant && !session) inside(socket as Socket).id = entrant.sid;
+    if (!session) adapter?.memberships.addNodeSocket(socket.id, connection, entrant !== undefined);
+    if (entrant && known) adapter?.applyRoomChange(socket.id, entrant.rooms, true);
     // Behind a proxy, the request's own connection does not show that. An application can have removed the request.
     if (connection.request) socket.handshake.secure = connection.opened.secure;
     socket.user = entrant?.user ?? undefined;
     connection.sockets.set(nsp.name, socket as Socket);
-    if (session && !known) {
-      const rooms = session.rooms.filter((room) => room !== session.sid);
-      connection.link.say({ join: { c: connection.opened.c, nsp: nsp.name, rooms } });
-    }
     return socket as Socket;
   };
 }
@@ -60,10 +61,10 @@ export function adopt(nsp: Namespace): void {
 function earlier(entrant: Entrant): Session | undefined {
   if (!entrant.resumed && !entrant.recovered) return undefined;
   const data = entrant.data ? decode(entrant.data) : {};
-  return { sid: entrant.sid, pid: "", rooms: entrant.rooms, data, missedPackets: [] };
+  return { sid: entrant.sid, pid: "", rooms: [], data, missedPackets: [] };
 }
 
-/** A client that this server can recover by itself, with `connectionStateRecovery`. */
+/** A client that the application can recover, with `connectionStateRecovery`. */
 async function restored(nsp: Namespace, auth: Record<string, unknown>): Promise<Session | undefined> {
   const { pid, offset } = auth;
   if (!nsp.server._opts.connectionStateRecovery) return undefined;

@@ -10,6 +10,8 @@ export interface Hello {
   protocol: number;
   node: string;
   version: string;
+  /** Whether the clients of linked namespaces need a session, which only the node can check. Since protocol 3. */
+  authenticates?: boolean;
   public: {
     port: number;
     path: string;
@@ -57,6 +59,26 @@ export interface Entrant {
   data: Uint8Array | null;
 }
 
+/** An event for a room that this server has subscribed to. With `q`, the node collects acknowledgements. */
+export interface RoomEvent extends Emit {
+  q: number | null;
+  /** The emit's id, which is the same on every node. */
+  id: string;
+}
+
+/** What an action does to the sockets that it selects. */
+export interface SocketChange {
+  join?: string[] | null;
+  leave?: string[] | null;
+  disconnect?: "namespace" | "connection" | null;
+}
+
+/** An action on the members of rooms. */
+export type Action = SocketChange & Pick<Emit, "nsp" | "rooms" | "except">;
+
+/** A backend's action on the members of a room that this server has subscribed to. */
+export type RoomAction = Action & { q: number };
+
 /** What the node says. */
 export interface FromNode {
   hello?: Hello;
@@ -73,6 +95,9 @@ export interface FromNode {
   ack?: { q: number; p: Packet };
   relay?: { from: string; body: Uint8Array };
   lost?: { id: string };
+  event?: RoomEvent;
+  action?: RoomAction;
+  synced?: { q: number };
 }
 
 /** An event for rooms; for everybody in the namespace, if there are none. */
@@ -100,6 +125,10 @@ export interface Part {
   survive: boolean;
   /** Whether it takes clients yet. */
   takes: boolean;
+  /** Whether it forwards live events to its clients itself. Since protocol 3, like the next field. */
+  delivers: boolean;
+  /** How long it may be too busy to answer the node, in milliseconds. */
+  timeout: number;
 }
 
 /** What is said to the node. */
@@ -116,11 +145,17 @@ export type ToNode =
   | { emit: Emit & Reach }
   | { ask: { q: number; timeout?: number; emit: Emit & Reach } }
   | { relay: { to: string | null; body: Uint8Array } }
+  | { subscribe: { nsp: string; rooms: string[] } }
+  | { unsubscribe: { nsp: string; rooms: string[] } }
+  | { recipients: { q: number; sids: string[] } }
+  | { ack: { q: number; sid: string; p: Packet } }
+  | { action: Action }
+  | { sync: { q: number } }
   | { done: { n: number } }
   | { bye: Record<string, never> };
 
 /** The protocol that is spoken here. */
-export const PROTOCOL = 2;
+export const PROTOCOL = 3;
 
 /** Bytes as Socket.IO hands them to applications, without a copy. */
 export function buffer(bytes: Uint8Array): Buffer {

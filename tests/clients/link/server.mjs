@@ -6,7 +6,7 @@ import { installed } from "./installed.mjs";
 
 const { Server } = await installed();
 const [name, urls] = process.argv.slice(2);
-const io = new Server({ tidings: urls, survive: true });
+const io = new Server({ tidings: urls, survive: true, ...JSON.parse(process.env.SERVER_OPTIONS ?? "{}") });
 const say = (...words) => console.log(...words);
 
 io.engine.on("linked", () => say("linked"));

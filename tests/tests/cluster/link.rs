@@ -1,6 +1,8 @@
 //! Tests of Socket.IO servers linked to the nodes of a cluster.
 
-use tidings_tests::{ClientScript, ClusterBuilder, RunningCluster, RunningScript, node::API_KEY};
+use tidings_tests::{
+    ClientScript, ClusterBuilder, RunningCluster, RunningScript, cases, node::API_KEY,
+};
 
 const LINKED_NAMESPACE_CONFIG: &str = "[[namespaces]]\nname = '/'\nlinked = true\n";
 
@@ -58,4 +60,24 @@ async fn servers_linked_to_all_nodes_survive_node_crash() {
     client.send_line("stop").await;
     let summary = client.wait_for_line("missing").await;
     assert!(summary.starts_with("0 again 0 drops 0 ids 1"), "{summary}");
+}
+
+/// Runs a script of `clients/adapter` against two nodes.
+async fn run_adapter_script(name: &str) {
+    let channels = "[channels.kept]\nrooms = ['kept:{of}']\nclass = 'recoverable'\n\
+                    [channels.latest]\nrooms = ['latest:{of}']\nclass = 'conflated'\n";
+    let cluster = ClusterBuilder::with_nodes(["a", "b"])
+        .with_toml_tables(&format!("{LINKED_NAMESPACE_CONFIG}{channels}"))
+        .with_config_value("auth.mode", "backend")
+        .start()
+        .await;
+    let urls = [cluster["a"].private_url(), cluster["b"].private_url()];
+    let script = ClientScript::javascript(name).args(urls.iter().map(String::as_str));
+    script.env("TIDINGS_API_KEY", API_KEY).run().await;
+}
+
+cases! {
+    broadcasts_and_requests_cross_servers_and_nodes: run_adapter_script("adapter/broadcasts.mjs"),
+    backends_reach_clients_that_servers_hold: run_adapter_script("adapter/backends.mjs"),
+    clients_recover_on_a_server_of_another_node: run_adapter_script("adapter/recovery.mjs"),
 }

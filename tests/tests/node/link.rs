@@ -42,7 +42,13 @@ fn build_node_with_linked_namespaces() -> NodeBuilder {
 
 /// Starts a Socket.IO server called `name` and waits until it is linked to the nodes at `urls`.
 async fn start_linked_server(name: &str, urls: &str) -> RunningScript {
+    start_linked_server_with(name, urls, json!({})).await
+}
+
+/// Like `start_linked_server`, with further options for the server.
+async fn start_linked_server_with(name: &str, urls: &str, options: Value) -> RunningScript {
     let script = ClientScript::javascript("link/server.mjs")
+        .env("SERVER_OPTIONS", &options.to_string())
         .arg(name)
         .arg(urls);
     let mut server = script.env("TIDINGS_API_KEY", API_KEY).start();
@@ -177,10 +183,27 @@ async fn servers_track_other_linked_servers() {
 }
 
 #[tokio::test]
+async fn busy_server_keeps_its_link_and_clients() {
+    let node = build_node_with_linked_namespaces().start().await;
+    let mut server = start_linked_server("one", &node.private_url()).await;
+    let mut client = connect_client(&node).await;
+    // Longer than the minimum timeouts of both the node and the package.
+    server.send_line("hang 13000").await;
+    server.wait_for_line("awake").await;
+    client.send(r#"421["echo","hi"]"#).await;
+    expect_packet(&mut client, r#"431["hi"]"#).await;
+    server.send_line("close").await;
+    let reason = server.wait_for_line("disconnect nobody").await;
+    assert_eq!(reason.trim(), "server shutting down");
+}
+
+#[tokio::test]
 async fn hung_server_triggers_failover() {
     let node = build_node_with_linked_namespaces().start().await;
     let url = node.private_url();
-    let mut one = start_linked_server("one", &url).await;
+    // A server counts as hung after the sum of these.
+    let heartbeat = json!({ "pingInterval": 5000, "pingTimeout": 5000 });
+    let mut one = start_linked_server_with("one", &url, heartbeat).await;
     let mut client = start_event_counting_client(&node).await;
     let mut two = start_linked_server("two", &url).await;
     one.send_line("hang 14000").await;
@@ -484,6 +507,23 @@ cases! {
     servers_in_one_process_have_separate_clients: run_script_against_new_node("link/applications.mjs"),
     frameworks_create_servers_unchanged: run_script_against_new_node("link/frameworks.mjs"),
     server_processes_exit_and_report_errors: run_script_against_new_node("link/process.mjs"),
+}
+
+#[tokio::test]
+async fn adapter_works_in_namespaces_that_the_node_does_not_serve() {
+    let tables = "[[namespaces]]\nname = '/news'\n";
+    let node = NodeBuilder::new().toml_tables(tables).start().await;
+    let url = node.private_url();
+    let script = ClientScript::javascript("adapter/broadcasts.mjs").args([&*url, &url]);
+    let script = script.env("ONLY", "a process gets only");
+    script.env("TIDINGS_API_KEY", API_KEY).run().await;
+}
+
+#[tokio::test]
+async fn clients_recover_on_another_server() {
+    let node = build_node_with_linked_namespaces().start().await;
+    let url = node.private_url();
+    run_script_with_api_key("adapter/recovery.mjs", &[&url, &url]).await;
 }
 
 #[tokio::test]

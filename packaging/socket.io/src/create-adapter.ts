@@ -1,0 +1,80 @@
+import type { Adapter } from "socket.io-adapter";
+import type { Namespace, Server } from "socket.io-stock";
+import { Adapters } from "./adapters";
+import { Links } from "./links";
+import { busyTimeout, key, nodes, type TidingsOptions } from "./options";
+
+/** Options of `createAdapter`. */
+export interface AdapterOptions extends Pick<TidingsOptions, "tidings" | "key" | "ca"> {
+  /** Servers with the same application name share their rooms. By default, all servers on the same nodes do. */
+  application?: string;
+  /** Milliseconds to wait for other servers in `fetchSockets` and `serverSideEmit`. Defaults to 5000. */
+  requestsTimeout?: number;
+}
+
+/** What `io.adapter()` and the option `adapter` accept. The namespace's type belongs to the application's Socket.IO. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any
+export type AdapterFactory = (nsp: any) => Adapter;
+
+const factories = new WeakSet<object>();
+
+/**
+ * Returns an adapter for an unmodified Socket.IO server. The clients stay in the process, and Tidings carries broadcasts
+ * and requests between the processes.
+ */
+export function createAdapter(options: AdapterOptions = {}): AdapterFactory {
+  if ("duplicate" in options) {
+    throw new TypeError("createAdapter takes no Redis clients; call it without arguments, or with { tidings, key }");
+  }
+  const urls = nodes(options);
+  const servers = new WeakMap<Server, (nsp: Namespace) => Adapter>();
+  // Socket.IO calls this with `new`, which an arrow function does not allow.
+  function factory(nsp: Namespace): Adapter {
+    const server = nsp.server as unknown as Server;
+    const create = servers.get(server) ?? linkServer(server, urls, options);
+    servers.set(server, create);
+    return create(nsp);
+  }
+  factories.add(factory);
+  return factory;
+}
+
+/** Returns whether a value came from `createAdapter`. */
+export function isTidingsAdapter(value: unknown): boolean {
+  return typeof value === "function" && factories.has(value);
+}
+
+/** Links a server to the nodes until it is closed, and returns the function that creates its adapters. */
+function linkServer(server: Server, urls: string[], options: AdapterOptions): (nsp: Namespace) => Adapter {
+  const role = { path: "", survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
+  const links = new Links(urls, key(options), role, options.application ?? "", options.ca);
+  const adapters = new Adapters(server, links, options.requestsTimeout);
+  const reported = new Set<string>();
+  const report = (error: Error): void => {
+    if (reported.has(error.message)) return;
+    reported.add(error.message);
+    const adapter = adapters.find("/");
+    if (adapter && adapter.listenerCount("error") > 0) adapter.emit("error", error);
+    else process.emitWarning(`not linked to Tidings: ${error.message}`, { code: "TIDINGS_LINK" });
+  };
+  // The application has no client that it could close, so the link must not outlive the HTTP server.
+  const releaseIfAttached = (): void => server.engine && links.release();
+  setImmediate(releaseIfAttached);
+  links.on("failed", (error) => {
+    releaseIfAttached();
+    report(error);
+  });
+  links.on("up", (link) => {
+    releaseIfAttached();
+    reported.clear();
+    if (link.hasSubscriptions) adapters.find("/")?.emit("linked", link.url);
+    else report(new Error(`the node at ${new URL(link.url).origin} is too old for the adapter; upgrade it`));
+  });
+  links.open();
+  return (nsp) => {
+    const adapter = adapters.create(nsp);
+    // `io.close()` closes every adapter. Other namespaces can also be closed one by one.
+    if (nsp.name === "/") adapter.close = () => links.close();
+    return adapter;
+  };
+}

@@ -1,0 +1,70 @@
+import type { Room, SocketId } from "socket.io-adapter";
+import type { Connection } from "./connection";
+import type { Delivery, LocalDelivery } from "./local-delivery";
+import { type RoomNames, SERVER_DELIVERY } from "./room-names";
+
+/** A socket whose connection a node holds. */
+interface NodeSocket {
+  connection: Connection;
+  delivery: Delivery;
+  /** Whether the node has assigned the socket's id, and therefore finds the socket by it without a room. */
+  hasNodeId: boolean;
+  hasJoined: boolean;
+}
+
+/** Mirrors the rooms of a namespace's sockets to wherever their broadcasts are delivered: nodes, or this process. */
+export class Memberships {
+  private readonly nodeSockets = new Map<SocketId, NodeSocket>();
+
+  /** With `logsEvents`, this process needs the events of all sockets, also of those that nodes serve. */
+  constructor(
+    private readonly nsp: string,
+    private readonly names: RoomNames,
+    private readonly local: LocalDelivery,
+    private readonly logsEvents: boolean,
+  ) {}
+
+  /** Registers a socket that a node holds, before it joins a room. All others are held by this process. */
+  addNodeSocket(id: SocketId, connection: Connection, hasNodeId: boolean): void {
+    const delivery = connection.link.deliversEvents ? "link" : "node";
+    this.nodeSockets.set(id, { connection, delivery, hasNodeId, hasJoined: false });
+  }
+
+  deliveryOf(id: SocketId): Delivery {
+    return this.nodeSockets.get(id)?.delivery ?? "process";
+  }
+
+  join(id: SocketId, rooms: Room[]): void {
+    const keys = rooms.map((room) => this.names.key(room));
+    this.joinLocally(id, keys);
+    const socket = this.nodeSockets.get(id);
+    if (!socket) return;
+    const joined = keys.filter((key) => key !== id || !socket.hasNodeId);
+    if (!socket.hasJoined) joined.push(...this.names.implicitKeys, ...(socket.delivery === "link" ? [SERVER_DELIVERY] : []));
+    socket.hasJoined = true;
+    if (joined.length > 0) socket.connection.link.say({ join: { c: socket.connection.opened.c, nsp: this.nsp, rooms: joined } });
+  }
+
+  leave(id: SocketId, room: Room): void {
+    const key = this.names.key(room);
+    this.local.leave(id, key);
+    const connection = this.nodeSockets.get(id)?.connection;
+    connection?.link.say({ leave: { c: connection.opened.c, nsp: this.nsp, rooms: [key] } });
+  }
+
+  /** Applies a change that the socket's node has made already. */
+  applyFromNode(id: SocketId, keys: string[], hasJoined: boolean): void {
+    if (hasJoined) this.joinLocally(id, keys.filter((key) => key !== SERVER_DELIVERY));
+    else for (const key of keys) this.local.leave(id, key);
+  }
+
+  remove(id: SocketId): void {
+    this.local.remove(id);
+    this.nodeSockets.delete(id);
+  }
+
+  private joinLocally(id: SocketId, keys: string[]): void {
+    const delivery = this.deliveryOf(id);
+    if (delivery !== "node" || this.logsEvents) this.local.join(id, keys, delivery);
+  }
+}
