@@ -1,6 +1,7 @@
 """The application that stands for Socket.IO, its clients in Tidings by one changed import."""
 
 import os
+from pathlib import Path
 
 from .. import install
 from ..paths import BUILD, TARGET
@@ -52,6 +53,29 @@ class LinkedSocketIo(Several):
         self.begin(_Application, node=self.begin(_Node))
         # Clients come to the last.
         self.members.reverse()
+
+
+class ProxiedSocketIo(LinkedSocketIo):
+    """Clients connect to the application's own port. Only the application's CPU time counts."""
+
+    name = "socket.io, own port"
+
+    def gather(self) -> None:
+        self.begin(_Application, node=self.begin(_Node))
+
+    @property
+    def beside(self) -> list[int]:
+        return []
+
+
+class DirectSocketIo(ProxiedSocketIo):
+    """Clients connect to the node. Only the application's CPU time counts."""
+
+    name = "socket.io, node's port"
+
+    def start(self, folder: Path) -> None:
+        super().start(folder)
+        self.target = self.members[0].target
 
 
 class _Relay(Peer):

@@ -2,14 +2,23 @@
 processes with Redis."""
 
 from ..figures import CPU_PER_DELIVERY, FANOUT, quantile
-from ..load import fanout
+from ..load import connect, fanout
 from ..model import Bar, Scenario, entries
-from ..servers import LinkedSocketIo, RelayedSocketIo, SocketIo, SocketIoPair
+from ..servers import (
+    DirectSocketIo,
+    LinkedSocketIo,
+    ProxiedSocketIo,
+    RelayedSocketIo,
+    SocketIo,
+    SocketIoPair,
+)
 from ..session import Session
+from .connect import CONCURRENCY, CPU
 
 OURS = LinkedSocketIo.name
 ALL = (LinkedSocketIo, SocketIo, SocketIoPair)
 ASKING = 5
+CONNECTING = 5000
 ACK_P50 = quantile("ack_us", "p50", "ack p50 ms", drawn=True)
 
 
@@ -18,6 +27,7 @@ def suite(session: Session) -> None:
     session.measure(answers(session.seconds))
     session.measure(busy_answers(session.seconds))
     session.measure(broadcasts(session.seconds))
+    session.measure(connects())
 
 
 def answers(seconds: float) -> Scenario:
@@ -50,6 +60,19 @@ def _asking(title: str, seconds: float, every_ms: int, *bars: Bar) -> Scenario:
             "probes": ASKING,
             "probe-interval-ms": every_ms,
         },
+    )
+
+
+def connects() -> Scenario:
+    """The application's CPU time for a WebSocket connect, without the node's."""
+    of = "application's CPU per connect at its own port, of Socket.IO's"
+    return Scenario(
+        f"{CONNECTING:,} clients connect and subscribe: the application's CPU",
+        connect,
+        entries(ProxiedSocketIo, DirectSocketIo, SocketIo),
+        (CPU,),
+        (Bar(of, CPU, 1.0, SocketIo.name, entry=ProxiedSocketIo.name),),
+        {"clients": CONNECTING, "concurrency": CONCURRENCY},
     )
 
 
