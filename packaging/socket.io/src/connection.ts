@@ -155,7 +155,8 @@ export class Connection extends EventEmitter {
       this.packet = [data];
       this.missing = /^[56]/.test(data) ? Number.parseInt(data.slice(1), 10) : 0;
     } else if (this.packet) {
-      this.packet.push(data);
+      // MessagePack would encode an `ArrayBuffer` as an empty map, for which a node ends the link.
+      this.packet.push(data instanceof ArrayBuffer ? new Uint8Array(data) : data);
       this.missing -= 1;
     }
     if (this.packet && this.missing <= 0) {
