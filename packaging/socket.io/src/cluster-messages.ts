@@ -58,14 +58,21 @@ function toPlain(value: unknown, ancestors: unknown[]): unknown {
   const json: unknown = "toJSON" in value && typeof value.toJSON === "function" ? value.toJSON() : value;
   if (json !== value) return toPlain(json, inner);
   if (Array.isArray(value)) return value.map((item) => toPlain(item, inner));
-  // The decoder rejects the key `__proto__`, which a client can put into its handshake.
-  const entries = Object.entries(value).filter(([key]) => key !== "__proto__");
-  return Object.fromEntries(entries.map(([key, item]) => [key, toPlain(item, inner)]));
+  return Object.fromEntries(Object.entries(value).map(([key, item]) => [escapeKey(key), toPlain(item, inner)]));
 }
 
 function withBuffers(value: unknown): unknown {
   if (value instanceof Uint8Array) return buffer(value);
   if (Array.isArray(value)) return value.map(withBuffers);
   if (value === null || typeof value !== "object" || value instanceof Date) return value;
-  return Object.fromEntries(Object.entries(value).map(([key, item]) => [key, withBuffers(item)]));
+  return Object.fromEntries(Object.entries(value).map(([key, item]) => [unescapeKey(key), withBuffers(item)]));
+}
+
+/** The decoder rejects the key `__proto__`, which a client can put into its handshake. It gets one more underscore. */
+function escapeKey(key: string): string {
+  return /^_{2,}proto__$/.test(key) ? `_${key}` : key;
+}
+
+function unescapeKey(key: string): string {
+  return /^_{3,}proto__$/.test(key) ? key.slice(1) : key;
 }
