@@ -12,7 +12,7 @@ import { type DataPacket, PacketCodec } from "./packet-codec";
 import { Recovery, type SavedSession } from "./recovery";
 import { decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
 import { Subscriptions } from "./subscriptions";
-import type { Packet, RoomAction, SocketChange } from "./words";
+import type { Packet, RoomAction, RoomEvent, SocketChange } from "./words";
 
 /** `BroadcastOptions` in a message to other servers. */
 interface Selection {
@@ -49,7 +49,7 @@ export class LinkAdapter extends Adapter {
   /** Callbacks for the acknowledgements of events that go from server to server. */
   readonly ackRequests = new Map<number, (...args: unknown[]) => void>();
   /** Whether a socket that a node serves has a listener for `onAnyOutgoing`. */
-  hasOutgoingListeners = false;
+  private hasOutgoingListeners = false;
   private readonly context: AdapterContext;
   private readonly subscriptions: Subscriptions;
   private readonly recovery: Recovery | undefined;
@@ -196,6 +196,24 @@ export class LinkAdapter extends Adapter {
   onPrimaryChanged(hadOtherServers: boolean): void {
     if (hadOtherServers) this.recovery?.log.clear();
     this.subscriptions.resend();
+  }
+
+  /** Prepares for a socket's listeners of `onAnyOutgoing`. */
+  observeOutgoing(socket: Socket): void {
+    this.hasOutgoingListeners = true;
+    this.memberships.observe(socket.id, socket.rooms);
+  }
+
+  /** Handles an event that another server or a backend has sent to a subscribed room. */
+  receive(event: RoomEvent): void {
+    this.broadcaster.receive(event);
+    if (!this.hasOutgoingListeners) return;
+    const { codec, local } = this.context;
+    let packet: DataPacket | undefined;
+    local.forEachServedByNode(event, (socket) => {
+      packet ??= { type: PacketType.EVENT, data: codec.decode(event.p) };
+      inside(socket).notifyOutgoingListeners(packet);
+    });
   }
 
   /** Applies a backend's action to the sockets that this process holds. */

@@ -22,7 +22,7 @@ export class Adapters {
       const message = event ?? action;
       if (!message) return;
       const adapter = this.find(message.nsp);
-      if (adapter && event) adapter.broadcaster.receive(event);
+      if (adapter && event) adapter.receive(event);
       else if (adapter && action) adapter.applyAction(action);
       else if (typeof message.q === "number") link.say({ recipients: { q: message.q, sids: [] } });
     });

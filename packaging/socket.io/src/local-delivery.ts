@@ -102,6 +102,13 @@ export class LocalDelivery {
     return ids;
   }
 
+  /** Calls `action` for each socket of this index that the node has served itself. */
+  forEachServedByNode({ rooms, except }: Target, action: (socket: Socket) => void): void {
+    const excluded = new Set(except).add(`${GROUP}process`);
+    if (excluded.has(SERVER_DELIVERY)) excluded.add(`${GROUP}link`);
+    forEachSocket(this.index, { rooms: new Set(rooms.length > 0 ? rooms : [WHOLE_NAMESPACE]), except: excluded }, action);
+  }
+
   /** Leaves out the sockets that the node has served: those with delivery `link`, too, unless the target excludes them. */
   private select({ rooms, except }: Target): BroadcastOptions {
     const excluded = new Set(except).add(`${GROUP}node`);

@@ -10,6 +10,8 @@ interface NodeSocket {
   /** Whether the node has assigned the socket's id, and therefore finds the socket by it without a room. */
   hasNodeId: boolean;
   hasJoined: boolean;
+  /** Whether the socket has a listener for `onAnyOutgoing`, which must also see the events of other senders. */
+  isObserved: boolean;
 }
 
 /** Mirrors the rooms of a namespace's sockets to wherever their broadcasts are delivered: nodes, or this process. */
@@ -27,7 +29,7 @@ export class Memberships {
   /** Registers a socket that a node holds, before it joins a room. All others are held by this process. */
   addNodeSocket(id: SocketId, connection: Connection, hasNodeId: boolean): void {
     const delivery = connection.link.deliversEvents ? "link" : "node";
-    this.nodeSockets.set(id, { connection, delivery, hasNodeId, hasJoined: false });
+    this.nodeSockets.set(id, { connection, delivery, hasNodeId, hasJoined: false, isObserved: false });
   }
 
   deliveryOf(id: SocketId): Delivery {
@@ -58,6 +60,14 @@ export class Memberships {
     else for (const key of keys) this.local.leave(id, key);
   }
 
+  /** Subscribes to the rooms of a socket that a node serves, now and as it joins more. */
+  observe(id: SocketId, rooms: Iterable<Room>): void {
+    const socket = this.nodeSockets.get(id);
+    if (!socket || socket.isObserved) return;
+    socket.isObserved = true;
+    this.joinLocally(id, Array.from(rooms, (room) => this.names.key(room)));
+  }
+
   remove(id: SocketId): void {
     this.local.remove(id);
     this.nodeSockets.delete(id);
@@ -65,6 +75,6 @@ export class Memberships {
 
   private joinLocally(id: SocketId, keys: string[]): void {
     const delivery = this.deliveryOf(id);
-    if (delivery !== "node" || this.logsEvents) this.local.join(id, keys, delivery);
+    if (delivery !== "node" || this.logsEvents || this.nodeSockets.get(id)?.isObserved) this.local.join(id, keys, delivery);
   }
 }

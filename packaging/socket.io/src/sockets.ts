@@ -15,12 +15,12 @@ export class LinkedSocket extends Socket {
   user: string | undefined;
 
   override onAnyOutgoing(listener: (...args: unknown[]) => void): this {
-    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.hasOutgoingListeners = true;
+    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.observeOutgoing(this as Socket);
     return super.onAnyOutgoing(listener);
   }
 
   override prependAnyOutgoing(listener: (...args: unknown[]) => void): this {
-    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.hasOutgoingListeners = true;
+    if (this.nsp.adapter instanceof LinkAdapter) this.nsp.adapter.observeOutgoing(this as Socket);
     return super.prependAnyOutgoing(listener);
   }
 }
