@@ -6,14 +6,11 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::alphabet;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 
-use super::DecodeError;
-use super::frame::Frame;
+use super::{DecodeError, frame::Frame, lenient_base64};
 
 /// A bare Engine.IO message, without Socket.IO framing.
 #[derive(Clone, Debug)]
@@ -30,12 +27,6 @@ pub const MAX_PACKETS_PER_POLL_RESPONSE: usize = 16;
 
 /// Separates the packets of a polling payload.
 const PACKET_SEPARATOR: char = '\u{1e}';
-
-/// Base64 with optional padding when decoding, since clients differ on it.
-const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// One Engine.IO packet from a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -65,7 +56,7 @@ pub enum Packet<'a> {
 ///
 /// # Errors
 ///
-/// [`DecodeError::EmptyPacket`], [`DecodeError::UnknownEnginePacketType`] or [`DecodeError::InvalidBase64`].
+/// [`DecodeError::EmptyPacket`] or [`DecodeError::UnknownEnginePacketType`].
 pub fn decode_text_packet(text: &str) -> Result<Packet<'_>, DecodeError> {
     let mut chars = text.chars();
     let kind = chars.next().ok_or(DecodeError::EmptyPacket)?;
@@ -78,12 +69,7 @@ pub fn decode_text_packet(text: &str) -> Result<Packet<'_>, DecodeError> {
         '4' => Packet::Message(data),
         '5' => Packet::Upgrade,
         '6' => Packet::Noop,
-        'b' => Packet::Binary(
-            LENIENT_BASE64
-                .decode(data)
-                .map_err(|_| DecodeError::InvalidBase64)?
-                .into(),
-        ),
+        'b' => Packet::Binary(lenient_base64::decode(data).into()),
         _ => return Err(DecodeError::UnknownEnginePacketType),
     })
 }
@@ -157,7 +143,7 @@ fn write_polling_packet(frame: &Frame, body: &mut BytesMut) {
     body.put_u8(b'b');
     let start = body.len();
     body.resize(start + polling_encoded_len(frame) - 1, 0);
-    LENIENT_BASE64
+    BASE64_STANDARD
         .encode_slice(frame.payload(), &mut body[start..])
         .expect("the buffer has the exact base64 length");
 }
@@ -253,21 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn decodes_binary_with_or_without_padding() {
+    fn decodes_binary_leniently() {
         let bytes = Bytes::from_static(&[1, 2, 3, 4]);
         assert_eq!(
             decode_text_packet("bAQIDBA=="),
             Ok(Packet::Binary(bytes.clone()))
         );
-        assert_eq!(decode_text_packet("bAQIDBA"), Ok(Packet::Binary(bytes)));
-        assert_eq!(decode_text_packet("b"), Ok(Packet::Binary(Bytes::new())));
-        for text in ["b!", "bA", "bAQID BA==", "bAQ€="] {
-            assert_eq!(
-                decode_text_packet(text),
-                Err(DecodeError::InvalidBase64),
-                "{text}"
-            );
+        for text in ["bAQIDBA", "bAQID\nBA==\n"] {
+            assert_eq!(decode_text_packet(text), Ok(Packet::Binary(bytes.clone())));
         }
+        assert_eq!(decode_text_packet("b"), Ok(Packet::Binary(Bytes::new())));
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod arbitrary;
 pub mod engine;
 pub mod frame;
 mod json;
+mod lenient_base64;
 pub mod poll_response;
 pub mod reason;
 pub mod socket;
@@ -40,9 +41,6 @@ pub enum DecodeError {
     /// The first character is not an Engine.IO packet type.
     #[error("engine packet type is unknown, must be 0 to 6 or b")]
     UnknownEnginePacketType,
-    /// The data after the `b` prefix is not valid base64.
-    #[error("binary packet is not valid base64")]
-    InvalidBase64,
     /// The first character of a message is not a Socket.IO packet type.
     #[error("packet type is unknown, must be 0 to 6")]
     UnknownSocketPacketType,
