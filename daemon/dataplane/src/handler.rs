@@ -144,8 +144,11 @@ pub struct Handshake {
     #[serde(default)]
     #[serde(rename = "reads_all")]
     pub accepts_unlimited_poll_packets: bool,
-    /// The request's `Cookie` headers.
+    /// The request's `Cookie` headers, unless its origin may not use them.
     pub cookie: Option<String>,
+    /// Whether the client's origin is unchecked, so that only a linked server may admit it.
+    #[serde(skip)]
+    pub is_limited_to_linked_namespaces: bool,
     /// Whether the client accepts recovery; `?recovery=0` opts out.
     #[serde(rename = "recovery")]
     pub accepts_recovery: bool,

@@ -136,7 +136,9 @@ pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
             client_ip_header: config.http.client_ip_header.clone(),
         },
         expects_proxy_protocol: config.http.proxy_protocol,
-        origin_policy: OriginPolicy::new(origins),
+        origin_policy: OriginPolicy::new(origins).with_auth_left_to_linked_servers(
+            config.is_auth_left_to_linked_server() || config.auth.mode == AuthMode::None,
+        ),
     }
 }
 

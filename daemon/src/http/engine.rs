@@ -19,6 +19,7 @@ use super::{
     admission::{self, AdmissionError, AdmissionHeaders},
     body_budget::BudgetExhausted,
     negotiation::{self, DeflateOffer},
+    origin::OriginAccess,
     public::{ClientInfo, json_response},
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
@@ -506,7 +507,9 @@ fn build_handshake<B>(
         secure: client.is_tls,
         reconnects_after_close_frame: client_reconnects_on_close_frame(headers),
         accepts_unlimited_poll_packets: client_accepts_unlimited_packets(headers),
-        cookie: cookies::join_cookie_headers(headers),
+        cookie: cookies::join_cookie_headers(headers)
+            .filter(|_| client.origin_access == OriginAccess::Full),
+        is_limited_to_linked_namespaces: client.origin_access == OriginAccess::LinkedNamespacesOnly,
         accepts_recovery: query.wants_state_recovery,
         url: keep_request.then(|| request.uri().to_string()),
         headers: keep_request.then(header_pairs),

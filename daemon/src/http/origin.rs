@@ -4,6 +4,8 @@
 //! get access just because its visitor is logged in here. Clients other than browsers send no
 //! `Origin` and are always allowed.
 
+mod forwarded;
+
 use hyper::HeaderMap;
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -13,6 +15,9 @@ use hyper::header::{
 use std::fmt::{self, Display, Formatter};
 use std::net::Ipv6Addr;
 use std::str::FromStr;
+
+use forwarded::FORWARDED_ORIGIN;
+pub use forwarded::OriginAccess;
 
 /// Time for which a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("600");
@@ -56,6 +61,8 @@ pub struct InvalidOriginError(String);
 #[derive(Clone, Debug, Default)]
 pub struct OriginPolicy {
     rules: Vec<OriginRule>,
+    /// Whether the node admits clients to linked namespaces without reading a session.
+    leaves_auth_to_linked_servers: bool,
 }
 
 /// Result of checking a request's origin.
@@ -65,6 +72,9 @@ pub enum OriginVerdict {
     SameOrigin,
     /// An allowed cross-site origin. The response needs [`OriginVerdict::add_cors_headers`].
     AllowedCrossOrigin(HeaderValue),
+    /// The request came through an application's port, which answers preflights and adds any CORS
+    /// headers itself.
+    Forwarded(OriginAccess),
     /// The origin is not allowed. Respond with 403 and no CORS headers.
     Rejected,
 }
@@ -74,6 +84,16 @@ impl OriginPolicy {
     pub fn new(rules: impl IntoIterator<Item = OriginRule>) -> Self {
         Self {
             rules: rules.into_iter().collect(),
+            leaves_auth_to_linked_servers: false,
+        }
+    }
+
+    /// Sets whether linked servers alone authenticate their clients. If they do and there are no
+    /// rules, any origin may connect to them through an application's port.
+    pub fn with_auth_left_to_linked_servers(self, leaves_auth_to_linked_servers: bool) -> Self {
+        Self {
+            leaves_auth_to_linked_servers,
+            ..self
         }
     }
 
@@ -82,7 +102,7 @@ impl OriginPolicy {
     pub fn check(&self, headers: &HeaderMap, tls: bool) -> OriginVerdict {
         let mut lines = headers.get_all(ORIGIN).iter();
         let Some(line) = lines.next() else {
-            return OriginVerdict::SameOrigin;
+            return self.check_forwarded(headers);
         };
         let (None, Ok(text)) = (lines.next(), line.to_str()) else {
             return OriginVerdict::Rejected;
@@ -95,15 +115,17 @@ impl OriginPolicy {
         {
             return OriginVerdict::SameOrigin;
         }
-        let listed = self
-            .rules
-            .iter()
-            .any(|rule| rule.matches(text, origin.as_ref()));
-        if listed {
+        if self.is_listed(text) {
             OriginVerdict::AllowedCrossOrigin(line.clone())
         } else {
             OriginVerdict::Rejected
         }
+    }
+
+    fn is_listed(&self, text: &str) -> bool {
+        let origin = WebOrigin::from_str(text).ok();
+        let mut rules = self.rules.iter();
+        rules.any(|rule| rule.matches(text, origin.as_ref()))
     }
 }
 
@@ -124,7 +146,8 @@ impl RejectedOrigin {
             let value = headers.get(name)?;
             value.to_str().ok()
         };
-        let origin: Option<WebOrigin> = text(ORIGIN).and_then(|text| text.parse().ok());
+        let origin = text(ORIGIN).or_else(|| text(FORWARDED_ORIGIN));
+        let origin: Option<WebOrigin> = origin.and_then(|text| text.parse().ok());
         let scheme = if tls { "https" } else { "http" };
         let host = text(HOST);
         Self {
@@ -157,9 +180,25 @@ impl OriginVerdict {
         *self != Self::Rejected
     }
 
+    /// Returns the access of a client whose request is allowed.
+    pub fn access(&self) -> OriginAccess {
+        match self {
+            Self::Forwarded(access) => *access,
+            _ => OriginAccess::Full,
+        }
+    }
+
+    /// Returns whether CORS is left to the application that forwarded the request.
+    pub fn is_forwarded(&self) -> bool {
+        matches!(self, Self::Forwarded(_))
+    }
+
     /// Adds the CORS headers for an allowed cross-site origin, and `Vary: Origin` so that caches do
     /// not serve the response to other origins.
     pub fn add_cors_headers(&self, response: &mut HeaderMap) {
+        if self.is_forwarded() {
+            return;
+        }
         response.append(VARY, HeaderValue::from_static("Origin"));
         if let Self::AllowedCrossOrigin(origin) = self {
             response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::{
     client_ip, engine,
     health::HealthCheckKind,
-    origin::RejectedOrigin,
+    origin::{OriginAccess, OriginVerdict, RejectedOrigin},
     public_state::{PublicConnectionContext, PublicListenerState},
     serve::RemoteEndpoint,
     upgrade::UpgradeTarget,
@@ -35,6 +35,8 @@ pub struct ClientInfo {
     pub ip: IpAddr,
     /// Whether the client used TLS.
     pub is_tls: bool,
+    /// The access that the request's origin grants.
+    pub origin_access: OriginAccess,
 }
 
 /// A request to one of the application's routes, with its body already read.
@@ -85,14 +87,8 @@ pub(crate) async fn handle_request(
         Route::EngineIo { is_raw_engine_io } => Some(is_raw_engine_io),
         Route::Application => None,
     };
-    let client = resolve_client_info(state, peer, headers);
-    let verdict = state
-        .access_policy
-        .load()
-        .origin_policy
-        .check(headers, client.is_tls);
+    let (client, verdict) = check_origin(state, peer, headers);
     if !verdict.is_allowed() {
-        log_rejected_origin(&client, headers);
         return match engine {
             Some(_) => engine::forbidden_response(&request),
             None => error_response(
@@ -102,7 +98,7 @@ pub(crate) async fn handle_request(
             ),
         };
     }
-    if request.method() == Method::OPTIONS {
+    if request.method() == Method::OPTIONS && !verdict.is_forwarded() {
         let mut reply = Response::new(Full::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         verdict.add_preflight_headers(headers, reply.headers_mut());
@@ -128,14 +124,8 @@ pub(crate) async fn handle_websocket_handshake(
     let Route::EngineIo { is_raw_engine_io } = route_for_path(state, request.uri().path()) else {
         return None;
     };
-    let client = resolve_client_info(state, peer, headers);
-    let verdict = state
-        .access_policy
-        .load()
-        .origin_policy
-        .check(headers, client.is_tls);
+    let (client, verdict) = check_origin(state, peer, headers);
     if !verdict.is_allowed() {
-        log_rejected_origin(&client, headers);
         return Some((engine::forbidden_response(request), None));
     }
     let (mut response, purpose) =
@@ -181,6 +171,22 @@ fn route_for_path(state: &PublicListenerState, path: &str) -> Route {
     }
 }
 
+/// Determines the client and checks its origin. Logs a rejection.
+fn check_origin(
+    state: &PublicListenerState,
+    peer: RemoteEndpoint,
+    headers: &HeaderMap,
+) -> (ClientInfo, OriginVerdict) {
+    let mut client = resolve_client_info(state, peer, headers);
+    let access = state.access_policy.load();
+    let verdict = access.origin_policy.check(headers, client.is_tls);
+    if !verdict.is_allowed() {
+        log_rejected_origin(&client, headers);
+    }
+    client.origin_access = verdict.access();
+    (client, verdict)
+}
+
 fn resolve_client_info(
     state: &PublicListenerState,
     peer: RemoteEndpoint,
@@ -190,6 +196,7 @@ fn resolve_client_info(
     let direct = ClientInfo {
         ip,
         is_tls: peer.is_tls,
+        origin_access: OriginAccess::Full,
     };
     if !peer.allows_forwarding_headers {
         return direct;
@@ -208,6 +215,7 @@ fn resolve_client_info(
     ClientInfo {
         ip: client_ip_result.unwrap_or(ip),
         is_tls: trust.client_used_tls(ip, headers).unwrap_or(peer.is_tls),
+        ..direct
     }
 }
 

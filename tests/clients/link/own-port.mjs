@@ -80,8 +80,6 @@ assert.equal(client.headers.origin, page.origin);
 const unknown = await handshake(plain, STRANGER, proxied);
 assert.deepEqual([unknown.address, unknown.secure], [STRANGER, false]);
 assert.equal(unknown.headers.origin, page.origin);
-const stranger = await ask(plain, STRANGER, { ...proxied, origin: "https://evil.example" });
-assert.equal(stranger.status, 403);
 
 // The application may name it.
 await plain.io.close();

@@ -86,6 +86,7 @@ mod tests {
             ip: [192, 0, 2, 7].into(),
             secure: true,
             cookie: Some("connect.sid=secret".into()),
+            is_limited_to_linked_namespaces: false,
             accepts_recovery: true,
             url: Some("/socket.io/?EIO=4&transport=websocket&token=secret".into()),
             headers: Some(vec![

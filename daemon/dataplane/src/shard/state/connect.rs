@@ -182,9 +182,11 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if plane.client_handler.is_namespace_linked(&namespace)
-            && connection.handshake.headers.is_none()
-        {
+        let is_linked = plane.client_handler.is_namespace_linked(&namespace);
+        if !is_linked && connection.handshake.is_limited_to_linked_namespaces {
+            return self.reject_unchecked_origin(key, &namespace);
+        }
+        if is_linked && connection.handshake.headers.is_none() {
             // The connection predates the first linked server, so the headers that the server needs
             // were not retained.
             return self.close_connection(key, Reason::Unavailable);
@@ -219,6 +221,21 @@ impl ShardState {
                 }
             });
         }
+    }
+
+    /// Rejects a CONNECT to one of the node's own namespaces from a page that nobody has allowed.
+    fn reject_unchecked_origin(&mut self, key: ConnectionKey, namespace: &str) {
+        let Some(ip) = self.connections.get(key).map(|it| it.handshake.ip) else {
+            return;
+        };
+        self.metrics.record_connect_outcome(ConnectOutcome::Refused);
+        rejection_log::log_rejection(Cause::Origin, || {
+            let namespace = rejection_log::redact_path(namespace);
+            format!("{namespace} through an application's port, from {ip}")
+        });
+        let data = Some(r#"{"code":"forbidden"}"#);
+        let error = socket::encode_connect_error(namespace, "this origin is not allowed", data);
+        self.send_frames(key, &[error], DropPolicy::Never);
     }
 
     /// Applies the decision on a CONNECT. Returns `None` if the client was rejected, deferred or is
