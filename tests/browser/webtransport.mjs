@@ -1,10 +1,12 @@
 // Clients that speak WebTransport, in headless Chromium.
 //
 //   node tests/browser/webtransport.mjs echo URL CERTIFICATE NODE_PORT
+//   node tests/browser/webtransport.mjs drain URL CERTIFICATE NODE_PORT
 //   TIDINGS_SESSION={…} node tests/browser/webtransport.mjs trades URL CERTIFICATE NODE_PORT
 //
 // Chromium reaches the node's UDP port through a relay that can change its own port, as a router does that was started
-// anew. `trades` prints `subscribed`, and ends once it has the trades 0 and 1, the second after a recovery.
+// anew. `trades` prints `subscribed`, and ends once it has the trades 0 and 1, the second after a recovery. `drain`
+// prints `connected` once it has two clients, and expects the node to close them in order.
 
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
@@ -95,6 +97,19 @@ const tasks = {
       });
     }, url);
     assert.equal(refused, 'webtransport error');
+  },
+
+  async drain() {
+    await relay();
+    await page.evaluate(async () => {
+      const event = (emitter, name) => new Promise((done) => emitter.once(name, done));
+      const open = (transports) => io({ transports, forceNew: true, reconnection: false });
+      const [direct, upgraded] = [open(['webtransport']), open(['polling', 'webtransport'])];
+      await Promise.all([event(direct, 'connect'), event(upgraded, 'connect'), event(upgraded.io.engine, 'upgrade')]);
+      window.reasons = Promise.all([event(direct, 'disconnect'), event(upgraded, 'disconnect')]);
+    });
+    console.log('connected');
+    assert.deepEqual(await page.evaluate(() => reasons), ['transport close', 'transport close']);
   },
 
   async trades() {

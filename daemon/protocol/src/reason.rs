@@ -8,14 +8,20 @@ pub enum Transport {
     Polling,
     /// WebSocket.
     WebSocket,
+    /// WebTransport, which a shard sees as a WebSocket.
+    WebTransport,
 }
 
 impl Transport {
+    /// All transports, in declaration order.
+    pub const ALL: [Self; 3] = [Self::Polling, Self::WebSocket, Self::WebTransport];
+
     /// Returns the transport's name in the Engine.IO protocol.
     pub fn name(self) -> &'static str {
         match self {
             Transport::Polling => "polling",
             Transport::WebSocket => "websocket",
+            Transport::WebTransport => "webtransport",
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -28,6 +28,7 @@ use crate::{
     handler::{BoxFuture, Effect},
     hub::LocalNode,
     locks::lock,
+    protocol::reason::Transport,
     relay::{AdminUiView, ClusterRelay},
     shard::state::ShardState,
 };
@@ -344,9 +345,8 @@ impl MonitorTask {
         let namespaces = namespaces
             .into_iter()
             .map(|(name, sockets)| json!({ "name": name, "socketsCount": sockets }));
-        let polling = |it: &crate::shard::command::ShardHandle| {
-            it.metrics.polling_connection_count.load(Relaxed)
-        };
+        let polling =
+            |it: &crate::shard::command::ShardHandle| it.metrics.connections_on(Transport::Polling);
         let machine = rustix::system::uname();
         let stats = json!({
             "serverId": local.node_name(),

@@ -118,6 +118,7 @@ mod tests {
         let client = ClientInfo {
             ip: [127, 0, 0, 1].into(),
             is_tls: false,
+            is_quic: false,
             origin_access: Default::default(),
         };
         let (method, path) = (Method::GET, path.to_owned());

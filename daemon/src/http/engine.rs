@@ -260,6 +260,9 @@ fn parse_enabled_transport(
     match query.transport.as_deref() {
         Some("polling") if offered_transport.polling => Ok(Transport::Polling),
         Some("websocket") if offered_transport.websocket => Ok(Transport::WebSocket),
+        Some("webtransport") if offered_transport.websocket && client.is_quic => {
+            Ok(Transport::WebTransport)
+        }
         Some(known @ ("polling" | "websocket")) => {
             log_rejection(Cause::Transport, || format!("{known} from {}", client.ip));
             Err(Rejection::UnknownTransport)
@@ -304,6 +307,10 @@ async fn accept_websocket<B>(
     query: EngineIoQuery,
     request: &Request<B>,
 ) -> Result<(Response<Full<Bytes>>, UpgradeTarget), Rejection> {
+    let actual_transport = match client.is_quic {
+        true => Transport::WebTransport,
+        false => Transport::WebSocket,
+    };
     let offer = || DeflateOffer::from_headers(request.headers());
     let per_message_deflate = compression_settings(ctx)
         .per_message_deflate
@@ -318,7 +325,7 @@ async fn accept_websocket<B>(
     };
     if let Some(sid) = query.sid {
         let location = ctx.shard.data_plane.locate_connection(&sid)?;
-        if transport != Transport::WebSocket {
+        if transport != actual_transport {
             return Err(Rejection::BadRequest);
         }
         let response =
@@ -326,6 +333,7 @@ async fn accept_websocket<B>(
         let purpose = match location {
             ConnectionLocation::Local(_) => UpgradeTarget::LocalPollingConnection {
                 sid,
+                transport,
                 per_message_deflate,
             },
             // Boxed because this future is large and rarely needed.
@@ -334,6 +342,7 @@ async fn accept_websocket<B>(
                     ctx,
                     boot,
                     &sid,
+                    transport,
                     offer().is_some(),
                 ))
                 .await?
@@ -341,13 +350,14 @@ async fn accept_websocket<B>(
         };
         return Ok(confirm_extension(response, purpose));
     }
-    validate_handshake(client, &query, transport, Transport::WebSocket, request)?;
+    validate_handshake(client, &query, transport, actual_transport, request)?;
     let mut response =
         upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;
     query
         .admission_headers
         .add_response_headers(response.headers_mut());
     let purpose = UpgradeTarget::NewConnection {
+        transport,
         is_raw_engine_io,
         rate_limit_status: check_connection_limits(ctx, client)?,
         handshake: Arc::new(build_handshake(ctx, client, &query, request)),
@@ -361,6 +371,7 @@ async fn open_tunnel_to_owner_node(
     ctx: &PublicConnectionContext,
     boot: NodeBootHash,
     sid: &str,
+    transport: Transport,
     offers_deflate: bool,
 ) -> Result<UpgradeTarget, Rejection> {
     let node = &ctx.listener_state.node;
@@ -368,7 +379,10 @@ async fn open_tunnel_to_owner_node(
         // The client keeps polling, through another node.
         return Err(Rejection::ShuttingDown);
     }
-    let tunnel = node.relay.open_tunnel(boot, sid, offers_deflate).await?;
+    let tunnel = node
+        .relay
+        .open_tunnel(boot, sid, transport, offers_deflate)
+        .await?;
     Ok(UpgradeTarget::TunnelToPeer(Box::new(tunnel)))
 }
 

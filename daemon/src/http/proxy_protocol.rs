@@ -49,6 +49,7 @@ pub(super) async fn read_client_from_proxy_header(
         Ok(Ok(parsed)) => parsed,
     };
     Ok(RemoteEndpoint {
+        is_quic: false,
         address: client_address.unwrap_or(proxy),
         is_tls: client_used_tls,
         // HAProxy also passes on clients whose address it cannot report. They must not be able to

@@ -35,6 +35,8 @@ pub struct ClientInfo {
     pub ip: IpAddr,
     /// Whether the client used TLS.
     pub is_tls: bool,
+    /// Whether the request stands for a WebTransport session.
+    pub is_quic: bool,
     /// The access that the request's origin grants.
     pub origin_access: OriginAccess,
 }
@@ -196,6 +198,7 @@ fn resolve_client_info(
     let direct = ClientInfo {
         ip,
         is_tls: peer.is_tls,
+        is_quic: peer.is_quic,
         origin_access: OriginAccess::Full,
     };
     if !peer.allows_forwarding_headers {

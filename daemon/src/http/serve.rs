@@ -52,6 +52,8 @@ pub(crate) struct RemoteEndpoint {
     pub(crate) address: SocketAddr,
     /// Whether the peer uses TLS to this node, or to the proxy that sent the PROXY header.
     pub(crate) is_tls: bool,
+    /// Whether the stream is the bridge for a WebTransport session.
+    pub(crate) is_quic: bool,
     /// Whether the peer's forwarding headers may be used, provided that its address is trusted.
     pub(crate) allows_forwarding_headers: bool,
 }
@@ -94,6 +96,7 @@ pub(crate) async fn serve_connection(
     let mut peer = RemoteEndpoint {
         address,
         is_tls: is_quic,
+        is_quic,
         // QUIC connections never come through a proxy.
         allows_forwarding_headers: !is_quic,
     };

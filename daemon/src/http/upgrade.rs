@@ -67,6 +67,7 @@ pub(crate) fn build_handshake_response(headers: &HeaderMap) -> Option<Response<F
 pub(crate) enum UpgradeTarget {
     /// A new connection.
     NewConnection {
+        transport: Transport,
         is_raw_engine_io: bool,
         handshake: Arc<Handshake>,
         /// How the connection counts against its address's rate limit.
@@ -76,6 +77,7 @@ pub(crate) enum UpgradeTarget {
     /// An existing polling connection on this node.
     LocalPollingConnection {
         sid: String,
+        transport: Transport,
         per_message_deflate: Option<PerMessageDeflate>,
     },
     /// An existing polling connection on a peer, reached through a tunnel.
@@ -138,6 +140,7 @@ pub(crate) async fn attach_websocket(
 ) {
     match target {
         UpgradeTarget::NewConnection {
+            transport,
             is_raw_engine_io,
             handshake,
             rate_limit_status,
@@ -146,7 +149,7 @@ pub(crate) async fn attach_websocket(
             let opened = {
                 let mut state = shard.state.borrow_mut();
                 let key = state.open_connection(
-                    Transport::WebSocket,
+                    transport,
                     is_raw_engine_io,
                     handshake,
                     rate_limit_status,
@@ -158,8 +161,8 @@ pub(crate) async fn attach_websocket(
                 shard.spawn_websocket_reader(key, id);
             }
         }
-        UpgradeTarget::LocalPollingConnection { sid, .. } => {
-            move_websocket_to_owner_shard(shard, &sid, detached).await
+        UpgradeTarget::LocalPollingConnection { sid, transport, .. } => {
+            move_websocket_to_owner_shard(shard, &sid, transport, detached).await
         }
         // Callers handle tunnels themselves.
         UpgradeTarget::TunnelToPeer(_) => {}
@@ -167,10 +170,15 @@ pub(crate) async fn attach_websocket(
 }
 
 /// Hands a WebSocket to the shard that owns the connection `sid`.
-async fn move_websocket_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWebSocket) {
+async fn move_websocket_to_owner_shard(
+    shard: &Rc<Shard>,
+    sid: &str,
+    transport: Transport,
+    detached: DetachedWebSocket,
+) {
     match shard.data_plane.locate_connection(sid) {
         Ok(ConnectionLocation::Local(owner)) if owner == shard.index => {
-            shard.attach_upgrade_websocket(sid, detached)
+            shard.attach_upgrade_websocket(sid, transport, detached)
         }
         Ok(ConnectionLocation::Local(owner)) => {
             let Ok(detached) = detached.deregister_from_runtime() else {
@@ -178,6 +186,7 @@ async fn move_websocket_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: D
             };
             let adopt = Command::AttachUpgradeWebSocket {
                 sid: sid.into(),
+                transport,
                 websocket: Box::new(detached),
             };
             let _ = shard.data_plane.shards[owner].mailbox.send(adopt).await;

@@ -4,9 +4,11 @@
 //! Each client is bridged to a WebSocket on this node through a local socket pair, so origin
 //! checks, limits, slow reader handling and draining apply unchanged.
 //!
-//! `frames` is PURE and converts between WebTransport and WebSocket framing.
+//! `frames` is PURE and converts between WebTransport and WebSocket framing. `session` speaks
+//! HTTP/3.
 
 mod frames;
+mod session;
 
 use std::{
     fmt::Write as _,
@@ -30,13 +32,13 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use wtransport::{
-    Connection, RecvStream, SendStream, VarInt,
-    endpoint::{IncomingSessionFuture, SessionRequest},
+    proto::session::SessionRequest,
     quinn::{
         ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, IdleTimeout, Incoming,
-        ServerConfig, TokioRuntime, TransportConfig, crypto::rustls::QuicServerConfig,
+        RecvStream, SendStream, ServerConfig, TokioRuntime, TransportConfig,
+        crypto::rustls::QuicServerConfig,
     },
 };
 
@@ -51,6 +53,7 @@ use crate::{
     transport::websocket::create_socket_pair,
 };
 use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
+use session::Session;
 
 /// ALPN identifier of HTTP/3.
 const ALPN_H3: &[u8] = b"h3";
@@ -87,9 +90,8 @@ pub(crate) struct WebTransportListener {
     node: Arc<Node>,
     /// Number of file descriptors available for clients.
     fd_limit: usize,
-    /// Token that is cloned for each client, so its reference count is the number of clients plus
-    /// one.
-    live_client_counter: Arc<()>,
+    /// One task per client.
+    client_tasks: TaskTracker,
 }
 
 /// Generates purely random connection ids. Ids from an earlier run then still look valid, so their
@@ -109,9 +111,6 @@ impl ConnectionIdGenerator for RandomConnectionIdGenerator {
         None
     }
 }
-
-/// QUIC close code for a session that was never established.
-const SESSION_REJECTED_CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
 /// Error that ends a WebTransport session.
 #[derive(Debug, thiserror::Error)]
@@ -156,7 +155,7 @@ impl WebTransportListener {
             endpoint,
             node,
             fd_limit,
-            live_client_counter: Arc::new(()),
+            client_tasks: TaskTracker::new(),
         })
     }
 
@@ -170,7 +169,7 @@ impl WebTransportListener {
         let handshake_permits = Arc::new(Semaphore::new(MAX_PENDING_HANDSHAKES));
         while let Some(Some(incoming)) = shutdown.run_until_cancelled(self.endpoint.accept()).await
         {
-            let clients = Arc::strong_count(&self.live_client_counter);
+            let clients = self.client_tasks.len();
             let unestablished = self.endpoint.open_connections().saturating_sub(clients);
             let open_files: usize = self
                 .node
@@ -193,11 +192,14 @@ impl WebTransportListener {
                 let _ = incoming.retry();
                 continue;
             }
-            let (node, client) = (self.node.clone(), self.live_client_counter.clone());
-            tokio::spawn(serve_client(node, incoming, client, permit));
+            self.client_tasks
+                .spawn(serve_client(self.node.clone(), incoming, permit));
         }
-        /// Time to wait for connections to close. Clients have already been drained.
+        /// Time to wait for sessions to end, and then for their connections. Clients have already
+        /// been drained.
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+        self.client_tasks.close();
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.client_tasks.wait()).await;
         self.endpoint.close(0_u32.into(), b"");
         let _ = timeout(SHUTDOWN_TIMEOUT, self.endpoint.wait_idle()).await;
     }
@@ -230,33 +232,21 @@ fn build_quic_server_config(node: &Node) -> io::Result<ServerConfig> {
 
 /// Serves a client until it disconnects. Errors are ignored, since they affect only the client,
 /// which sees them itself.
-async fn serve_client(
-    node: Arc<Node>,
-    incoming: Incoming,
-    _client: Arc<()>,
-    permit: OwnedSemaphorePermit,
-) {
+async fn serve_client(node: Arc<Node>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let timing = &node.settings.timeouts;
-    let mut session = None;
-    let established = timeout(
-        timing.upgrade_timeout,
-        establish_websocket_bridge(&node, incoming, &mut session),
-    )
-    .await;
+    let establishing = establish_websocket_bridge(&node, incoming);
+    let established = timeout(timing.upgrade_timeout, establishing).await;
     drop(permit);
-    match established {
+    if let Ok(Ok(client)) = established {
         // The node drops a client that is silent for this long, so a blocked write need not wait
         // longer.
-        Ok(Ok(client)) => client.run(timing.ping_interval + timing.ping_timeout).await,
-        _ => session
-            .into_iter()
-            .for_each(|session: Connection| session.close(SESSION_REJECTED_CLOSE_CODE, b"")),
+        client.run(timing.ping_interval + timing.ping_timeout).await;
     }
 }
 
 /// A WebTransport session, paired with the WebSocket that represents it on a shard.
 struct WebSocketBridge {
-    connection: Connection,
+    session: Session,
     send_stream: SendStream,
     recv_stream: RecvStream,
     /// Bytes that the client sent after its open packet.
@@ -270,23 +260,14 @@ struct WebSocketBridge {
 async fn establish_websocket_bridge(
     node: &Node,
     incoming: Incoming,
-    session: &mut Option<Connection>,
 ) -> Result<WebSocketBridge, SessionError> {
     let connecting = incoming.accept_with(Arc::new(build_quic_server_config(node)?));
     let connecting = connecting.map_err(|_| SessionError::Closed)?;
-    let request = IncomingSessionFuture::with_quic_connecting(connecting).await;
-    let request = request.map_err(|_| SessionError::Closed)?;
-    let (address, head) = (
-        request.remote_address(),
-        RequestHead::from_session(&request)?,
-    );
-    let connection = request.accept().await.map_err(|_| SessionError::Closed)?;
-    let connection = session.insert(connection);
-    let (send_stream, mut recv_stream) = connection
-        .accept_bi()
-        .await
-        .map_err(|_| SessionError::Closed)?;
-    let mut buffered_client_bytes = Vec::new();
+    let connection = connecting.await.map_err(|_| SessionError::Closed)?;
+    let address = connection.remote_address();
+    let (session, request) = Session::accept(connection).await?;
+    let head = RequestHead::from_session(&request)?;
+    let (send_stream, mut recv_stream, mut buffered_client_bytes) = session.accept_stream().await?;
     let opening = loop {
         if let Some((opening, length)) = OpenPacket::parse(&buffered_client_bytes)? {
             buffered_client_bytes.drain(..length);
@@ -313,9 +294,8 @@ async fn establish_websocket_bridge(
     mailbox_permit.send(accept);
     let upgrade_request = head.to_upgrade_request(opening.sid.as_deref());
     websocket.write_all(upgrade_request.as_bytes()).await?;
-    let connection = session.take().ok_or(SessionError::Closed)?;
     Ok(WebSocketBridge {
-        connection,
+        session,
         send_stream,
         recv_stream,
         buffered_client_bytes,
@@ -340,7 +320,7 @@ impl RequestHead {
             write!(headers, "{name}: {value}\r\n").map_err(|_| MalformedPacket)
         };
         add(&HOST, request.authority())?;
-        for (name, value) in request.headers() {
+        for (name, value) in request.headers().as_ref() {
             // Skip HTTP/3 pseudo-headers, which are not valid HTTP/1.1 header names.
             let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else {
                 continue;
@@ -360,7 +340,7 @@ impl RequestHead {
         let sid = sid.map(|sid| format!("&sid={}", utf8_percent_encode(sid, NON_ALPHANUMERIC)));
         let sid = sid.unwrap_or_default();
         format!(
-            "GET {path}?EIO=4&transport=websocket{sid} HTTP/1.1\r\n{headers}Connection: Upgrade\r\n\
+            "GET {path}?EIO=4&transport=webtransport{sid} HTTP/1.1\r\n{headers}Connection: Upgrade\r\n\
              Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
         )
     }
@@ -371,7 +351,7 @@ impl WebSocketBridge {
     /// for `write_timeout`.
     async fn run(self, write_timeout: Duration) {
         let Self {
-            connection,
+            mut session,
             mut send_stream,
             mut recv_stream,
             buffered_client_bytes,
@@ -386,10 +366,7 @@ impl WebSocketBridge {
             loop {
                 ws_writer.write_all(&out).await?;
                 out = Vec::new();
-                let chunk = recv_stream
-                    .quic_stream_mut()
-                    .read_chunk(READ_CHUNK_BYTES, true)
-                    .await;
+                let chunk = recv_stream.read_chunk(READ_CHUNK_BYTES, true).await;
                 let Ok(Some(chunk)) = chunk else {
                     return Ok::<_, SessionError>(());
                 };
@@ -399,7 +376,7 @@ impl WebSocketBridge {
         let down = async {
             let (status, mut read) = read_response_head(&mut ws_reader).await?;
             if status != SWITCHING_PROTOCOLS_STATUS {
-                return Ok((status, Vec::new()));
+                return Ok(None);
             }
             let mut outbound = OutboundTranscoder::default();
             loop {
@@ -422,17 +399,22 @@ impl WebSocketBridge {
                 }
             }
             let (code, reason) = outbound.close_status();
-            Ok((code, reason.to_vec()))
+            Ok(Some((code, reason.to_vec())))
         };
-        let ended = tokio::select! {
-            _ = up => None,
-            ended = down => ended.ok(),
-            _ = connection.closed() => None,
+        let close_status = tokio::select! {
+            _ = up => Some(Default::default()),
+            ended = down => ended.unwrap_or_else(|_| Some(Default::default())),
+            () = session.closed_by_client() => None,
         };
-        let (code, reason) = ended.unwrap_or_default();
+        // A rejected client needs an error, because it would ignore a close and wait for its timeout.
+        let Some((code, reason)) = close_status else {
+            return;
+        };
+        drop((ws_reader, ws_writer));
         // Let the remaining data arrive before closing.
-        let _ = timeout(CLOSE_FLUSH_TIMEOUT, send_stream.finish()).await;
-        connection.close(VarInt::from_u32(code.into()), &reason);
+        let _ = send_stream.finish();
+        let _ = timeout(CLOSE_FLUSH_TIMEOUT, send_stream.stopped()).await;
+        session.close(code, &reason).await;
     }
 }
 

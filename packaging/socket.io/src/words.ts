@@ -86,7 +86,7 @@ export interface FromNode {
   open?: Opened;
   connect?: Entrant;
   packet?: { c: ClientNumber; p: Packet };
-  upgrade?: { c: ClientNumber };
+  upgrade?: { c: ClientNumber; transport?: string };
   join?: { c: ClientNumber; nsp: string; rooms: string[] };
   leave?: { c: ClientNumber; nsp: string; rooms: string[] };
   gone?: { c: ClientNumber; nsp: string; reason: string };

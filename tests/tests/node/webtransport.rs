@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{Certificate, ClientScript, NodeBuilder, node::API_KEY, port};
+use tidings_tests::{
+    Certificate, ClientScript, ClusterBuilder, EnginePollingClient, EngineWsClient, NodeBuilder,
+    RunningNode, eventually, node::API_KEY, port,
+};
 use tokio::{io::AsyncReadExt, time::timeout};
 use wtransport::{
     ClientConfig, Connection, Endpoint, RecvStream, SendStream, endpoint::endpoint_side::Client,
+    error::ConnectionError,
 };
 
 /// Timeout for each step, generous because the machine may be busy.
@@ -62,6 +66,109 @@ async fn client_recovers_after_node_crash() {
     node.start_again().await;
     node.emit(trade(1)).await;
     page.wait_for_success().await;
+}
+
+/// Waits until the node counts these clients by polling, WebSocket and WebTransport.
+async fn wait_for_client_counts(node: &RunningNode, counts: [u32; 3]) {
+    eventually(&format!("the client counts are {counts:?}"), async || {
+        let page = node.fetch_metrics_page().await;
+        let transports = ["polling", "websocket", "webtransport"].iter();
+        transports.zip(counts).all(|(name, count)| {
+            page.contains(&format!(
+                "tidings_clients{{transport=\"{name}\"}} {count}\n"
+            ))
+        })
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn browser_is_reported_as_webtransport_and_drained_in_order() {
+    let (node, arguments) = build_quic_node_and_browser_args(&Certificate::new());
+    let mut node = node.start().await;
+    let mut server = ClientScript::javascript("link/transports.mjs")
+        .arg(node.private_url())
+        .env("TIDINGS_API_KEY", API_KEY)
+        .start();
+    server.wait_for_line("linked").await;
+    let mut page = ClientScript::javascript("browser/webtransport.mjs")
+        .arg("drain")
+        .args(arguments.iter().map(String::as_str))
+        .start();
+    page.wait_for_line("connected").await;
+    for _ in 0..2 {
+        let line = server.wait_for_line("webtransport ").await;
+        let id = line.rsplit(' ').next().expect("a socket id");
+        let socket = node.api_get(&format!("/api/v1/sockets/{id}")).await;
+        assert_eq!(socket["transport"], "webtransport");
+    }
+    wait_for_client_counts(&node, [0, 0, 2]).await;
+    assert!(node.terminate_and_wait().await.success());
+    page.wait_for_success().await;
+}
+
+#[tokio::test]
+async fn client_gauge_follows_upgrades_and_closes() {
+    let node = NodeBuilder::new().start().await;
+    let (address, path) = (node.public_address(), "/socket.io/");
+    let (polling, _) = EnginePollingClient::open(address, path).await;
+    let mut websocket = EngineWsClient::connect(address, path, &polling.upgrade_query()).await;
+    websocket.send_and_assert_reply("2probe", "3probe").await;
+    wait_for_client_counts(&node, [1, 0, 0]).await;
+    websocket.send("5").await;
+    wait_for_client_counts(&node, [0, 1, 0]).await;
+    websocket.drop_connection();
+    wait_for_client_counts(&node, [0, 0, 0]).await;
+}
+
+#[tokio::test]
+async fn upgrade_through_a_peer_is_reported_as_webtransport() {
+    let (certificate, quic) = (Certificate::new(), port::find_free_port());
+    let mut nodes = ClusterBuilder::with_nodes(["owner"]).start().await;
+    let peer = nodes.new_member_builder("peer").with_tls(&certificate);
+    let peer = peer.with_setting("listen.quic", format!("127.0.0.1:{quic}"));
+    nodes.add_node("peer", peer.start().await);
+    nodes.wait_until_nodes_synced().await;
+    let (polling, _) =
+        EnginePollingClient::open(nodes["owner"].public_address(), "/socket.io/").await;
+    polling.send(&[r#"40{"userId":"alice"}"#]).await;
+    assert!(polling.poll().await[0].starts_with("40{"));
+
+    let client = RawQuicClient::new(&certificate, &quic.to_string());
+    let session = client
+        .endpoint
+        .connect(&client.server_url)
+        .await
+        .expect("open session");
+    let stream = session.open_bi().await.expect("open stream");
+    let (mut send, _receive) = stream.await.expect("open stream");
+    for packet in [&format!(r#"0{{"sid":"{}"}}"#, polling.sid()), "2probe", "5"] {
+        let framed = [&[packet.len() as u8], packet.as_bytes()].concat();
+        send.write_all(&framed).await.expect("write to stream");
+    }
+    wait_for_client_counts(&nodes["owner"], [0, 0, 1]).await;
+    let user = nodes["peer"].api_get("/api/v1/users/alice").await;
+    assert_eq!(user["sockets"][0]["transport"], "webtransport");
+}
+
+#[tokio::test]
+async fn session_ends_with_the_close_code_and_reason() {
+    let certificate = Certificate::new();
+    let (node, [_, _, quic]) = build_quic_node_and_browser_args(&certificate);
+    let _node = node.with_setting("auth.mode", "none").start().await;
+    let client = RawQuicClient::new(&certificate, &quic);
+    let (session, mut send, _receive) = client.connect_main_namespace().await.expect("connect");
+    send.write_all(b"\x019").await.expect("write to stream");
+    // Unlike `closed`, this reports the close capsule instead of the end of the QUIC connection.
+    let ended = timeout(STEP_TIMEOUT, session.accept_uni()).await;
+    let Err(ConnectionError::ApplicationClosed(close)) = ended.expect("node closes the session")
+    else {
+        panic!("the session did not end in order");
+    };
+    assert_eq!(
+        (close.code().into_inner(), close.reason()),
+        (1002, &b"parse_error"[..])
+    );
 }
 
 /// A bare WebTransport client that sends QUIC keep-alives until it is dropped.

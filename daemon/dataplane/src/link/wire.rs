@@ -109,7 +109,9 @@ impl Serialize for OutboundMessage<'_> {
             MessageToServer::ClientPacket(client, packet) => {
                 message!(to, "packet", "c" => client, "p" => PacketParts(packet))
             }
-            MessageToServer::TransportUpgraded(client) => message!(to, "upgrade", "c" => client),
+            MessageToServer::TransportUpgraded(client, transport) => {
+                message!(to, "upgrade", "c" => client, "transport" => transport.name())
+            }
             MessageToServer::RoomsJoined(client, namespace, rooms) => {
                 message!(to, "join", "c" => client, "nsp" => namespace, "rooms" => rooms)
             }

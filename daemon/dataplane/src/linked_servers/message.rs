@@ -132,8 +132,8 @@ pub enum MessageToServer {
     SocketConnectRequest(Box<LinkedSocketInfo>),
     /// A client sent a packet.
     ClientPacket(ClientNumber, Packet),
-    /// A client upgraded to WebSocket.
-    TransportUpgraded(ClientNumber),
+    /// A client upgraded from polling to this transport.
+    TransportUpgraded(ClientNumber, Transport),
     /// A socket was added to rooms by something other than this server.
     RoomsJoined(ClientNumber, Arc<str>, Vec<Arc<str>>),
     /// A socket was removed from rooms by something other than this server.
@@ -181,7 +181,7 @@ impl MessageToServer {
             Self::SocketConnectRequest(socket) => Some(socket.client_number),
             Self::ConnectionOpened(client_number, _)
             | Self::ClientPacket(client_number, _)
-            | Self::TransportUpgraded(client_number)
+            | Self::TransportUpgraded(client_number, _)
             | Self::RoomsJoined(client_number, ..)
             | Self::RoomsLeft(client_number, ..)
             | Self::SocketDisconnected { client_number, .. }

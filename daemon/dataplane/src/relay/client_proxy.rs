@@ -24,12 +24,15 @@ use tokio::{
 use super::{
     ClusterRelay,
     proxied_request::{ProxiedRequest, decode_response, encode_response},
-    tunnel_header::{DEFLATE_ACCEPTED, TunnelHeader},
+    tunnel_header::{DEFLATE_ACCEPTED, TunnelHeader, TunnelKind},
 };
 use crate::{
     hub::LocalNode,
     ids::NodeBootHash,
-    protocol::poll_response::{PollResponse, PostResponse, Rejection},
+    protocol::{
+        poll_response::{PollResponse, PostResponse, Rejection},
+        reason::Transport,
+    },
     shard::{
         command::{Command, ShardHandle},
         metrics::OpenStreamGuard,
@@ -158,20 +161,20 @@ impl ClusterRelay {
         self: &Arc<Self>,
         boot: NodeBootHash,
         sid: &str,
+        transport: Transport,
         offers_deflate: bool,
     ) -> Result<WebSocketTunnel, Rejection> {
-        let open = |offers_deflate| {
-            self.request_tunnel(
-                boot,
-                TunnelHeader {
-                    sid,
-                    offers_deflate,
-                },
-            )
+        let kind = match transport {
+            Transport::WebTransport => TunnelKind::WebTransport,
+            _ if offers_deflate => TunnelKind::OffersDeflate,
+            _ => TunnelKind::Plain,
         };
-        match open(offers_deflate).await {
-            // The peer may run a release without compression.
-            Err(Rejection::UnknownSid) if offers_deflate => open(false).await,
+        let open = |kind| self.request_tunnel(boot, TunnelHeader { sid, kind });
+        match open(kind).await {
+            // The peer may run a release that knows only plain tunnels.
+            Err(Rejection::UnknownSid) if kind != TunnelKind::Plain => {
+                open(TunnelKind::Plain).await
+            }
             opened => opened,
         }
     }
@@ -283,7 +286,7 @@ impl ClusterRelay {
             .settings
             .compression
             .per_message_deflate
-            .filter(|_| header.offers_deflate);
+            .filter(|_| header.kind == TunnelKind::OffersDeflate);
         let websocket = DetachedWebSocket {
             stream: MovableTcpStream::Unregistered(stream),
             tls: None,
@@ -292,6 +295,7 @@ impl ClusterRelay {
         };
         let attach_socket_command = Command::AttachUpgradeWebSocket {
             sid,
+            transport: header.kind.transport(),
             websocket: Box::new(websocket),
         };
         let connection_shard = holder.clone();

@@ -12,7 +12,10 @@ use crate::{
     event::EncodedEmit,
     handler::Effect,
     linked_servers::message::{ClientCommand, ClientNumber},
-    protocol::poll_response::{PollResponse, PostResponse},
+    protocol::{
+        poll_response::{PollResponse, PostResponse},
+        reason::Transport,
+    },
     shard::{
         keys::SocketKey,
         metrics::ShardMetrics,
@@ -42,6 +45,8 @@ pub enum Command {
     AttachUpgradeWebSocket {
         /// Engine.IO session id.
         sid: Arc<str>,
+        /// The transport that the WebSocket stands for.
+        transport: Transport,
         /// The WebSocket, not yet registered with a runtime.
         websocket: Box<DetachedWebSocket>,
     },

@@ -8,7 +8,10 @@ use std::sync::{
     },
 };
 
-use crate::{histogram::Histogram, protocol::reason::Reason};
+use crate::{
+    histogram::Histogram,
+    protocol::reason::{Reason, Transport},
+};
 
 /// A shard's metrics and the flags that other threads share with it. Except for
 /// `open_stream_count`, the metrics are written by the thread that holds the shard's state.
@@ -44,8 +47,8 @@ pub struct ShardMetrics {
     /// Time from the start of an event's delivery until it is written to this shard's writable
     /// clients. Excludes conflated values that wait for their interval.
     pub write_latency: Histogram,
-    /// Connections that use long polling.
-    pub polling_connection_count: AtomicUsize,
+    /// Engine.IO connections, indexed like [`Transport::ALL`].
+    connections_by_transport: [AtomicUsize; Transport::ALL.len()],
     /// Engine.IO packets received from clients.
     pub packets_in: AtomicU64,
     /// Frames queued to clients.
@@ -92,7 +95,6 @@ pub(super) struct LocalCounters {
     pub(super) conflated_values_replaced: u64,
     pub(super) slow_readers_closed: u64,
     pub(super) handler_panic_count: u64,
-    pub(super) polling_connection_count: usize,
     pub(super) packets_in: u64,
     pub(super) packets_out: u64,
     pub(super) bytes_in: u64,
@@ -109,6 +111,19 @@ impl LocalCounters {
 }
 
 impl ShardMetrics {
+    pub(super) fn add_connection_on(&self, transport: Transport) {
+        self.connections_by_transport[transport as usize].fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn remove_connection_on(&self, transport: Transport) {
+        self.connections_by_transport[transport as usize].fetch_sub(1, Relaxed);
+    }
+
+    /// Returns the number of connections that currently use `transport`.
+    pub fn connections_on(&self, transport: Transport) -> usize {
+        self.connections_by_transport[transport as usize].load(Relaxed)
+    }
+
     pub(super) fn record_connection_close(&self, reason: Reason) {
         self.closes_by_reason[reason as usize].fetch_add(1, Relaxed);
     }
@@ -171,8 +186,6 @@ impl ShardMetrics {
             .store(counters.slow_readers_closed, Relaxed);
         self.handler_panic_count
             .store(counters.handler_panic_count, Relaxed);
-        self.polling_connection_count
-            .store(counters.polling_connection_count, Relaxed);
         self.packets_in.store(counters.packets_in, Relaxed);
         self.packets_out.store(counters.packets_out, Relaxed);
         self.bytes_in.store(counters.bytes_in, Relaxed);

@@ -21,8 +21,16 @@ pub struct SocketInfo {
     pub user: Option<Arc<str>>,
     /// Rooms that the socket is in.
     pub rooms: Vec<Arc<str>>,
-    /// The connection's current transport.
-    pub transport: Transport,
+    /// The connection's current transport, as older nodes know it. See [`SocketInfo::transport`].
+    #[serde(rename = "transport")]
+    pub(crate) legacy_transport: Transport,
+    /// Whether the transport is WebTransport, a name that older nodes fail to decode.
+    #[serde(
+        default,
+        rename = "webtransport",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub(crate) is_webtransport: bool,
     /// Whether the socket was recovered.
     pub recovered: bool,
     /// Client address.
@@ -39,6 +47,16 @@ pub struct SocketInfo {
     pub auth: Option<Box<serde_json::value::RawValue>>,
     /// The connection's handshake.
     pub handshake: Arc<Handshake>,
+}
+
+impl SocketInfo {
+    /// Returns the connection's current transport.
+    pub fn transport(&self) -> Transport {
+        match self.is_webtransport {
+            true => Transport::WebTransport,
+            false => self.legacy_transport,
+        }
+    }
 }
 
 /// Selects sockets for a query or an action.

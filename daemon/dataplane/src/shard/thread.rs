@@ -28,7 +28,7 @@ use tokio::{
 
 use crate::{
     clock::now_ms,
-    protocol::reason::Reason,
+    protocol::reason::{Reason, Transport},
     random,
     shard::{
         command::{Command, ListenerKind, MAILBOX_CAPACITY},
@@ -352,9 +352,13 @@ impl Shard {
                 drop(state);
                 (self.serve_stream_fn)(self, stream, peer, ingress);
             }
-            Command::AttachUpgradeWebSocket { sid, websocket } => {
+            Command::AttachUpgradeWebSocket {
+                sid,
+                transport,
+                websocket,
+            } => {
                 drop(state);
-                self.attach_upgrade_websocket(&sid, *websocket);
+                self.attach_upgrade_websocket(&sid, transport, *websocket);
             }
             Command::HandleLongPoll { sid, response_tx } => {
                 state.handle_long_poll(&sid, response_tx)
@@ -398,8 +402,16 @@ impl Shard {
     }
 
     /// Attaches a WebSocket to a polling connection on this shard, and starts reading it.
-    pub fn attach_upgrade_websocket(self: &Rc<Self>, sid: &str, websocket: DetachedWebSocket) {
-        let adopted = self.state.borrow_mut().attach_upgrade_probe(sid, websocket);
+    pub fn attach_upgrade_websocket(
+        self: &Rc<Self>,
+        sid: &str,
+        transport: Transport,
+        websocket: DetachedWebSocket,
+    ) {
+        let adopted = self
+            .state
+            .borrow_mut()
+            .attach_upgrade_probe(sid, transport, websocket);
         if let Some((key, id)) = adopted {
             self.spawn_websocket_reader(key, id);
         }

@@ -57,11 +57,12 @@ pub(super) async fn list_room_users(api: &PrivateApi, room: &str, query: &Query)
     let found = api.node.relay().list_sockets(&api.node, target).await;
     let mut users: BTreeMap<Arc<str>, Vec<Value>> = BTreeMap::new();
     for socket in found.merged_value {
+        let transport = socket.transport();
         if let Some(user) = socket.user {
             users.entry(user).or_default().push(json!({
                 "id": socket.id,
                 "node": socket.node,
-                "transport": socket.transport,
+                "transport": transport,
                 "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),
             }));
         }
@@ -172,7 +173,7 @@ fn socket_json(socket: &SocketInfo) -> Value {
         "namespace": socket.namespace,
         "userId": socket.user,
         "rooms": socket.rooms,
-        "transport": socket.transport,
+        "transport": socket.transport(),
         "recovered": socket.recovered,
         "ip": socket.ip,
         "since": (socket.since_ms > 0).then(|| format_rfc3339(socket.since_ms)),

@@ -21,7 +21,7 @@ use crate::{
     limits::LimitKind,
     node::Node,
     prometheus::{self, MetricsPage},
-    protocol::reason::Reason,
+    protocol::reason::{Reason, Transport},
     shard::metrics::{ConnectOutcome, ShardMetrics},
 };
 
@@ -200,12 +200,17 @@ fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
     page.add_family("mailbox_commands", help, ["shard"], waiting);
 }
 
-/// Adds the counters of connects, disconnects and rate limit hits to `page`.
+/// Adds the clients by transport, and the counters of connects, disconnects and rate limit hits
+/// to `page`.
 fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
     let sum = |count: &dyn Fn(&ShardMetrics) -> u64| -> f64 {
         let counts = node.shards.iter().map(|shard| count(&shard.metrics));
         counts.sum::<u64>() as f64
     };
+    let clients =
+        Transport::ALL.map(|it| ([it.name()], sum(&|load| load.connections_on(it) as u64)));
+    let help = "Engine.IO connections, by their current transport.";
+    page.add_family("clients", help, ["transport"], clients);
     let help = "Client requests to connect to a namespace. With outcome put_off, the client was told to \
          retry.";
     let connects =

@@ -384,7 +384,7 @@ fn local_socket_json(socket: &SocketInfo) -> Value {
         "id": &*socket.id,
         "recovered": socket.recovered,
         "rooms": socket_room_names(socket),
-        "transport": socket.transport,
+        "transport": socket.transport(),
         "engine": &*socket.connection,
     })
 }

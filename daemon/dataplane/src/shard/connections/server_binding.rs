@@ -7,7 +7,7 @@ use crate::{
         LinkedServer,
         message::{ClientNumber, ConnectionInfo, MessageToServer},
     },
-    protocol::reason::Reason,
+    protocol::reason::{Reason, Transport},
 };
 
 /// A connection's assignment to a linked server. That server may have lost its link, or be the
@@ -80,10 +80,12 @@ impl ServerBinding {
         self.close_requested
     }
 
-    /// Notifies the server that the connection upgraded to WebSocket.
-    pub(crate) fn notify_upgrade(&self) {
-        self.server
-            .send(MessageToServer::TransportUpgraded(self.client_number));
+    /// Notifies the server that the connection upgraded to `transport`.
+    pub(crate) fn notify_upgrade(&self, transport: Transport) {
+        self.server.send(MessageToServer::TransportUpgraded(
+            self.client_number,
+            transport,
+        ));
     }
 
     /// Notifies the server that the client's socket in `namespace` joined or left a room.

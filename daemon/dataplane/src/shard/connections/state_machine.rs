@@ -119,6 +119,8 @@ const MAX_CONNECT_PACKETS: u32 = 256;
 #[derive(Debug)]
 pub(crate) struct ConnectionStateMachine {
     transport: Transport,
+    /// The transport that the upgrade probe stands for.
+    probed_transport: Transport,
     upgrade_probe_state: UpgradeProbeState,
     heartbeat: HeartbeatState,
     connect_deadline: Option<Instant>,
@@ -144,6 +146,7 @@ impl ConnectionStateMachine {
     ) -> Self {
         Self {
             transport,
+            probed_transport: Transport::WebSocket,
             upgrade_probe_state: UpgradeProbeState::None,
             heartbeat: HeartbeatState::NextPingAt(now + timing.ping_interval),
             connect_deadline: (!is_raw_engine_io).then(|| now + timing.connect_timeout),
@@ -209,6 +212,7 @@ impl ConnectionStateMachine {
     /// already upgraded.
     pub(crate) fn try_start_upgrade_probe(
         &mut self,
+        transport: Transport,
         timing: &ConnectionTimeouts,
         now: Instant,
     ) -> bool {
@@ -216,6 +220,7 @@ impl ConnectionStateMachine {
             && self.upgrade_probe_state == UpgradeProbeState::None
             && !self.is_closed;
         if free {
+            self.probed_transport = transport;
             self.upgrade_probe_state =
                 UpgradeProbeState::AwaitingProbePing(now + timing.upgrade_timeout);
         }
@@ -361,7 +366,7 @@ impl ConnectionStateMachine {
                 | UpgradeProbeState::AwaitingUpgradePacket(_),
             ) => {
                 self.upgrade_probe_state = UpgradeProbeState::None;
-                self.transport = Transport::WebSocket;
+                self.transport = self.probed_transport;
                 out.push(Action::UpgradeToWebSocket);
             }
             _ => {
@@ -476,7 +481,7 @@ mod tests {
         let mut machine =
             ConnectionStateMachine::new(Transport::Polling, false, &TEST_TIMEOUTS, start);
         machine.on_namespace_joined();
-        assert!(machine.try_start_upgrade_probe(&TEST_TIMEOUTS, start));
+        assert!(machine.try_start_upgrade_probe(Transport::WebSocket, &TEST_TIMEOUTS, start));
         machine.pause_timeouts();
         for seconds in [25, 45, 65] {
             let (due, actions) = advance_to_next_deadline(&mut machine);

@@ -9,6 +9,7 @@ use crate::{
     event::BROADCAST_ROOM,
     handler::SocketView,
     linked_servers::message::LinkedSocketInfo,
+    protocol::reason::Transport,
     shard::{
         connections::{Connection, ConnectionTable},
         keys::{SocketIndex, SocketKey},
@@ -79,6 +80,7 @@ impl SocketTable {
         node: &str,
     ) -> Option<SocketInfo> {
         let (socket, connection) = self.get_with_connection(index, connections)?;
+        let transport = connection.state_machine.transport();
         Some(SocketInfo {
             since_ms: opened_at_ms(connection),
             node: node.to_owned(),
@@ -86,7 +88,11 @@ impl SocketTable {
             namespace: socket.namespace_name.clone(),
             user: socket.user.clone(),
             rooms: rooms.non_broadcast_rooms_of(index),
-            transport: connection.state_machine.transport(),
+            legacy_transport: match transport {
+                Transport::Polling => Transport::Polling,
+                Transport::WebSocket | Transport::WebTransport => Transport::WebSocket,
+            },
+            is_webtransport: transport == Transport::WebTransport,
             recovered: socket.is_recovered,
             ip: connection.handshake.ip,
             connection: connection.sid.clone(),

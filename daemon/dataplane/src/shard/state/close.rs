@@ -11,10 +11,7 @@ use std::{
 use super::ShardState;
 use crate::{
     event::AckReport,
-    protocol::{
-        reason::{Reason, Transport},
-        socket,
-    },
+    protocol::{reason::Reason, socket},
     rejection_log::{self, Cause},
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
@@ -50,10 +47,8 @@ impl ShardState {
             self.tear_down_socket(index, reason);
         }
         let mut connection = self.connections.remove(key);
-        if connection.state_machine.transport() == Transport::Polling {
-            self.counters.polling_connection_count =
-                self.counters.polling_connection_count.saturating_sub(1);
-        }
+        self.metrics
+            .remove_connection_on(connection.state_machine.transport());
         self.timers.rearm(
             TimerKey::ConnectionDeadline(key),
             connection.timer_deadline,

@@ -33,7 +33,7 @@ impl ShardState {
         let sid = plane.id_generator.new_connection_id(self.index);
         let upgrades: &[&str] = match transport {
             Transport::Polling => &plane.settings.upgrade_transports,
-            Transport::WebSocket => &[],
+            Transport::WebSocket | Transport::WebTransport => &[],
         };
         let hello = engine::Handshake {
             sid: &sid,
@@ -48,7 +48,7 @@ impl ShardState {
         }
         outbox.push(hello.encode_open_packet(), DropPolicy::Never, 0);
         self.counters.update_outbox_bytes(0, outbox.queued_bytes());
-        self.counters.polling_connection_count += usize::from(transport == Transport::Polling);
+        self.metrics.add_connection_on(transport);
         let mut machine =
             ConnectionStateMachine::new(transport, raw, &plane.settings.timeouts, now);
         if rate_limit_class == HandshakeLimitStatus::OverLimitUnlessRecovering {

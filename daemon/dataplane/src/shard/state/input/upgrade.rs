@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::{
-    protocol::frame::Frame,
+    protocol::{frame::Frame, reason::Transport},
     shard::{keys::ConnectionKey, state::ShardState},
     transport::{
         outbox::{DropPolicy, Outbox},
@@ -17,16 +17,18 @@ impl ShardState {
     pub(crate) fn attach_upgrade_probe(
         &mut self,
         sid: &str,
+        transport: Transport,
         detached: DetachedWebSocket,
     ) -> Option<(ConnectionKey, u64)> {
         let plane = self.data_plane.clone();
         let id = self.connections.next_websocket_id();
         let key = self.connections.find_by_sid(sid)?;
         let connection = self.connections.get_mut(key)?;
-        if !connection
-            .state_machine
-            .try_start_upgrade_probe(&plane.settings.timeouts, Instant::now())
-        {
+        if !connection.state_machine.try_start_upgrade_probe(
+            transport,
+            &plane.settings.timeouts,
+            Instant::now(),
+        ) {
             return None;
         }
         match WebSocket::from_detached(id, detached) {
@@ -72,8 +74,15 @@ impl ShardState {
 
     /// Promotes the probing WebSocket to the connection's transport.
     pub(super) fn upgrade_to_websocket(&mut self, key: ConnectionKey) {
-        self.counters.polling_connection_count =
-            self.counters.polling_connection_count.saturating_sub(1);
+        let Some(transport) = self
+            .connections
+            .get(key)
+            .map(|it| it.state_machine.transport())
+        else {
+            return;
+        };
+        self.metrics.remove_connection_on(Transport::Polling);
+        self.metrics.add_connection_on(transport);
         self.answer_poll_with_noop(key);
         let connection = self.connections.get_mut(key);
         if !connection.is_some_and(|it| it.promote_probe_to_transport(&mut self.counters)) {
@@ -85,7 +94,7 @@ impl ShardState {
                 .report_transport_upgraded(connection, &self.sockets);
         }
         if let Some(binding) = self.connections.linked_server_binding(key) {
-            binding.notify_upgrade();
+            binding.notify_upgrade(transport);
         }
     }
 
