@@ -120,9 +120,14 @@ impl EngineWsClient {
         let _ = self.stream.send(Message::binary(message)).await;
     }
 
+    /// Sends a WebSocket (not Engine.IO) ping.
+    pub async fn send_ping(&mut self) {
+        let _ = self.stream.send(Message::Ping(Bytes::new())).await;
+    }
+
     /// Sends a WebSocket (not Engine.IO) ping and waits for the pong, discarding other messages.
     pub async fn ping_and_await_pong(&mut self) {
-        let _ = self.stream.send(Message::Ping(Bytes::new())).await;
+        self.send_ping().await;
         let pong =
             async { while !matches!(self.stream.next().await, Some(Ok(Message::Pong(_)))) {} };
         timeout(DEFAULT_TIMEOUT, pong)

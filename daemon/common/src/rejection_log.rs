@@ -80,6 +80,11 @@ causes! {
     SlowReader:
         "disconnected a slow reader: its outbox is full",
         "limits.outbox";
+    /// More was sent to a client than may be queued for it.
+    Backlog:
+        "disconnected a client: more was sent to it than may be queued; send less at once, or \
+         raise the limit",
+        "limits.backlog";
     /// A user exceeded the event rate limit.
     EventRate: "rejected events: the user exceeded the rate limit", "limits.events_per_minute_per_user";
     /// A user exceeded the subscription limit.

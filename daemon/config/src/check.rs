@@ -315,8 +315,20 @@ fn is_valid_host_name(name: &str) -> bool {
 
 fn check_outbox_size(config: &Config, problems: &mut ProblemCollector) {
     let limits = &config.limits;
+    let display = |bytes: &usize| (value_type::BYTE_SIZE_TYPE.to_toml)(bytes).to_string();
+    if let Some(backlog) = limits.backlog.filter(|backlog| *backlog < limits.outbox) {
+        let message = format!(
+            "must be at least limits.outbox = {}",
+            display(&limits.outbox)
+        );
+        problems.add_conflict(
+            "limits.backlog",
+            display(&backlog),
+            &["limits.outbox"],
+            message,
+        );
+    }
     if limits.outbox < limits.payload {
-        let display = |bytes: &usize| (value_type::BYTE_SIZE_TYPE.to_toml)(bytes).to_string();
         let message = format!(
             "must be at least limits.payload = {}, or a single packet could overflow it",
             display(&limits.payload)

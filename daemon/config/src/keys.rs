@@ -343,9 +343,12 @@ settings! {
         /// Maximum size of a packet from a client and of a polling request body. Advertised to
         /// clients in the handshake.
         payload: usize = 1_000_000, BYTE_SIZE_TYPE;
-        /// Size of each client's send buffer; at least `payload`. It may be exceeded briefly while
-        /// the client keeps reading; otherwise the client is disconnected.
+        /// Size of each client's send buffer; at least `payload`. It may be exceeded, up to
+        /// `backlog`, while the client keeps reading; otherwise the client is disconnected.
         outbox: usize = MIB, BYTE_SIZE_TYPE;
+        /// Maximum bytes queued for a client that keeps reading, as after a large burst of emits;
+        /// at least `outbox`. "auto" means 128 MiB, or eight times `outbox` if that is more.
+        backlog: Option<usize> = None, BYTE_SIZE_OR_AUTO_TYPE;
         /// Maximum size of an HTTP request's headers, including the request line.
         header: usize = 16 * KIB, HEADER_SIZE_LIMIT_TYPE;
         /// Maximum size of an API request body, or of one line of an NDJSON stream.

@@ -181,6 +181,14 @@ impl LimitSettings {
         self.connections_per_minute_per_ip
             .unwrap_or(DEFAULT_CONNECTIONS_PER_IP)
     }
+
+    /// Returns the maximum bytes queued for a client that keeps reading, with `auto` resolved.
+    pub fn effective_backlog(&self) -> usize {
+        const MIN_AUTO_BACKLOG_BYTES: usize = 128 << 20;
+        const AUTO_BACKLOG_TO_OUTBOX_RATIO: usize = 8;
+        let scaled = self.outbox.saturating_mul(AUTO_BACKLOG_TO_OUTBOX_RATIO);
+        self.backlog.unwrap_or(scaled.max(MIN_AUTO_BACKLOG_BYTES))
+    }
 }
 
 /// Enabled Engine.IO transports. At least one is enabled.

@@ -32,6 +32,7 @@ impl ReloadPlan {
             events_per_second_per_socket: running.limits.events_per_second_per_socket,
             payload: running.limits.payload,
             outbox: running.limits.outbox,
+            backlog: running.limits.backlog,
             header: running.limits.header,
             api_body: running.limits.api_body,
             ..requested.limits.clone()

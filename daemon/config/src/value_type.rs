@@ -160,6 +160,19 @@ pub(super) const BYTE_SIZE_TYPE: ValueType<usize> = ValueType {
     to_toml: size_to_toml,
 };
 
+pub(super) const BYTE_SIZE_OR_AUTO_TYPE: ValueType<Option<usize>> = ValueType {
+    category: ValueCategory::Other,
+    allowed_values: "\"auto\", or a size above 0 such as \"64MiB\", or bytes",
+    parse_raw: |raw| match raw.as_text() {
+        Some("auto") => Ok(None),
+        _ => parse_byte_size(raw).map(Some),
+    },
+    to_toml: |size| match size {
+        Some(size) => size_to_toml(size),
+        None => Value::String("auto".into()),
+    },
+};
+
 /// Value type of the request header size limit. The lower bound is hyper's minimum buffer size, 8
 /// KiB.
 pub(super) const HEADER_SIZE_LIMIT_TYPE: ValueType<usize> = ValueType {

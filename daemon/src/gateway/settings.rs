@@ -77,6 +77,7 @@ pub(super) fn shard_settings(config: &Config) -> ShardSettings {
         upgrade_transports: allowed_upgrade_transports(config),
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
+        max_backlog_bytes: config.limits.effective_backlog(),
         compression: compression_settings(config),
     }
 }

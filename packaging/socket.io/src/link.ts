@@ -23,6 +23,9 @@ const TURNS = 5000;
 /** Words in one message. */
 const MANY = 1000;
 
+/** Packet data after which a message is sent, so that a burst stays far below the node's limit for one message. */
+const MAX_BATCH_LENGTH = 4 << 20;
+
 /** Who is linked. */
 export interface Identity extends Part, Seat {
   id: string;
@@ -50,6 +53,8 @@ export class Link extends EventEmitter<Events> {
   node: Hello | undefined;
   private socket: WebSocket | undefined;
   private out: ToNode[] = [];
+  /** Characters and bytes of the packets in `out`. */
+  private outLength = 0;
   /** Counts messages of the node whose words handlers have heard. */
   turn = 0;
   private flushing = false;
@@ -120,7 +125,8 @@ export class Link extends EventEmitter<Events> {
   /** Says something, together with all else of this turn. */
   say(word: ToNode): void {
     this.out.push(word);
-    if (this.out.length >= MANY) {
+    this.outLength += packetLength(word);
+    if (this.out.length >= MANY || this.outLength >= MAX_BATCH_LENGTH) {
       this.flush();
     } else if (!this.flushing) {
       this.flushing = true;
@@ -176,6 +182,7 @@ export class Link extends EventEmitter<Events> {
   flush(): void {
     const words = this.out;
     this.out = [];
+    this.outLength = 0;
     if (words.length > 0) this.socket?.send(write(words));
   }
 
@@ -221,6 +228,7 @@ export class Link extends EventEmitter<Events> {
     const takes = this.identity.takes && !waits;
     this.identity.linked.add(this.url);
     this.out = [];
+    this.outLength = 0;
     this.dealt = 0;
     this.node = node;
     const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
@@ -305,4 +313,16 @@ export class Link extends EventEmitter<Events> {
     if (error.code !== "ECONNREFUSED") return error;
     return new Error(`nothing listens at ${this.place}. Start the node, or write TIDINGS_URL=… with its private address`);
   }
+}
+
+/** Returns the characters and bytes of the packet in a message, or 0 if it has none. */
+function packetLength(message: ToNode): number {
+  let holder;
+  if ("packet" in message) holder = message.packet;
+  else if ("emit" in message) holder = message.emit;
+  else if ("ask" in message) holder = message.ask.emit;
+  else return 0;
+  let length = 0;
+  for (const part of holder.p) length += part.length;
+  return length;
 }

@@ -2,6 +2,7 @@
 //!
 //! `ConnectionTable` owns them. It knows sockets only by index.
 
+mod backlog;
 mod closing_handshake;
 mod connection;
 mod output;
@@ -10,7 +11,7 @@ mod server_binding;
 pub mod state_machine;
 mod teardown;
 
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{collections::HashMap, sync::Arc};
 
 use slab::Slab;
 
@@ -27,8 +28,8 @@ use crate::{
 
 pub use self::connection::HandshakeLimitStatus;
 pub(super) use self::{
+    backlog::{OutboxLimits, QueueError},
     connection::Connection,
-    output::OutboxLimits,
     read_pause::{PendingPost, UnreadInput},
     server_binding::ServerBinding,
 };
@@ -113,10 +114,11 @@ impl ConnectionTable {
         keys.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Returns the connections that have been over their outbox limit for too long.
-    pub(super) fn slow_readers(&self, now: Instant) -> Vec<ConnectionKey> {
-        let slow = self.slab.iter().filter(|(_, it)| it.is_slow_reader(now));
-        slow.map(|(slot, it)| pack_connection_key(slot, it.generation))
+    /// Returns the connections that have a backlog.
+    pub(super) fn keys_with_backlog(&self) -> Vec<ConnectionKey> {
+        let behind = self.slab.iter().filter(|(_, it)| it.has_backlog());
+        behind
+            .map(|(slot, it)| pack_connection_key(slot, it.generation))
             .collect()
     }
 

@@ -37,6 +37,8 @@ pub struct ShardSettings {
     pub max_payload_bytes: usize,
     /// Soft limit on the bytes queued for one client.
     pub max_outbox_bytes: usize,
+    /// Hard limit on the bytes queued for one client.
+    pub max_backlog_bytes: usize,
     /// Compression of poll responses and WebSocket messages.
     pub compression: CompressionSettings,
 }

@@ -86,6 +86,8 @@ tidings_common::named! {
 #[derive(Debug, Default)]
 pub(super) struct LocalCounters {
     pub(super) outbox_bytes: usize,
+    /// Bytes held back for sockets that await their CONNECT reply or a snapshot.
+    pub(super) held_bytes: usize,
     /// Bytes queued in outboxes, counting at most `MAX_LAG_BYTES_PER_CONNECTION` per connection.
     pub(super) client_lag_bytes: usize,
     pub(super) delivery_count: u64,

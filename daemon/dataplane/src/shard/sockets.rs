@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) use self::{
-    connect_buffer::{BufferedItem, MAX_BUFFERED_BYTES, PreConnectBuffer},
+    connect_buffer::{BufferedItem, PreConnectBuffer},
     linked_socket::LinkedSocket,
     socket::{ConnectPhase, Socket},
 };

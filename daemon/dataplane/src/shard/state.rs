@@ -15,6 +15,7 @@
 //! | `membership` | joins and leaves, the interest barrier, and snapshots |
 //! | `deliver`, `inline_delivery` | emits from the mailbox, or on the emitter's thread |
 //! | `output` | queueing frames and flushing outboxes |
+//! | `backlog` | limits on queued output, and slow readers |
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | traffic to and from linked servers, and failover |
 //! | `sessions`, `query` | session changes; queries and actions of operators and the Admin UI |
@@ -24,6 +25,7 @@
 //! **Invariant:** only `ShardState::close_connection` removes a connection, and only `ShardState::tear_down_socket`
 //! removes a socket.
 
+mod backlog;
 mod cell;
 mod close;
 mod connect;
@@ -178,9 +180,7 @@ impl ShardState {
         for key in late {
             self.close_connection(key, Reason::Unavailable);
         }
-        for key in self.connections.slow_readers(now) {
-            self.schedule_flush_or_close(key, Some(Reason::SlowReader));
-        }
+        self.close_slow_readers(now);
         self.sockets.drop_abandoned_acks();
         let has_expired =
             |_, socket: &Socket| socket.session_expires_at_ms.is_some_and(|at| at <= now_ms);

@@ -9,7 +9,7 @@ use std::{
     io::IoSlice,
 };
 
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{Frame, total_websocket_len};
 
 /// Queue length above which conflated entries are indexed for replacement. For shorter queues, that
 /// would cost more than it saves.
@@ -160,6 +160,16 @@ impl Outbox {
         self.queued_bytes
     }
 
+    /// Returns the number of queued bytes that have not been written.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.queued_bytes - self.front_bytes_written
+    }
+
+    /// Returns whether more is queued than a cap of `limit` bytes allows; 0 means no cap.
+    pub fn exceeds(&self, limit: usize) -> bool {
+        limit > 0 && self.queued_bytes > limit + self.replay_allowance_bytes
+    }
+
     /// Queues a frame under a cap of `limit` bytes; 0 means no cap.
     pub fn push(&mut self, frame: Frame, policy: DropPolicy, limit: usize) -> PushOutcome {
         if let DropPolicy::ReplaceByKey(key) = policy
@@ -168,6 +178,17 @@ impl Outbox {
             return PushOutcome::Replaced;
         }
         self.append_within_limit(limit, OutboxItem::Packet(frame), policy)
+    }
+
+    /// Queues all frames of a binary packet, or none, under a cap of `limit` bytes; 0 means no cap.
+    pub fn push_all(&mut self, frames: &[Frame], limit: usize) -> PushOutcome {
+        if !self.make_space(total_websocket_len(frames), limit) {
+            return PushOutcome::Overflow;
+        }
+        for frame in frames {
+            self.append(OutboxItem::Packet(frame.clone()), DropPolicy::Never);
+        }
+        PushOutcome::Queued
     }
 
     /// Queues coalesced WebSocket frames under a cap of `limit` bytes; 0 means no cap.
@@ -183,13 +204,17 @@ impl Outbox {
         PushOutcome::Queued
     }
 
-    /// Queues a frame at the front. Only for polling, where no entry can be partly written.
+    /// Queues a frame at the front. It follows an entry that is partly written.
     pub fn push_front(&mut self, frame: Frame) {
         self.queued_bytes += frame.websocket_len();
+        let started = (self.front_bytes_written > 0).then(|| self.entries.pop_front());
         self.entries.push_front(OutboxEntry {
             item: OutboxItem::Packet(frame),
             drop_policy: DropPolicy::Never,
         });
+        if let Some(started) = started.flatten() {
+            self.entries.push_front(started);
+        }
         self.seq_by_conflation_key = self
             .seq_by_conflation_key
             .is_some()
@@ -285,19 +310,31 @@ impl Outbox {
         policy: DropPolicy,
     ) -> PushOutcome {
         let len = item.bytes().len();
-        let is_over =
-            |outbox: &Self| outbox.queued_bytes + len > limit + outbox.replay_allowance_bytes;
-        if limit > 0 && is_over(self) && !self.entries.is_empty() {
-            if policy == DropPolicy::WhenFull {
-                return PushOutcome::Dropped;
-            }
-            self.drop_volatile_entries();
-            if is_over(self) {
-                return PushOutcome::Overflow;
-            }
+        if policy == DropPolicy::WhenFull && !self.has_space(len, limit) {
+            return PushOutcome::Dropped;
+        }
+        if !self.make_space(len, limit) {
+            return PushOutcome::Overflow;
         }
         self.append(item, policy);
         PushOutcome::Queued
+    }
+
+    /// Returns whether `len` more bytes fit under the cap. An empty outbox takes any size.
+    fn has_space(&self, len: usize, limit: usize) -> bool {
+        limit == 0
+            || self.entries.is_empty()
+            || self.queued_bytes + len <= limit + self.replay_allowance_bytes
+    }
+
+    /// Drops volatile entries if `len` more bytes do not fit, and returns whether they fit then.
+    fn make_space(&mut self, len: usize, limit: usize) -> bool {
+        // An outbox beyond the cap has dropped them already. Searching it again for each entry
+        // would make a burst quadratic.
+        if !self.has_space(len, limit) && !self.exceeds(limit) {
+            self.drop_volatile_entries();
+        }
+        self.has_space(len, limit)
     }
 
     fn append(&mut self, item: OutboxItem, drop_policy: DropPolicy) {

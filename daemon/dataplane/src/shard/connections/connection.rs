@@ -68,9 +68,10 @@ pub(crate) struct Connection {
     pub(crate) opened_at: Instant,
     /// Bytes written outside a flush; the next flush adds them to the metrics.
     pub(super) bytes_written_outside_flush: usize,
-    /// Time since which the outbox has been over the soft limit without the client reading
-    /// anything.
-    pub(super) over_outbox_limit_since: Option<Instant>,
+    /// Time by which a client with a backlog must read something; `None` without a backlog.
+    pub(super) slow_reader_deadline: Option<Instant>,
+    /// Bytes of WebSocket pongs that were queued beyond the soft limit.
+    pub(super) excess_pong_bytes: u16,
 }
 
 impl Connection {
@@ -102,7 +103,8 @@ impl Connection {
             handshake_limit_status,
             opened_at: now,
             bytes_written_outside_flush: 0,
-            over_outbox_limit_since: None,
+            slow_reader_deadline: None,
+            excess_pong_bytes: 0,
         }
     }
 

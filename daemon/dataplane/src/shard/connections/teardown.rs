@@ -12,7 +12,7 @@ use crate::{
     transport::outbox::Outbox,
 };
 
-/// Time for which a closed polling connection's final responses can still be fetched.
+/// Time for which a closed polling connection's next final response can still be fetched.
 const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The responses that a closed polling connection can still fetch, one per poll.
@@ -120,6 +120,7 @@ impl ConnectionTable {
     pub(crate) fn take_final_poll_response(&mut self, sid: &str) -> Option<PollResponse> {
         let pending = self.final_poll_responses_by_sid.get_mut(sid)?;
         let response = pending.responses.pop_front();
+        pending.expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
         if pending.responses.is_empty() {
             self.final_poll_responses_by_sid.remove(sid);
         }

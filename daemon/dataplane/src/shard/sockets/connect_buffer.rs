@@ -7,9 +7,6 @@ use crate::{
     protocol::frame::{Frame, total_websocket_len},
 };
 
-/// Maximum bytes of events buffered for a socket during its CONNECT or a snapshot.
-pub(crate) const MAX_BUFFERED_BYTES: usize = 4 << 20;
-
 /// Output buffered for a socket until its CONNECT is answered, in order.
 #[derive(Default)]
 pub(crate) struct PreConnectBuffer {
@@ -28,13 +25,16 @@ pub(crate) enum BufferedItem {
 }
 
 impl PreConnectBuffer {
-    /// Buffers an item and returns the buffer's size in bytes.
-    pub(crate) fn push(&mut self, item: BufferedItem) -> usize {
+    /// Buffers an item.
+    pub(crate) fn push(&mut self, item: BufferedItem) {
         self.total_bytes += total_websocket_len(match &item {
             BufferedItem::Emit(emit) => emit.encoded_event.frames_without_recovery(),
             BufferedItem::DirectFrames(frames) => frames,
         });
         self.items.push(item);
+    }
+
+    pub(crate) fn total_bytes(&self) -> usize {
         self.total_bytes
     }
 

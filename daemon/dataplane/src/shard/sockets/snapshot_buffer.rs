@@ -83,10 +83,13 @@ impl SnapshotBuffer {
             || emit.rooms.iter().any(is_of)
     }
 
-    /// Buffers an emit and returns the buffer's size in bytes.
-    pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) -> usize {
+    /// Buffers an emit.
+    pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
         self.buffered_emits.push(emit);
+    }
+
+    pub(crate) fn total_bytes(&self) -> usize {
         self.total_bytes
     }
 
@@ -101,7 +104,7 @@ impl SnapshotBuffer {
         for emit in held {
             let waits = !self.pending_snapshots.is_empty() && self.must_buffer_emit(&emit);
             match waits {
-                true => drop(self.push(emit)),
+                true => self.push(emit),
                 false => released.push(emit),
             }
         }

@@ -54,6 +54,19 @@ impl Socket {
         self.pre_connect_buffer.is_none()
     }
 
+    /// Returns the bytes of output that are held back for the CONNECT reply or for snapshots.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let for_connect = self
+            .pre_connect_buffer
+            .as_ref()
+            .map(PreConnectBuffer::total_bytes);
+        let for_snapshots = self
+            .snapshot_buffer
+            .as_deref()
+            .map(SnapshotBuffer::total_bytes);
+        for_connect.unwrap_or(0) + for_snapshots.unwrap_or(0)
+    }
+
     /// Returns the socket's recovery record, if it has a `pid`.
     pub(crate) fn recovery_record(&self) -> Option<&OwnedRecoveryRecord> {
         self.recovery_state.as_ref()?.recovery_record.as_ref()

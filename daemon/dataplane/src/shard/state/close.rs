@@ -121,6 +121,7 @@ impl ShardState {
             self.on_room_emptied(namespace, &room);
         }
         let socket = self.sockets.remove(index);
+        self.counters.held_bytes -= socket.held_bytes();
         self.metrics.socket_count.fetch_sub(1, Relaxed);
         self.data_plane
             .room_index

@@ -9,11 +9,7 @@ use std::{slice, sync::Arc, time::Instant};
 use super::ShardState;
 use crate::{
     event::{AckReport, DeliveryMode, EncodedEmit},
-    protocol::reason::Reason,
-    shard::{
-        keys::SocketIndex,
-        sockets::{BufferedItem, MAX_BUFFERED_BYTES},
-    },
+    shard::{keys::SocketIndex, sockets::BufferedItem},
     transport::outbox::DropPolicy,
 };
 
@@ -83,19 +79,16 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
+        let held_bytes = socket.held_bytes();
         if let Some(held) = &mut socket.pre_connect_buffer {
-            if held.push(BufferedItem::Emit(emit.clone())) > MAX_BUFFERED_BYTES {
-                self.close_connection(connection, Reason::Unavailable);
-            }
-            return;
+            held.push(BufferedItem::Emit(emit.clone()));
+            return self.check_held_output(index, held_bytes);
         }
         if let Some(buffer) = &mut socket.snapshot_buffer
             && buffer.must_buffer_emit(emit)
         {
-            if buffer.push(emit.clone()) > MAX_BUFFERED_BYTES {
-                self.close_connection(connection, Reason::Unavailable);
-            }
-            return;
+            buffer.push(emit.clone());
+            return self.check_held_output(index, held_bytes);
         }
         if let DeliveryMode::Recoverable {
             offset,

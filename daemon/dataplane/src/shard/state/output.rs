@@ -6,21 +6,25 @@ use crate::{
     compression::compress_frame,
     event::EncodedEvent,
     protocol::{engine, frame::Frame, reason::Reason},
-    shard::{connections::OutboxLimits, keys::ConnectionKey},
+    shard::{
+        connections::{OutboxLimits, QueueError},
+        keys::ConnectionKey,
+    },
     transport::outbox::DropPolicy,
 };
 
 impl ShardState {
-    /// Queues a heartbeat ping. For a polling client it skips the queue, because a backlog may take
-    /// many polls and the client would time out.
+    /// Queues a heartbeat ping. It skips a backlog or a polling client's queue, which may take so
+    /// long to read that the client would time out.
     pub(super) fn send_ping(&mut self, key: ConnectionKey) {
         let connection = self.connections.get_mut(key);
-        let Some(connection) = connection.filter(|connection| connection.websocket.is_none())
+        let Some(connection) = connection
+            .filter(|connection| connection.websocket.is_none() || connection.has_backlog())
         else {
             return self.send_frames(key, &[engine::ping_frame()], DropPolicy::Never);
         };
         connection.queue_frame_at_front(engine::ping_frame(), &mut self.counters);
-        self.schedule_flush_or_close(key, None);
+        self.schedule_flush(key);
     }
 
     /// Queues frames for a connection, and closes it if they do not fit.
@@ -55,22 +59,19 @@ impl ShardState {
             counters.volatile_frames_dropped += 1;
             return;
         }
-        let close_reason = connection.queue_frames(frames, compress, policy, limits, counters);
-        self.schedule_flush_or_close(key, close_reason);
+        let queued = connection.queue_frames(frames, compress, policy, limits, counters);
+        self.schedule_flush_or_close(key, queued);
     }
 
-    /// Marks a connection dirty after queueing, or closes it if there is a `close_reason`.
+    /// Marks a connection dirty after queueing, or handles the failure to queue.
     pub(super) fn schedule_flush_or_close(
         &mut self,
         key: ConnectionKey,
-        close_reason: Option<Reason>,
+        queued: Result<(), QueueError>,
     ) {
-        match close_reason {
-            None => self.schedule_flush(key),
-            Some(reason) => {
-                self.counters.slow_readers_closed += u64::from(reason == Reason::SlowReader);
-                self.close_connection(key, reason);
-            }
+        match queued {
+            Ok(()) => self.schedule_flush(key),
+            Err(error) => self.handle_queue_error(key, error),
         }
     }
 
@@ -132,7 +133,8 @@ impl ShardState {
     pub(super) fn outbox_limits(&self) -> OutboxLimits {
         OutboxLimits::new(
             self.data_plane.settings.max_outbox_bytes,
-            self.counters.outbox_bytes,
+            self.data_plane.settings.max_backlog_bytes,
+            self.counters.outbox_bytes + self.counters.held_bytes,
         )
     }
 }

@@ -232,3 +232,26 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn binary_packet_is_queued_whole_or_not_at_all() {
+    let packet = [Frame::text("451-[]"), Frame::binary(&[0; 100])];
+    let mut outbox = Outbox::default();
+    assert_eq!(outbox.push_all(&packet, 50), PushOutcome::Queued);
+    let queued = outbox.queued_bytes();
+    assert_eq!(outbox.push_all(&packet, queued + 50), PushOutcome::Overflow);
+    assert_eq!(outbox.queued_bytes(), queued);
+}
+
+#[test]
+fn frame_at_the_front_follows_a_partly_written_entry() {
+    let mut outbox = Outbox::default();
+    outbox.push_all(&[Frame::text("4a"), Frame::text("4b")], 0);
+    outbox.consume_written_bytes(3);
+    outbox.push_front(Frame::text("2"));
+    let mut slices = [IoSlice::new(&[]); 3];
+    assert_eq!(outbox.fill_io_slices(&mut slices), 3);
+    let unwritten: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
+    assert_eq!(unwritten, b"a\x81\x012\x81\x024b");
+    assert_eq!(outbox.unwritten_bytes(), unwritten.len());
+}

@@ -133,11 +133,9 @@ impl ShardState {
         };
         let connection = socket.connection_key;
         socket.connect_phase = ConnectPhase::Admitted;
-        let (items, disconnect) = socket
-            .pre_connect_buffer
-            .take()
-            .unwrap_or_default()
-            .into_parts();
+        let held = socket.pre_connect_buffer.take().unwrap_or_default();
+        self.counters.held_bytes -= held.total_bytes();
+        let (items, disconnect) = held.into_parts();
         self.metrics
             .record_connect_outcome(ConnectOutcome::Accepted);
         for item in items {

@@ -65,9 +65,9 @@ impl ShardState {
             None => coalesced.for_client(has_pid),
             Some(deflate) => coalesced.compressed_for_client(emits, has_pid, deflate),
         };
-        let close_reason = connection.queue_coalesced_frames(bytes, limits, &mut self.counters);
+        let queued = connection.queue_coalesced_frames(bytes, limits, &mut self.counters);
         self.counters.delivery_count += emits.len() as u64;
         self.counters.packets_out += emits.len() as u64;
-        self.schedule_flush_or_close(key, close_reason);
+        self.schedule_flush_or_close(key, queued);
     }
 }

@@ -22,7 +22,7 @@ use crate::{
 /// Reads from one WebSocket before yielding to other connections.
 const MAX_READS_PER_POLL: usize = 2;
 
-/// Bytes of pongs that may be queued beyond the outbox limit.
+/// Bytes of pongs that an upgrade probe may queue beyond the outbox limit.
 const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// Pause in reading from a client whose messages have inflated to a large size.
@@ -57,7 +57,6 @@ impl ShardState {
         cx: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<()> {
-        let limit = self.data_plane.settings.max_outbox_bytes;
         for _ in 0..MAX_READS_PER_POLL {
             let mut received = Vec::new();
             let is_paused = self.connections.is_reading_paused(key);
@@ -84,7 +83,7 @@ impl ShardState {
             if via == PacketSource::CurrentTransport {
                 self.counters.update_outbox_bytes(before, after);
             }
-            if after > before && limit > 0 && after > limit + CONTROL_FRAME_ALLOWANCE_BYTES {
+            if after > before && !self.accepts_pongs(key, via, before, after) {
                 // The client sends pings without reading the pongs.
                 self.counters.slow_readers_closed += 1;
                 self.handle_stream_end(key, via, Reason::SlowReader);
@@ -112,6 +111,26 @@ impl ShardState {
         // Yield to the shard's other connections.
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Returns whether the pongs that grew an outbox from `before` to `after` bytes are tolerated.
+    fn accepts_pongs(
+        &mut self,
+        key: ConnectionKey,
+        via: PacketSource,
+        before: usize,
+        after: usize,
+    ) -> bool {
+        let limit = self.data_plane.settings.max_outbox_bytes;
+        match via {
+            PacketSource::UpgradeProbe => {
+                limit == 0 || after <= limit + CONTROL_FRAME_ALLOWANCE_BYTES
+            }
+            PacketSource::CurrentTransport => self
+                .connections
+                .get_mut(key)
+                .is_some_and(|it| it.try_count_pong_bytes(after - before, limit)),
+        }
     }
 
     fn handle_stream_end(&mut self, key: ConnectionKey, via: PacketSource, reason: Reason) {

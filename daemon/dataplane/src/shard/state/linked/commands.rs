@@ -15,7 +15,7 @@ use crate::{
     shard::{
         connections::ServerBinding,
         keys::{ConnectionKey, SocketKey},
-        sockets::{BufferedItem, MAX_BUFFERED_BYTES, Socket},
+        sockets::{BufferedItem, Socket},
         state::ShardState,
     },
     transport::outbox::DropPolicy,
@@ -128,11 +128,11 @@ impl ShardState {
         let attachments = packet.attachments.iter().map(|bytes| Frame::binary(bytes));
         let frames: Vec<Frame> = [text].into_iter().chain(attachments).collect();
         self.counters.delivery_count += 1;
+        let held_bytes = self.sockets[index].held_bytes();
         match &mut self.sockets[index].pre_connect_buffer {
             Some(held) => {
-                if held.push(BufferedItem::DirectFrames(frames)) > MAX_BUFFERED_BYTES {
-                    self.close_connection(key, Reason::Unavailable);
-                }
+                held.push(BufferedItem::DirectFrames(frames));
+                self.check_held_output(index, held_bytes);
             }
             None if volatile => self.send_frames(key, &frames, DropPolicy::WhenFull),
             None => self.send_frames(key, &frames, DropPolicy::Never),

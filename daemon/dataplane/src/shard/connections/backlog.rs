@@ -1,0 +1,121 @@
+//! A backlog: output beyond `limits.outbox`, which a client may have as long as it keeps reading.
+
+use std::time::{Duration, Instant};
+
+use super::connection::Connection;
+use crate::transport::websocket::WriteStatus;
+
+/// Bytes queued on a shard above which no client may add to a backlog, unless the limit for one
+/// client is higher.
+const SHARD_BUDGET_BYTES: usize = 256 << 20;
+
+/// Time without progress after which a client with a backlog is a slow reader. Longer than the gap
+/// between a healthy client's polls.
+const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Slowest download of a poll response that counts as progress, which the shard cannot observe.
+const MIN_POLL_BYTES_PER_SECOND: u64 = 32 << 10;
+
+/// Limits on the bytes queued for one client.
+#[derive(Clone, Copy)]
+pub(crate) struct OutboxLimits {
+    /// Bytes that may stay queued indefinitely; 0 for no limit.
+    pub(super) soft_bytes: usize,
+    /// Bytes that may be queued as long as the client keeps reading.
+    pub(super) hard_bytes: usize,
+    pub(super) is_shard_full: bool,
+}
+
+/// The reason why output could not be queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueError {
+    /// The transport is broken.
+    StreamFailed,
+    /// The client is beyond the soft limit, and its shard has no memory left for backlogs.
+    ShardFull,
+    /// The client is beyond the hard limit.
+    BacklogExceeded,
+}
+
+impl OutboxLimits {
+    /// Returns the limits that apply while the shard has `shard_bytes` queued in total.
+    pub(crate) fn new(soft_bytes: usize, hard_bytes: usize, shard_bytes: usize) -> Self {
+        Self {
+            soft_bytes,
+            hard_bytes,
+            is_shard_full: shard_bytes > SHARD_BUDGET_BYTES.max(hard_bytes),
+        }
+    }
+
+    /// Checks the size of the output that is held back for a socket's CONNECT or snapshot.
+    pub(crate) fn check_held_bytes(self, bytes: usize) -> Result<(), QueueError> {
+        if bytes > self.hard_bytes {
+            Err(QueueError::BacklogExceeded)
+        } else if self.is_shard_full && bytes > self.soft_bytes {
+            Err(QueueError::ShardFull)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Connection {
+    /// Returns whether the client has to keep reading in order to stay connected.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.slow_reader_deadline.is_some()
+    }
+
+    /// Returns whether the client has had a backlog for too long without progress.
+    pub(crate) fn is_slow_reader(&self, now: Instant) -> bool {
+        self.slow_reader_deadline.is_some_and(|at| at <= now)
+    }
+
+    /// Starts the slow-reader timer if a backlog has just begun.
+    pub(super) fn watch_backlog(&mut self, soft_limit: usize) {
+        if !self.has_backlog() && self.outbox.exceeds(soft_limit) {
+            self.slow_reader_deadline = Some(Instant::now() + SLOW_READER_TIMEOUT);
+        }
+    }
+
+    /// Restarts or clears the slow-reader timer after the client has read something.
+    /// `poll_response_bytes` is the size of the response that it is about to download, if any.
+    pub(super) fn record_read_progress(&mut self, soft_limit: usize, poll_response_bytes: usize) {
+        if !self.has_backlog() {
+            return;
+        }
+        let remains = self.outbox.exceeds(soft_limit) || poll_response_bytes > soft_limit;
+        let download = Duration::from_secs(poll_response_bytes as u64 / MIN_POLL_BYTES_PER_SECOND);
+        self.slow_reader_deadline =
+            remains.then(|| Instant::now() + download + SLOW_READER_TIMEOUT);
+    }
+
+    /// Writes to the WebSocket outside a flush, even if it is not reported as writable. The kernel
+    /// reports that only when a third of its buffer is free, which hides a slow client's progress.
+    pub(crate) fn write_outbox_now(&mut self, soft_limit: usize) -> Result<(), QueueError> {
+        let Some(websocket) = &mut self.websocket else {
+            return Ok(());
+        };
+        let (queued, unwritten) = (self.outbox.queued_bytes(), self.outbox.unwritten_bytes());
+        let status = websocket.write_outbox(&mut self.outbox);
+        self.bytes_written_outside_flush += queued.saturating_sub(self.outbox.queued_bytes());
+        if self.outbox.unwritten_bytes() < unwritten {
+            self.record_read_progress(soft_limit, 0);
+        }
+        match status {
+            WriteStatus::StreamFailed => Err(QueueError::StreamFailed),
+            WriteStatus::Complete | WriteStatus::Blocked => Ok(()),
+        }
+    }
+
+    /// Counts WebSocket pongs that were just queued. Returns `false` once 64 KiB of them are beyond
+    /// the soft limit, because the client then sends pings without reading.
+    pub(crate) fn try_count_pong_bytes(&mut self, bytes: usize, soft_limit: usize) -> bool {
+        let total = match self.outbox.exceeds(soft_limit) {
+            true => usize::from(self.excess_pong_bytes) + bytes,
+            false => 0,
+        };
+        u16::try_from(total)
+            .map(|total| self.excess_pong_bytes = total)
+            .is_ok()
+    }
+}

@@ -1,0 +1,109 @@
+//! Enforces the limits on a client's queued output.
+
+use std::time::{Duration, Instant};
+
+use super::ShardState;
+use crate::{
+    protocol::{frame::Frame, reason::Reason, socket},
+    rejection_log::{Cause, log_rejection},
+    shard::{
+        connections::QueueError,
+        keys::{ConnectionKey, SocketIndex},
+        metrics::ConnectOutcome,
+        sockets::Socket,
+    },
+};
+
+/// Age below which a connection that exceeds `limits.backlog` is told not to reconnect. Connecting
+/// probably caused the burst, and would cause it again.
+const RECONNECT_LOOP_WINDOW: Duration = Duration::from_secs(30);
+
+const BACKLOG_ERROR_MESSAGE: &str = "the server sent more than limits.backlog allows";
+const BACKLOG_ERROR_CODE: &str = "backlog_exceeded";
+
+impl ShardState {
+    /// Disconnects a client whose output could not be queued.
+    pub(super) fn handle_queue_error(&mut self, key: ConnectionKey, error: QueueError) {
+        match error {
+            QueueError::StreamFailed => self.close_connection(key, Reason::TransportClose),
+            QueueError::ShardFull => self.close_slow_reader(key),
+            QueueError::BacklogExceeded => self.handle_exceeded_backlog(key),
+        }
+    }
+
+    /// Accounts for output that was just held back for a socket, which held `before` bytes, and
+    /// enforces the limits on it.
+    pub(super) fn check_held_output(&mut self, index: SocketIndex, before: usize) {
+        let socket = &self.sockets[index];
+        let (key, held) = (socket.connection_key, socket.held_bytes());
+        self.counters.held_bytes += held - before;
+        if let Err(error) = self.outbox_limits().check_held_bytes(held) {
+            self.handle_queue_error(key, error);
+        }
+    }
+
+    /// Closes the connections that have had a backlog for too long without reading any of it.
+    pub(super) fn close_slow_readers(&mut self, now: Instant) {
+        let soft_limit = self.data_plane.settings.max_outbox_bytes;
+        for key in self.connections.keys_with_backlog() {
+            let Some(connection) = self.connections.get_mut(key) else {
+                continue;
+            };
+            let before = connection.queued_bytes();
+            let written = connection.write_outbox_now(soft_limit);
+            self.counters
+                .update_outbox_bytes(before, connection.queued_bytes());
+            match connection.is_slow_reader(now) {
+                true => self.close_slow_reader(key),
+                false => self.schedule_flush_or_close(key, written),
+            }
+        }
+    }
+
+    fn close_slow_reader(&mut self, key: ConnectionKey) {
+        self.counters.slow_readers_closed += 1;
+        self.close_connection(key, Reason::SlowReader);
+    }
+
+    /// Ends the sockets of a new connection with an error that follows its backlog, so that the
+    /// client does not reconnect. Closes an older connection as a slow reader.
+    fn handle_exceeded_backlog(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        log_rejection(Cause::Backlog, || connection.handshake.ip.to_string());
+        if connection.opened_at.elapsed() > RECONNECT_LOOP_WINDOW || connection.sockets.is_empty() {
+            return self.close_slow_reader(key);
+        }
+        for (_, index) in connection.sockets.clone() {
+            let socket = &self.sockets[index];
+            if !socket.is_connected() {
+                self.metrics.record_connect_outcome(ConnectOutcome::Refused);
+            }
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.queue_final_frames(&encode_backlog_error(socket), &mut self.counters);
+            }
+            self.tear_down_socket(index, Reason::ServerDisconnect);
+        }
+        self.schedule_flush(key);
+    }
+}
+
+/// Encodes a CONNECT_ERROR, or for a connected socket the event `error` and a DISCONNECT.
+fn encode_backlog_error(socket: &Socket) -> Vec<Frame> {
+    let namespace = &socket.namespace_name;
+    let error = serde_json::json!({ "code": BACKLOG_ERROR_CODE, "message": BACKLOG_ERROR_MESSAGE });
+    if !socket.is_connected() {
+        let data = error.to_string();
+        return vec![socket::encode_connect_error(
+            namespace,
+            BACKLOG_ERROR_MESSAGE,
+            Some(&data),
+        )];
+    }
+    let event = socket::encode_event_text(namespace, None, 0, &format!(r#"["error",{error}]"#));
+    vec![
+        Frame::from_text_parts(&["4", &event]),
+        socket::encode_disconnect(namespace),
+    ]
+}
