@@ -4,15 +4,19 @@
  */
 import type { Duplex } from "node:stream";
 import { closeAfterFlush, type Exchange } from "./exchange";
+import type { ToNode } from "./words";
 
 /** Maximum time for which a closed server keeps relaying. */
-const DRAIN_TIMEOUT_MS = 5000;
+export const DRAIN_TIMEOUT_MS = 5000;
 
 /** Maximum time for which an exiting process waits for the node. */
 const EXIT_TIMEOUT_MS = 1000;
 
 /** Time for which an exchange is relayed if the node does not end it, because its client belongs to another server. */
 const LINGER_MS = 100;
+
+/** The type of Socket.IO's DISCONNECT packet. */
+const DISCONNECT = "1";
 
 /** The exchanges and client connections of a closed server, until they have ended. */
 export class Drain {
@@ -59,6 +63,25 @@ export function drainBeforeExit(all: Exchange[]): void {
     open = open.filter((it) => it.upstream.readNow() && elapsed < (it.isClosing ? EXIT_TIMEOUT_MS : LINGER_MS));
   }
   for (const { client } of all) while (client.writableCorked > 0) client.uncork();
+}
+
+/**
+ * Returns the unsent messages that an exiting process should still send. Engine.IO writes a client's first packet of a
+ * tick at once and buffers the others, so a DISCONNECT behind an event is lost in an exit, and the client reconnects.
+ * Sending it would keep the clients of `emit(); disconnectSockets(); exit()` away for good.
+ */
+export function withoutLateDisconnects(messages: ToNode[]): ToNode[] {
+  const writtenTo = new Set<number>();
+  let hasBroadcast = false;
+  return messages.filter((message) => {
+    if ("emit" in message || "ask" in message) hasBroadcast = true;
+    if ("action" in message) return !message.action.disconnect || (!hasBroadcast && writtenTo.size === 0);
+    if (!("packet" in message)) return true;
+    const { c, p } = message.packet;
+    const isLate = hasBroadcast || writtenTo.has(c);
+    writtenTo.add(c);
+    return !(isLate && p[0].startsWith(DISCONNECT));
+  });
 }
 
 const exitHooks = new Set<() => void>();

@@ -5,8 +5,9 @@ import { Server as EngineIoServer, type Socket as EngineIoSocket } from "engine.
 import { admit, idGenerationFailure, type Middleware, type Refusal, refuse, type Rules, told, unsent } from "./admission";
 import { BoundEngine, type ForeignEngine } from "./bound-engine";
 import { Connection } from "./connection";
+import { addExitHook, DRAIN_TIMEOUT_MS, removeExitHook, withoutLateDisconnects } from "./drain";
 import { Handshakes } from "./handshakes";
-import { type Feature, InProcessEngine } from "./in-process";
+import { type Feature, hasCustomParser, InProcessEngine } from "./in-process";
 import type { Cors } from "./internals";
 import type { Link } from "./link";
 import type { Links } from "./links";
@@ -38,7 +39,7 @@ export class Engine extends EventEmitter {
   readonly clients: Record<string, Connection | EngineIoSocket> = {};
   clientsCount = 0;
   readonly inProcess: InProcessEngine;
-  /** Resolves when the clients of the application's port have got what was sent before the latest `close`. */
+  /** Resolves when everything that was sent before `close` has left this process. */
   drained: Promise<void> = Promise.resolve();
   private readonly bound: BoundEngine[] = [];
   /** Callbacks of `whenLinked`. */
@@ -63,6 +64,7 @@ export class Engine extends EventEmitter {
     this.judge();
     this.proxy = new Proxy(this, options.ca);
     this.inProcess = new InProcessEngine(this);
+    if (hasCustomParser(options)) links.withhold();
     links.on("word", (link, word) => this.heard(link, word));
     links.on("up", (link) => {
       this.complaints.clear();
@@ -81,6 +83,11 @@ export class Engine extends EventEmitter {
   /** Whether the application has replaced `generateId`. */
   get hasCustomIds(): boolean {
     return this.generateId !== defaultGenerateId;
+  }
+
+  /** Whether the engine is attached to an HTTP server whose clients it takes. */
+  get servesPort(): boolean {
+    return this.servers.size > 0 && this.opts.proxy !== false;
   }
 
   /** Returns the transports to which a client can upgrade from `transport`. */
@@ -154,6 +161,7 @@ export class Engine extends EventEmitter {
     if (!this.open) {
       this.open = true;
       this.pulse = setInterval(() => this.beat(), PULSE).unref();
+      addExitHook(this.flushBeforeExit);
       this.links.open();
     }
   }
@@ -180,13 +188,25 @@ export class Engine extends EventEmitter {
     this.open = false;
     clearInterval(this.pulse);
     this.closeProxiedClients();
-    this.links.close();
-    this.drained = this.proxy.close();
+    // The node finishes earlier emits before it answers this, and so before it reads `bye`.
+    void this.links.sync();
+    const linksClosed = withTimeout(this.links.close(), DRAIN_TIMEOUT_MS);
+    this.drained = Promise.all([this.drained, linksClosed, this.proxy.close()]).then(() => {
+      if (!this.open) removeExitHook(this.flushBeforeExit);
+    });
     this.inProcess.close();
     for (const { foreign } of this.bound) foreign.close?.();
     for (const link of [...this.connections.keys()]) this.down(link);
     return this;
   }
+
+  /** Delivers what was sent in the turn in which the process exits. */
+  private readonly flushBeforeExit = (): void => {
+    for (const link of this.links.linked) link.revise(withoutLateDisconnects);
+    this.closeProxiedClients();
+    this.links.flush();
+    this.proxy.drainBeforeExit();
+  };
 
   /** Has the nodes close the clients of the application's port, behind everything that was sent to them. */
   private closeProxiedClients(): void {
@@ -366,6 +386,17 @@ export class Engine extends EventEmitter {
 }
 
 const defaultGenerateId = Engine.prototype.generateId;
+
+/** Resolves with `promise`, or after `ms` at the latest. */
+function withTimeout(promise: Promise<void>, ms: number): Promise<void> {
+  return new Promise((resolve) => {
+    const timer = setTimeout(resolve, ms);
+    void promise.then(() => {
+      clearTimeout(timer);
+      resolve();
+    });
+  });
+}
 
 /** Headers as nodes have them. */
 function pairs(headers: OutgoingHttpHeaders): [string, string][] {

@@ -1,7 +1,7 @@
 /** Serves the clients that a node cannot serve, with an unmodified Engine.IO server inside the process. */
 import type { IncomingMessage, OutgoingHttpHeaders, ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { Server as EngineIoServer, type Socket as EngineIoSocket } from "engine.io";
+import { Server as EngineIoServer, Socket as EngineIoSocket } from "engine.io";
 import { Decoder, Encoder } from "socket.io-parser";
 import type { Engine } from "./engine";
 import type { Options } from "./options";
@@ -27,8 +27,6 @@ export function hasCustomParser({ parser }: Options): boolean {
   return Boolean(parser) && (parser.Encoder !== Encoder || parser.Decoder !== Decoder);
 }
 
-const authenticates = (node: Hello) => (node as { authenticates?: boolean }).authenticates;
-
 export class InProcessEngine {
   private server: EngineIoServer | undefined;
   /** The latest greeting of each node, kept while its link is down. */
@@ -42,7 +40,9 @@ export class InProcessEngine {
       if (node) this.nodes.set(url, node);
       // Warn at the start, not when the first such client is rejected.
       const feature = this.featureForAll() ?? (engine.opts.allowEIO3 ? "the option allowEIO3" : undefined);
-      if (feature) this.permits(feature);
+      const needsPort = feature === "the option parser" || feature === "the option allowEIO3";
+      if (needsPort && engine.opts.proxy === false) this.warn(feature, "it needs the application's port, and proxy is false");
+      else if (feature && engine.servesPort) this.permits(feature);
     });
   }
 
@@ -53,7 +53,7 @@ export class InProcessEngine {
 
   /** Returns whether the request continues one of this server's sessions. */
   owns({ _query: { sid } }: ClientRequest): boolean {
-    return this.server !== undefined && sid !== undefined && Object.hasOwn(this.clientsOf(this.server), sid);
+    return sid !== undefined && this.engine.clients[sid] instanceof EngineIoSocket;
   }
 
   /** Returns why a node cannot serve the request, if it cannot. */
@@ -65,13 +65,12 @@ export class InProcessEngine {
   /** Returns whether clients may bypass the nodes, which then cannot check their sessions. Warns once if not. */
   permits(feature: Feature): boolean {
     // Older nodes do not tell.
-    const strict = [...this.nodes.values()].find((node) => authenticates(node) !== false);
-    if (strict && !this.warned.has(feature)) {
-      this.warned.add(feature);
-      const why = authenticates(strict)
+    const strict = [...this.nodes.values()].find(({ authenticates }) => authenticates !== false);
+    if (strict) {
+      const why = strict.authenticates
         ? `the node requires sessions (auth.mode = "session"), which it cannot check for clients served in this process`
         : "the node is too old to tell whether it requires sessions; upgrade Tidings";
-      process.emitWarning(`${feature} cannot be used: ${why}`, { code: "TIDINGS_IN_PROCESS" });
+      this.warn(feature, why);
     }
     return this.isDecided && !strict;
   }
@@ -107,6 +106,12 @@ export class InProcessEngine {
     return opts.transports?.includes("webtransport") ? 'the transport "webtransport"' : undefined;
   }
 
+  private warn(feature: Feature, why: string): void {
+    if (this.warned.has(feature)) return;
+    this.warned.add(feature);
+    process.emitWarning(`${feature} cannot be used: ${why}`, { code: "TIDINGS_IN_PROCESS" });
+  }
+
   private start(): EngineIoServer {
     if (this.server) return this.server;
     const { engine } = this;
@@ -126,9 +131,5 @@ export class InProcessEngine {
       });
     }
     return (this.server = server);
-  }
-
-  private clientsOf(server: EngineIoServer): object {
-    return (server as unknown as { clients: object }).clients;
   }
 }

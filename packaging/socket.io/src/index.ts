@@ -18,6 +18,11 @@
  * | `request` | what it showed, as Node's request |
  * | `admission` | who may come in: the application's middlewares, as Engine.IO asks them |
  * | `proxy` | clients that come to the application's own port |
+ * | `exchange` | relays one of their requests or WebSockets |
+ * | `upstream`, `response-parser` | the HTTP client for that |
+ * | `drain` | their last events, when the server closes or the process exits |
+ * | `in-process` | clients that nodes cannot serve |
+ * | `bound-engine` | an Engine.IO server of the application's own |
  * | `handshakes` | their first requests |
  * | `carrier` | the way of a request to a node |
  * | `forwarding` | what a node is told of who they are |

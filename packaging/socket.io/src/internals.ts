@@ -1,6 +1,7 @@
 import type { IncomingMessage, Server as HttpServer, ServerResponse } from "node:http";
 import type { Namespace, Server, Socket } from "socket.io-stock";
 import type { Session } from "socket.io-adapter";
+import type { ForeignEngine } from "./bound-engine";
 import type { Connection } from "./connection";
 import type { Engine } from "./engine";
 
@@ -14,12 +15,13 @@ export type Cors = (request: IncomingMessage, response: ServerResponse, next: ()
 
 /** What `Server` has inside. */
 export interface InsideServer {
-  engine: Engine | undefined;
-  eio: Engine;
+  engine: Engine | ForeignEngine | undefined;
+  eio: Engine | undefined;
   httpServer: HttpServer;
   _nsps: Map<string, Namespace>;
   _connectTimeout: number;
   _serveClient: boolean;
+  onconnection(client: object): void;
   attachServe(server: HttpServer): void;
   encoder: { encode(packet: unknown): (string | Buffer)[] };
 }

@@ -152,8 +152,20 @@ export class Link extends EventEmitter<Events> {
     this.timer?.unref();
   }
 
-  /** Ends the link for good; what was said before is still sent. */
-  close(): void {
+  /** Drops the connection, so that the node gets a new `ready`. */
+  reconnect(): void {
+    this.flush();
+    this.socket?.terminate();
+  }
+
+  /** Replaces the messages that wait for the end of this turn. */
+  revise(change: (messages: ToNode[]) => ToNode[]): void {
+    this.out = change(this.out);
+  }
+
+  /** Ends the link for good; what was said before is still sent. Resolves when the node has read it, or is lost. */
+  close(): Promise<void> {
+    const { node, stream } = this;
     this.closed = true;
     clearTimeout(this.timer);
     clearTimeout(this.silence);
@@ -166,6 +178,7 @@ export class Link extends EventEmitter<Events> {
     this.identity.linked.delete(this.url);
     this.resolveSyncs();
     this.socket?.close();
+    return new Promise((resolve) => (node && stream ? stream.once("close", () => resolve()) : resolve()));
   }
 
   private hold(stream: Socket): void {

@@ -44,6 +44,7 @@ export class Links extends EventEmitter<Events> {
   private early: ToNode[] = [];
   private readonly identity: Identity;
   private isNamed = false;
+  private isWithheld = false;
 
   /** `given` names the application, if somebody has. */
   constructor(
@@ -73,16 +74,18 @@ export class Links extends EventEmitter<Events> {
     for (const link of this.all) link.open();
   }
 
-  close(): void {
+  /** Resolves when the nodes have read everything that was sent. */
+  async close(): Promise<void> {
     const { nodes, application } = this.identity;
     if (this.isNamed && this.given === undefined) give(nodes, application);
     rise(nodes, this.identity);
     this.isNamed = false;
-    for (const link of this.all) link.close();
+    const closed = this.all.map((link) => link.close());
     for (const question of this.questions.values()) clearTimeout(question.timer);
     this.questions.clear();
     this.early = [];
     this.setPrimary(undefined);
+    await Promise.all(closed);
   }
 
   /** Has nodes that are linked from here on answer at this path, where clients of the application's port go. */
@@ -97,9 +100,18 @@ export class Links extends EventEmitter<Events> {
 
   /** Takes clients from here on. */
   take(): void {
-    if (this.identity.takes) return;
+    if (this.identity.takes || this.isWithheld) return;
     this.identity.takes = true;
     for (const link of this.linked) if (link.protocol >= 2) link.say({ take: {} });
+  }
+
+  /** Takes no clients from nodes, whatever `take` says before or afterwards. */
+  withhold(): void {
+    this.isWithheld = true;
+    if (!this.identity.takes) return;
+    this.identity.takes = false;
+    // The protocol has no message that revokes `take`.
+    for (const link of this.linked) link.reconnect();
   }
 
   /** Asks to decide from here on which clients may connect. */

@@ -4,6 +4,8 @@ import type { Http2SecureServer, Http2Server } from "node:http2";
 import { type DefaultEventsMap, type Namespace, Server as SocketServer, type ServerOptions } from "socket.io-stock";
 import type { LinkAdapter } from "./adapter";
 import { Adapters } from "./adapters";
+import type { ForeignEngine } from "./bound-engine";
+import { Connection } from "./connection";
 import { isTidingsAdapter } from "./create-adapter";
 import { Engine } from "./engine";
 import { inside, type InsideServer } from "./internals";
@@ -29,6 +31,9 @@ const known = new WeakSet<Namespace>();
  * send, and listen for clients there, too.
  */
 const portless = new WeakSet<object>();
+
+/** Servers that were attached to an application of uWebSockets.js. */
+const withApp = new WeakSet<object>();
 
 /** Engines of servers. One is needed while Socket.IO's constructor still runs. */
 const engines = new WeakMap<object, Engine>();
@@ -66,10 +71,37 @@ export class Server<
     return super.attach(server, options);
   }
 
-  /** Ends the server. What clients have said is dealt with before, so that no other server hears it again. */
+  /** Serves the clients of uWebSockets.js in this process. Its rooms replace the adapter's, so nodes send none. */
+  override attachApp(app: unknown, options?: Partial<ServerOptions>): void {
+    engineOf(this as unknown as SocketServer).links.withhold();
+    withApp.add(this);
+    super.attachApp(app, options);
+  }
+
+  /** Serves the clients of the application's own Engine.IO server in this process. */
+  override bind(foreign: Parameters<SocketServer["bind"]>[0]): this {
+    const server = this as unknown as SocketServer;
+    const engine = engineOf(server);
+    const space = inside(server);
+    const feature = withApp.has(this) ? "io.attachApp()" : "io.bind()";
+    if (foreign !== engine) engine.bind(foreign as ForeignEngine, feature, (client) => accept(space, client));
+    space.engine = foreign as ForeignEngine;
+    return this;
+  }
+
+  /**
+   * Ends the server. What clients have said is dealt with before, so that no other server hears it again. Completes
+   * when the last events have left this process.
+   */
   override async close(done?: (error?: Error) => void): Promise<void> {
     await new Promise((resolve) => setImmediate(resolve));
-    await super.close(done);
+    let error: Error | undefined;
+    await super.close((it) => (error = it));
+    const engine = engineOf(this as unknown as SocketServer);
+    // Socket.IO closes only the engine that was bound last.
+    if (inside(this as unknown as SocketServer).engine !== engine) engine.close();
+    await engine.drained;
+    done?.(error);
   }
 }
 
@@ -132,11 +164,18 @@ function engineOf(server: SocketServer): Engine {
 function start(server: SocketServer): void {
   const engine = engineOf(server);
   const space: InsideServer = inside(server);
-  space.eio = engine;
-  if (space.engine !== engine) server.bind(engine);
-  // Clients may use only namespaces that this server does not have.
-  space._connectTimeout = NEVER;
+  if (space.eio !== engine) engine.on("connection", (client: object) => accept(space, client));
+  space.engine = space.eio = engine;
   engine.start();
+}
+
+/** Hands a client of either kind to Socket.IO. */
+function accept(space: InsideServer, client: object): void {
+  const timeout = space._connectTimeout;
+  // A node's client may use only namespaces that this server does not have.
+  if (client instanceof Connection) space._connectTimeout = NEVER;
+  space.onconnection(client);
+  space._connectTimeout = timeout;
 }
 
 /** Applies the room changes that nodes make, and stores `socket.data` after a client's packets. */
