@@ -140,8 +140,9 @@ export class Engine extends EventEmitter {
     });
   }
 
-  /** Calls `callback` when the next link is up, or after a timeout. */
+  /** Calls `callback` when the next link is up, when the engine is closed, or after a timeout. */
   whenLinked(callback: () => void): void {
+    if (!this.open) return callback();
     const done = (): void => {
       clearTimeout(timer);
       this.waiting.delete(done);
@@ -194,6 +195,7 @@ export class Engine extends EventEmitter {
     this.drained = Promise.all([this.drained, linksClosed, this.proxy.close()]).then(() => {
       if (!this.open) removeExitHook(this.flushBeforeExit);
     });
+    for (const callback of this.waiting) callback();
     this.inProcess.close();
     for (const { foreign } of this.bound) foreign.close?.();
     for (const link of [...this.connections.keys()]) this.down(link);

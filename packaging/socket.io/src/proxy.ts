@@ -87,7 +87,7 @@ export class Proxy {
     request.res ??= response;
     const outcomes: Outcomes = {
       reject: (refusal) => refuse(response, refusal),
-      unavailable: () => response.writeHead(503, { "retry-after": "1" }).end(),
+      unavailable: () => response.writeHead(503, { "retry-after": "1", connection: "close" }).end(),
       serveInProcess: () => this.engine.inProcess.handleRequest(request, response),
       relay: ({ pool }, session) => new PollExchange(this, request, pool.acquire(), session, response),
     };
