@@ -97,8 +97,7 @@ async fn browser_is_reported_as_webtransport_and_drained_in_order() {
         .start();
     page.wait_for_line("connected").await;
     for _ in 0..2 {
-        let line = server.wait_for_line("webtransport ").await;
-        let id = line.rsplit(' ').next().expect("a socket id");
+        let id = server.wait_for_line("webtransport ").await;
         let socket = node.api_get(&format!("/api/v1/sockets/{id}")).await;
         assert_eq!(socket["transport"], "webtransport");
     }
@@ -142,8 +141,9 @@ async fn upgrade_through_a_peer_is_reported_as_webtransport() {
         .expect("open session");
     let stream = session.open_bi().await.expect("open stream");
     let (mut send, _receive) = stream.await.expect("open stream");
-    for packet in [&format!(r#"0{{"sid":"{}"}}"#, polling.sid()), "2probe", "5"] {
-        let framed = [&[packet.len() as u8], packet.as_bytes()].concat();
+    let open = format!(r#"0{{"sid":"{}"}}"#, polling.sid());
+    for packet in [open.as_str(), "2probe", "5"] {
+        let framed = [&[packet.len() as u8][..], packet.as_bytes()].concat();
         send.write_all(&framed).await.expect("write to stream");
     }
     wait_for_client_counts(&nodes["owner"], [0, 0, 1]).await;
