@@ -21,6 +21,7 @@ mod cargo_profiles;
 mod client_conformance;
 mod client_quirks;
 mod clients;
+mod compression;
 mod connect_storm;
 mod demo;
 mod deploy;
