@@ -4,6 +4,7 @@
 mod admin_ui;
 mod barrier;
 mod client_proxy;
+mod compression;
 mod conflation;
 mod discovery;
 mod elastic;
