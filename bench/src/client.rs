@@ -4,6 +4,7 @@ use anyhow::{Result, bail, ensure};
 
 use crate::{
     frame,
+    inflate::inflate,
     rooms::EventDigest,
     stats::{FleetStats, find_number_after_key, parse_digits},
     target::TargetOptions,
@@ -12,6 +13,10 @@ use crate::{
 /// Fixed `Sec-WebSocket-Key` (16 bytes in base64). The server's `Sec-WebSocket-Accept` is not
 /// verified, since only load is measured.
 const WEBSOCKET_KEY: &str = "dGlkaW5ncy1sb2FkLWtleQ==";
+/// Header line that offers compression. All clients share a decompressor, so the server must keep no
+/// context.
+const DEFLATE_OFFER: &str =
+    "Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover\r\n";
 /// Maximum size of the response to the upgrade request.
 const MAX_RESPONSE_HEAD_BYTES: usize = 8 * 1024;
 
@@ -71,9 +76,10 @@ impl Client {
     /// Returns the HTTP upgrade request that starts a connection.
     pub(crate) fn encode_upgrade_request(options: &TargetOptions) -> Vec<u8> {
         let TargetOptions { target, path, .. } = options;
+        let offer = if options.deflate { DEFLATE_OFFER } else { "" };
         format!(
             "GET {path}?EIO=4&transport=websocket HTTP/1.1\r\nHost: {target}\r\n\
-             Upgrade: websocket\r\nConnection: Upgrade\r\n\
+             Upgrade: websocket\r\nConnection: Upgrade\r\n{offer}\
              Sec-WebSocket-Key: {WEBSOCKET_KEY}\r\nSec-WebSocket-Version: 13\r\n\r\n"
         )
         .into()
@@ -136,10 +142,24 @@ impl Client {
                 "upgrade refused: {}",
                 packet_preview(&input[..end])
             );
+            ensure!(
+                !options.deflate
+                    || String::from_utf8_lossy(&input[..end]).contains("permessage-deflate"),
+                "the server declined permessage-deflate"
+            );
             (self.stage, used) = (ConnectStage::AwaitingOpenPacket, end + 4);
         }
-        while let Some((kind, payload, length)) = frame::decode(&input[used..])? {
+        while let Some((kind, payload, length)) = frame::decode(&input[used..], options.deflate)? {
             used += length;
+            stats.wire_bytes += length as u64;
+            let inflated;
+            let (kind, payload) = match kind {
+                frame::COMPRESSED_TEXT_FRAME_TYPE => {
+                    inflated = inflate(payload)?;
+                    (frame::TEXT_FRAME_TYPE, &inflated[..])
+                }
+                _ => (kind, payload),
+            };
             match kind {
                 frame::TEXT_FRAME_TYPE => {
                     if let Some(reply) = self.handle_packet(payload, now, options, stats)? {
@@ -355,6 +375,40 @@ mod tests {
             assert_eq!(stats.delivery_latency.quantiles()["p50"], 0.6);
             assert_eq!(stats.delivery_faults, ONE_OF_EACH_FAULT);
         }
+    }
+
+    #[test]
+    fn compressed_events_are_inflated_and_counted_by_their_wire_size() {
+        let options = parse_target_options(&["--deflate"]);
+        let handshake = encode_handshake_and_packets(&[]);
+        let declined = run_client_on_input(&options, &handshake, 64).2.unwrap_err();
+        assert_eq!(
+            declined.to_string(),
+            "the server declined permessage-deflate"
+        );
+
+        let head = b"HTTP/1.1 101 OK\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n";
+        let mut frames = handshake[UPGRADE_RESPONSE.len()..].to_vec();
+        for seq in 0..2 {
+            let event = format!(
+                r#"42["q",{{"seq":{seq},"padding":"{}"}}]"#,
+                "x".repeat(5000)
+            );
+            let mut payload = Vec::with_capacity(125);
+            flate2::Compress::new(flate2::Compression::default(), false)
+                .compress_vec(event.as_bytes(), &mut payload, flate2::FlushCompress::Sync)
+                .unwrap();
+            payload.truncate(payload.len() - 4);
+            frames.extend([frame::COMPRESSED_TEXT_FRAME_TYPE, payload.len() as u8]);
+            frames.extend(payload);
+        }
+        let (client, stats, out) =
+            run_client_on_input(&options, &[&head[..], &frames].concat(), 64);
+        out.unwrap();
+        assert_eq!(client.received_events_digest.count, 2);
+        assert_eq!(stats.delivery_faults, DeliveryFaults::default());
+        assert_eq!(stats.wire_bytes, frames.len() as u64);
+        assert!(stats.received_bytes > 10_000);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 /// First byte (FIN and opcode) of each kind of unfragmented frame.
 pub(crate) const TEXT_FRAME_TYPE: u8 = 0x81;
+pub(crate) const COMPRESSED_TEXT_FRAME_TYPE: u8 = 0xc1;
 pub(crate) const CLOSE_FRAME_TYPE: u8 = 0x88;
 pub(crate) const PING_FRAME_TYPE: u8 = 0x89;
 pub(crate) const PONG_FRAME_TYPE: u8 = 0x8a;
@@ -16,15 +17,17 @@ const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 /// `None` if it is incomplete.
 ///
 /// Fragmented messages are not supported: no server under test fragments small messages.
-pub(crate) fn decode(input: &[u8]) -> Result<Option<(u8, &[u8], usize)>> {
+pub(crate) fn decode(input: &[u8], allows_deflate: bool) -> Result<Option<(u8, &[u8], usize)>> {
     let &[kind, length, ref rest @ ..] = input else {
         return Ok(None);
     };
+    let is_supported = match kind {
+        TEXT_FRAME_TYPE | CLOSE_FRAME_TYPE | PING_FRAME_TYPE | PONG_FRAME_TYPE => true,
+        COMPRESSED_TEXT_FRAME_TYPE => allows_deflate,
+        _ => false,
+    };
     ensure!(
-        matches!(
-            kind,
-            TEXT_FRAME_TYPE | CLOSE_FRAME_TYPE | PING_FRAME_TYPE | PONG_FRAME_TYPE
-        ) && length & 0x80 == 0,
+        is_supported && length & 0x80 == 0,
         "the server sent a frame that begins with {kind:#04x} {length:#04x}"
     );
     let found = match length {
@@ -94,7 +97,7 @@ mod tests {
             &[0x81, 0x80],
             &[0x81, 127, 0, 0, 0, 1, 0, 0, 0, 0],
         ] {
-            assert!(decode(bad).is_err(), "{bad:?}");
+            assert!(decode(bad, false).is_err(), "{bad:?}");
         }
     }
 
@@ -106,14 +109,14 @@ mod tests {
             encode(TEXT_FRAME_TYPE, text.as_bytes(), &mut out);
             let mut bytes = unmask_frame(&out);
             let frame_len = bytes.len();
-            prop_assert_eq!(decode(&bytes[..frame_len - 1]).unwrap(), None);
+            prop_assert_eq!(decode(&bytes[..frame_len - 1], false).unwrap(), None);
             bytes.extend(next);
-            prop_assert_eq!(decode(&bytes).unwrap(), Some((TEXT_FRAME_TYPE, text.as_bytes(), frame_len)));
+            prop_assert_eq!(decode(&bytes, false).unwrap(), Some((TEXT_FRAME_TYPE, text.as_bytes(), frame_len)));
         }
 
         #[test]
         fn decode_never_panics_or_reads_past_input(bytes in vec(any::<u8>(), 0..300)) {
-            if let Ok(Some((_, payload, used))) = decode(&bytes) {
+            if let Ok(Some((_, payload, used))) = decode(&bytes, true) {
                 prop_assert!(used <= bytes.len() && payload.len() < used);
             }
         }

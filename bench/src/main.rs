@@ -18,6 +18,7 @@ mod emitter_pool;
 mod fleet;
 mod frame;
 mod http_emitter;
+mod inflate;
 mod probes;
 mod process;
 mod rooms;

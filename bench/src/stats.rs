@@ -22,6 +22,8 @@ pub(crate) struct FleetStats {
     pub(crate) received_events: u64,
     /// Total size of the event packets, without WebSocket frame headers.
     pub(crate) received_bytes: u64,
+    /// Total size of all WebSocket frames as they arrived: with headers, and still compressed.
+    pub(crate) wire_bytes: u64,
     /// Time from an event's timestamp until it was read.
     pub(crate) delivery_latency: LatencyHistogram,
     pub(crate) delivery_faults: DeliveryFaults,

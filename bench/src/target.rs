@@ -36,6 +36,9 @@ pub(crate) struct TargetOptions {
     /// Connect with TLS and trust the CA certificates in this PEM file. Sessions are not resumed.
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
+    /// Offer permessage-deflate without context takeover, and fail unless the server accepts it.
+    #[arg(long)]
+    pub(crate) deflate: bool,
     /// JSON object sent with CONNECT. {n} is replaced by the client's number; @FILE reads one line
     /// per client.
     #[arg(long, default_value = "")]

@@ -7,6 +7,7 @@ from ..session import Session
 from . import (
     bars,
     cluster,
+    compression,
     connect,
     fanout,
     growth,
@@ -39,6 +40,7 @@ SUITES = {
     "connect": Suite("authenticated connects, in turn and all at once", connect.suite),
     "shared": Suite("connects with sessions that Express keeps in MongoDB", shared.suite),
     "idle": Suite("memory of silent connections", idle.suite),
+    "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
     "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),

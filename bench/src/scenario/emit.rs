@@ -66,6 +66,7 @@ impl EmitScenario {
         let (warm, _) =
             emitter.run_burst(&mut fleet, burst(self.warm_up), *conflated, target.grace)?;
         let (events, bytes) = (fleet.stats.received_events, fleet.stats.received_bytes);
+        let wire_bytes = fleet.stats.wire_bytes;
         // Late warm-up events would be counted in the measurement.
         ensure!(
             *conflated || events == warm.expected_deliveries,
@@ -109,6 +110,7 @@ impl EmitScenario {
             "deliveries_per_second": deliveries as f64 / cpu.elapsed_secs,
             "deliveries_unconflated": emitted.expected_deliveries,
             "bytes_per_delivery": (fleet.stats.received_bytes - bytes) as f64 / deliveries as f64,
+            "wire_bytes_per_delivery": (fleet.stats.wire_bytes - wire_bytes) as f64 / deliveries as f64,
             "cpu_us_per_emit": cpu.server_cpu_micros_per_item(emits),
             "cpu_us_per_delivery": cpu.server_cpu_micros_per_item(deliveries),
             "user_us_per_delivery": cpu.server_user_micros_per_item(deliveries),
