@@ -45,6 +45,7 @@ mod handler;
 mod hooks;
 mod limits;
 mod link;
+mod link_own_port;
 mod logout;
 mod metrics;
 mod migration_guide;
