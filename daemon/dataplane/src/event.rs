@@ -31,6 +31,10 @@ pub type NamespaceId = u32;
 /// The implicit room of all sockets in a namespace. Its name is invalid for clients and backends.
 pub const BROADCAST_ROOM: &str = "";
 
+/// An exclusion that names no sockets, but routes an emit to every node and linked server with
+/// sockets in its namespace. They may have joined its rooms too recently for others to know.
+pub(crate) const EVERYWHERE_MARKER: &str = "\u{1}\u{1}emit:everywhere";
+
 /// How long an emit's id is remembered. A retry within this window is not delivered again.
 pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
 
@@ -141,6 +145,31 @@ pub struct EncodedEmit {
     pub(crate) delivery_mode: DeliveryMode,
 }
 
+/// Deviations from the usual encoding of an event, which only linked servers ask for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EncodingOptions {
+    /// Whether clients get the event's name as a number.
+    pub(crate) has_numeric_name: bool,
+    /// Whether permessage-deflate leaves the event plain.
+    pub(crate) is_uncompressed: bool,
+}
+
+impl EncodingOptions {
+    /// Returns the first item of an event's JSON array.
+    pub(crate) fn name_as_json(self, name: &str) -> String {
+        match self.has_numeric_name && name.parse::<serde_json::Number>().is_ok() {
+            true => name.to_owned(),
+            false => serde_json::Value::from(name).to_string(),
+        }
+    }
+
+    fn build_template(self, namespace: &str, ack_id: Option<u64>, event: &Event) -> EventTemplate {
+        let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
+        let name = self.name_as_json(&event.name);
+        EventTemplate::with_json_name(namespace, ack_id, &name, &args, &event.attachments)
+    }
+}
+
 /// An event's frames, encoded once and shared by all recipients.
 #[derive(Debug)]
 pub(crate) struct EncodedEvent {
@@ -157,13 +186,23 @@ pub(crate) struct EncodedEvent {
     frames_with_log_offset: Option<Vec<Frame>>,
     /// Created for the first recipient that uses permessage-deflate.
     compressed: OnceLock<Box<CompressedEvent>>,
+    is_uncompressed: bool,
 }
 
 impl EncodedEvent {
     /// Encodes an event that requests no acknowledgement.
     pub(crate) fn new(namespace: &str, event: &Event, offset: Option<LogOffset>) -> Self {
-        let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
-        let frame_template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
+        Self::with_options(namespace, event, offset, EncodingOptions::default())
+    }
+
+    /// Like `new`, for an event that may deviate from the usual encoding.
+    pub(crate) fn with_options(
+        namespace: &str,
+        event: &Event,
+        offset: Option<LogOffset>,
+        options: EncodingOptions,
+    ) -> Self {
+        let frame_template = options.build_template(namespace, None, event);
         let frames_for_recovery_clients = frame_template
             .last_arg_is_string()
             .then(|| frame_template.build_frames(Some("null")));
@@ -176,17 +215,20 @@ impl EncodedEvent {
             frames_for_recovery_clients,
             frames_with_log_offset,
             compressed: OnceLock::new(),
+            is_uncompressed: options.is_uncompressed,
             frame_template,
         }
     }
 
     /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
     /// argument, so it cannot mistake a string for an offset.
-    pub(crate) fn with_ack_request(namespace: &str, event: &Event, id: u64) -> Self {
-        let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
-        let (name, attachments) = (&event.name, &event.attachments);
-        let frame_template =
-            EventTemplate::with_ack_id(namespace, Some(id), name, &args, attachments);
+    pub(crate) fn with_ack_request(
+        namespace: &str,
+        event: &Event,
+        id: u64,
+        options: EncodingOptions,
+    ) -> Self {
+        let frame_template = options.build_template(namespace, Some(id), event);
         Self {
             delivery_started_at: Instant::now(),
             frames_without_recovery: frame_template.build_frames(None),
@@ -194,6 +236,7 @@ impl EncodedEvent {
             frames_for_recovery_clients: None,
             frames_with_log_offset: None,
             compressed: OnceLock::new(),
+            is_uncompressed: options.is_uncompressed,
         }
     }
 
@@ -252,6 +295,9 @@ impl EncodedEvent {
     /// Compresses a frame that one of the methods above returned. The work is shared by all
     /// recipients.
     pub(crate) fn compress_frame(&self, frame: &Frame) -> Frame {
+        if self.is_uncompressed {
+            return frame.clone();
+        }
         let create = || {
             let frames = &self.frames_without_recovery;
             let variants = [

@@ -305,8 +305,8 @@ impl Hub {
         Ok(namespace)
     }
 
-    /// Returns the bitmask of shards with members in any of `rooms`. An unknown name that looks
-    /// like a socket id selects all shards.
+    /// Returns the bitmask of shards with members in any of `rooms`. A name that looks like a
+    /// socket id selects all shards.
     pub(crate) fn shard_mask_for_rooms(&self, namespace: NamespaceId, rooms: &[Arc<str>]) -> u64 {
         let every = u64::MAX >> (64 - self.shards.len());
         // Include shards with pending joins: a linked server may join a socket to a room and emit
@@ -316,9 +316,9 @@ impl Hub {
             mask | u64::from(shard.metrics.has_pending_room_joins()) << index
         });
         rooms.iter().fold(joining, |mask, room| {
-            mask | match self.room_index.shards_by_room.shard_mask(namespace, room) {
-                0 if crate::ids::node_name_hash_of_socket_id(room).is_some() => every,
-                found => found,
+            mask | match crate::ids::node_name_hash_of_socket_id(room) {
+                Some(_) => every,
+                None => self.room_index.shards_by_room.shard_mask(namespace, room),
             }
         })
     }

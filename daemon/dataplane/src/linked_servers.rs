@@ -343,7 +343,10 @@ impl LinkedServers {
 
     /// Returns whether any server, present or past, has used this URL path.
     pub fn is_known_url_path(&self, path: &str) -> bool {
-        read(&self.known_url_paths).contains(selector::trim_trailing_slash(path))
+        let path = selector::trim_trailing_slash(path);
+        let serves_path = |it: &Arc<LinkedServer>| it.info.url_path.as_deref() == Some(path);
+        read(&self.known_url_paths).contains(path)
+            || read(&self.connected_servers).iter().any(serves_path)
     }
 
     /// Marks a server as lost, which triggers failover of its clients.

@@ -313,7 +313,7 @@ export class LinkAdapter extends Adapter {
 
   private forEachSelected({ opts, isAppliedByNodes }: MessageData, action: (socket: Socket) => void): void {
     forEachSocket(this, decodeSelection(opts), (socket) => {
-      if (!isAppliedByNodes || this.memberships.deliveryOf(socket.id) !== "node") action(socket);
+      if (!isAppliedByNodes || !this.memberships.isChangedByNode(socket.id)) action(socket);
     });
   }
 

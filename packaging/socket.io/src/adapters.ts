@@ -20,7 +20,7 @@ export class Adapters {
     });
     links.on("word", (link, { event, action }) => {
       const message = event ?? action;
-      if (!message) return;
+      if (!message || (event && this.cluster.answerRollCall(event))) return;
       const adapter = this.find(message.nsp);
       if (adapter && event) adapter.receive(event);
       else if (adapter && action) adapter.applyAction(action);

@@ -7,8 +7,11 @@ import type { Links } from "./links";
 import type { LocalDelivery } from "./local-delivery";
 import type { DataPacket, PacketCodec } from "./packet-codec";
 import type { RecoveryLog } from "./recovery-log";
-import { type RoomNames, SERVER_DELIVERY, type Target } from "./room-names";
+import { EVERYWHERE, type RoomNames, SERVER_DELIVERY, type Target, UNCOMPRESSED } from "./room-names";
 import type { Emit, Packet, RoomEvent } from "./words";
+
+/** Time allowed for a node's new rooms to become known to its peers. */
+const ANNOUNCEMENT_GRACE_MS = 100;
 
 /** What the parts of a namespace's adapter share. */
 export interface AdapterContext {
@@ -60,7 +63,7 @@ export class Broadcaster {
   receive(event: RoomEvent): void {
     const { codec, links, local } = this.context;
     const { q, p, volatile, rooms, except } = event;
-    const flags = volatile ? { volatile } : {};
+    const flags = { volatile, compress: !except.includes(UNCOMPRESSED) };
     if (typeof q === "number") {
       const onAck = (sid: string, args: unknown[]): void => links.sendToPrimary({ ack: { q, sid, p: codec.encodeAck(p, args) } });
       const sids = local.broadcastWithAck({ type: PacketType.EVENT, data: codec.decode(p) }, event, flags, onAck);
@@ -85,21 +88,21 @@ export class Broadcaster {
       }
     };
     adjust(1);
-    const end = (): void => adjust(-1);
+    const end = (): unknown => setTimeout(adjust, ANNOUNCEMENT_GRACE_MS, -1).unref();
     cluster.request(nsp.name, MessageType.Ping, {}, { timeout: this.context.links.busyTimeout }).then(end, end);
   }
 
   private target(options: BroadcastOptions): Target {
     const target = this.context.names.target(options);
     if (this.context.links.deliversEvents) target.except.push(SERVER_DELIVERY);
+    if (options.flags?.compress === false) target.except.push(UNCOMPRESSED);
     return target;
   }
 
   private emit({ rooms, except }: Target, p: Packet, volatile: boolean): Emit {
-    const { cluster, names, nsp } = this.context;
+    const { cluster, nsp } = this.context;
     const mayLackSubscriber = rooms.some((key) => this.pendingJoins.has(key)) || cluster.hasUnconfirmedSibling;
-    const routed = mayLackSubscriber && rooms.length > 0 ? [...rooms, names.allServersKey] : rooms;
-    return { nsp: nsp.name, rooms: routed, except, volatile, p };
+    return { nsp: nsp.name, rooms, except: mayLackSubscriber ? [...except, EVERYWHERE] : except, volatile, p };
   }
 
   /** Marks a target as busy for the rest of this turn, and returns whether it was. */

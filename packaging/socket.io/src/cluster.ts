@@ -1,11 +1,10 @@
 import { decodeMessage, encodeMessage, type Message, MessageType } from "./cluster-messages";
 import type { Links } from "./links";
+import { RoomNames } from "./room-names";
+import type { Emit, Packet, RoomEvent } from "./words";
 
 /** Default time allowed for all servers to respond to a request. */
 const REQUEST_TIMEOUT_MS = 5000;
-
-/** Time allowed for other servers to answer an announcement. Until then, a request may get more respondents. */
-const DISCOVERY_MS = 50;
 
 /** How long a stopping node may still report servers as lost that have a link to another node. */
 const LOST_REPORT_DELAY_MS = 1000;
@@ -56,8 +55,9 @@ export class RequestTimeout extends Error {
 export class Cluster {
   readonly requests = new Map<string, PendingRequest>();
   private readonly servers = new Set<string>();
+  private readonly names: RoomNames;
   private lastRequestId = 0;
-  /** Whether `servers` may be incomplete: before the first link attempt has ended, and just after an announcement. */
+  /** Whether `servers` may be incomplete: before the first link attempt has ended, and during a roll call. */
   private isDiscovering = true;
   private discoveryTimer: NodeJS.Timeout | undefined;
   private unconfirmedSubscriptions = 0;
@@ -69,13 +69,20 @@ export class Cluster {
     private readonly handle: Handler,
     private readonly timeout = REQUEST_TIMEOUT_MS,
   ) {
+    this.names = new RoomNames(links);
     links.on("up", () => this.discover());
     links.on("failed", () => this.discoveryTimer ?? this.endDiscovery());
     links.on("down", () => {
-      if (links.linked.length > 0) setTimeout(() => this.discover(), LOST_REPORT_DELAY_MS).unref();
+      if (links.linked.length === 0) return;
+      // A roll call on the lost link never ends.
+      this.discover();
+      setTimeout(() => this.discover(), LOST_REPORT_DELAY_MS).unref();
     });
     links.on("primary", (link) => {
-      if (link) return void linkedClusters.add(this);
+      if (link) {
+        links.sendToPrimary({ subscribe: { nsp: "/", rooms: [this.names.serversKey] } });
+        return void linkedClusters.add(this);
+      }
       linkedClusters.delete(this);
       for (const id of this.servers) this.remove(id);
       this.endDiscovery();
@@ -117,6 +124,15 @@ export class Cluster {
     if (this.links.primary) this.send(nsp, MessageType.InitialHeartbeat);
   }
 
+  /** Answers an event if it is another server's roll call, and returns whether it was. */
+  answerRollCall({ q, rooms }: RoomEvent): boolean {
+    if (q === null || rooms[0] !== this.names.serversKey) return false;
+    const { id } = this.links;
+    this.links.sendToPrimary({ recipients: { q, sids: [id] } });
+    this.links.sendToPrimary({ ack: { q, sid: id, p: [`30${JSON.stringify([id])}`] } });
+    return true;
+  }
+
   /** Sends a message to one other server, or to all. */
   send(nsp: string, type: MessageType, data?: object, to?: string): void {
     const application = this.links.application || undefined;
@@ -133,8 +149,8 @@ export class Cluster {
       const responses: Response<object>[] = [];
       const timer = setTimeout(() => {
         this.requests.delete(requestId);
-        if (missing.size === 0) return resolve(responses as Response<Data>[]);
-        reject(new RequestTimeout(responses, missing.size));
+        // Without missing servers, it is the roll call that has not ended.
+        reject(new RequestTimeout(responses, Math.max(missing.size, 1)));
         // Nobody reports a server that has failed together with its node.
         for (const id of missing) this.servers.delete(id);
         this.discover();
@@ -147,17 +163,35 @@ export class Cluster {
     return other !== this && other.links.application === this.links.application;
   }
 
+  /** Finds the other servers. The nodes know when all of them have answered a roll call. */
   private discover(): void {
-    if (!this.links.primary) return;
+    const { links } = this;
+    if (!links.primary) return;
     for (const nsp of this.namespaces()) this.announce(nsp);
+    if (!links.hasSubscriptions) return this.endDiscovery();
     this.isDiscovering = true;
     clearTimeout(this.discoveryTimer);
-    // Responses that have already arrived are read before the immediate.
-    this.discoveryTimer = setTimeout(() => setImmediate(() => this.endDiscovery()), DISCOVERY_MS).unref();
+    const timer = (this.discoveryTimer = setTimeout(() => this.endDiscovery(), links.busyTimeout).unref());
+    let [expected, answered] = [Infinity, 0];
+    const endIfComplete = (): void => {
+      if (answered >= expected && timer === this.discoveryTimer) this.endDiscovery();
+    };
+    const onCount = (count: number): void => {
+      expected = count;
+      endIfComplete();
+    };
+    const onAnswer = ([text]: Packet): void => {
+      this.add((JSON.parse(text.slice(text.indexOf("["))) as string[])[0], true);
+      answered += 1;
+      endIfComplete();
+    };
+    const rollCall: Emit = { nsp: "/", rooms: [this.names.serversKey], except: [], volatile: false, p: ['2["roll call"]'] };
+    links.ask(rollCall, links.busyTimeout, onCount, onAnswer);
   }
 
   private endDiscovery(): void {
     this.isDiscovering = false;
+    clearTimeout(this.discoveryTimer);
     this.discoveryTimer = undefined;
     for (const [id, request] of this.requests) this.resolveIfComplete(id, request);
   }

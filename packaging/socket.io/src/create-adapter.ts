@@ -46,7 +46,8 @@ export function isTidingsAdapter(value: unknown): boolean {
 
 /** Links a server to the nodes until it is closed, and returns the function that creates its adapters. */
 function linkServer(server: Server, urls: string[], options: AdapterOptions): (nsp: Namespace) => Adapter {
-  const role = { path: "", survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
+  // No client can request this path.
+  const role = { path: "adapter", survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
   const links = new Links(urls, key(options), role, options.application ?? "", options.ca);
   const adapters = new Adapters(server, links, options.requestsTimeout);
   const reported = new Set<string>();

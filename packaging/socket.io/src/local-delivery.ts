@@ -41,12 +41,8 @@ export class LocalDelivery {
   ) {
     const encoder = { encode: (packet: PreparedPacket) => packet.encoded ?? codec.encodeForClients(packet) };
     this.index = Object.assign(new Adapter(nsp), { encoder } as object);
-    const subscribedKeys = (key: string): string[] => {
-      if (key.startsWith(GROUP)) return [];
-      return key === WHOLE_NAMESPACE ? [key, names.allServersKey] : [key];
-    };
-    this.index.on("create-room", (key: string) => subscribedKeys(key).forEach((it) => subscriptions.retain(it)));
-    this.index.on("delete-room", (key: string) => subscribedKeys(key).forEach((it) => subscriptions.release(it)));
+    this.index.on("create-room", (key: string) => key.startsWith(GROUP) || subscriptions.retain(key));
+    this.index.on("delete-room", (key: string) => key.startsWith(GROUP) || subscriptions.release(key));
   }
 
   get isEmpty(): boolean {

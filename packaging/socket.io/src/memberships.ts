@@ -36,6 +36,12 @@ export class Memberships {
     return this.nodeSockets.get(id)?.delivery ?? "process";
   }
 
+  /** Returns whether the socket's node applies the actions of other servers to it. */
+  isChangedByNode(id: SocketId): boolean {
+    const socket = this.nodeSockets.get(id);
+    return socket?.delivery === "node" && socket.connection.link.hasSubscriptions;
+  }
+
   join(id: SocketId, rooms: Room[]): void {
     const keys = rooms.map((room) => this.names.key(room));
     this.joinLocally(id, keys);

@@ -19,10 +19,17 @@ export const RESERVED = APPLICATION_MARK + APPLICATION_MARK;
 /** The node's room of the sockets to which their server forwards live events itself. */
 export const SERVER_DELIVERY = `${RESERVED}server-delivery`;
 
+/** An exclusion that names no sockets, but asks not to compress the event. */
+export const UNCOMPRESSED = `${RESERVED}emit:uncompressed`;
+
+/** An exclusion that sends an event to every node and server with sockets in its namespace, whatever their rooms. */
+export const EVERYWHERE = `${RESERVED}emit:everywhere`;
+
 /** Maximum length of a room name on a node. */
 const MAX_KEY_BYTES = 1024;
 
 const REFERENCE = `${TYPE_MARK}reference:`;
+const EMPTY_OR_MARKED = new RegExp(`^(?:$|${APPLICATION_MARK}|${TYPE_MARK})`);
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
 const processId = randomBytes(9).toString("base64url");
@@ -42,7 +49,7 @@ export interface Target {
  */
 export function encodeRoom(room: unknown): string {
   if (typeof room === "string") {
-    const isPlain = room !== "" && (room[0] !== TYPE_MARK || room.startsWith(REFERENCE)) && isWellFormed(room);
+    const isPlain = (!EMPTY_OR_MARKED.test(room) || room.startsWith(REFERENCE)) && isWellFormed(room);
     return isPlain ? room : `${TYPE_MARK}string:${JSON.stringify(room)}`;
   }
   if (typeof room === "symbol" || room === Object(room)) return `${REFERENCE}${processId}:${referenceId(room as object)}`;
@@ -106,8 +113,8 @@ export class RoomNames {
     return this.owner.application === "" ? [] : [this.everybodyKey, NAMED_APPLICATIONS];
   }
 
-  /** A key without members, to which every server of the application with sockets of its own subscribes. */
-  get allServersKey(): string {
+  /** A key without members, to which every server of the application subscribes in the main namespace. */
+  get serversKey(): string {
     return this.qualify(`${TYPE_MARK}servers`);
   }
 
@@ -128,7 +135,7 @@ export class RoomNames {
   }
 
   private qualify(name: string): string {
-    return this.owner.application === "" && name[0] !== APPLICATION_MARK ? name : this.prefix + name;
+    return this.owner.application === "" ? name : this.prefix + name;
   }
 }
 

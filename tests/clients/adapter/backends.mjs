@@ -9,13 +9,13 @@ process.env.TIDINGS_API = nodeUrls[0];
 
 /** Has the backend add a socket to rooms. Later emits then reach it from any node. */
 async function join(socket, rooms) {
-  const request = (room) => api("POST", `/api/v1/rooms/${room}/join`, { sockets: [socket.id] });
+  const request = (room) => api("POST", `/api/v1/rooms/${room}/join`, { sockets: [socket.id], namespace: socket.nsp.name });
   await until("the node knows the socket", async () => (await request(rooms[0])).sockets === 1);
   for (const room of rooms) await request(room);
 }
 
 async function eventsUntilEnd({ socket, received }) {
-  await emit({ room: socket.id, event: "end" });
+  await emit({ room: socket.id, event: "end", namespace: socket.nsp.name });
   await until("the last event", () => received.some(([name]) => name === "end"));
   return received.splice(0).slice(0, -1);
 }
@@ -53,16 +53,18 @@ check("backends reach the clients of servers", async (cleanup) => {
   assert.equal(member.socket.rooms.has(42), false);
   await adapter.io.close();
 
+  // Without recoverable channels, which would bring their own recovery.
+  const namespace = "/room-1";
   for (const way of ["server", "adapter"]) {
     const server = await startServer(cleanup, way, { tidings: nodeUrls[1], connectionStateRecovery: {} });
     await server.linked;
-    const { client, received, socket } = await connectClient(cleanup, server);
+    const { client, received, socket } = await connectClient(cleanup, server, { namespace });
     await join(socket, ["news"]);
-    await until("an event", async () => (await emit({ room: "news", event: "first", data: "text" })) && received.length > 0);
+    await until("an event", async () => (await emit({ namespace, room: "news", event: "first", data: "text" })) && received.length > 0);
     await eventsUntilEnd({ socket, received });
     client.io.engine.close();
     await once(socket, "disconnect");
-    await emit({ room: "news", event: "missed", data: "text" });
+    await emit({ namespace, room: "news", event: "missed", data: "text" });
     await once(client.connect(), "connect");
     assert.ok(client.recovered);
     const events = await eventsUntilEnd({ socket, received });

@@ -1,6 +1,7 @@
 // Broadcasts and requests between servers: node adapter/broadcasts.mjs URL URL
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { io as connect } from "socket.io-client";
 import parser from "socket.io-msgpack-parser";
 import { check, once, runChecks, until } from "../lib/check.mjs";
 import { folder } from "../link/installed.mjs";
@@ -71,15 +72,50 @@ for (const ways of [...WAYS.map((way) => [way]), WAYS, [...WAYS].reverse()]) {
     const clients = [await connectClient(cleanup, a), await connectClient(cleanup, b)];
     await roundTrip(b);
     // Nodes accept no empty name, so that event goes from server to server.
-    for (const event of ["question", ""]) {
-      clients.forEach(({ client }, nth) => client.on(event, (bytes, ack) => ack(Buffer.from([nth, ...bytes]))));
+    for (const event of ["question", 1.5, "2", ""]) {
+      clients.forEach(({ client }, nth) => client.on(event, (bytes, ack) => ack?.(Buffer.from([nth, ...bytes]))));
+      a.io.emit(event);
       const responses = await a.io.timeout(10_000).emitWithAck(event, new Uint8Array([7]).buffer);
       assert.deepEqual(responses.map((bytes) => [...bytes]).sort(), [[0, 7], [1, 7]]);
+      for (const { received } of clients) assert.deepEqual(received.splice(0).map(([name]) => name), [event, event]);
     }
   });
 }
 
 for (const way of WAYS) {
+  check(`${way}: a socket stays in the room of its id when others join that room`, async (cleanup) => {
+    // Only in the unnamed application do nodes find a socket by its id.
+    const server = await startServer(cleanup, way, { tidings: nodeUrls[0], application: "" });
+    const clients = [];
+    for (let n = 0; n < 4; n += 1) clients.push(await connectClient(cleanup, server, { namespace: `/room-${way}` }));
+    for (const { socket } of clients.slice(1)) {
+      socket.join(clients[0].socket.id);
+      assert.deepEqual(await eventsUntilEnd(server, clients[0]), []);
+      socket.leave(clients[0].socket.id);
+    }
+  });
+
+  check(`${way}: a socket gets broadcasts only from its middleware's end until its disconnect`, async (cleanup) => {
+    const server = await startServer(cleanup, way, { tidings: nodeUrls[0], application: "" });
+    const nsp = server.io.of(`/room-between-${way}`);
+    const barrier = () => nsp.timeout(10_000).emitWithAck("too early");
+    nsp.use((socket, next) => {
+      socket.emit("before connect");
+      barrier().then((responses) => next(responses.length > 0 ? new Error("was a recipient") : undefined), next);
+    });
+    nsp.on("connection", (socket) => {
+      nsp.emit("welcome");
+      socket.disconnect();
+      nsp.emit("too late");
+    });
+    const client = connect(server.url + nsp.name, { forceNew: true, transports: ["websocket"] });
+    cleanup(() => client.close());
+    const events = [];
+    client.onAny((name) => events.push(name)).on("connect", () => events.push("connect"));
+    await once(client, "disconnect");
+    assert.deepEqual(events, ["before connect", "connect", "welcome"]);
+  });
+
   check(`${way}: a new server's first request reaches the others`, async (cleanup) => {
     const application = support.newApplication();
     const old = await startServer(cleanup, way, { tidings: nodeUrls[0], application });
@@ -91,6 +127,20 @@ for (const way of WAYS) {
     const sockets = await started.io.of("/room-1").fetchSockets();
     assert.deepEqual(sockets.map(({ data }) => data), [{ id: "abc", at: new Date(0), bytes: Buffer.from([1]) }]);
     assert.deepEqual(await started.io.of("/room-2").serverSideEmitWithAck("anybody"), []);
+  });
+}
+
+for (const way of WAYS) {
+  check(`${way}: compress(false) holds for the clients of other servers`, async (cleanup) => {
+    const [a, b] = await startPair(cleanup, way, { perMessageDeflate: true });
+    const tap = await startTap(cleanup, b.url);
+    const member = await connectClient(cleanup, { ...b, url: tap.url });
+    await roundTrip(b);
+    a.io.emit("compressed", "a".repeat(2000));
+    a.io.compress(false).emit("plain", "b".repeat(2000));
+    member.socket.compress(false).emit("plain", "c".repeat(2000));
+    assert.equal((await eventsUntilEnd(a, member)).length, 3);
+    assert.deepEqual(["a", "b", "c"].map((letter) => tap.fromNode.includes(letter.repeat(2000))), [false, true, true]);
   });
 }
 

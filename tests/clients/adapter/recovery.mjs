@@ -1,18 +1,21 @@
 // `connectionStateRecovery` with several servers: node adapter/recovery.mjs URL URL
+// The nodes have no recoverable channels in the namespace, which would bring their own recovery.
 import assert from "node:assert/strict";
 import { check, once, runChecks, until } from "../lib/check.mjs";
 import { connectClient, nodeUrls, roundTrip, startPair, startTap, WAYS } from "./support.mjs";
 
+const namespace = "/room-1";
 const RECOVERY = { connectionStateRecovery: {} };
 
 /** Drops a client's connection as a network failure does, and waits until its server has noticed. */
 async function dropConnection(server, client) {
-  const noticed = once(server.io.sockets.sockets.get(client.id), "disconnect");
+  const noticed = once(server.io.of(namespace).sockets.get(client.id), "disconnect");
   client.io.engine.close();
   await noticed;
 }
 
 async function reconnect(server, client) {
+  server.io.of(namespace);
   client.io.uri = server.url;
   await once(client.connect(), "connect");
 }
@@ -20,12 +23,12 @@ async function reconnect(server, client) {
 for (const way of WAYS) {
   check(`${way}: a client that moves between servers under load gets each event once, in order`, async (cleanup) => {
     const servers = await startPair(cleanup, way, RECOVERY);
-    const { client, received, socket } = await connectClient(cleanup, servers[0]);
+    const { client, received, socket } = await connectClient(cleanup, servers[0], { namespace });
     socket.join(7);
     socket.data.name = "ann";
     await roundTrip(servers[0]);
     const sent = [0, 0];
-    const send = () => servers.forEach(({ io }, nth) => io.to(7).emit("number", nth, sent[nth]++));
+    const send = () => servers.forEach(({ io }, nth) => io.of(namespace).to(7).emit("number", nth, sent[nth]++));
     send();
     await until("an offset", () => received.length === 2);
     const timer = setInterval(send, 2);
@@ -33,10 +36,10 @@ for (const way of WAYS) {
     let current = servers[0];
     for (const nth of [0, 1, 1, 0, 1]) {
       await dropConnection(current, client);
-      servers[0].io.to("another room").emit("number", 0, "not for this client");
+      servers[0].io.of(namespace).to("another room").emit("number", 0, "not for this client");
       await reconnect((current = servers[nth]), client);
       assert.ok(client.recovered && client.id === socket.id);
-      const restored = current.io.sockets.sockets.get(client.id);
+      const restored = current.io.of(namespace).sockets.get(client.id);
       assert.deepEqual([restored.data, restored.rooms.has(7)], [{ name: "ann" }, true]);
     }
     clearInterval(timer);
@@ -47,7 +50,7 @@ for (const way of WAYS) {
 
   check(`${way}: an emit to one socket is still acknowledged`, async (cleanup) => {
     const [a] = await startPair(cleanup, way, RECOVERY);
-    const { client, socket } = await connectClient(cleanup, a);
+    const { client, socket } = await connectClient(cleanup, a, { namespace });
     client.on("question", (ack) => ack("answer"));
     assert.equal(await socket.timeout(10_000).emitWithAck("question"), "answer");
   });
@@ -55,7 +58,7 @@ for (const way of WAYS) {
   check(`${way}: a client is not recovered if its server may have missed events`, async (cleanup) => {
     const tap = await startTap(cleanup, nodeUrls[0]);
     const [a] = await startPair(cleanup, way, { ...RECOVERY, urls: [tap.url, nodeUrls[1]] });
-    const { client, socket } = await connectClient(cleanup, a);
+    const { client, socket } = await connectClient(cleanup, a, { namespace });
     socket.emit("first");
     await once(client, "first");
     await dropConnection(a, client);
@@ -67,7 +70,7 @@ for (const way of WAYS) {
 
   check(`${way}: a session expires`, async (cleanup) => {
     const [a, b] = await startPair(cleanup, way, { connectionStateRecovery: { maxDisconnectionDuration: 1 } });
-    const { client, socket } = await connectClient(cleanup, a);
+    const { client, socket } = await connectClient(cleanup, a, { namespace });
     socket.emit("first");
     await once(client, "first");
     await dropConnection(a, client);

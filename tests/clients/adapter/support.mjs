@@ -54,7 +54,8 @@ export async function connectClient(cleanup, server, { namespace = "/", ...optio
   const client = connect(server.url + namespace, { forceNew: true, reconnection: false, transports: ["websocket"], ...options });
   cleanup(() => client.close());
   const received = [];
-  client.onAny((...event) => received.push(event));
+  // In a namespace with recoverable channels, the node adds a null to an event that ends in a string.
+  client.onAny((...event) => received.push(event.at(-1) === null ? event.slice(0, -1) : event));
   await once(client, "connect");
   return { client, received, socket: nsp.sockets.get(client.id) };
 }

@@ -166,13 +166,15 @@ impl Hub {
             }
         };
         if shards != 0 {
-            reserved_rooms::remove_sender_marker(&mut excluded_rooms);
+            let options = reserved_rooms::encoding_options(&excluded_rooms);
+            reserved_rooms::remove_markers(&mut excluded_rooms);
             let delivery_mode = if request.volatile {
                 DeliveryMode::Volatile
             } else {
                 DeliveryMode::Live
             };
-            let encoded_event = EncodedEvent::new(&request.namespace, &request.event, None);
+            let encoded_event =
+                EncodedEvent::with_options(&request.namespace, &request.event, None, options);
             let emit = EncodedEmit {
                 namespace_id,
                 rooms: live_rooms,
@@ -250,7 +252,8 @@ impl Hub {
             .exclude_server_delivery(&mut excluded_rooms);
         let server_count = EmitPart::of(&request, "", &rooms, &excluded_rooms)
             .send_to_subscribers_with_ack(plane, &sender);
-        reserved_rooms::remove_sender_marker(&mut excluded_rooms);
+        let options = reserved_rooms::encoding_options(&excluded_rooms);
+        reserved_rooms::remove_markers(&mut excluded_rooms);
         let emit = EncodedEmit {
             namespace_id,
             rooms,
@@ -259,6 +262,7 @@ impl Hub {
                 &request.namespace,
                 &request.event,
                 packet_id,
+                options,
             ),
             delivery_mode: DeliveryMode::AckRequested(Arc::new(AckRequest {
                 packet_id,

@@ -10,7 +10,6 @@ use tidings_history::slots::RecoveryRecordOwner;
 use tokio::sync::oneshot;
 
 use super::{Hub, linked_servers::add_numeric_aliases, subscribers};
-use crate::linked_servers::reserved_rooms;
 use crate::shard::{
     command::Command, context::DataPlane, state::ShardState, target::NewUserByEndedSession,
 };
@@ -77,10 +76,6 @@ impl Hub {
         mut target: SocketSelector,
         mut action: SocketAction,
     ) -> usize {
-        // A server tells other servers itself, and names their rooms exactly.
-        if reserved_rooms::find_sender(&target.except).is_some() {
-            return self.apply_socket_action_in_shards(target, action).await;
-        }
         if let Some(namespace) = &target.namespace {
             add_numeric_aliases(plane, namespace, &mut target.rooms);
             add_numeric_aliases(plane, namespace, &mut target.except);

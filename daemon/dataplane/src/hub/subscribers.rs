@@ -16,7 +16,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     cursor::room::room_log_key,
-    event::{AckReport, EmitRequest, Event, RoomClass, unique_rooms_or_broadcast},
+    event::{
+        AckReport, BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest, Event, RoomClass,
+        unique_rooms_or_broadcast,
+    },
     linked_servers::{
         LinkedServer,
         message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},
@@ -96,28 +99,30 @@ impl<'a> EmitPart<'a> {
 
     fn subscribers(&self, plane: &DataPlane) -> Vec<Arc<LinkedServer>> {
         let subscriptions = &plane.linked_servers.subscriptions;
-        let mut servers = subscriptions.subscribers(self.namespace, self.rooms);
+        let mut servers = match self
+            .excluded_rooms
+            .iter()
+            .any(|it| **it == *EVERYWHERE_MARKER)
+        {
+            true => subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]),
+            false => subscriptions.subscribers(self.namespace, self.rooms),
+        };
         servers.retain(|it| Some(&*it.info.id) != reserved_rooms::find_sender(self.excluded_rooms));
         servers
     }
 
     fn to_room_event(&self) -> RoomEvent {
-        let Event {
-            name,
-            args,
-            attachments,
-        } = self.event;
-        let mut data = format!("[{}", serde_json::Value::from(name.as_str()));
-        for arg in args {
+        let options = reserved_rooms::encoding_options(self.excluded_rooms);
+        let attachments = &self.event.attachments;
+        let mut data = format!("[{}", options.name_as_json(&self.event.name));
+        for arg in &self.event.args {
             data.extend([",", arg.get()]);
         }
         data.push(']');
-        let mut excluded_rooms = self.excluded_rooms.to_vec();
-        reserved_rooms::remove_sender_marker(&mut excluded_rooms);
         RoomEvent {
             namespace: self.namespace.to_owned(),
             rooms: self.rooms.to_vec(),
-            excluded_rooms,
+            excluded_rooms: self.excluded_rooms.to_vec(),
             volatile: self.volatile,
             emit_id: self.emit_id.to_owned(),
             packet: Packet {

@@ -219,11 +219,8 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    /// Applies an action on all nodes before the server's next request, so that an emit reaches
-    /// the sockets that have just joined, whichever server they belong to.
-    async fn apply_socket_action(&mut self, mut message: ActionMessage) {
-        /// Maximum wait for peers. Healthy ones take about a millisecond.
-        const TIMEOUT: Duration = Duration::from_millis(250);
+    /// Applies an action on all nodes, in order with the server's emits.
+    async fn apply_socket_action(&mut self, message: ActionMessage) {
         let action = match message.disconnect {
             Some(scope) => SocketAction::Disconnect {
                 close: scope == DisconnectScope::Connection,
@@ -231,8 +228,6 @@ impl<H: LinkThread> RequestHandler<H> {
             None if message.join.is_empty() => SocketAction::Leave(message.leave),
             None => SocketAction::Join(message.join),
         };
-        let sender = reserved_rooms::sender_marker(&self.linked_server.info.id);
-        message.except.push(sender);
         let target = SocketSelector {
             namespace: Some(message.nsp),
             everybody: message.rooms.is_empty(),
@@ -240,13 +235,10 @@ impl<H: LinkThread> RequestHandler<H> {
             except: message.except,
             users: Vec::new(),
         };
-        let (node, relay) = (self.local_node.clone(), self.relay.clone());
+        let node = &self.local_node;
         let order = &mut self.emit_order_tracker;
         node.hub.wait_for_local_delivery(order).await;
-        let applied = tokio::spawn(async move {
-            relay.apply_socket_action(&node, target, action).await;
-        });
-        let _ = tokio::time::timeout(TIMEOUT, applied).await;
+        self.relay.apply_server_action(node, target, action).await;
     }
 
     /// Passes on the acknowledgement of a socket that the server holds itself.
@@ -366,6 +358,10 @@ impl<H: LinkThread> RequestHandler<H> {
             self.warn_request_rejected(&"the emit's packet is not an event");
             return None;
         };
+        let name_json = data.map(|data| data.trim_start_matches(['[', ' ', '\t', '\r', '\n']));
+        if name_json.is_some_and(|name| !name.starts_with('"')) {
+            excluded_rooms.push(reserved_rooms::NUMERIC_NAME_MARKER.to_owned());
+        }
         excluded_rooms.push(reserved_rooms::sender_marker(&self.linked_server.info.id));
         let request = EmitRequest {
             namespace: nsp,

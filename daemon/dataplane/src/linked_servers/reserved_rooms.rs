@@ -2,9 +2,20 @@
 
 use std::sync::Arc;
 
-/// Prefix of an exclusion that names no sockets, but the linked server that sent the emit. As an
-/// exclusion, it passes unchanged through peers of any version and through the log.
-const SENDER_PREFIX: &str = "\u{1}\u{1}from:";
+use crate::event::EncodingOptions;
+
+/// Prefix of exclusions that name no sockets, but mark a property of a linked server's emit. As
+/// exclusions, they pass unchanged through peers of any version.
+const MARKER_PREFIX: &str = "\u{1}\u{1}emit:";
+
+/// Prefix of the marker with the id of the server that sent the emit.
+const SENDER_PREFIX: &str = "\u{1}\u{1}emit:from:";
+
+/// Marks an event whose name is a number rather than a string.
+pub(crate) const NUMERIC_NAME_MARKER: &str = "\u{1}\u{1}emit:numeric-name";
+
+/// Marks an event that must not be compressed.
+const UNCOMPRESSED_MARKER: &str = "\u{1}\u{1}emit:uncompressed";
 
 /// The room of sockets whose server forwards live events to them itself.
 pub(crate) const SERVER_DELIVERY_ROOM: &str = "\u{1}\u{1}server-delivery";
@@ -23,9 +34,18 @@ pub(crate) fn find_sender(excluded_rooms: &[impl AsRef<str>]) -> Option<&str> {
     rooms.find_map(|room| room.as_ref().strip_prefix(SENDER_PREFIX))
 }
 
-/// Removes the sender's marker, which shards need not look up.
-pub(crate) fn remove_sender_marker(excluded_rooms: &mut Vec<Arc<str>>) {
-    excluded_rooms.retain(|room| !room.starts_with(SENDER_PREFIX));
+/// Returns the encoding that the markers among an emit's exclusions ask for.
+pub(crate) fn encoding_options(excluded_rooms: &[Arc<str>]) -> EncodingOptions {
+    let has = |marker: &str| excluded_rooms.iter().any(|room| **room == *marker);
+    EncodingOptions {
+        has_numeric_name: has(NUMERIC_NAME_MARKER),
+        is_uncompressed: has(UNCOMPRESSED_MARKER),
+    }
+}
+
+/// Removes the markers, which shards need not look up.
+pub(crate) fn remove_markers(excluded_rooms: &mut Vec<Arc<str>>) {
+    excluded_rooms.retain(|room| !room.starts_with(MARKER_PREFIX));
 }
 
 /// Returns the room of the number that `room` spells, if it spells one. Backends name rooms only by
@@ -47,7 +67,7 @@ mod tests {
     fn sender_marker_is_found_and_removed() {
         let mut rooms: Vec<Arc<str>> = vec!["a".into(), sender_marker("s1").into()];
         assert_eq!(find_sender(&rooms), Some("s1"));
-        remove_sender_marker(&mut rooms);
+        remove_markers(&mut rooms);
         assert_eq!(rooms, ["a".into()]);
         assert_eq!(find_sender(&rooms), None);
     }

@@ -11,7 +11,7 @@ use super::{
     room_hash,
 };
 use crate::{
-    event::{BROADCAST_ROOM, EmitRequest},
+    event::{BROADCAST_ROOM, EVERYWHERE_MARKER, EmitRequest},
     ids::node_name_hash_of_socket_id,
     locks::lock,
 };
@@ -115,11 +115,15 @@ impl Peers {
 
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
     fn interested_peer_mask(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
-        let everybody = request.rooms.is_empty().then_some(BROADCAST_ROOM);
+        let is_everywhere = request
+            .excluded_rooms
+            .iter()
+            .any(|it| it == EVERYWHERE_MARKER);
+        let everybody = (request.rooms.is_empty() || is_everywhere).then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_hash(&request.namespace, room);
         let mut peers = match &request.rooms[..] {
-            [room] => cluster.interested_peer_mask(&[key(room)]),
+            [room] if !is_everywhere => cluster.interested_peer_mask(&[key(room)]),
             _ => cluster.interested_peer_mask(&rooms.map(key).collect::<Vec<_>>()),
         };
         for room in &request.rooms {

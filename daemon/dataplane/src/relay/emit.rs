@@ -14,7 +14,7 @@ impl ClusterRelay {
         };
         for bytes in frames {
             if InterServerMessage::has_server_message_tag(&bytes) {
-                self.receive_server_message(&local, &bytes);
+                self.receive_server_message(&local, &bytes).await;
                 continue;
             }
             match frame::decode(bytes) {

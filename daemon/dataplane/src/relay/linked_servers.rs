@@ -1,4 +1,7 @@
-//! Messages between linked servers, on the same node or on different ones.
+//! Messages between linked servers, on the same node or on different ones, and their actions on the
+//! sockets of other nodes.
+
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_codec::{Decode, Encode};
@@ -7,10 +10,15 @@ use super::ClusterRelay;
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServers, message::MessageToServer},
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// First byte of an encoded `InterServerMessage`. Forwarded emits start with a smaller one.
 const SERVER_MESSAGE_TAG: u8 = 2;
+
+/// Recipient of a message whose body is a socket action for the node itself. Older nodes find no
+/// server with this id, and ignore the message.
+const NODE_RECIPIENT_ID: &str = "\u{1}node";
 
 /// A message from one linked server to another, or to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,15 +93,50 @@ impl ClusterRelay {
         self.peers.forward_linked_server_message(&message.encode());
     }
 
+    /// Applies a local server's action to the sockets of all nodes. Unlike a request to peers, a
+    /// forwarded message keeps its place among the forwarded emits.
+    pub(crate) async fn apply_server_action(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+        action: SocketAction,
+    ) {
+        let message = InterServerMessage {
+            sender_id: local.node_name().to_owned(),
+            recipient_id: Some(NODE_RECIPIENT_ID.to_owned()),
+            body: serde_json::to_vec(&(&target, &action))
+                .ok()
+                .map(Bytes::from),
+        };
+        self.peers.forward_linked_server_message(&message.encode());
+        apply_in_shards(local, target, action).await;
+    }
+
     /// Delivers a server message that a peer forwarded.
-    pub(super) fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
-        match InterServerMessage::decode(bytes) {
-            Some(message) => message.deliver_locally(&local.linked_servers),
-            None => {
-                tracing::warn!("failed to decode a linked server's message forwarded by a peer")
+    pub(super) async fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
+        let Some(message) = InterServerMessage::decode(bytes) else {
+            return tracing::warn!(
+                "failed to decode a linked server's message forwarded by a peer"
+            );
+        };
+        if message.recipient_id.as_deref() != Some(NODE_RECIPIENT_ID) {
+            return message.deliver_locally(&local.linked_servers);
+        }
+        match serde_json::from_slice(&message.body.unwrap_or_default()) {
+            Ok((target, action)) => apply_in_shards(local, target, action).await,
+            Err(error) => {
+                tracing::warn!(%error, "failed to decode a linked server's action forwarded by a peer")
             }
         }
     }
+}
+
+async fn apply_in_shards(local: &LocalNode, target: SocketSelector, action: SocketAction) {
+    let shared = Arc::new((target, action));
+    local
+        .hub
+        .query_shards(move |state| state.apply_server_action(&shared.0, &shared.1))
+        .await;
 }
 
 #[cfg(test)]

@@ -123,13 +123,23 @@ impl EventTemplate {
         args: &[&str],
         attachments: &[Bytes],
     ) -> Self {
-        let name = json::quote(name);
+        Self::with_json_name(namespace, id, &json::quote(name), args, attachments)
+    }
+
+    /// Like `with_ack_id`, for a name that is JSON already: a quoted string or a number.
+    pub fn with_json_name(
+        namespace: &str,
+        id: Option<u64>,
+        name: &str,
+        args: &[&str],
+        attachments: &[Bytes],
+    ) -> Self {
         let len = 1 + name.len() + args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
         let mut encoded_prefix =
             encode_packet_header(['2', '5'], namespace, id, attachments.len(), len);
         let json_array_offset = encoded_prefix.len();
         encoded_prefix.push('[');
-        encoded_prefix.push_str(&name);
+        encoded_prefix.push_str(name);
         for arg in args {
             encoded_prefix.push(',');
             encoded_prefix.push_str(arg);
@@ -140,7 +150,8 @@ impl EventTemplate {
             attachments: attachment_frames(attachments),
             last_arg_is_string: args
                 .last()
-                .is_none_or(|arg| json::trim(arg).starts_with('"')),
+                .map_or(name, |arg| json::trim(arg))
+                .starts_with('"'),
         }
     }
 

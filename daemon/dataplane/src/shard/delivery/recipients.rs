@@ -32,9 +32,8 @@ impl RecipientSelector {
         if let ([room], []) = (&emit.rooms[..], &emit.excluded_rooms[..]) {
             let members = rooms.members(emit.namespace_id, room);
             selected.extend_from_slice(members);
-            if members.is_empty() {
-                selected.extend(find_socket(room));
-            }
+            // Other sockets can join the room that a socket's id names.
+            selected.extend(find_socket(room).filter(|index| !members.contains(index)));
             return selected;
         }
         self.advance_selection_epoch();
@@ -82,20 +81,20 @@ mod tests {
     use crate::event::{DeliveryMode, Event};
 
     /// Selects among socket 0 in room `a`, socket 1 in `a` and `b`, and socket 2 in `c`. Socket 3
-    /// has the id `id`.
+    /// has the ids `id` and `other id`, and socket 0 is also in the room `other id`.
     fn select_recipient_sockets(
         selector: &mut RecipientSelector,
         to: &[&str],
         except: &[&str],
     ) -> Vec<SocketIndex> {
         let mut rooms = Rooms::default();
-        for (room, socket) in [("a", 0), ("a", 1), ("b", 1), ("c", 2)] {
+        for (room, socket) in [("a", 0), ("a", 1), ("b", 1), ("c", 2), ("other id", 0)] {
             rooms.join(0, &room.into(), socket);
         }
         let mut emit = EncodedEmit::for_test(&Event::for_test("e", &[]), "a", DeliveryMode::Live);
         emit.rooms = to.iter().map(|room| (*room).into()).collect();
         emit.excluded_rooms = except.iter().map(|room| (*room).into()).collect();
-        selector.select(&emit, &rooms, 4, |id| (id == "id").then_some(3))
+        selector.select(&emit, &rooms, 4, |id| id.ends_with("id").then_some(3))
     }
 
     #[test]
@@ -110,6 +109,10 @@ mod tests {
             [0, 2]
         );
         assert_eq!(select_recipient_sockets(selector, &["id"], &[]), [3]);
+        assert_eq!(
+            select_recipient_sockets(selector, &["other id"], &[]),
+            [0, 3]
+        );
     }
 
     #[test]

@@ -43,6 +43,10 @@ impl PreConnectBuffer {
         self.deferred_disconnect = Some(packet);
     }
 
+    pub(crate) fn has_deferred_disconnect(&self) -> bool {
+        self.deferred_disconnect.is_some()
+    }
+
     /// Returns the items in order, and the DISCONNECT that follows them, if any.
     pub(crate) fn into_parts(self) -> (Vec<BufferedItem>, Option<Frame>) {
         (self.items, self.deferred_disconnect)

@@ -9,7 +9,7 @@ use super::{
     connect_buffer::PreConnectBuffer, linked_socket::LinkedSocket, snapshot_buffer::SnapshotBuffer,
 };
 use crate::{
-    event::{AckRequest, NamespaceId},
+    event::{AckRequest, DeliveryMode, NamespaceId},
     recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
     shard::keys::ConnectionKey,
 };
@@ -52,6 +52,18 @@ impl Socket {
     /// Returns whether the socket's CONNECT was answered.
     pub(crate) fn is_connected(&self) -> bool {
         self.pre_connect_buffer.is_none()
+    }
+
+    /// Returns whether the socket is a recipient of an emit to its rooms. As in Socket.IO, a linked
+    /// server's socket is one from its approval until the server disconnects it. Recovery must not
+    /// miss events meanwhile, though.
+    pub(crate) fn receives(&self, delivery_mode: &DeliveryMode) -> bool {
+        let (Some(held), Some(_)) = (&self.pre_connect_buffer, &self.linked_server_state) else {
+            return true;
+        };
+        let is_logged = matches!(delivery_mode, DeliveryMode::Recoverable { .. });
+        !held.has_deferred_disconnect()
+            && (self.connect_phase.is_admitted() || self.is_recovered || is_logged)
     }
 
     /// Returns the bytes of output that are held back for the CONNECT reply or for snapshots.

@@ -51,7 +51,9 @@ impl ShardState {
         let mut sent = Vec::with_capacity(targets.len());
         for index in &targets {
             self.deliver_to_socket(*index, emit);
-            if let Some(socket) = self.sockets.get_by_index(*index) {
+            if let Some(socket) = self.sockets.get_by_index(*index)
+                && socket.receives(&emit.delivery_mode)
+            {
                 sent.push(socket.id.clone());
             }
         }
@@ -78,6 +80,9 @@ impl ShardState {
         let Some(socket) = self.sockets.get_by_index_mut(index) else {
             return;
         };
+        if !socket.receives(&emit.delivery_mode) {
+            return;
+        }
         let connection = socket.connection_key;
         let held_bytes = socket.held_bytes();
         if let Some(held) = &mut socket.pre_connect_buffer {

@@ -2,7 +2,7 @@
 
 mod admin_ui;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tokio::sync::oneshot;
 
@@ -12,7 +12,7 @@ use crate::{
     handler::Effect,
     protocol::reason::Reason,
     shard::{
-        keys::SocketIndex,
+        keys::{SocketIndex, SocketKey},
         target::{SocketAction, SocketInfo, SocketSelector},
     },
 };
@@ -82,7 +82,48 @@ impl ShardState {
         action: &SocketAction,
     ) -> (usize, Vec<oneshot::Receiver<()>>) {
         let found = self.sockets.find_matching(target, &self.rooms);
+        self.apply_action_to_sockets(&found, action);
+        let mut pending_commits = Vec::new();
         for key in &found {
+            pending_commits.extend(self.sockets.watch_recovery_record_write(*key).flatten());
+        }
+        (found.len(), pending_commits)
+    }
+
+    /// Applies a linked server's action to the admitted members of its rooms. Servers send many, so
+    /// this does not scan all sockets.
+    pub(crate) fn apply_server_action(&mut self, target: &SocketSelector, action: &SocketAction) {
+        let namespaces = &self.data_plane.room_index.namespaces;
+        let Some(namespace) = target
+            .namespace
+            .as_ref()
+            .and_then(|it| namespaces.id_of(it))
+        else {
+            return;
+        };
+        let members = |room: &str| {
+            let members = self.rooms.members(namespace, room).iter().copied();
+            members.chain(self.sockets.find_by_id(namespace, room))
+        };
+        let rooms = target.rooms.iter().map(String::as_str);
+        let rooms = rooms.chain(target.everybody.then_some(BROADCAST_ROOM));
+        let mut selected: BTreeSet<SocketIndex> = rooms.flat_map(members).collect();
+        selected.retain(|index| {
+            let socket = &self.sockets[*index];
+            let is_in = |room: &String| {
+                **room == *socket.id || self.rooms.has_member(namespace, room, *index)
+            };
+            socket.connect_phase.is_admitted() && !target.except.iter().any(is_in)
+        });
+        let keys: Vec<_> = selected
+            .into_iter()
+            .map(|it| self.sockets.key_of(it))
+            .collect();
+        self.apply_action_to_sockets(&keys, action);
+    }
+
+    fn apply_action_to_sockets(&mut self, keys: &[SocketKey], action: &SocketAction) {
+        for key in keys {
             match action {
                 SocketAction::Join(rooms) => {
                     self.apply_effects(*key, make_room_effects(rooms, Effect::JoinRoom))
@@ -99,11 +140,6 @@ impl ShardState {
                 }
             }
         }
-        let mut pending_commits = Vec::new();
-        for key in &found {
-            pending_commits.extend(self.sockets.watch_recovery_record_write(*key).flatten());
-        }
-        (found.len(), pending_commits)
     }
 }
 

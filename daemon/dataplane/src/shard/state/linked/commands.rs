@@ -128,8 +128,12 @@ impl ShardState {
         let attachments = packet.attachments.iter().map(|bytes| Frame::binary(bytes));
         let frames: Vec<Frame> = [text].into_iter().chain(attachments).collect();
         self.counters.delivery_count += 1;
-        let held_bytes = self.sockets[index].held_bytes();
-        match &mut self.sockets[index].pre_connect_buffer {
+        let socket = &mut self.sockets[index];
+        let held_bytes = socket.held_bytes();
+        // What a server sends before its CONNECT reply precedes that reply, unless the node has
+        // missed events to replay first.
+        let must_wait = socket.connect_phase.is_admitted() || socket.is_recovered;
+        match socket.pre_connect_buffer.as_mut().filter(|_| must_wait) {
             Some(held) => {
                 held.push(BufferedItem::DirectFrames(frames));
                 self.check_held_output(index, held_bytes);
@@ -169,6 +173,16 @@ impl ShardState {
         }
         let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
         linked.server_recovery_id = reply.pid.map(Arc::from);
+        if linked.server_recovery_id.is_some() && socket.has_recovery_record() {
+            static WARNING: std::sync::Once = std::sync::Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    namespace = &*socket.namespace_name,
+                    "a linked server's connectionStateRecovery has no effect in a namespace with \
+                     recoverable channels; only the events of those channels are recovered"
+                );
+            });
+        }
         if let Some(id) = reply.sid.filter(|id| **id != *socket.id) {
             self.sockets.change_socket_id(key.index, id.into());
             self.write_recovery_record(key);
