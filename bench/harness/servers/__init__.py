@@ -23,7 +23,13 @@ from .cluster import (
     TidingsKeepingTrio,
     TidingsPair,
 )
-from .linked import DirectSocketIo, LinkedSocketIo, ProxiedSocketIo, RelayedSocketIo
+from .linked import (
+    AdaptedSocketIoPair,
+    DirectSocketIo,
+    LinkedSocketIo,
+    ProxiedSocketIo,
+    RelayedSocketIo,
+)
 from .mongo import SharedSocketIo, SharedTidings
 from .peers import Bun, Floor, JoinedFloor, SocketIo, Socketioxide
 from .redis import Redis
@@ -35,6 +41,7 @@ SERVERS: tuple[type[Server], ...] = (
     Tidings, ConflatedTidings, CalmTidings, OneShard, TwoShards,
     SocketIo, Socketioxide, Bun, Floor, JoinedFloor, Redis, TidingsPair, *LARGER, SocketIoPair,
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
-    StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo, Executor,
+    StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
+    AdaptedSocketIoPair, Executor,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))

@@ -25,12 +25,14 @@ linked = true
 class _Application(SocketIo):
     """The application, told where the node is by its maker."""
 
-    node: _Node
+    node: Tidings
+    # The variable that names the package, which selects how the application uses it.
+    package_variable = "TIDINGS_PACKAGE"
 
     def _environment(self) -> dict[str, str]:
         package = BUILD / "npm" / "node_modules" / "@tidings" / "socket.io" / "index.mjs"
         linked = {
-            "TIDINGS_PACKAGE": os.environ.get("TIDINGS_PACKAGE", str(package)),
+            self.package_variable: os.environ.get("TIDINGS_PACKAGE", str(package)),
             "TIDINGS_URL": f"http://{self.node.private}",
             "TIDINGS_API_KEY": KEY,
         }
@@ -76,6 +78,21 @@ class DirectSocketIo(ProxiedSocketIo):
     def start(self, folder: Path) -> None:
         super().start(folder)
         self.target = self.members[0].target
+
+
+class AdaptedSocketIoPair(LinkedSocketIo):
+    """Two unmodified Socket.IO servers with the package's adapter, and a node between them."""
+
+    name = "socket.io, 2 nodes and tidings"
+
+    def gather(self) -> None:
+        self.node = self._stack.enter_context(Tidings(self.setup, self.supplies))
+        for _ in range(2):
+            self.begin(_Application, node=self.node, package_variable="TIDINGS_ADAPTER")
+
+    @property
+    def beside(self) -> list[int]:
+        return [*super().beside, self.node.pid]
 
 
 class _Relay(Peer):

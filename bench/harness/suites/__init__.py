@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from ..session import Session
 from . import (
+    adapter,
     bars,
     cluster,
     compression,
@@ -45,6 +46,7 @@ SUITES = {
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
     "link": Suite("a Socket.IO server linked to Tidings, beside itself alone", link.suite),
+    "adapter": Suite("Socket.IO with the adapter for Tidings, beside that for Redis", adapter.suite),
     "store": Suite("disk, memory and start of a node by what it stores, and who waits", store.suite),
     "join": Suite("a new node joins a cluster with a million sessions", join.suite),
     "trader": Suite("the executor: orders a second, how soon they are sent, old ones", trader.suite),

@@ -6,8 +6,10 @@
 // MONGODB_URL          where express-session and connect-mongo keep them instead
 // REDIS_URL            where the Redis is that makes this server one of several
 // TIDINGS_PACKAGE      @tidings/socket.io, if its clients are to be in Tidings; TIDINGS_URL says where
+// TIDINGS_ADAPTER      @tidings/socket.io, if only its adapter is to be used
 // REDIS_STREAMS        if set, by streams: then clients that come back are to get what they missed
 
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
@@ -16,12 +18,13 @@ const { Server } = await import(process.env.TIDINGS_PACKAGE ?? "socket.io");
 
 const ROOM = "bench";
 const BACKLOG = 4096;
-const { SESSIONS_FILE, MONGODB_URL, REDIS_URL, REDIS_STREAMS } = process.env;
+const { SESSIONS_FILE, MONGODB_URL, REDIS_URL, REDIS_STREAMS, TIDINGS_ADAPTER } = process.env;
 const { version } = createRequire(import.meta.url)("socket.io/package.json");
 
 // Until all clients are in, nothing comes by the connections for emits.
 const server = createServer({ keepAliveTimeout: 60_000 }, handleEmit);
 const io = new Server(server, { serveClient: false, ...(await together()) });
+const linked = TIDINGS_ADAPTER && once(io.of("/").adapter, "linked");
 
 if (SESSIONS_FILE) io.use(authenticate(readSessions(SESSIONS_FILE)));
 if (MONGODB_URL) io.use(await authenticateByStore(MONGODB_URL));
@@ -37,12 +40,14 @@ io.on("connection", (socket) => {
   });
 });
 
-server.listen({ port: 0, host: "127.0.0.1", backlog: BACKLOG }, () => {
+server.listen({ port: 0, host: "127.0.0.1", backlog: BACKLOG }, async () => {
+  await linked;
   console.log(JSON.stringify({ port: server.address().port, version }));
 });
 
 // How this server is one of several, if it is.
 async function together() {
+  if (TIDINGS_ADAPTER) return { adapter: (await import(TIDINGS_ADAPTER)).createAdapter() };
   if (!REDIS_URL) return {};
   if (!REDIS_STREAMS) return { adapter: await redisAdapter(REDIS_URL) };
   return { adapter: await streamsAdapter(REDIS_URL), connectionStateRecovery: {} };
@@ -104,8 +109,8 @@ function handleEmit(request, response) {
   const chunks = [];
   request.on("data", (chunk) => chunks.push(chunk));
   request.on("end", () => {
-    const { room, event, data } = JSON.parse(Buffer.concat(chunks));
-    io.to(room).emit(event, data);
+    const body = JSON.parse(Buffer.concat(chunks));
+    for (const { room, event, data } of Array.isArray(body) ? body : [body]) io.to(room).emit(event, data);
     answer(response, 202, { id: request.headers["x-request-id"] ?? "" });
   });
 }
