@@ -68,7 +68,9 @@ export class LocalDelivery {
   }
 
   broadcast(packet: PreparedPacket, target: Target, flags?: BroadcastFlags): void {
-    this.index.broadcast(packet, { ...this.select(target), flags });
+    // Socket.IO's adapter builds a WebSocket frame before it looks for recipients.
+    const hasMembers = target.rooms.length === 0 || target.rooms.some((key) => this.index.rooms.has(key));
+    if (hasMembers) this.index.broadcast(packet, this.select(target, flags));
   }
 
   /** Sends an event that requests acknowledgements, and returns its recipients. */
@@ -106,10 +108,10 @@ export class LocalDelivery {
   }
 
   /** Leaves out the sockets that the node has served: those with delivery `link`, too, unless the target excludes them. */
-  private select({ rooms, except }: Target): BroadcastOptions {
+  private select({ rooms, except }: Target, flags?: BroadcastFlags): BroadcastOptions {
     const excluded = new Set(except).add(`${GROUP}node`);
     if (!excluded.has(SERVER_DELIVERY)) excluded.add(`${GROUP}link`);
-    return { rooms: new Set(rooms.length > 0 ? rooms : [WHOLE_NAMESPACE]), except: excluded };
+    return { rooms: new Set(rooms.length > 0 ? rooms : [WHOLE_NAMESPACE]), except: excluded, flags };
   }
 }
 
