@@ -1,28 +1,39 @@
-// Says how Socket.IO's server suite went, by mocha's JSON report: `node left.mjs REPORT`. What is left out on
-// purpose stands here with its reason; anything else that fails fails the run.
+// Summarizes mocha's JSON report of an official suite: `node left.mjs MODE REPORT`. The cases that cannot pass are listed
+// here with the reason. Any other failure fails the run.
 import { readFileSync } from "node:fs";
 
-const AGAIN = "A connection that breaks the protocol is gone at once; stock keeps its last answer for one more poll.";
-const COMPRESS = "What goes to a room is written by Tidings, not once for each client in this process.";
-const PARSER = "Tidings ends a connection that sends what is no packet; the server sees its end, not the packet.";
-const OLD = "Clients of Socket.IO 2 (`allowEIO3`) are not served.";
+const LAST_POLL = "A node forgets a session that breaks the protocol at once; Socket.IO answers one more poll.";
+const BROADCAST = "The node writes broadcasts, so a connection in the process sees no `packetCreate` for them.";
+const PARSER = "The node closes a connection that sends an invalid packet; the server sees no `error` event before.";
+const ORDER = "The answer to CONNECT comes before the missed events; clients accept both orders.";
+const REDIS = "The case calls the adapter's Redis clients.";
 
-const LEFT = new Map([
-  ["should close the connection when receiving several CONNECT packets", AGAIN],
-  ["should close the connection when receiving an EVENT packet while not connected", AGAIN],
-  ["should close the connection when receiving an invalid packet", AGAIN],
-  ["should enable compression by default", COMPRESS],
-  ["should disable compression", COMPRESS],
-  ["should precompute the WebSocket frame when broadcasting", COMPRESS],
-  ["should not crash with raw binary", PARSER],
-  ["should handle empty binary packet", PARSER],
-  ["should connect if `allowEIO3` is true", OLD],
-  ["should be able to connect to a namespace with a query", OLD],
-  ["should restore session and missed packets", "The answer to CONNECT comes before what was missed; clients take both orders."],
-]);
+const EXPECTED_FAILURES = {
+  server: {
+    "should close the connection when receiving several CONNECT packets": LAST_POLL,
+    "should close the connection when receiving an EVENT packet while not connected": LAST_POLL,
+    "should close the connection when receiving an invalid packet": LAST_POLL,
+    "should enable compression by default": BROADCAST,
+    "should disable compression": BROADCAST,
+    "should precompute the WebSocket frame when broadcasting": BROADCAST,
+    "should not crash with raw binary": PARSER,
+    "should handle empty binary packet": PARSER,
+    "should restore session and missed packets": ORDER,
+  },
+  "server-adapter": {},
+  adapter: {
+    "ignores messages from unknown channels": REDIS,
+    "ignores messages from unknown channels (2)": REDIS,
+  },
+};
 
-const { stats, failures } = JSON.parse(readFileSync(process.argv[2], "utf8"));
-const failed = new Map(failures.map((test) => [test.title, test.err.message]));
-console.log(`${stats.passes} of ${stats.passes + failed.size} cases pass. Left, and why:`);
-for (const [title, message] of failed) console.log(`- ${title}: ${LEFT.get(title) ?? `UNEXPECTED: ${message}`}`);
-process.exit([...failed.keys()].every((title) => LEFT.has(title)) && stats.passes > 0 ? 0 : 1);
+const [mode, report] = process.argv.slice(2);
+const reasons = EXPECTED_FAILURES[mode];
+const { passes, failures, pending } = JSON.parse(readFileSync(report, "utf8"));
+// A case can pass and then fail, for example by calling `done` twice.
+const failed = new Map(failures.map((test) => [test.fullTitle, test]));
+const passed = passes.filter((test) => !failed.has(test.fullTitle));
+
+console.log(`${passed.length} of ${passed.length + failed.size} cases pass; the suite itself skips ${pending.length}.`);
+for (const { title, err } of failed.values()) console.log(`- ${title}: ${reasons[title] ?? `UNEXPECTED: ${err.stack}`}`);
+process.exit(passed.length > 0 && failures.every(({ title }) => title in reasons) ? 0 : 1);

@@ -1,33 +1,13 @@
-// What Socket.IO's own server suite gets for `socket.io`: the installed package, with a node of Tidings for each
-// server. The binary comes from TIDINGS_BINARY, ports from 26000 on.
-const { spawn } = require("node:child_process");
-const { mkdtempSync, writeFileSync } = require("node:fs");
-const { tmpdir } = require("node:os");
-const { join } = require("node:path");
-const all = require("@tidings/socket.io");
+// What Socket.IO's own server suite gets for `socket.io`: the package's server, or in the mode `server-adapter` an
+// unmodified server with the package's adapter. tests/official-package copies this file beside the suite.
+const stock = require("socket.io");
+const tidings = require("@tidings/socket.io");
+const { startNode } = require("./official-node.cjs");
 
-const KEY = "key-of-the-official-suite";
-/** Until a node is free for another server: one that is closed may listen again, and clients wait for one. */
-const REST = 3000;
+/** Time until a closed server's node is reused: the server may listen again, and its clients may reconnect. */
+const REUSE_DELAY_MS = 3000;
 
-const free = [];
-let port = 26000;
-
-/** The private address of a node that no server is linked with. */
-const node = () => {
-  if (free.length > 0) return free.shift();
-  const home = mkdtempSync(join(process.env.TIDINGS_SUITE ?? tmpdir(), "node-"));
-  const [address, private_] = [port++, port++].map((it) => `127.0.0.1:${it}`);
-  writeFileSync(
-    `${home}/tidings.toml`,
-    `[node]
-data_dir = "${home}/data"
-shards = 1
-[listen]
-public = "${address}"
-private = "${private_}"
-[http]
-origins = ["*"]
+const LINKED_CONFIG = `
 [auth]
 mode = "backend"
 connect_timeout = "1s"
@@ -37,42 +17,51 @@ payload = "20MB"
 outbox = "20MB"
 [link]
 patience = "1s"
-[log]
-level = "warn"
 [[namespaces]]
 name = "/"
 linked = true
 [[namespaces]]
 name = "/*"
 linked = true
-`,
-  );
-  const child = spawn(process.env.TIDINGS_BINARY, ["serve", "--config", `${home}/tidings.toml`], {
-    env: { PATH: process.env.PATH, TIDINGS_API_KEY: KEY },
-    stdio: ["ignore", "ignore", "inherit"],
-  });
-  child.unref();
-  process.on("exit", () => child.kill("SIGKILL"));
-  return `http://${private_}`;
-};
+`;
 
-class Server extends all.Server {
+/** Adds options to the arguments of Socket.IO's constructor. */
+function withOptions(server, options, added) {
+  const isOptions = typeof server === "object" && !server.listen;
+  return isOptions ? [{ ...added, ...server }] : [server, { ...added, ...options }];
+}
+
+const freeNodes = [];
+
+/** Each server has a node to itself, because cases leave servers open. */
+class LinkedServer extends tidings.Server {
+  #node;
+
   constructor(server, options) {
-    const own = typeof server === "object" && !server.listen ? server : (options ?? {});
-    const tidings = node();
-    const given = own === server ? [{ ...own, tidings, key: KEY }] : [server, { ...own, tidings, key: KEY }];
-    super(...given);
-    // It is being started.
-    this.engine.on("link_error", () => {});
-    this.node = tidings;
+    const node = freeNodes.shift() ?? startNode(LINKED_CONFIG);
+    super(...withOptions(server, options, node));
+    this.#node = node;
   }
 
-  async close(done) {
+  close(done) {
     // Some cases close twice.
-    if (this.node) setTimeout((it) => free.push(it), REST, this.node).unref();
-    this.node = undefined;
+    if (this.#node) setTimeout((node) => freeNodes.push(node), REUSE_DELAY_MS, this.#node).unref();
+    this.#node = undefined;
     return super.close(done);
   }
 }
 
-module.exports = Object.assign((...args) => new Server(...args), all, { Server });
+let sharedNode;
+let serverCount = 0;
+
+/** Each server is an application of its own, for the same reason. */
+class AdaptedServer extends stock.Server {
+  constructor(server, options) {
+    sharedNode ??= startNode();
+    const adapter = tidings.createAdapter({ ...sharedNode, application: `${process.pid}-${(serverCount += 1)}` });
+    super(...withOptions(server, options, { adapter }));
+  }
+}
+
+const [base, Server] = process.env.TIDINGS_SUITE_MODE === "server" ? [tidings, LinkedServer] : [stock, AdaptedServer];
+module.exports = Object.assign((...args) => new Server(...args), base, { Server });
