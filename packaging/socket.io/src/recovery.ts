@@ -82,7 +82,14 @@ export class Recovery {
     const stored = this.sessions.get(pid);
     const position = stored && this.log.positionAfter(stored.session.sid, offset);
     if (!stored || position === undefined) return null;
-    return { ...stored.session, missedPackets: this.log.eventsFrom(position, stored.session.sid, stored.keys) };
+    const { log } = this;
+    return {
+      ...stored.session,
+      // Read when the socket is created. More events can arrive until then, in the same batch as the client's CONNECT.
+      get missedPackets() {
+        return log.eventsFrom(position, stored.session.sid, stored.keys);
+      },
+    };
   }
 
   /** Moves a session here. Subscribes to its rooms first, so that each event is in one of the two servers' logs. */

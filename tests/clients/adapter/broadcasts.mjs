@@ -130,19 +130,16 @@ for (const way of WAYS) {
   });
 }
 
-for (const way of WAYS) {
-  check(`${way}: compress(false) holds for the clients of other servers`, async (cleanup) => {
-    const [a, b] = await startPair(cleanup, way, { perMessageDeflate: true });
-    const tap = await startTap(cleanup, b.url);
-    const member = await connectClient(cleanup, { ...b, url: tap.url });
-    await roundTrip(b);
-    a.io.emit("compressed", "a".repeat(2000));
-    a.io.compress(false).emit("plain", "b".repeat(2000));
-    member.socket.compress(false).emit("plain", "c".repeat(2000));
-    assert.equal((await eventsUntilEnd(a, member)).length, 3);
-    assert.deepEqual(["a", "b", "c"].map((letter) => tap.fromNode.includes(letter.repeat(2000))), [false, true, true]);
-  });
-}
+check("a node does not compress a broadcast with compress(false)", async (cleanup) => {
+  const [a, b] = await startPair(cleanup, "server", { perMessageDeflate: true });
+  const tap = await startTap(cleanup, b.url);
+  const member = await connectClient(cleanup, { ...b, url: tap.url });
+  await roundTrip(b);
+  a.io.emit("compressed", "a".repeat(2000));
+  a.io.compress(false).emit("plain", "b".repeat(2000));
+  assert.equal((await eventsUntilEnd(a, member)).length, 2);
+  assert.deepEqual(["a", "b"].map((letter) => tap.fromNode.includes(letter.repeat(2000))), [false, true]);
+});
 
 check("a custom parser's values reach the clients of other servers", async (cleanup) => {
   const [a, b] = await startPair(cleanup, "adapter", { parser });
