@@ -267,6 +267,8 @@ impl ServerLink {
                         if handler.execute_batch(requests).await.is_break() {
                             return CloseReason::ServerLeft;
                         }
+                        // One read can hold many batches; the pings must not wait for all of them.
+                        tokio::task::coop::consume_budget().await;
                     }
                     Err(error) => {
                         return CloseReason::ProtocolError(format!("not understood: {error}"));

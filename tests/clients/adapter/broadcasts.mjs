@@ -107,6 +107,7 @@ for (const way of WAYS) {
       nsp.emit("welcome");
       socket.disconnect();
       nsp.emit("too late");
+      if (way === "server") socket.emit("too late");
     });
     const client = connect(server.url + nsp.name, { forceNew: true, transports: ["websocket"] });
     cleanup(() => client.close());

@@ -134,6 +134,7 @@ impl ShardState {
         // missed events to replay first.
         let must_wait = socket.connect_phase.is_admitted() || socket.is_recovered;
         match socket.pre_connect_buffer.as_mut().filter(|_| must_wait) {
+            Some(held) if held.has_deferred_disconnect() => {}
             Some(held) => {
                 held.push(BufferedItem::DirectFrames(frames));
                 self.check_held_output(index, held_bytes);
