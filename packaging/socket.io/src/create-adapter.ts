@@ -60,7 +60,6 @@ function linkServer(server: Server, urls: string[], options: AdapterOptions): (n
   };
   // The application has no client that it could close, so the link must not outlive the HTTP server.
   const releaseIfAttached = (): void => server.engine && links.release();
-  setImmediate(releaseIfAttached);
   links.on("failed", (error) => {
     releaseIfAttached();
     report(error);
