@@ -263,15 +263,15 @@ export class Engine extends EventEmitter {
       const farewell = gone.reason === "client namespace disconnect" ? "asked" : "lost";
       connection.hear(() => connection.left(gone.nsp, gone.reason), farewell);
     }
-    else if (word.upgrade) this.upgraded(connection);
+    else if (word.upgrade) this.upgraded(connection, word.upgrade.transport);
     else if (close) {
       this.connections.get(link)?.delete(close.c);
       connection.hear(() => connection.ended(close.reason), "lost");
     }
   }
 
-  private upgraded(connection: Connection): void {
-    connection.transport.name = "websocket";
+  private upgraded(connection: Connection, transport = "websocket"): void {
+    connection.transport.name = transport;
     connection.upgraded = true;
     connection.emit("upgrade", connection.transport);
   }
