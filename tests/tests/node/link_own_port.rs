@@ -12,7 +12,8 @@ fn build_node(auth_mode: &str) -> NodeBuilder {
 /// Runs the script `name` with the private and public URLs of a new node.
 async fn run_script(name: &str, auth_mode: &str) {
     let node = build_node(auth_mode).start().await;
-    let script = ClientScript::javascript(name).args([&node.private_url(), &node.public_url()]);
+    let urls = [node.private_url(), node.public_url()];
+    let script = ClientScript::javascript(name).args(urls.iter().map(String::as_str));
     script.env("TIDINGS_API_KEY", API_KEY).run().await;
 }
 

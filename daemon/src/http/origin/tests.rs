@@ -24,6 +24,7 @@ fn is_allowed_cross_origin(policy: &OriginPolicy, origin: &str) -> bool {
         OriginVerdict::AllowedCrossOrigin(echo) => echo == origin,
         OriginVerdict::Rejected => false,
         OriginVerdict::SameOrigin => panic!("{origin} must not be same-origin"),
+        OriginVerdict::Forwarded(_) => panic!("the request was not forwarded"),
     }
 }
 
