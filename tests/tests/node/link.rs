@@ -511,7 +511,8 @@ cases! {
 
 #[tokio::test]
 async fn adapter_works_in_namespaces_that_the_node_does_not_serve() {
-    let tables = "[[namespaces]]\nname = '/news'\n";
+    let tables = "[[namespaces]]\nname = '/news'\n\
+                  [channels.news]\nnamespace = '/news'\nrooms = ['news:all']\n";
     let node = NodeBuilder::new().toml_tables(tables).start().await;
     let url = node.private_url();
     let script = ClientScript::javascript("adapter/broadcasts.mjs").args([&*url, &url]);
