@@ -86,7 +86,8 @@ const cases = {
   // The node's limits.backlog is less than a burst. The kernel would buffer a WebSocket's share of it.
   async exceeded() {
     for (const transport of TRANSPORTS) {
-      const { client } = open(transport, "middleware");
+      // A middleware's output is written at once, but that of the handler waits for the CONNECT reply.
+      const { client } = open(transport, transport === "polling" ? "middleware" : "connection");
       const error = await event(client, "connect_error");
       assert.equal(error.data.code, "backlog_exceeded");
       assert.equal(client.active, false, "the client does not reconnect");
