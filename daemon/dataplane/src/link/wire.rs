@@ -475,7 +475,7 @@ pub(super) struct ActionMessage {
     pub(super) disconnect: Option<DisconnectScope>,
 }
 
-/// What an action disconnects.
+/// The scope of a disconnect: one namespace or the whole connection.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum DisconnectScope {

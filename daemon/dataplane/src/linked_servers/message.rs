@@ -103,7 +103,7 @@ pub struct RoomAction {
     pub rooms: Vec<Arc<str>>,
     /// Rooms whose members are excluded.
     pub excluded_rooms: Vec<String>,
-    /// What happens to the selected sockets.
+    /// The change to apply to the selected sockets.
     pub change: RoomChange,
 }
 
