@@ -35,8 +35,8 @@ pub(crate) use settings::{
     RESERVED_FILE_DESCRIPTORS, access_policy, client_fd_limit, rate_limit_rules,
 };
 use settings::{
-    create_mongo_session_cache, create_shard_handles, linked_server_settings,
-    public_listener_settings, shard_settings,
+    create_mongo_session_cache, create_shard_handles, default_connection_options,
+    linked_server_settings, public_listener_settings, shard_settings,
 };
 pub use settings::{open_file_limit, open_mongo};
 
@@ -304,7 +304,10 @@ where
         client_handler: application.client_handler,
         shards,
         room_index,
-        linked_servers: LinkedServers::new(linked_server_settings(config)),
+        linked_servers: LinkedServers::new(
+            linked_server_settings(config),
+            default_connection_options(config),
+        ),
         limits: rate_limits.clone(),
         recovery_service: RecoveryService::new(
             store.clone(),

@@ -11,6 +11,7 @@
 //! | `first_request` | fast path for WebSocket handshakes, bypassing hyper |
 //! | `public`, `engine` | routing on the public listener; the Engine.IO endpoint |
 //! | `admission` | asks a linked server whether a client may connect |
+//! | `client_options` | finds the options that apply to a client's request |
 //! | `upgrade` | WebSocket upgrades, and handing them to the right shard |
 //! | `negotiation` | PURE: which compression a client accepts |
 //! | `webtransport` | bridges WebTransport clients to WebSockets |
@@ -24,6 +25,7 @@ pub(crate) mod assets;
 pub(crate) mod body_budget;
 pub mod client_files;
 pub mod client_ip;
+mod client_options;
 pub(crate) mod engine;
 mod first_request;
 pub mod health;

@@ -22,6 +22,7 @@
 //! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
 //! | `cursor` | dataplane | PURE: positions in the recovery history |
 //! | `compression` | dataplane | compression of poll responses and WebSocket messages |
+//! | `connection_options` | dataplane | PURE: the Engine.IO options in force for a connection |
 //! | `event` | dataplane | events in transit and in storage |
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
@@ -75,7 +76,8 @@ use tidings_common::{
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 use tidings_dataplane::{
-    admin_events, compression, ids, link, linked_servers, peers, room_index, transport,
+    admin_events, compression, connection_options, ids, link, linked_servers, peers, room_index,
+    transport,
 };
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, recovery, relay, shard};
 pub use tidings_protocol as protocol;

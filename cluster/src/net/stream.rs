@@ -23,8 +23,8 @@ pub(super) const TUNNEL_STREAM_KIND: u8 = 2;
 pub(super) const MAX_FRAME_BYTES: usize = 32 << 20;
 /// Maximum gossip message size. chitchat's own limit is that of a UDP datagram.
 pub(super) const MAX_GOSSIP_BYTES: usize = 64 << 10;
-/// Maximum request size.
-pub(super) const MAX_REQUEST_BYTES: usize = 32 << 20;
+/// Maximum request size, large enough for the largest POST that a client may send.
+pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 /// Maximum response size, large enough to list the sockets of a large node.
 pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 

@@ -28,6 +28,7 @@ pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCol
     super::streams::validate_mongodb_streams(config, problems);
     super::hooks::check_hooks(config, problems);
     check_outbox_size(config, problems);
+    check_link_payload_cap(config, problems);
     check_admin_ui(config, problems);
     check_drain_timing(config, problems);
     check_namespaces(config, problems);
@@ -335,6 +336,15 @@ fn check_outbox_size(config: &Config, problems: &mut ProblemCollector) {
         );
         let (display, others) = (display(&limits.outbox), ["limits.payload"]);
         problems.add_conflict("limits.outbox", display, &others, message);
+    }
+}
+
+fn check_link_payload_cap(config: &Config, problems: &mut ProblemCollector) {
+    let (cap, max) = (config.link.max_payload, super::keys::MAX_LINK_PAYLOAD_BYTES);
+    if cap > max {
+        let display = |bytes: &usize| (value_type::BYTE_SIZE_TYPE.to_toml)(bytes).to_string();
+        let message = format!("must be at most {}", display(&max));
+        problems.add_conflict("link.max_payload", display(&cap), &[], message);
     }
 }
 

@@ -23,6 +23,9 @@ use super::{
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
+/// Largest `link.max_payload`. A POST of this size still fits into one request between nodes.
+pub(super) const MAX_LINK_PAYLOAD_BYTES: usize = 256_000_000;
+
 /// Descriptor of one setting of a `T`: how to parse, display, compare and document it.
 pub(super) struct ConfigKey<T: 'static> {
     pub(super) name: &'static str,
@@ -417,6 +420,16 @@ settings! {
         /// eighth of it. At the limit, the node stops reading from the client until there is space
         /// (backpressure).
         queue: usize = 64 * MIB, BYTE_SIZE_TYPE;
+        /// Largest maxHttpBufferSize that a linked server may set for its clients in place of
+        /// limits.payload; at most 256MB.
+        max_payload: usize = MAX_LINK_PAYLOAD_BYTES, BYTE_SIZE_TYPE;
+        /// Shortest pingInterval that a linked server may set for its clients.
+        min_ping_interval: Duration = Duration::from_millis(1), POSITIVE_DURATION_TYPE;
+        /// Longest pingInterval, pingTimeout, upgradeTimeout, connectTimeout or
+        /// httpRequestBodyTimeout that a linked server may set for its clients.
+        max_timeout: Duration = Duration::from_secs(600 * 60 * 60), POSITIVE_DURATION_TYPE;
+        /// Whether a linked server may turn on compression that is off in [engine].
+        allow_compression: bool = true, BOOLEAN_TYPE;
     }
 
     /// Clustering: several nodes that act as one. All nodes need the same key. Adding or removing a

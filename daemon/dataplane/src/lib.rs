@@ -3,6 +3,7 @@
 
 pub mod admin_events;
 pub mod compression;
+pub mod connection_options;
 pub mod cursor;
 pub mod event;
 pub mod handler;

@@ -53,8 +53,9 @@ use commands::RequestHandler;
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 
-/// Maximum size of one WebSocket message from a server.
-const MAX_MESSAGE_BYTES: usize = 256 << 20;
+/// Maximum size of one WebSocket message from a server. It may hold several packets of the
+/// largest size that `link.max_payload` allows.
+const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
 /// Size of the read buffer. Small, because it is zeroed before each read, which adds latency.
 const READ_BUFFER_BYTES: usize = 16 << 10;
@@ -180,6 +181,7 @@ impl ServerLink {
             .hub
             .cede_namespaces_to_linked_servers(&local_node)
             .await;
+        let handshake_guard = local_node.linked_servers.begin_link_handshake();
         let handshake = async {
             out.send(Message::Binary(wire::encode_hello(&hello_message)))
                 .await
@@ -189,9 +191,10 @@ impl ServerLink {
         let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .unwrap_or(Err(CloseReason::TimedOut(HANDSHAKE_TIMEOUT)));
-        let (ready, rest) = match handshake {
+        let (mut ready, rest) = match handshake {
             Ok(handshake) => handshake,
             Err(reason) => {
+                drop(handshake_guard);
                 tracing::warn!(why = %reason, "link handshake failed");
                 let _ = timeout(
                     HANDSHAKE_TIMEOUT,
@@ -207,14 +210,17 @@ impl ServerLink {
             "linked server connected"
         );
         let accepts_clients = ready.accepts_clients;
+        let options = std::mem::take(&mut ready.options);
         let idle_timeout =
             Duration::from_millis(ready.idle_timeout_ms).clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
         let server = local_node
             .linked_servers
             .register(server_info_from_ready(ready));
+        local_node.linked_servers.configure(&server, &options);
         if accepts_clients {
             commands::start_accepting_clients(&local_node, &server);
         }
+        drop(handshake_guard);
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
         // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(

@@ -8,6 +8,8 @@
 //! | `message` | messages between shards and linked servers |
 //! | `queue` | PURE: unsent and unacknowledged messages of one server |
 //! | `selector` | PURE: chooses a server for a client |
+//! | `options` | PURE: the options that a server requests, and the operator's caps |
+//! | `client_options` | chooses the options for a new connection |
 //! | `replay` | PURE: rebuilds a lost server's messages for its successor |
 //! | `verdict` | pending requests to vet a client before it connects |
 //! | `subscriptions` | the rooms in which servers hold members themselves |
@@ -15,7 +17,9 @@
 //! | `reserved_rooms` | PURE: room names with a special meaning |
 //! | `retained_data` | PURE: `socket.data` of disconnected clients that may recover |
 
+mod client_options;
 pub mod message;
+pub mod options;
 mod queue;
 pub(crate) mod replay;
 mod reports;
@@ -38,11 +42,14 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use crate::{
+    connection_options::ConnectionOptions,
     event::AckReport,
     histogram::Histogram,
     locks::{lock, read, write},
 };
+use client_options::ClientOptions;
 use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet, RoomEvent};
+use options::OptionCaps;
 use queue::MessageQueue;
 use reports::PendingReports;
 use retained_data::RetainedSocketData;
@@ -59,6 +66,8 @@ pub struct LinkSettings {
     pub max_queue_bytes: usize,
     /// Maximum events per second from one socket; 0 for no limit.
     pub max_events_per_second: u32,
+    /// Caps on the options that servers request for their clients.
+    pub option_caps: OptionCaps,
 }
 
 /// Maximum number of distinct server paths that are remembered.
@@ -103,6 +112,8 @@ pub struct LinkedServer {
     /// Whether the server must return a verdict before a client connects.
     requires_connect_verdict: AtomicBool,
     pending_connect_verdicts: PendingConnectVerdicts,
+    /// Options for new clients; `None` if they are the node's settings.
+    client_options: RwLock<Option<Arc<ConnectionOptions>>>,
     pending_reports: Mutex<PendingReports>,
     message_queue: Mutex<MessageQueue>,
     /// Notified when a room event does not fit into the queue, which ends the link.
@@ -128,6 +139,7 @@ pub struct LinkedServers {
     /// URL paths of all servers that have linked so far.
     known_url_paths: RwLock<BTreeSet<Arc<str>>>,
     retained_socket_data: Mutex<RetainedSocketData>,
+    client_options: ClientOptions,
     pub(crate) subscriptions: RoomSubscriptions,
     /// Whether a server with `ServerInfo::delivers_events` has ever linked.
     has_delivering_server: AtomicBool,
@@ -146,6 +158,7 @@ impl LinkedServer {
             accepts_clients: AtomicBool::new(false),
             requires_connect_verdict: AtomicBool::new(false),
             pending_connect_verdicts: PendingConnectVerdicts::default(),
+            client_options: RwLock::default(),
             pending_reports: Mutex::default(),
             message_queue: Mutex::default(),
             queue_overflowed: Notify::new(),
@@ -294,8 +307,8 @@ impl LinkedServer {
 }
 
 impl LinkedServers {
-    /// Creates an empty registry.
-    pub fn new(settings: LinkSettings) -> Self {
+    /// Creates an empty registry. `default_options` apply where no server overrides them.
+    pub fn new(settings: LinkSettings, default_options: Arc<ConnectionOptions>) -> Self {
         let placeholder_server = LinkedServer::new(0, ServerInfo::default());
         let _ = placeholder_server.link_lost_at.set(Instant::now());
         Self {
@@ -305,6 +318,7 @@ impl LinkedServers {
             placeholder_server,
             known_url_paths: RwLock::default(),
             retained_socket_data: Mutex::default(),
+            client_options: ClientOptions::new(default_options, settings.option_caps),
             subscriptions: RoomSubscriptions::default(),
             has_delivering_server: AtomicBool::new(false),
             next_server_id: AtomicU64::new(1),
@@ -356,6 +370,9 @@ impl LinkedServers {
         lock(&server.pending_reports).close();
         if !server.supports_failover() {
             server.message_queue().remove_matching(|_| true);
+        }
+        if server.accepts_clients.load(Relaxed) {
+            self.client_options.remember(server);
         }
         write(&self.connected_servers).retain(|other| !Arc::ptr_eq(other, server));
         self.lost_servers().push(server.clone());

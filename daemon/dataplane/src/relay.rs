@@ -16,6 +16,7 @@
 //! | `revocation` | ends sessions on all nodes |
 //! | `proxied_request` | PURE: wire format of a proxied poll or POST |
 //! | `tunnel_header` | PURE: wire format of the header that opens a WebSocket tunnel |
+//! | `transport_options` | looks up the options of a connection on another node |
 //! | `client_proxy` | proxies clients to the node that holds their connection |
 //! | `query` | cluster-wide queries and operator actions |
 //! | `admin_watchers` | the Admin UI across nodes |
@@ -33,6 +34,7 @@ mod replication;
 mod revocation;
 mod rpc;
 mod sessions;
+mod transport_options;
 mod tunnel_header;
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -54,6 +56,7 @@ pub use replication::{AccountObserver, ReplicationMetrics};
 pub use revocation::EndedSessions;
 pub use sessions::SessionLookupError;
 use sessions::SessionLookups;
+use transport_options::TransportOptionsCache;
 
 /// Handles traffic from peers and sends requests to them.
 pub struct ClusterRelay {
@@ -69,6 +72,7 @@ pub struct ClusterRelay {
     session_lookups: SessionLookups,
     replication: ReplicationState,
     proxy_counters: ProxyCounters,
+    transport_options_cache: TransportOptionsCache,
 }
 
 impl ClusterRelay {
@@ -83,6 +87,7 @@ impl ClusterRelay {
             session_lookups: SessionLookups::default(),
             replication: ReplicationState::default(),
             proxy_counters: ProxyCounters::default(),
+            transport_options_cache: TransportOptionsCache::default(),
         })
     }
 

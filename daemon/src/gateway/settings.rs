@@ -1,6 +1,6 @@
 //! Derives the settings of each component from the configuration.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tidings_storage::{
     Store,
@@ -14,18 +14,19 @@ use tokio::sync::mpsc;
 use super::{StartError, TestOptions};
 use crate::{
     app::mongo_sessions::{CacheTtls, MongoSessionCache},
-    compression::CompressionSettings,
     config::{AuthMode, Config, Secret},
+    connection_options::{
+        AllowedTransports, ConnectionOptions, ConnectionTimeouts, TransportOptions,
+    },
     http::{
         client_ip::TrustedProxies,
         origin::OriginPolicy,
         public_state::{self, AccessPolicy},
     },
     limits::LimitRules,
-    linked_servers,
+    linked_servers::{self, options::OptionCaps},
     shard::{
         command::{Command, MAILBOX_CAPACITY, ShardHandle},
-        connections::state_machine::ConnectionTimeouts,
         context::ShardSettings,
         metrics::ShardMetrics,
     },
@@ -36,6 +37,9 @@ pub(crate) const RESERVED_FILE_DESCRIPTORS: u64 = 256;
 
 /// Maximum number of shards. The room registry stores them as a 64-bit mask.
 const MAX_SHARDS: usize = 64;
+
+/// Time allowed for the body of a client's POST to arrive, as in Engine.IO.
+const POST_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a handle for each shard, and the receiving end of its mailbox.
 pub(super) fn create_shard_handles(
@@ -68,40 +72,42 @@ pub(super) fn create_shard_handles(
 pub(super) fn shard_settings(config: &Config) -> ShardSettings {
     ShardSettings {
         node_name: config.node.name.clone(),
-        timeouts: ConnectionTimeouts {
-            ping_interval: config.engine.ping_interval,
-            ping_timeout: config.engine.ping_timeout,
-            upgrade_timeout: config.engine.upgrade_timeout,
-            connect_timeout: config.auth.connect_timeout,
-        },
-        upgrade_transports: allowed_upgrade_transports(config),
         max_payload_bytes: config.limits.payload,
         max_outbox_bytes: config.limits.outbox,
         max_backlog_bytes: config.limits.effective_backlog(),
-        compression: compression_settings(config),
     }
 }
 
-fn compression_settings(config: &Config) -> CompressionSettings {
+/// Returns the options of connections for which no linked server sets others.
+pub(super) fn default_connection_options(config: &Config) -> Arc<ConnectionOptions> {
     let engine = &config.engine;
-    CompressionSettings::new(
-        engine
-            .http_compression
-            .then_some(engine.http_compression_threshold),
-        engine
-            .per_message_deflate
-            .then_some(engine.per_message_deflate_threshold),
-    )
-}
-
-/// Returns the transports that polling clients may upgrade to.
-fn allowed_upgrade_transports(config: &Config) -> Vec<&'static str> {
-    let offered = [
-        ("websocket", config.engine.transports.websocket),
-        ("webtransport", config.listen.quic.is_some()),
-    ];
-    let offered = offered.into_iter().filter(|(_, is_offered)| *is_offered);
-    offered.map(|(name, _)| name).collect()
+    Arc::new(ConnectionOptions {
+        timeouts: ConnectionTimeouts {
+            ping_interval: engine.ping_interval,
+            ping_timeout: engine.ping_timeout,
+            upgrade_timeout: engine.upgrade_timeout,
+            connect_timeout: config.auth.connect_timeout,
+            connect_timeout_includes_approval: false,
+        },
+        transport: TransportOptions {
+            allowed: AllowedTransports {
+                polling: engine.transports.polling,
+                websocket: engine.transports.websocket,
+                webtransport: config.listen.quic.is_some(),
+            },
+            max_payload_bytes: config.limits.payload,
+            body_timeout: POST_BODY_TIMEOUT,
+            poll_compression_threshold: engine
+                .http_compression
+                .then_some(engine.http_compression_threshold),
+            websocket_compression_threshold: engine
+                .per_message_deflate
+                .then_some(engine.per_message_deflate_threshold),
+        },
+        offers_upgrades: true,
+        min_backlog_bytes: 0,
+        sid_cookie: None,
+    })
 }
 
 /// Returns the settings of the public listener.
@@ -162,6 +168,12 @@ pub(super) fn linked_server_settings(config: &Config) -> linked_servers::LinkSet
         wait_for_server_timeout: config.link.patience,
         max_queue_bytes: config.link.queue,
         max_events_per_second: config.limits.events_per_second_per_socket,
+        option_caps: OptionCaps {
+            max_payload_bytes: config.link.max_payload,
+            min_ping_interval: config.link.min_ping_interval,
+            max_timeout: config.link.max_timeout,
+            allows_compression: config.link.allow_compression,
+        },
     }
 }
 

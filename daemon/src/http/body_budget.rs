@@ -24,6 +24,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) struct BodyMemoryBudget {
     permits: Arc<Semaphore>,
+    total_permits: usize,
     acquire_timeout: Duration,
 }
 
@@ -38,17 +39,16 @@ pub(crate) struct BudgetExhausted;
 impl BodyMemoryBudget {
     /// Creates a budget for bodies of up to `limit` bytes each.
     pub(crate) fn new(limit: usize) -> Self {
-        let permits = Arc::new(Semaphore::new(
-            TOTAL_BUDGET_BYTES.max(limit).div_ceil(BYTES_PER_PERMIT),
-        ));
+        let total_permits = TOTAL_BUDGET_BYTES.max(limit).div_ceil(BYTES_PER_PERMIT);
         Self {
-            permits,
+            permits: Arc::new(Semaphore::new(total_permits)),
+            total_permits,
             acquire_timeout: ACQUIRE_TIMEOUT,
         }
     }
 
     /// Waits for enough budget for `body`. A body of unknown length reserves the full `limit` until
-    /// it has been read.
+    /// it has been read. One that exceeds the whole budget takes all of it.
     pub(crate) async fn acquire(
         &self,
         body: &impl Body,
@@ -62,7 +62,8 @@ impl BodyMemoryBudget {
         if len <= MAX_BUDGET_EXEMPT_BODY_BYTES {
             return Ok(BodyMemoryPermit(None));
         }
-        let permits = u32::try_from(len.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
+        let permits = len.div_ceil(BYTES_PER_PERMIT).min(self.total_permits);
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let permit = self.permits.clone().acquire_many_owned(permits);
         match tokio::time::timeout(self.acquire_timeout, permit).await {
             Ok(Ok(permit)) => Ok(BodyMemoryPermit(Some(permit))),
@@ -116,6 +117,15 @@ mod tests {
         // The body turned out smaller than it declared.
         third.unwrap().shrink_to(10);
         assert!(budget.acquire(&large, TOTAL_BUDGET_BYTES / 2).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn body_larger_than_the_budget_takes_all_of_it() {
+        let budget = BodyMemoryBudget::new(1000);
+        let body = vec![0; 2 * TOTAL_BUDGET_BYTES];
+        let permit = budget.acquire(&FullBody::new(&body[..]), usize::MAX).await;
+        assert!(permit.is_ok());
+        assert_eq!(budget.permits.available_permits(), 0);
     }
 
     #[tokio::test]

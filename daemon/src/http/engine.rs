@@ -10,7 +10,7 @@ use hyper::{
     body::{Body as _, Incoming},
     header::{
         ACCEPT_LANGUAGE, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue,
-        ORIGIN, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, USER_AGENT,
+        ORIGIN, RETRY_AFTER, SEC_WEBSOCKET_EXTENSIONS, SET_COOKIE, USER_AGENT,
     },
 };
 use tokio::sync::oneshot;
@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::{
     admission::{self, AdmissionError, AdmissionHeaders},
     body_budget::BudgetExhausted,
+    client_options,
     negotiation::{self, DeflateOffer},
     origin::OriginAccess,
     public::{ClientInfo, json_response},
@@ -27,6 +28,7 @@ use super::{
 use crate::{
     clock::now_ms,
     compression::{CompressionSettings, compress_poll_body},
+    connection_options::TransportOptions,
     cookies,
     handler::Handshake,
     ids::{ConnectionLocation, NodeBootHash},
@@ -42,9 +44,6 @@ use crate::{
 
 /// `Retry-After` for clients of a node that is full or draining.
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
-
-/// Time allowed for a request body to arrive.
-const BODY_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Builds the HTTP response for a rejection. `upgrade` is set if the request was for a WebSocket.
 fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
@@ -166,6 +165,7 @@ async fn parse_query_and_check_admission<B>(
             parse_enabled_transport(ctx, client, &query).map_err(AdmissionError::RejectedByNode)?;
         let handshake = Arc::new(build_handshake(ctx, client, &query, request));
         let opened = ConnectionInfo {
+            sid: None,
             handshake,
             transport,
         };
@@ -233,17 +233,32 @@ async fn dispatch_request(
         return serve_existing_connection(ctx, client, transport, sid, request).await;
     }
     validate_handshake(client, &query, transport, Transport::Polling, &request)?;
-    let rate_limit_class = check_connection_limits(ctx, client)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
+    let options = client_options::for_handshake(ctx, &handshake).await;
+    check_transport_allowed(&options.transport, transport)?;
+    let rate_limit_class = check_connection_limits(ctx, client)?;
     let (reply_tx, response) = oneshot::channel();
-    {
+    let cookie = {
         let mut state = ctx.shard.state.borrow_mut();
-        let key = state.open_connection(Transport::Polling, raw, handshake, rate_limit_class, None);
+        let key = state.open_connection(
+            Transport::Polling,
+            raw,
+            handshake,
+            options.clone(),
+            rate_limit_class,
+            None,
+        );
         state.register_long_poll(key, reply_tx);
-    }
+        let cookie = options.sid_cookie.as_ref().zip(state.sid_of(key));
+        cookie.and_then(|(cookie, sid)| HeaderValue::try_from(cookie.header_value(sid)).ok())
+    };
     let response = response.await;
     let mut response =
         poll_response_to_http(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)))?;
+    // Engine.IO sets the cookie only here, not in a WebSocket handshake.
+    response
+        .headers_mut()
+        .extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
     query
         .admission_headers
         .add_response_headers(response.headers_mut());
@@ -293,9 +308,15 @@ fn validate_handshake<B>(
     Ok(())
 }
 
-/// Returns the compression settings that apply to a request.
-fn compression_settings(ctx: &PublicConnectionContext) -> CompressionSettings {
-    ctx.listener_state.node.settings.compression
+/// Rejects a transport that the client's linked server has not enabled.
+fn check_transport_allowed(
+    options: &TransportOptions,
+    transport: Transport,
+) -> Result<(), Rejection> {
+    match options.allowed.contains(transport.name()) {
+        true => Ok(()),
+        false => Err(Rejection::UnknownTransport),
+    }
 }
 
 /// Accepts a WebSocket, either for a new connection or as the upgrade of a polling one.
@@ -312,9 +333,10 @@ async fn accept_websocket<B>(
         false => Transport::WebSocket,
     };
     let offer = || DeflateOffer::from_headers(request.headers());
-    let per_message_deflate = compression_settings(ctx)
-        .per_message_deflate
-        .filter(|_| offer().is_some());
+    let accepted_deflate = |options: &TransportOptions| {
+        let deflate = options.compression().per_message_deflate;
+        deflate.filter(|_| offer().is_some())
+    };
     let confirm_extension = |mut response: Response<Full<Bytes>>, target: UpgradeTarget| {
         if target.uses_deflate()
             && let Some(offer) = offer()
@@ -325,6 +347,8 @@ async fn accept_websocket<B>(
     };
     if let Some(sid) = query.sid {
         let location = ctx.shard.data_plane.locate_connection(&sid)?;
+        let options = client_options::for_existing_connection(ctx, location, &sid).await;
+        check_transport_allowed(&options, transport)?;
         if transport != actual_transport {
             return Err(Rejection::BadRequest);
         }
@@ -334,7 +358,7 @@ async fn accept_websocket<B>(
             ConnectionLocation::Local(_) => UpgradeTarget::LocalPollingConnection {
                 sid,
                 transport,
-                per_message_deflate,
+                per_message_deflate: accepted_deflate(&options),
             },
             // Boxed because this future is large and rarely needed.
             ConnectionLocation::Remote(boot) => {
@@ -351,6 +375,9 @@ async fn accept_websocket<B>(
         return Ok(confirm_extension(response, purpose));
     }
     validate_handshake(client, &query, transport, actual_transport, request)?;
+    let handshake = Arc::new(build_handshake(ctx, client, &query, request));
+    let options = client_options::for_handshake(ctx, &handshake).await;
+    check_transport_allowed(&options.transport, transport)?;
     let mut response =
         upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;
     query
@@ -360,8 +387,9 @@ async fn accept_websocket<B>(
         transport,
         is_raw_engine_io,
         rate_limit_status: check_connection_limits(ctx, client)?,
-        handshake: Arc::new(build_handshake(ctx, client, &query, request)),
-        per_message_deflate,
+        handshake,
+        per_message_deflate: accepted_deflate(&options.transport),
+        options,
     };
     Ok(confirm_extension(response, purpose))
 }
@@ -397,6 +425,7 @@ async fn serve_existing_connection(
 ) -> Result<Response<Full<Bytes>>, Rejection> {
     let node = &ctx.listener_state.node;
     let location = node.locate_connection(&sid)?;
+    let options = client_options::for_existing_connection(ctx, location, &sid).await;
     let sid: Arc<str> = sid.into();
     match *request.method() {
         _ if transport != Transport::Polling => Err(Rejection::BadRequest),
@@ -417,7 +446,7 @@ async fn serve_existing_connection(
                     proxied.unwrap_or(PollResponse::Rejected(Rejection::ShuttingDown))
                 }
             };
-            compress_poll_response(response, compression_settings(ctx), request.headers()).await
+            compress_poll_response(response, options.compression(), request.headers()).await
         }
         Method::POST => {
             if location == ConnectionLocation::Local(ctx.shard.index)
@@ -428,10 +457,10 @@ async fn serve_existing_connection(
             let permit = ctx
                 .listener_state
                 .body_memory_budget
-                .acquire(request.body(), node.settings.max_payload_bytes)
+                .acquire(request.body(), options.max_payload_bytes)
                 .await;
             let _permit = permit.map_err(|BudgetExhausted| Rejection::Unavailable)?;
-            let body = read_body(request, node.settings.max_payload_bytes).await;
+            let body = read_body(request, options.max_payload_bytes, options.body_timeout).await;
             let body = body.inspect_err(|rejection| {
                 if *rejection == Rejection::PayloadTooLarge {
                     log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
@@ -554,12 +583,13 @@ fn client_accepts_unlimited_packets(headers: &HeaderMap) -> bool {
 pub(crate) async fn read_body(
     request: Request<Incoming>,
     limit: usize,
+    timeout: Duration,
 ) -> Result<Bytes, Rejection> {
     if request.body().size_hint().lower() > limit as u64 {
         return Err(Rejection::PayloadTooLarge);
     }
     let body = Limited::new(request.into_body(), limit).collect();
-    match tokio::time::timeout(BODY_READ_TIMEOUT, body).await {
+    match tokio::time::timeout(timeout, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Rejection::PayloadTooLarge),
         Ok(Err(_)) | Err(_) => Err(Rejection::BadRequest),

@@ -1,6 +1,6 @@
 //! Routing on the public listener: Socket.IO, health checks, and the application's routes.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -27,6 +27,9 @@ use crate::{
 
 /// Maximum body size for the application's routes.
 const MAX_BODY_BYTES: usize = 64 << 10;
+
+/// Time allowed for the body of a request to the application's routes to arrive.
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The client behind a request, taking trusted proxies into account.
 #[derive(Clone, Copy, Debug)]
@@ -260,7 +263,7 @@ async fn serve_app_route(
     let node = ctx.listener_state.node.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let headers = request.headers().clone();
-    let Ok(body) = engine::read_body(request, MAX_BODY_BYTES).await else {
+    let Ok(body) = engine::read_body(request, MAX_BODY_BYTES, BODY_READ_TIMEOUT).await else {
         return error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too_large",

@@ -22,6 +22,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use super::first_request::PrefixedStream;
 use crate::{
     compression::PerMessageDeflate,
+    connection_options::ConnectionOptions,
     handler::Handshake,
     ids::ConnectionLocation,
     protocol::reason::Transport,
@@ -70,6 +71,7 @@ pub(crate) enum UpgradeTarget {
         transport: Transport,
         is_raw_engine_io: bool,
         handshake: Arc<Handshake>,
+        options: Arc<ConnectionOptions>,
         /// How the connection counts against its address's rate limit.
         rate_limit_status: HandshakeLimitStatus,
         per_message_deflate: Option<PerMessageDeflate>,
@@ -143,6 +145,7 @@ pub(crate) async fn attach_websocket(
             transport,
             is_raw_engine_io,
             handshake,
+            options,
             rate_limit_status,
             ..
         } => {
@@ -152,6 +155,7 @@ pub(crate) async fn attach_websocket(
                     transport,
                     is_raw_engine_io,
                     handshake,
+                    options,
                     rate_limit_status,
                     response,
                 );

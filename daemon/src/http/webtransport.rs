@@ -213,8 +213,7 @@ fn build_quic_server_config(node: &Node) -> io::Result<ServerConfig> {
     let mut tls = (**tls_acceptor.config()).clone();
     tls.alpn_protocols = vec![ALPN_H3.to_vec()];
     let tls = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
-    let timing = &node.settings.timeouts;
-    let idle = IdleTimeout::try_from(timing.ping_interval + timing.ping_timeout);
+    let idle = IdleTimeout::try_from(max_client_silence(node));
     let mut transport = TransportConfig::default();
     transport
         .max_idle_timeout(idle.ok())
@@ -230,17 +229,26 @@ fn build_quic_server_config(node: &Node) -> io::Result<ServerConfig> {
     Ok(server_config)
 }
 
+/// Returns the longest time for which any new client may be silent. QUIC needs its idle timeout
+/// before the client's linked server is known.
+fn max_client_silence(node: &Node) -> Duration {
+    node.linked_servers
+        .longest_timeout(|options| options.timeouts.max_silence())
+}
+
 /// Serves a client until it disconnects. Errors are ignored, since they affect only the client,
 /// which sees them itself.
 async fn serve_client(node: Arc<Node>, incoming: Incoming, permit: OwnedSemaphorePermit) {
-    let timing = &node.settings.timeouts;
+    let upgrade_timeout = node
+        .linked_servers
+        .longest_timeout(|options| options.timeouts.upgrade_timeout);
     let establishing = establish_websocket_bridge(&node, incoming);
-    let established = timeout(timing.upgrade_timeout, establishing).await;
+    let established = timeout(upgrade_timeout, establishing).await;
     drop(permit);
     if let Ok(Ok(client)) = established {
         // The node drops a client that is silent for this long, so a blocked write need not wait
         // longer.
-        client.run(timing.ping_interval + timing.ping_timeout).await;
+        client.run(max_client_silence(&node)).await;
     }
 }
 

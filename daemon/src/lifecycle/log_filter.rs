@@ -15,8 +15,8 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
     (
         "tidings_dataplane",
-        "admin_events compression cursor event handler hub ids limits link linked_servers peers \
-         recovery relay room_index shard transport",
+        "admin_events compression connection_options cursor event handler hub ids limits link \
+         linked_servers peers recovery relay room_index shard transport",
     ),
 ];
 

@@ -194,6 +194,10 @@ impl<H: LinkThread> RequestHandler<H> {
                 LinkedServerRequest::StartAcceptingClients {} => {
                     start_accepting_clients(&self.local_node, &self.linked_server)
                 }
+                LinkedServerRequest::Configure { options } => self
+                    .local_node
+                    .linked_servers
+                    .configure(&self.linked_server, &options),
                 LinkedServerRequest::Ready(_) => {}
                 LinkedServerRequest::Bye {} => {
                     self.flush_client_commands().await;

@@ -15,7 +15,10 @@ use serde_json::value::RawValue;
 
 use crate::{
     ids::is_anonymous,
-    linked_servers::message::{self, ConnectionInfo, MessageToServer, RoomAction, RoomChange},
+    linked_servers::{
+        message::{self, ConnectionInfo, MessageToServer, RoomAction, RoomChange},
+        options::{OptionLimits, RequestedOptions},
+    },
 };
 
 /// The newest supported protocol version. All earlier versions are supported too.
@@ -36,6 +39,9 @@ pub struct HelloMessage {
     /// Whether the clients of linked namespaces need a session, which only the node can check.
     #[serde(rename = "authenticates")]
     requires_session: bool,
+    /// The range of options that the node grants.
+    #[serde(rename = "limits")]
+    option_limits: OptionLimits,
     /// The node's public listener.
     #[serde(rename = "public")]
     public_endpoint: PublicEndpoint,
@@ -61,12 +67,18 @@ pub struct PublicEndpoint {
 
 impl HelloMessage {
     /// Creates the greeting of the named node.
-    pub fn new(node: &str, public_endpoint: PublicEndpoint, requires_session: bool) -> Self {
+    pub fn new(
+        node: &str,
+        public_endpoint: PublicEndpoint,
+        requires_session: bool,
+        option_limits: OptionLimits,
+    ) -> Self {
         Self {
             protocol_version: PROTOCOL_VERSION,
             node_name: node.to_owned(),
             software_version: env!("CARGO_PKG_VERSION"),
             requires_session,
+            option_limits,
             public_endpoint,
         }
     }
@@ -197,6 +209,7 @@ fn serialize_connection_message<S: Serializer>(
     message!(
         to, name,
         key => number,
+        "sid" => connection.sid,
         "url" => handshake.url,
         "headers" => handshake.headers,
         "address" => handshake.ip.to_string(),
@@ -277,6 +290,10 @@ fn prepend_msgpack_array_header(count: u32, messages: &[u8]) -> Bytes {
 pub(super) enum LinkedServerRequest {
     /// Identifies the server; must be its first message.
     Ready(ReadyMessage),
+    /// Replaces the options for clients that connect from now on.
+    Configure {
+        options: Box<RequestedOptions>,
+    },
     /// The server accepts clients from now on.
     #[serde(rename = "take")]
     StartAcceptingClients {},
@@ -428,6 +445,9 @@ pub(super) struct ReadyMessage {
     /// How long the server may be busy, and therefore silent.
     #[serde(default, rename = "timeout")]
     pub(super) idle_timeout_ms: u64,
+    /// Engine.IO options for the server's clients.
+    #[serde(default)]
+    pub(super) options: Box<RequestedOptions>,
 }
 
 fn yes() -> bool {
@@ -678,6 +698,7 @@ mod tests {
                 accepts_clients: true,
                 delivers_events: false,
                 idle_timeout_ms: 0,
+                options: Box::default(),
             }),
             LinkedServerRequest::SendPacket {
                 client: 65,
@@ -766,6 +787,7 @@ mod tests {
                 { "join": { "c": 65, "nsp": "/", "rooms": ["r"] } },
                 { "ask": { "q": 1, "timeout": 5, "emit": { "nsp": "/", "p": ["2[\"b\"]"] } } },
                 { "data": { "c": 65, "nsp": "/", "data": "x" } },
+                { "configure": { "options": { "max_payload": 5, "transports": ["polling"], "cookie": { "name": "io" } } } },
                 { "subscribe": { "nsp": "/", "rooms": ["r"] } },
                 { "recipients": { "q": 1, "sids": ["s"] } },
                 { "ack": { "q": 1, "sid": "s", "p": ["30[]"] } },
@@ -792,12 +814,14 @@ mod golden {
     use tidings_test_support::golden::{GoldenSamples, assert_matches_golden_file};
 
     use super::*;
+    use crate::linked_servers::options::tests::{TEST_CAPS, test_defaults};
 
     #[test]
     fn inbound_wire_format_is_unchanged() {
         GoldenSamples::load("link", "from-server")
             .assert_no_field_is_ignored::<LinkedServerRequest>()
             .assert_covers_fields_and_variants::<ReadyMessage>()
+            .assert_covers_fields_and_variants::<RequestedOptions>()
             .assert_covers_fields_and_variants::<EmitMessage>();
     }
 
@@ -814,7 +838,12 @@ mod golden {
         let hello = HelloMessage {
             protocol_version: 2,
             software_version: "1.2.3",
-            ..HelloMessage::new("a", public, true)
+            ..HelloMessage::new(
+                "a",
+                public,
+                true,
+                OptionLimits::new(TEST_CAPS, &test_defaults()),
+            )
         };
         assert_matches_golden_file(
             "link-hello",

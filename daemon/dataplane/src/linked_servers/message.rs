@@ -71,6 +71,8 @@ pub struct LinkedSocketInfo {
 /// A connection's handshake and transport, as sent to a linked server.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
+    /// The Engine.IO session id; `None` before the connection is opened.
+    pub sid: Option<Arc<str>>,
     /// The client's handshake.
     pub handshake: Arc<Handshake>,
     /// The current transport.

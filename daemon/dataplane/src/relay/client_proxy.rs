@@ -269,22 +269,19 @@ impl ClusterRelay {
         let local = self.local_node().ok_or(Rejection::UnknownSid)?;
         let shard = local.local_shard_of_sid(&sid)?;
         let holder = &local.shards[shard];
-        let (reply, exists) = oneshot::channel();
+        let (reply, options) = oneshot::channel();
         let lookup_sid = sid.clone();
         let lookup = Command::from_closure(move |state| {
-            let _ = reply.send(state.has_connection(&lookup_sid));
+            let _ = reply.send(state.transport_options(&lookup_sid));
         });
         let _ = holder.mailbox.send(lookup).await;
-        if !exists.await.unwrap_or(false) {
-            return Err(Rejection::UnknownSid);
-        }
+        let options = options.await.ok().flatten().ok_or(Rejection::UnknownSid)?;
         let (socket_pair_end, stream) = create_socket_pair().map_err(|error| {
             tracing::warn!(%error, "failed to create a socket pair for a proxied WebSocket");
             Rejection::Unavailable
         })?;
-        let per_message_deflate = local
-            .settings
-            .compression
+        let per_message_deflate = options
+            .compression()
             .per_message_deflate
             .filter(|_| header.kind == TunnelKind::OffersDeflate);
         let websocket = DetachedWebSocket {
@@ -332,9 +329,6 @@ async fn serve_proxied_request(
             PollResponse::Packets(body, _) => Ok(body),
             PollResponse::Rejected(rejection) => Err(rejection),
         },
-        Some(body) if body.len() > local.settings.max_payload_bytes => {
-            Err(Rejection::PayloadTooLarge)
-        }
         Some(body) => match local.route_post_to_shard(shard, sid, body).await {
             PostResponse::Ok(_) => Ok(Bytes::new()),
             PostResponse::Rejected(rejection) => Err(rejection),

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Timeout for all requests except acknowledgement collection.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request about a peer's own clients and sessions. Never forwarded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,6 +46,8 @@ pub(super) enum PeerRequest {
     /// Returns the session with this id, if it is valid.
     #[serde(rename = "Session")]
     GetSession { id: String },
+    /// Returns the options that a linked server has set for this Engine.IO session, or `null`.
+    GetTransportOptions { sid: String },
     /// A replication request.
     #[serde(rename = "Sync")]
     Replication(SyncRequest),
@@ -120,6 +122,9 @@ impl ClusterRelay {
                 encode_json(&count)
             }
             PeerRequest::GetSession { id } => self.respond_with_session(&id).await,
+            PeerRequest::GetTransportOptions { sid } => {
+                encode_json(&local.overridden_transport_options(&sid).await)
+            }
             PeerRequest::SessionCreated(session) => {
                 encode_json(&self.receive_legacy_session(session).await)
             }

@@ -181,6 +181,7 @@ impl ConnectionTable {
         let connection = self.slab.get_mut(slot);
         let connection = connection.filter(|it| it.generation == generation)?;
         let decoders = &mut self.websocket_decoder_pool;
+        decoders.set_max_message_bytes(connection.options.transport.max_payload_bytes);
         match (
             &mut connection.websocket,
             &mut connection.upgrade_probe_websocket,

@@ -12,7 +12,6 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
-    compression::CompressionSettings,
     event::EmitRequest,
     handler::ApplicationHandler,
     ids::IdGenerator,
@@ -21,7 +20,7 @@ use crate::{
     peers::Peers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
-    shard::{command::ShardHandle, connections::state_machine::ConnectionTimeouts, jobs::Job},
+    shard::{command::ShardHandle, jobs::Job},
 };
 
 /// The part of the configuration that shards use.
@@ -29,18 +28,13 @@ use crate::{
 pub struct ShardSettings {
     /// Node name.
     pub node_name: String,
-    /// Intervals and timeouts of connections.
-    pub timeouts: ConnectionTimeouts,
-    /// Transports that polling clients may upgrade to.
-    pub upgrade_transports: Vec<&'static str>,
-    /// Maximum size of a packet from a client.
+    /// Maximum size of a packet from a client, unless its linked server sets another. Also the size
+    /// at which a poll response is split.
     pub max_payload_bytes: usize,
     /// Soft limit on the bytes queued for one client.
     pub max_outbox_bytes: usize,
     /// Hard limit on the bytes queued for one client.
     pub max_backlog_bytes: usize,
-    /// Compression of poll responses and WebSocket messages.
-    pub compression: CompressionSettings,
 }
 
 /// The lifecycle phase of a node.

@@ -9,6 +9,7 @@
 //! | module | operations |
 //! |---|---|
 //! | `open`, `close` | start and end of connections; end of sockets |
+//! | `options` | looks up a connection's options for its HTTP requests |
 //! | `input` | WebSocket messages, polls and POSTs, upgrades, and backpressure |
 //! | `connect` | a CONNECT, from the packet to the reply |
 //! | `effects` | calls to the handler, and the effects that it requests |
@@ -37,6 +38,7 @@ mod input;
 mod linked;
 mod membership;
 mod open;
+mod options;
 mod output;
 mod query;
 mod records;

@@ -35,6 +35,9 @@ const MAX_INFLATED_BYTES_PER_TURN: usize = 1 << 20;
 /// Initial size of tungstenite's buffer, which holds a partial frame between reads.
 const READ_BUFFER_BYTES: usize = 256;
 
+/// Size of a message after which its context is dropped, to free the buffer that has grown for it.
+const MAX_POOLED_BUFFER_BYTES: usize = 1 << 20;
+
 /// WebSocket close code for an oversized message.
 pub(crate) const MESSAGE_TOO_BIG_CLOSE_CODE: u16 = 1009;
 
@@ -113,6 +116,25 @@ impl DecoderPool {
         }
     }
 
+    /// Sets the limit for the connection that is served next.
+    pub(crate) fn set_max_message_bytes(&mut self, bytes: usize) {
+        if self.max_message_bytes() == bytes {
+            return;
+        }
+        let limit = Some(bytes);
+        self.config = self.config.max_message_size(limit).max_frame_size(limit);
+        if let Some(context) = &mut self.spare_context {
+            context
+                .tungstenite_context
+                .set_config(|config| *config = self.config);
+        }
+    }
+
+    /// Returns the limit for the connection that is being served.
+    pub(crate) fn max_message_bytes(&self) -> usize {
+        self.config.max_message_size.unwrap_or(usize::MAX)
+    }
+
     /// Returns `message` as text or binary of at most `limit` bytes, or else as invalid.
     pub(crate) fn inflate(&mut self, message: &CompressedMessage, limit: usize) -> WsMessage {
         let payload = match inflate_message(&message.payload, limit) {
@@ -173,10 +195,10 @@ impl MessageDecoder {
             // Drop the context, which cannot be reused.
             return false;
         }
-        if context.boundary_tracker.is_between_messages() {
-            pool.spare_context = Some(context);
-        } else {
+        if !context.boundary_tracker.is_between_messages() {
             self.0 = Some(context);
+        } else if out.iter().all(|it| it.len() <= MAX_POOLED_BUFFER_BYTES) {
+            pool.spare_context = Some(context);
         }
         true
     }

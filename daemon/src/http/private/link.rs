@@ -48,6 +48,7 @@ pub(super) fn accept_linked_server_websocket(
                 node.node_name(),
                 public_endpoint(&api),
                 api.linked_clients_need_session,
+                node.linked_servers.option_limits().clone(),
             ),
             local_node: node.local_node.clone(),
             cluster_relay: node.relay().clone(),

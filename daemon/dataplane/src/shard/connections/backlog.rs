@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
-use crate::transport::websocket::WriteStatus;
+use crate::{connection_options::ConnectionOptions, transport::websocket::WriteStatus};
 
 /// Bytes queued on a shard above which no client may add to a backlog, unless the limit for one
 /// client is higher.
@@ -44,6 +44,14 @@ impl OutboxLimits {
             soft_bytes,
             hard_bytes,
             is_shard_full: shard_bytes > SHARD_BUDGET_BYTES.max(hard_bytes),
+        }
+    }
+
+    /// Returns the limits for a connection, whose options may allow a larger backlog.
+    pub(crate) fn raised_for(self, options: &ConnectionOptions) -> Self {
+        Self {
+            hard_bytes: self.hard_bytes.max(options.min_backlog_bytes),
+            ..self
         }
     }
 

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     clock::now_ms,
+    connection_options::ConnectionOptions,
     event::NamespaceId,
     handler::Handshake,
     limits::{RateLimiter, window::WINDOW_MS},
@@ -63,6 +64,7 @@ pub(crate) struct Connection {
     /// Whether the connection is in the shard's list to flush.
     pub(crate) needs_flush: bool,
     pub(crate) handshake: Arc<Handshake>,
+    pub(crate) options: Arc<ConnectionOptions>,
     /// Whether the handshake counts against the address's limit.
     pub(crate) handshake_limit_status: HandshakeLimitStatus,
     pub(crate) opened_at: Instant,
@@ -81,6 +83,7 @@ impl Connection {
         state_machine: ConnectionStateMachine,
         outbox: Outbox,
         handshake: Arc<Handshake>,
+        options: Arc<ConnectionOptions>,
         handshake_limit_status: HandshakeLimitStatus,
         now: Instant,
     ) -> Self {
@@ -100,6 +103,7 @@ impl Connection {
             timer_deadline: None,
             needs_flush: false,
             handshake,
+            options,
             handshake_limit_status,
             opened_at: now,
             bytes_written_outside_flush: 0,
@@ -151,6 +155,7 @@ impl Connection {
     /// Returns the connection's details for a linked server.
     pub(crate) fn info(&self) -> ConnectionInfo {
         ConnectionInfo {
+            sid: Some(self.sid.clone()),
             handshake: self.handshake.clone(),
             transport: self.state_machine.transport(),
         }

@@ -211,7 +211,10 @@ impl Connection {
             if limits.is_shard_full {
                 return Err(QueueError::ShardFull);
             }
-            pushed = push(&mut self.outbox, limits.hard_bytes);
+            pushed = push(
+                &mut self.outbox,
+                limits.raised_for(&self.options).hard_bytes,
+            );
         }
         self.watch_backlog(limits.soft_bytes);
         match pushed {

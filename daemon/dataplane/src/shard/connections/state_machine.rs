@@ -7,29 +7,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::protocol::{
-    engine::{self, Packet},
-    frame::Frame,
-    socket::{self, PacketKind},
+use crate::{
+    connection_options::ConnectionTimeouts,
+    protocol::{
+        engine::{self, Packet},
+        frame::Frame,
+        socket::{self, PacketKind},
+    },
 };
 
 pub use crate::protocol::{
     engine::RawMessage,
     reason::{Reason, Transport},
 };
-
-/// Configured intervals and timeouts of a connection.
-#[derive(Clone, Copy, Debug)]
-pub struct ConnectionTimeouts {
-    /// Time from a pong to the next ping.
-    pub ping_interval: Duration,
-    /// Time allowed for a pong after a ping.
-    pub ping_timeout: Duration,
-    /// Time allowed from opening a probe to completing the upgrade.
-    pub upgrade_timeout: Duration,
-    /// Time allowed from the handshake to the first CONNECT.
-    pub connect_timeout: Duration,
-}
 
 /// The stream on which a packet arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +114,8 @@ pub(crate) struct ConnectionStateMachine {
     upgrade_probe_state: UpgradeProbeState,
     heartbeat: HeartbeatState,
     connect_deadline: Option<Instant>,
+    /// Whether `connect_deadline` holds until a CONNECT has been accepted.
+    connect_deadline_includes_approval: bool,
     partial_packet: Option<Box<PartialBinaryPacket>>,
     is_raw_engine_io: bool,
     is_closed: bool,
@@ -150,6 +142,7 @@ impl ConnectionStateMachine {
             upgrade_probe_state: UpgradeProbeState::None,
             heartbeat: HeartbeatState::NextPingAt(now + timing.ping_interval),
             connect_deadline: (!is_raw_engine_io).then(|| now + timing.connect_timeout),
+            connect_deadline_includes_approval: timing.connect_timeout_includes_approval,
             partial_packet: None,
             is_raw_engine_io,
             is_closed: false,
@@ -192,11 +185,19 @@ impl ConnectionStateMachine {
 
     /// Cancels the connect timeout while the node decides on a CONNECT.
     pub(crate) fn on_admission_started(&mut self) {
-        self.connect_deadline = None;
+        if !self.connect_deadline_includes_approval {
+            self.connect_deadline = None;
+        }
     }
 
-    /// Cancels the connect timeout once a namespace is joined.
+    /// Cancels the connect timeout once the node has admitted the client to a namespace. A linked
+    /// server may still have to approve it.
     pub(crate) fn on_namespace_joined(&mut self) {
+        self.on_admission_started();
+    }
+
+    /// Cancels the connect timeout once a CONNECT has been accepted.
+    pub(crate) fn on_connect_accepted(&mut self) {
         self.connect_deadline = None;
     }
 
@@ -204,6 +205,9 @@ impl ConnectionStateMachine {
     /// closed.
     pub(crate) fn on_connect_rejected(&mut self, timing: &ConnectionTimeouts, now: Instant) {
         const CLOSE_DELAY_AFTER_REJECTION: Duration = Duration::from_secs(2);
+        if self.connect_deadline_includes_approval && self.connect_deadline.is_some() {
+            return;
+        }
         let by = now + CLOSE_DELAY_AFTER_REJECTION.min(timing.connect_timeout);
         self.connect_deadline = Some(self.connect_deadline.map_or(by, |old| old.min(by)));
     }
@@ -465,6 +469,7 @@ mod tests {
         ping_timeout: Duration::from_secs(20),
         upgrade_timeout: Duration::from_secs(10),
         connect_timeout: Duration::from_secs(10),
+        connect_timeout_includes_approval: false,
     };
 
     /// Advances to the machine's next deadline, and returns it with the resulting actions.

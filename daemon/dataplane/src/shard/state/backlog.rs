@@ -37,7 +37,10 @@ impl ShardState {
         let socket = &self.sockets[index];
         let (key, held) = (socket.connection_key, socket.held_bytes());
         self.counters.held_bytes += held - before;
-        if let Err(error) = self.outbox_limits().check_held_bytes(held) {
+        let limits = self.outbox_limits();
+        let connection = self.connections.get(key);
+        let limits = connection.map_or(limits, |it| limits.raised_for(&it.options));
+        if let Err(error) = limits.check_held_bytes(held) {
             self.handle_queue_error(key, error);
         }
     }

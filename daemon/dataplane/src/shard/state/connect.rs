@@ -253,6 +253,8 @@ impl ShardState {
                 .iter()
                 .position(|it| it == namespace)?;
             connection.connecting_namespaces.swap_remove(at);
+            // An idle connection should not keep the allocation.
+            connection.connecting_namespaces.shrink_to_fit();
             Some(connection)
         });
         let Some(connection) = connecting else {

@@ -86,14 +86,13 @@ impl ShardState {
     /// Gives a rejected client without other namespaces a short time to retry before its connection
     /// is closed.
     pub(super) fn schedule_close_after_rejection(&mut self, key: ConnectionKey) {
-        let timing = self.data_plane.settings.timeouts;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         if connection.sockets.is_empty() && connection.connecting_namespaces.is_empty() {
             connection
                 .state_machine
-                .on_connect_rejected(&timing, Instant::now());
+                .on_connect_rejected(&connection.options.timeouts, Instant::now());
             self.connections.rearm_timer(key, &mut self.timers);
         }
     }

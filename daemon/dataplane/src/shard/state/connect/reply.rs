@@ -27,6 +27,11 @@ impl ShardState {
         key: SocketKey,
         missed: Option<Box<MissedEventsReplay>>,
     ) {
+        if let Some(socket) = self.sockets.get(key)
+            && let Some(connection) = self.connections.get_mut(socket.connection_key)
+        {
+            connection.state_machine.on_connect_accepted();
+        }
         match missed {
             Some(missed) => self.complete_recovery(key, *missed),
             None => {

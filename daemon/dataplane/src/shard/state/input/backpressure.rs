@@ -65,14 +65,15 @@ impl ShardState {
 
     /// Handles buffered input and resumes reading, if no reason to pause remains.
     pub(in crate::shard) fn try_resume_reading(&mut self, key: ConnectionKey, now: Instant) {
-        let timing = self.data_plane.settings.timeouts;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         let Some(pause) = connection.read_pause.take_if(|pause| pause.is_over(now)) else {
             return;
         };
-        connection.state_machine.resume_timeouts(&timing, now);
+        connection
+            .state_machine
+            .resume_timeouts(&connection.options.timeouts, now);
         let mut unread = pause.into_unread_input();
         while let Some(input) = unread.pop_front() {
             self.process_unread_input(key, input);

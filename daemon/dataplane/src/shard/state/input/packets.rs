@@ -27,7 +27,6 @@ impl ShardState {
         packet: Result<engine::Packet<'_>, DecodeError>,
         via: PacketSource,
     ) {
-        let timing = self.data_plane.settings.timeouts;
         self.counters.packets_in += 1;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
@@ -38,7 +37,7 @@ impl ShardState {
                 connection.state_machine.on_engine_packet(
                     packet,
                     via,
-                    &timing,
+                    &connection.options.timeouts,
                     Instant::now(),
                     &mut actions,
                 );
@@ -52,14 +51,15 @@ impl ShardState {
     }
 
     pub(in crate::shard) fn handle_connection_timers(&mut self, key: ConnectionKey, now: Instant) {
-        let timing = self.data_plane.settings.timeouts;
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         let mut actions = Vec::new();
-        connection
-            .state_machine
-            .handle_expired_timers(&timing, now, &mut actions);
+        connection.state_machine.handle_expired_timers(
+            &connection.options.timeouts,
+            now,
+            &mut actions,
+        );
         self.apply_state_machine_actions(key, actions);
         self.connections.rearm_timer(key, &mut self.timers);
     }

@@ -117,6 +117,10 @@ impl ShardState {
         if connection.state_machine.transport() != Transport::Polling {
             return Err(Rejection::BadRequest);
         }
+        if body.len() > connection.options.transport.max_payload_bytes {
+            // A peer that forwards a POST may have applied another limit.
+            return Err(Rejection::PayloadTooLarge);
+        }
         if connection
             .read_pause
             .as_ref()

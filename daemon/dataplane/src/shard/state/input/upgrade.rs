@@ -20,13 +20,12 @@ impl ShardState {
         transport: Transport,
         detached: DetachedWebSocket,
     ) -> Option<(ConnectionKey, u64)> {
-        let plane = self.data_plane.clone();
         let id = self.connections.next_websocket_id();
         let key = self.connections.find_by_sid(sid)?;
         let connection = self.connections.get_mut(key)?;
         if !connection.state_machine.try_start_upgrade_probe(
             transport,
-            &plane.settings.timeouts,
+            &connection.options.timeouts,
             Instant::now(),
         ) {
             return None;

@@ -184,8 +184,7 @@ impl ShardState {
                 self.handle_engine_packet(key, Ok(engine::Packet::Binary(bytes)), via);
             }
             WsMessage::Compressed(message) => {
-                let inflated =
-                    decoders.inflate(&message, self.data_plane.settings.max_payload_bytes);
+                let inflated = decoders.inflate(&message, decoders.max_message_bytes());
                 let must_pause =
                     via == PacketSource::CurrentTransport && decoders.take_inflation_pause();
                 self.dispatch_websocket_message(key, id, inflated);
