@@ -74,7 +74,7 @@ export class Connection extends EventEmitter {
     readonly session: SessionKey | undefined,
   ) {
     super();
-    this.id = `${link.node?.node ?? ""}:${opened.c}`;
+    this.id = opened.sid ?? `${link.node?.node ?? ""}:${opened.c}`;
     this.remoteAddress = opened.address;
     this.transport = { name: opened.transport, writable: true };
   }

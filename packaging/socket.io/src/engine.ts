@@ -11,13 +11,11 @@ import { type Feature, hasCustomParser, InProcessEngine } from "./in-process";
 import type { Cors } from "./internals";
 import type { Link } from "./link";
 import type { Links } from "./links";
+import { OptionSync } from "./option-sync";
 import type { Options } from "./options";
 import { Proxy } from "./proxy";
 import { type ClientRequest, request } from "./request";
 import type { Arriving, FromNode, Opened } from "./words";
-
-/** How often clients answer a ping, in milliseconds. Nodes do not tell, but they say who does not answer. */
-const PULSE = 25_000;
 
 /** The transports that nodes have. */
 const BOTH = ["polling", "websocket"] as const;
@@ -50,6 +48,9 @@ export class Engine extends EventEmitter {
   private readonly proxy: Proxy;
   /** Servers of the application that clients come to. */
   private readonly servers = new Set<HttpServer>();
+  private readonly optionSync: OptionSync;
+  /** Set by the constructor's option or by `io.connectTimeout()`. Socket.IO ignores the option in `attach`. */
+  private connectTimeout: number | undefined;
   private pulse: NodeJS.Timeout | undefined;
   private open = false;
   /** What was complained of since there was a node last: each try fails alike. */
@@ -61,6 +62,9 @@ export class Engine extends EventEmitter {
   ) {
     super();
     this.opts = options;
+    this.connectTimeout = options.connectTimeout || undefined;
+    this.optionSync = new OptionSync(links);
+    this.configure();
     this.judge();
     this.proxy = new Proxy(this, options.ca);
     this.inProcess = new InProcessEngine(this);
@@ -161,7 +165,7 @@ export class Engine extends EventEmitter {
   start(): void {
     if (!this.open) {
       this.open = true;
-      this.pulse = setInterval(() => this.beat(), PULSE).unref();
+      this.restartPulse();
       addExitHook(this.flushBeforeExit);
       this.links.open();
     }
@@ -170,12 +174,19 @@ export class Engine extends EventEmitter {
   /** Lets clients come to the application's own port as well. */
   attach(server: HttpServer, options: Options = {}): void {
     this.opts = { ...this.opts, ...options };
+    this.configure();
     this.judge();
     this.links.serve(options.path);
     if (this.opts.proxy !== false) this.proxy.attach(server, options);
     this.follow(server);
     this.links.take();
     this.start();
+  }
+
+  /** Sets the time in which new clients must join a namespace. */
+  setConnectTimeout(ms: number): void {
+    this.connectTimeout = ms;
+    this.configure();
   }
 
   /** Has each client pass a middleware before Socket.IO sees it. */
@@ -242,6 +253,18 @@ export class Engine extends EventEmitter {
   private judge(): void {
     const { allowRequest, transports } = this.opts;
     if (allowRequest || (transports && !BOTH.every((name) => transports.includes(name)))) this.links.judge();
+  }
+
+  /** Sends the current options to the nodes. */
+  private configure(): void {
+    this.optionSync.update({ ...this.opts, connectTimeout: this.connectTimeout });
+    if (this.open) this.restartPulse();
+  }
+
+  /** Nodes do not report pongs, but they close clients that send none. */
+  private restartPulse(): void {
+    clearInterval(this.pulse);
+    this.pulse = setInterval(() => this.beat(), this.optionSync.pingInterval).unref();
   }
 
   private beat(): void {

@@ -111,6 +111,11 @@ export class PollExchange extends Exchange {
     this.status = head.status;
     const headers = parseHeaders(head);
     for (const name of CONNECTION_HEADERS) if (name in headers) delete headers[name];
+    if (headers["set-cookie"]) {
+      // Listeners of `initial_headers` find the cookie under Engine.IO's spelling.
+      headers["Set-Cookie"] = [headers["set-cookie"]].flat();
+      delete headers["set-cookie"];
+    }
     if (head.status === 200) this.owner.engine.headers(headers, this.request);
     // A middleware may have answered meanwhile, such as one for timeouts.
     if (this.response.headersSent) return this.destroy();

@@ -3,6 +3,7 @@ import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import { isEarly, pathOf, type Seat } from "./applications";
 import { machineKey } from "./machine";
+import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
 import { BROKEN, WebSocket } from "./websocket";
 import { read, write } from "./wire";
@@ -33,6 +34,8 @@ export interface Identity extends Part, Seat {
   nodes: string;
   /** Whether it is asked before clients connect that come to the node itself. */
   judges: boolean;
+  /** The Engine.IO options for its clients. */
+  options: NodeOptions;
   name: string;
   key: string;
 }
@@ -235,7 +238,7 @@ export class Link extends EventEmitter<Events> {
   }
 
   private greeted(node: Hello): void {
-    const { id, name, nodes, application, survive, judges, delivers, timeout } = this.identity;
+    const { id, name, nodes, application, survive, judges, delivers, timeout, options } = this.identity;
     const path = pathOf(nodes, this.identity);
     const waits = this.identity.takes && isEarly(nodes, this.identity, this.url);
     const takes = this.identity.takes && !waits;
@@ -245,9 +248,11 @@ export class Link extends EventEmitter<Events> {
     this.dealt = 0;
     this.node = node;
     const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
-    if (this.protocol >= 3) Object.assign(part, { delivers, timeout });
+    if (this.protocol >= 3) Object.assign(part, { delivers, timeout, options });
     this.say({ ready: { protocol: this.protocol, id, name, ...part } });
     if (judges && this.protocol >= 2) this.say({ judge: {} });
+    // Requests that waited for the link are forwarded in this turn, and must not overtake the options.
+    this.flush();
     if (waits && this.protocol >= 2) this.takeLater(node);
     this.pause = AGAIN.first;
     this.heard();

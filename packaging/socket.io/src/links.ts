@@ -3,6 +3,7 @@ import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { claim, give, rise, sit } from "./applications";
 import { type Identity, Link } from "./link";
+import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
 import type { Emit, FromNode, Packet, Part, Reach, ToNode } from "./words";
 
@@ -58,7 +59,7 @@ export class Links extends EventEmitter<Events> {
     const name = `${process.title} on ${hostname()}, process ${process.pid}`;
     const part = { application: "", takes: false, ...role };
     const seat = { nodes: urls.join(" "), isApart: false, linked: new Set<string>() };
-    this.identity = { id: this.id, name, key, ...part, ...seat, judges: false };
+    this.identity = { id: this.id, name, key, ...part, ...seat, judges: false, options: {} };
     this.claim();
     this.all = urls.map((url) => new Link(url, this.identity, ca));
     for (const link of this.all) {
@@ -112,6 +113,17 @@ export class Links extends EventEmitter<Events> {
     this.identity.takes = false;
     // The protocol has no message that revokes `take`.
     for (const link of this.linked) link.reconnect();
+  }
+
+  /** Sets the options for clients that connect from now on, and the busy timeout for links that are made from now on. */
+  configure(options: NodeOptions, timeout: number): void {
+    Object.assign(this.identity, { options, timeout });
+    for (const link of this.linked) {
+      if (link.protocol < 3) continue;
+      link.say({ configure: { options } });
+      // Ahead of any client that is forwarded in this turn.
+      link.flush();
+    }
   }
 
   /** Asks to decide from here on which clients may connect. */

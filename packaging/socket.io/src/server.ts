@@ -57,7 +57,6 @@ export class Server<
     // As Socket.IO has it: null stands for a server that is attached later.
     const isServer = !(server instanceof Object) || "listen" in server;
     const own = isServer ? options : server;
-    warn(own);
     super(isServer ? (server as HttpServer | number | undefined) : undefined, {
       ...own,
       adapter: own.adapter ?? (adapter as unknown as Options["adapter"]),
@@ -103,37 +102,6 @@ export class Server<
     await engine.drained;
     done?.(error);
   }
-}
-
-/** Bytes that a client may send at once, if nobody says. */
-const PAYLOAD = 1_000_000;
-
-/** Options that say what is now a setting of the node, which has the clients: its name, and what both are without. */
-const SETTINGS: Readonly<Record<string, readonly [string, number | undefined]>> = {
-  connectTimeout: ["auth.connect_timeout", undefined],
-  maxHttpBufferSize: ["limits.payload", PAYLOAD],
-  pingInterval: ["engine.ping_interval", 25_000],
-  pingTimeout: ["engine.ping_timeout", 20_000],
-  upgradeTimeout: ["engine.upgrade_timeout", 10_000],
-};
-
-/** Says so of those that are given, and what to write. */
-function warn(options: Options): void {
-  const own = Object.entries(options as Record<string, unknown>);
-  const given = own.filter(([name, value]) => name in SETTINGS && value !== undefined && value !== SETTINGS[name]?.[1]);
-  if (given.length === 0) return;
-  const names = given.map(([name, value]) => `${name} (${setting(name, value)})`).join(", ");
-  const isLarger = (options.maxHttpBufferSize ?? 0) > PAYLOAD;
-  const loss = isLarger ? ". By default it disconnects a client that sends more than 1 MB at once" : "";
-  process.emitWarning(`Tidings has settings of its own in the place of these options: ${names}${loss}`);
-}
-
-/** What a node's settings say for an option. */
-function setting(name: string, value: unknown): string {
-  const [key] = SETTINGS[name];
-  if (!Number.isSafeInteger(value)) return key;
-  if (name !== "maxHttpBufferSize") return `${key} = "${value}ms"`;
-  return (value as number) > PAYLOAD ? `${key} = ${value}, limits.outbox = ${value}` : `${key} = ${value}`;
 }
 
 function adapter(nsp: Namespace): LinkAdapter {
@@ -221,6 +189,16 @@ Object.defineProperty(Server.prototype, "of", {
     awaited(nsp, engineOf(this).links);
     return nsp;
   },
+});
+
+// Socket.IO's constructor also calls this, before there is an engine, with its default if the option is not given.
+Object.defineProperty(Server.prototype, "connectTimeout", {
+  value(this: SocketServer, ms?: number): unknown {
+    if (ms !== undefined) engines.get(this)?.setConnectTimeout(ms);
+    return SocketServer.prototype.connectTimeout.call(this, ms);
+  },
+  writable: true,
+  configurable: true,
 });
 
 // Both the option and the method come by here.

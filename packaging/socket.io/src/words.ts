@@ -1,5 +1,7 @@
 /** What is said on a link: docs/link.md has the meaning of each word. A message is a list of them. */
 
+import type { NodeOptions, OptionLimits } from "./node-options";
+
 /** A packet of Socket.IO: its text, then its attachments. */
 export type Packet = [string, ...Uint8Array[]];
 
@@ -12,6 +14,8 @@ export interface Hello {
   version: string;
   /** Whether the clients of linked namespaces need a session, which only the node can check. Since protocol 3. */
   authenticates?: boolean;
+  /** The range of options that the node grants. Older nodes take no options. */
+  limits?: OptionLimits;
   public: {
     port: number;
     path: string;
@@ -26,6 +30,8 @@ export interface Hello {
 
 export interface Opened {
   c: ClientNumber;
+  /** The Engine.IO session id. Since protocol 3. */
+  sid?: string | null;
   url: string | null;
   headers: [string, string][] | null;
   address: string;
@@ -133,7 +139,8 @@ export interface Part {
 
 /** What is said to the node. */
 export type ToNode =
-  | { ready: { protocol: number; id: string; name: string } & Partial<Part> }
+  | { ready: { protocol: number; id: string; name: string; options?: NodeOptions } & Partial<Part> }
+  | { configure: { options: NodeOptions } }
   | { take: Record<string, never> }
   | { judge: Record<string, never> }
   | { verdict: Verdict }

@@ -82,3 +82,15 @@ cases! {
     backends_reach_clients_that_servers_hold: run_adapter_script("adapter/backends.mjs"),
     clients_recover_on_a_server_of_another_node: run_adapter_script("adapter/recovery.mjs"),
 }
+
+#[tokio::test]
+async fn server_options_hold_for_requests_that_reach_another_node() {
+    let cluster = start_two_nodes().await;
+    ClientScript::javascript("link/option-cluster.mjs")
+        .arg(cluster["a"].private_url())
+        .arg(cluster["a"].public_url())
+        .arg(cluster["b"].public_url())
+        .env("TIDINGS_API_KEY", API_KEY)
+        .run()
+        .await;
+}

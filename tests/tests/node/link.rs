@@ -1,5 +1,7 @@
 //! Tests for linked Socket.IO servers, using the installed npm package.
 
+mod options;
+
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
 use futures_util::SinkExt;
@@ -455,25 +457,6 @@ async fn npm_package_handles_every_link_message() {
 #[tokio::test]
 async fn npm_package_codec_matches_reference_libraries() {
     ClientScript::javascript("link/wire.mjs").run().await;
-}
-
-#[tokio::test]
-async fn server_option_warning_suggests_valid_node_settings() {
-    let warning = ClientScript::javascript("link/options.mjs").run().await;
-    assert!(warning.contains("more than 1 MB at once"), "{warning}");
-    let advice = warning.split('(').skip(1);
-    let advice = advice.filter_map(|rest| Some(rest.split_once(')')?.0));
-    let mut node = NodeBuilder::new();
-    for line in advice.flat_map(|advice| advice.split(", ")) {
-        let (key, value) = line.split_once(" = ").expect("a setting");
-        node = node.with_setting(key, serde_json::from_str::<Value>(value).expect("a value"));
-    }
-    let node = node.start().await;
-    let handshake =
-        RawHttpClient::get(node.public_address(), "/socket.io/?EIO=4&transport=polling").await;
-    let handshake: Value = serde_json::from_str(&handshake.text()[1..]).expect("JSON");
-    assert_eq!(handshake["maxPayload"], 100_000_000);
-    assert_eq!(handshake["pingTimeout"], 5000);
 }
 
 #[tokio::test]

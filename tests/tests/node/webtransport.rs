@@ -280,3 +280,31 @@ async fn client_count_is_bounded_by_open_file_limit() {
         .await
         .expect("a new client can connect");
 }
+
+#[tokio::test]
+async fn linked_server_options_hold_for_webtransport() {
+    const TEXT_BYTES: usize = 1_200_000;
+    let certificate = Certificate::new();
+    let (node, [_, _, quic]) = build_quic_node_and_browser_args(&certificate);
+    let node = node.start().await;
+    let mut server = ClientScript::javascript("link/option-server.mjs")
+        .args([&node.private_url(), r#"{"maxHttpBufferSize":2e6}"#])
+        .env("TIDINGS_API_KEY", API_KEY)
+        .start();
+    server.wait_for_line("linked").await;
+    let client = RawQuicClient::new(&certificate, &quic);
+    let (_session, mut send, mut receive) = client.connect_main_namespace().await.expect("connect");
+    let packet = format!(r#"421["echo","{}"]"#, "a".repeat(TEXT_BYTES));
+    // Engine.IO's WebTransport framing: 127 announces a 64-bit length.
+    let frame = [
+        &[127][..],
+        &(packet.len() as u64).to_be_bytes(),
+        packet.as_bytes(),
+    ]
+    .concat();
+    send.write_all(&frame).await.expect("write to stream");
+    let mut echo = vec![0; TEXT_BYTES];
+    let read = timeout(STEP_TIMEOUT, receive.read_exact(&mut echo)).await;
+    read.expect("the echo is timely").expect("the echo arrives");
+    assert!(echo.ends_with(b"aaaa"));
+}
