@@ -26,6 +26,7 @@ mod compression;
 mod connect_storm;
 mod demo;
 mod deploy;
+mod differential;
 mod docs;
 mod doctor;
 mod drain;

@@ -1,0 +1,94 @@
+// The differences from Socket.IO that remain. The package's README lists each one.
+import { sourceOf } from "./program.mjs";
+
+/**
+ * `key` is text that the README's row contains. `explains` returns whether a failure is this difference.
+ * It gets the `program` up to the step that differed, Socket.IO's `history` of those steps, the name of
+ * the `way`, and the step's `differences`.
+ */
+export const KNOWN_DIFFERENCES = [
+  { key: "`parse error`", explains: isParseError },
+  { key: "can be overtaken", explains: isOvertakenBroadcast },
+  { key: "before it joined", explains: isReplayFromBeforeJoin },
+  { key: "only in its own process", explains: isAckedEmitToIdRoom },
+  { key: "`disconnectSockets(true)` in another process", explains: isRemoteClose },
+  { key: "instead of `transport error`", explains: isOversizedMessage },
+  { key: "`socket.leave(socket.id)`", explains: isOwnRoomLeft },
+];
+
+/** The node rejects a client's packet itself, where Socket.IO's server does, or for a lone surrogate in the name. */
+function isParseError({ program, way, differences }) {
+  const sentSurrogate = lastSources(program).some((source) => source.startsWith('client.emit("\\ud800"'));
+  const isRejected = ({ expected }) => sentSurrogate || includes(expected, /^disconnect\(.*"forced (server )?close"/);
+  return way === "Server" && differences.some((it) => includes(it.actual, /^disconnect\(.*"parse error"/) && isRejected(it));
+}
+
+/** A broadcast whose name a node cannot route goes from server to server, which takes longer. */
+function isOvertakenBroadcast({ program, differences }) {
+  const sources = [...lastSources(program), ...Object.values(program.handlers).flat().map(sourceOf)];
+  const isReordered = ({ expected, actual }) => actual.every((entry) => expected.includes(entry));
+  const hasOddName = includes(sources, /\.emit\((""|"e"\.repeat\(2000\)|"\\ud800")/);
+  return program.servers === 2 && hasOddName && differences.every(isReordered);
+}
+
+/** Socket.IO replays all that a room got since the client's last event, even before the client was in it. */
+function isReplayFromBeforeJoin({ program, history, differences }) {
+  const { kind, client, nsp } = program.steps.at(-1) ?? {};
+  const observer = `client ${client}`;
+  const isRecoverable = (entry) => entry.startsWith(`${nsp} event(`) && entry.endsWith("Symbol(offset))");
+  const earlier = history.slice(0, -1);
+  const lastEvent = earlier.findLastIndex((step) => step.get(observer)?.some(isRecoverable));
+  const joins = (step) => [...step].some(([name, all]) => name.endsWith(`${observer}>`) && includes(all, /^join-room/));
+  const connects = (step) => step.get(observer)?.some((entry) => entry.startsWith(`${nsp} connect(`));
+  const joinedLater = lastEvent >= 0 && earlier.slice(lastEvent).some((step) => joins(step) && !connects(step));
+  const rest = (entries) => entries.filter((entry) => !isRecoverable(entry)).join();
+  const lacksOnlyEvents = (it) =>
+    it.observer === observer && it.actual.length < it.expected.length && rest(it.actual) === rest(it.expected);
+  return program.servers === 2 && kind === "connect" && joinedLater && differences.every(lacksOnlyEvents);
+}
+
+/** With recovery, Socket.IO sends `socket.emit` to the room of the socket's id, which others can join. */
+function isAckedEmitToIdRoom({ program, history, differences }) {
+  const joinsOtherId = ([observer, all]) => all.some((it) => it.startsWith("join-room(<id") && !observer.includes(it.slice(10, -1)));
+  const hasGuest = history.some((step) => [...step].some(joinsOtherId));
+  const ackedCount = (entries) => entries.filter((entry) => / event\(.*function\)$/.test(entry)).length;
+  const lacksAckedEvent = differences.some(({ expected, actual }) => ackedCount(actual) < ackedCount(expected));
+  return program.servers === 2 && Boolean(program.options.connectionStateRecovery) && hasGuest && lacksAckedEvent;
+}
+
+/** A node that closes a connection for another process sends a DISCONNECT only in that call's namespace. */
+function isRemoteClose({ program, way, differences }) {
+  const closes = includes(lastSources(program), /\.disconnectSockets\(true\)|it\.disconnect\(true\)/);
+  const isCutOff = ({ expected, actual }) =>
+    includes(expected, /^disconnect.*"server namespace disconnect"/) && includes(actual, /^disconnect.*"forced close"/);
+  const isCutOffClient = ({ expected, actual }) =>
+    includes(expected, /disconnect\("io server disconnect"/) && includes(actual, /disconnect\("transport close"/);
+  return way === "Server" && program.servers === 2 && closes && differences.some((it) => isCutOff(it) || isCutOffClient(it));
+}
+
+/** A node has one reason for all WebSockets that end. */
+function isOversizedMessage({ program, way, differences }) {
+  const hasOtherReason = ({ expected, actual }) =>
+    includes(expected, /^disconnect.*"transport error"/) && includes(actual, /^disconnect.*"transport close"/);
+  return way === "Server" && includes(lastSources(program), /"z"\.repeat/) && differences.some(hasOtherReason);
+}
+
+/** A node finds a socket by its id, without a room. Named applications do use a room. */
+function isOwnRoomLeft({ program, way, history }) {
+  const leavesOwnRoom = (step) => {
+    const entries = [...step.values()].flat();
+    return [...step].some(([observer, all]) => {
+      const id = /^rooms of (.*)/.exec(observer)?.[1];
+      return all.includes(`leave-room(${id})`) && !entries.some((entry) => entry.startsWith(`disconnect(${id}`));
+    });
+  };
+  return way === "Server" && program.setup.unnamedApplication && history.some(leavesOwnRoom);
+}
+
+function lastSources({ steps }) {
+  return steps.at(-1)?.statements.map(sourceOf) ?? [];
+}
+
+function includes(texts, pattern) {
+  return texts.some((text) => pattern.test(text));
+}
