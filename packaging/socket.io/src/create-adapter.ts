@@ -46,6 +46,8 @@ export function isTidingsAdapter(value: unknown): boolean {
 
 /** Links a server to the nodes until it is closed, and returns the function that creates its adapters. */
 function linkServer(server: Server, urls: string[], options: AdapterOptions): (nsp: Namespace) => Adapter {
+  // The method came with 4.4. Version 4.0 fails at the first broadcast, and 4.1 loses binary events.
+  if (!Reflect.has(server, "attachApp")) throw new Error("createAdapter needs Socket.IO 4.4 or later; upgrade socket.io");
   // No client can request this path.
   const role = { path: "adapter", survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
   const links = new Links(urls, key(options), role, options.application ?? "", options.ca);
@@ -58,7 +60,8 @@ function linkServer(server: Server, urls: string[], options: AdapterOptions): (n
     if (adapter && adapter.listenerCount("error") > 0) adapter.emit("error", error);
     else process.emitWarning(`not linked to Tidings: ${error.message}`, { code: "TIDINGS_LINK" });
   };
-  // The application has no client that it could close, so the link must not outlive the HTTP server.
+  // The application has no client that it could close, so the link must not outlive the HTTP server. The first
+  // attempt keeps the process alive, which may wait for it before it listens.
   const releaseIfAttached = (): void => server.engine && links.release();
   links.on("failed", (error) => {
     releaseIfAttached();

@@ -207,6 +207,22 @@ check("the adapter does not keep a process alive after its HTTP server", async (
   }
 });
 
+check("a process can wait for the link before it listens", async () => {
+  const code = `const { Server } = await import(${JSON.stringify(import.meta.resolve("socket.io"))});
+    const { createAdapter } = await import("@tidings/socket.io");
+    const io = new Server((await import("node:http")).createServer(), { adapter: createAdapter({ application: "waits" }) });
+    await new Promise((resolve) => io.of("/").adapter.on("linked", resolve));`;
+  const env = { ...process.env, TIDINGS_URL: nodeUrls[0] };
+  const child = spawn(process.execPath, ["--input-type=module", "-e", code], { cwd: folder, env, stdio: "inherit" });
+  // Node exits with 13 if nothing keeps it alive during a top-level await.
+  assert.deepEqual(await once(child, "exit", 50_000), [0, null]);
+});
+
+check("a server older than Socket.IO 4.4 is rejected", () => {
+  const factory = support.loadPackage().createAdapter({ tidings: nodeUrls[0] });
+  assert.throws(() => factory({ name: "/", server: {} }), /needs Socket.IO 4.4 or later/);
+});
+
 check("Redis clients as arguments are rejected", () => {
   assert.throws(() => support.loadPackage().createAdapter({ duplicate() {} }, {}), /takes no Redis clients/);
 });
