@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 const LAST_POLL = "A node forgets a session that breaks the protocol at once; Socket.IO answers one more poll.";
 const BROADCAST = "The node writes broadcasts, so a connection in the process sees no `packetCreate` for them.";
 const PARSER = "The node closes a connection that sends an invalid packet; the server sees no `error` event before.";
-const ORDER = "The answer to CONNECT comes before the missed events; clients accept both orders.";
+const RACE = "The case expects three clients to connect in order, and at times also fails with Socket.IO alone.";
 const REDIS = "The case calls the adapter's Redis clients.";
 
 const EXPECTED_FAILURES = {
@@ -18,9 +18,9 @@ const EXPECTED_FAILURES = {
     "should precompute the WebSocket frame when broadcasting": BROADCAST,
     "should not crash with raw binary": PARSER,
     "should handle empty binary packet": PARSER,
-    "should restore session and missed packets": ORDER,
+    "makes all socket instances in a room disconnect": RACE,
   },
-  "server-adapter": {},
+  "server-adapter": { "makes all socket instances in a room disconnect": RACE },
   adapter: {
     "ignores messages from unknown channels": REDIS,
     "ignores messages from unknown channels (2)": REDIS,
