@@ -233,6 +233,7 @@ impl Driver {
         self.ownership_tracker
             .update_gauges(self.cluster_size(), &mut metrics);
         metrics.dropped_messages = self.peers.dropped_message_count();
+        metrics.room_feeds = self.subscriptions.feed_count() as u64;
         metrics.unconfirmed_rooms = self.slot_protocol.unconfirmed_room_count() as u64;
         drop(metrics);
         self.publish_roster_join_status();

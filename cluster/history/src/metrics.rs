@@ -60,6 +60,8 @@ pub struct HistoryStats {
     pub gaps_appended: u64,
     /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
     pub unconfirmed_rooms: u64,
+    /// Rooms that this node has a feed of, including those that linger without a subscriber.
+    pub room_feeds: u64,
     /// Room feeds that were interrupted.
     pub room_feeds_interrupted: u64,
     /// Emits and record changes from this node that timed out or were rejected.

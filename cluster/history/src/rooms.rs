@@ -218,6 +218,11 @@ impl Subscriptions {
         }
     }
 
+    /// Returns the number of rooms that have a feed.
+    pub(super) fn feed_count(&self) -> usize {
+        self.feeds.len()
+    }
+
     /// Returns whether no subscription request is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.pending_joins.is_empty()

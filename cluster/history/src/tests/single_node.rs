@@ -205,8 +205,11 @@ async fn feed_ends_after_last_unsubscribe_despite_canceled_subscribe() {
     drop(subscription);
     node.emit("a:u1", "1").await;
     assert_eq!(node.recv_payloads(1).await, ["1"]);
+    node.wait_for_stats("the feed is counted", |it| it.room_feeds == 1)
+        .await;
     drop(second);
-    tokio::time::sleep(Duration::from_millis(2400)).await;
+    node.wait_for_stats("the feed ends", |it| it.room_feeds == 0)
+        .await;
     node.emit("a:u1", "2").await;
     let _third = node.join_room("a:u1").await;
     node.emit("a:u1", "3").await;
