@@ -151,6 +151,7 @@ async fn run_node(
         accounts.clone(),
         gateway.channels().clone(),
         gateway.access_policy().clone(),
+        gateway::client_fd_limit(),
         &config,
     );
     let api = Arc::new(api.with_reload_channel(reload));

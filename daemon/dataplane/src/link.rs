@@ -6,8 +6,10 @@
 //! | `wire` | PURE: the MessagePack encoding |
 //! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `commands` | executes a server's requests in order |
+//! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
+mod streams;
 mod subscriptions;
 mod wire;
 
@@ -50,6 +52,7 @@ use crate::{
     utf8::truncate_utf8,
 };
 use commands::RequestHandler;
+pub use streams::StreamConnection;
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
 

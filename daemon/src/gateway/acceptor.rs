@@ -39,11 +39,6 @@ const ACCEPT_BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Backoff after `accept` fails.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Number of extra clients that a shard may be given if its thread serves a linked server. On that
-/// shard, the server's replies need no cross-thread wakeup, which would cost more than all other
-/// processing.
-const LINKED_SERVER_SHARD_LOAD_BIAS: isize = 64;
-
 /// Maximum number of streams accepted before they are dispatched to shards.
 const MAX_ACCEPT_BATCH: usize = 256;
 
@@ -163,7 +158,7 @@ impl Acceptor {
     fn dispatch_to_shards(&mut self) {
         while let Some((stream, peer)) = self.undispatched_streams.pop_front() {
             let shards = &self.node.shards;
-            let Some(shard) = shards.iter().min_by_key(|shard| shard_load_score(shard)) else {
+            let Some(shard) = shards.iter().min_by_key(|shard| shard.load_score()) else {
                 return;
             };
             // Count the stream here, because a whole burst is dispatched before the shard sees any
@@ -185,15 +180,6 @@ impl Acceptor {
             }
         }
     }
-}
-
-/// Returns a shard's load for balancing. The next client goes to the shard with the lowest score.
-fn shard_load_score(shard: &ShardHandle) -> isize {
-    let bonus = match shard.metrics.server_link_count.load(Ordering::Relaxed) {
-        0 => 0,
-        _ => LINKED_SERVER_SHARD_LOAD_BIAS,
-    };
-    shard.open_stream_count().cast_signed() - bonus
 }
 
 /// Accepts one connection as a non-blocking stream.

@@ -126,6 +126,8 @@ pub(crate) struct PrivateApi {
     linked_clients_need_session: bool,
     /// First domain of the ACME certificate, if ACME is configured.
     acme_domain: Option<String>,
+    /// Number of file descriptors available for clients.
+    client_fd_limit: usize,
     /// Channel to the task that reloads the settings.
     reload_tx: Option<mpsc::Sender<reload::ReloadRequest>>,
 }
@@ -137,6 +139,7 @@ impl PrivateApi {
         accounts: Accounts,
         channels: Reloadable<BTreeMap<String, Channel>>,
         access_policy: Reloadable<AccessPolicy>,
+        client_fd_limit: usize,
         config: &Config,
     ) -> Self {
         Self {
@@ -155,6 +158,7 @@ impl PrivateApi {
             linked_clients_need_session: !config.is_auth_left_to_linked_server()
                 && config.auth.mode != crate::config::AuthMode::None,
             acme_domain: config.acme.domains.first().cloned(),
+            client_fd_limit,
             reload_tx: None,
         }
     }
@@ -241,7 +245,7 @@ async fn handle_authorized_request(
         caller_connection,
     } = admitted;
     if route.operation == Operation::Link {
-        return link::accept_linked_server_websocket(api, head, shutdown);
+        return link::accept_linked_server_websocket(api, head, caller_connection, shutdown);
     }
     let id = head.headers.get(IDEMPOTENCY_KEY_HEADER);
     let id = id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());

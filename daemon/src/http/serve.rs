@@ -100,7 +100,9 @@ pub(crate) async fn serve_connection(
         // QUIC connections never come through a proxy.
         allows_forwarding_headers: !is_quic,
     };
-    if is_quic {
+    if ingress != ListenerKind::Tcp {
+        // A socket pair stands for a connection whose PROXY header and TLS handshake are done.
+        peer.is_tls |= ctx.listener_state.node.certificate.server_cert.is_some();
         return serve_plaintext(&ctx, stream, peer).await;
     }
     let is_proxied = {

@@ -3,15 +3,22 @@ import { isIP, type Server, type Socket } from "node:net";
 import { checkServerIdentity, type ConnectionOptions, createSecureContext } from "node:tls";
 import { onward, type Peer, plain, type Trusts, trustsOf } from "./forwarding";
 import type { Link } from "./link";
+import { Multiplexer } from "./multiplexer";
 import type { Options } from "./options";
 import { originHeaders } from "./origin";
 import { search } from "./request";
 import { UpstreamPool } from "./upstream";
 import type { Hello } from "./words";
 
-/** How a request goes to a node. */
-export interface Route {
+/** The connections to a node. */
+interface Connections {
   pool: UpstreamPool;
+  /** For WebSockets, if the node supports streams. */
+  multiplexer: Multiplexer | undefined;
+}
+
+/** How a request goes to a node. */
+export interface Route extends Connections {
   path: string;
   headers: OutgoingHttpHeaders;
   /** Who asks, if that is the client itself and no proxy in front; the address is written as Node does. */
@@ -20,8 +27,8 @@ export interface Route {
 
 /** Carries requests to a node, which is told who asks. */
 export class Carrier {
-  /** The pool of each link, and the greeting that it was made for. */
-  private readonly pools = new Map<Link, { node: Hello; pool: UpstreamPool }>();
+  /** The connections of each link, and the greeting that they were made for. */
+  private readonly connections = new Map<Link, Connections & { node: Hello }>();
 
   /** `ca` are the authorities by which nodes are known; `failed` hears why requests cannot be carried. */
   constructor(
@@ -30,8 +37,8 @@ export class Carrier {
   ) {}
 
   close(): void {
-    for (const { pool } of this.pools.values()) pool.close();
-    this.pools.clear();
+    this.connections.forEach(closeWhenIdle);
+    this.connections.clear();
   }
 
   /**
@@ -44,11 +51,12 @@ export class Carrier {
     if (!node || !peer) return undefined;
     const isTrusted = (trusts ?? trustsOf(node.public))(peer);
     const headers = onward(request.headers, peer, node.public, isTrusted);
-    const pool = this.poolOf(link, node);
+    const { pool, multiplexer } = this.connectionsOf(link, node);
     // HTTP/1.0 clients may omit it.
     headers.host ??= "localhost";
     return {
       pool,
+      multiplexer,
       // As Engine.IO, which takes all that begins with its path.
       path: node.public.path + search(request.url ?? ""),
       headers: Object.assign(headers, originHeaders(request, node.protocol)),
@@ -56,15 +64,16 @@ export class Carrier {
     };
   }
 
-  private poolOf(link: Link, node: Hello): UpstreamPool {
-    const known = this.pools.get(link);
-    if (known?.node === node) return known.pool;
-    known?.pool.close();
+  private connectionsOf(link: Link, node: Hello): Connections {
+    const known = this.connections.get(link);
+    if (known?.node === node) return known;
+    if (known) closeWhenIdle(known);
     const host = new URL(link.url).hostname.replace(/^\[|\]$/g, "");
     const { port, secure, name } = node.public;
     const pool = new UpstreamPool({ host, port, tls: secure ? this.known(name ?? host) : undefined }, this.failed);
-    this.pools.set(link, { node, pool });
-    return pool;
+    const multiplexer = node.streams ? new Multiplexer((listener) => link.connectStreams(listener), this.failed) : undefined;
+    this.connections.set(link, { node, pool, multiplexer });
+    return { pool, multiplexer };
   }
 
   /** How a node is known: its certificate is for the name that clients use, not for that of its private side. */
@@ -76,6 +85,11 @@ export class Carrier {
       checkServerIdentity: (_host, certificate) => checkServerIdentity(name, certificate),
     };
   }
+}
+
+function closeWhenIdle({ pool, multiplexer }: Connections): void {
+  pool.close();
+  multiplexer?.close();
 }
 
 /** Who asks; nobody if they have gone. */

@@ -1,11 +1,11 @@
 /** Relays one proxied request, or one WebSocket, between a client and a node. */
 import type { OutgoingHttpHeaders, ServerResponse } from "node:http";
-import type { Duplex, Readable, Writable } from "node:stream";
+import type { Duplex } from "node:stream";
 import { refusalOf } from "./admission";
 import type { Engine } from "./engine";
 import type { ClientRequest } from "./request";
 import { parseHeaders, type ResponseHead } from "./response-parser";
-import { formatHeaders, type Receiver, type Upstream } from "./upstream";
+import { type Channel, formatHeaders, type Receiver, type Sink, type Source, type Upstream } from "./upstream";
 
 /** Response headers that describe the connection to the node. The client's connection has its own. */
 const CONNECTION_HEADERS = ["connection", "keep-alive", "transfer-encoding"] as const;
@@ -26,7 +26,7 @@ export interface ExchangeOwner {
 }
 
 /** What both kinds of exchange have in common. */
-export abstract class Exchange implements Receiver {
+export abstract class Exchange<C extends Channel = Channel> implements Receiver {
   /** Whether the node was asked to close the session, and so will end this exchange. */
   isClosing = false;
   protected status = 0;
@@ -37,7 +37,7 @@ export abstract class Exchange implements Receiver {
   constructor(
     protected readonly owner: ExchangeOwner,
     protected readonly request: ClientRequest,
-    readonly upstream: Upstream,
+    readonly upstream: C,
     readonly client: Duplex,
     readonly session: SessionKey,
   ) {}
@@ -69,7 +69,7 @@ export abstract class Exchange implements Receiver {
   }
 
   /** Writes `part`, and pauses its source while the target is congested. */
-  protected forward(part: Buffer, source: Readable, target: Writable): void {
+  protected forward(part: Buffer, source: Source, target: Sink): void {
     const wasCongested = target.writableNeedDrain;
     if (target.write(part) || wasCongested) return;
     source.pause();
@@ -78,7 +78,7 @@ export abstract class Exchange implements Receiver {
 }
 
 /** A polling request. */
-export class PollExchange extends Exchange {
+export class PollExchange extends Exchange<Upstream> {
   private isRequestSent = false;
 
   constructor(
@@ -177,7 +177,7 @@ export class TunnelExchange extends Exchange {
   constructor(
     owner: ExchangeOwner,
     request: ClientRequest,
-    upstream: Upstream,
+    upstream: Channel,
     session: SessionKey,
     client: Duplex,
     /** Bytes that the client sent directly after its request. */

@@ -5,7 +5,7 @@ import { isEarly, pathOf, type Seat } from "./applications";
 import { machineKey } from "./machine";
 import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
-import { BROKEN, WebSocket } from "./websocket";
+import { BROKEN, type Listener, WebSocket } from "./websocket";
 import { read, write } from "./wire";
 import { type FromNode, type Hello, type Part, PROTOCOL, type ToNode } from "./words";
 
@@ -73,6 +73,8 @@ export class Link extends EventEmitter<Events> {
   private readonly pendingSyncs = new Map<number, () => void>();
   private lastSyncId = 0;
   private isSilent = false;
+  /** The headers with which the link was last requested. */
+  private credentials: Record<string, string> = {};
 
   constructor(
     readonly url: string,
@@ -108,11 +110,20 @@ export class Link extends EventEmitter<Events> {
     this.ask(this.identity.key);
   }
 
+  /** Opens a stream connection to the node, with the link's key. */
+  connectStreams(listener: Listener): WebSocket {
+    const headers = { ...this.credentials, "tidings-streams": "1" };
+    return new WebSocket(this.endpoint, { headers, ca: this.ca }, listener);
+  }
+
+  private get endpoint(): URL {
+    return new URL("api/v1/link", this.url.endsWith("/") ? this.url : `${this.url}/`);
+  }
+
   /** Asks the node for a link, with this key. */
   private ask(key: string): void {
-    const url = new URL("api/v1/link", this.url.endsWith("/") ? this.url : `${this.url}/`);
-    const headers: Record<string, string> = key ? { authorization: `Bearer ${key}` } : {};
-    const socket: WebSocket = new WebSocket(url, { headers, ca: this.ca }, {
+    this.credentials = key ? { authorization: `Bearer ${key}` } : {};
+    const socket: WebSocket = new WebSocket(this.endpoint, { headers: this.credentials, ca: this.ca }, {
       stream: (stream) => this.hold(stream),
       refused: (response) => void this.refused(socket, key, response),
       failed: (error) => this.fail(socket, this.unreached(error)),

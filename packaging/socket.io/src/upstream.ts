@@ -2,11 +2,11 @@
  * Connections to a node's public listener, for proxied requests. They are plain sockets, because `http.request` costs
  * about as much CPU as Engine.IO's whole handshake and cannot be read while the process exits.
  */
-import { readSync } from "node:fs";
 import type { OutgoingHttpHeaders } from "node:http";
 import { connect, type Socket, type TcpNetConnectOpts } from "node:net";
-import { connect as connectTls, type ConnectionOptions, TLSSocket } from "node:tls";
+import { connect as connectTls, type ConnectionOptions } from "node:tls";
 import { type ResponseListener, ResponseParser } from "./response-parser";
+import { readOnce } from "./sync-read";
 
 /** Maximum number of idle connections kept per node. Further ones are closed. */
 const MAX_IDLE_CONNECTIONS = 256;
@@ -33,12 +33,28 @@ export interface Receiver extends ResponseListener {
   aborted(): void;
 }
 
-/** The private part of a socket that allows reading without the event loop. */
-interface SocketHandle {
-  /** Negative on Windows. */
-  fd?: number;
-  /** Decrypts bytes as if they had been read. Only TLS sockets have it. */
-  receive?(ciphertext: Buffer): void;
+/** The parts of `Readable` and `Writable` that relaying with backpressure needs. */
+export interface Source {
+  pause(): unknown;
+  resume(): unknown;
+}
+
+export interface Sink {
+  readonly writableNeedDrain: boolean;
+  write(part: Buffer): boolean;
+  once(event: "drain", listener: () => void): unknown;
+  end(): unknown;
+}
+
+/** Takes one request to a node: a connection, or a stream of the stream connection. */
+export interface Channel {
+  readonly socket: Source & Sink;
+  /** Sends the head of a request. What follows it is written to `socket`. */
+  send(method: string, path: string, headers: OutgoingHttpHeaders, receiver: Receiver): void;
+  /** Closes the channel without notifying the receiver. */
+  destroy(): void;
+  /** Processes the bytes that have arrived, without the event loop. Returns whether more can follow. */
+  readNow(): boolean;
 }
 
 /** The connections to one node. */
@@ -88,7 +104,7 @@ export class UpstreamPool {
 }
 
 /** One connection, with at most one request in flight. */
-export class Upstream {
+export class Upstream implements Channel {
   readonly socket: Socket;
   private parser: ResponseParser | undefined;
   private receiver: Receiver | undefined;
@@ -104,11 +120,10 @@ export class Upstream {
     this.socket.on("error", (error) => this.fail(error)).on("end", () => this.ended());
   }
 
-  /** Sends the head of a request. Its body is written to `socket`. */
   send(method: string, path: string, headers: OutgoingHttpHeaders, receiver: Receiver): void {
     this.receiver = receiver;
     this.parser = new ResponseParser(method, receiver);
-    this.socket.write(`${method} ${path} HTTP/1.1\r\n${formatHeaders(headers)}\r\n`, "latin1");
+    this.socket.write(formatRequest(method, path, headers), "latin1");
   }
 
   /** Returns the connection to its pool after a complete request and response. */
@@ -118,28 +133,17 @@ export class Upstream {
     this.pool.release(this);
   }
 
-  /** Closes the connection without notifying the receiver. */
   destroy(): void {
     this.parser = this.receiver = undefined;
     this.pool.remove(this);
     this.socket.destroy();
   }
 
-  /** Processes the bytes that have arrived, without the event loop. Returns whether more can follow. */
   readNow(): boolean {
-    const handle = (this.socket as unknown as { _handle: SocketHandle | null })._handle;
-    if (handle?.fd === undefined || handle.fd < 0 || this.socket.connecting) return false;
     while (this.parser) {
-      let length = 0;
-      try {
-        length = readSync(handle.fd, readBuffer);
-      } catch (error) {
-        if ((error as NodeJS.ErrnoException).code === "EAGAIN") return true;
-      }
-      const bytes = Buffer.from(readBuffer.subarray(0, length));
-      if (length === 0) this.ended();
-      else if (this.socket instanceof TLSSocket) handle.receive?.(bytes);
-      else this.receive(bytes);
+      const result = readOnce(this.socket, (bytes) => this.receive(bytes));
+      if (result === "end") this.ended();
+      else if (result !== "data") return result === "empty";
     }
     return false;
   }
@@ -165,6 +169,11 @@ export class Upstream {
     this.destroy();
     receiver?.aborted();
   }
+}
+
+/** Returns the head of a request. */
+export function formatRequest(method: string, path: string, headers: OutgoingHttpHeaders): string {
+  return `${method} ${path} HTTP/1.1\r\n${formatHeaders(headers)}\r\n`;
 }
 
 /** Returns header lines, each with its line break. Omits invalid ones, which a middleware may have added. */

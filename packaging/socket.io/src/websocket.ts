@@ -5,6 +5,7 @@ import type { Socket } from "node:net";
 import { singleUse } from "./agent";
 import { BINARY, CLOSE, framed, type Message, Messages, PING, PONG } from "./frames";
 import type { TidingsOptions } from "./options";
+import { readOnce } from "./sync-read";
 
 /** What a server adds to the key to show that it speaks the protocol: RFC 6455, 1.3. */
 const PROOF = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -19,12 +20,14 @@ const GOODBYE = 30_000;
 /** Who is told what happens. `refused` or `closed` is the last, and comes once. */
 export interface Listener {
   /** There is a connection, which may not be made yet. */
-  stream(stream: Socket): void;
+  stream?(stream: Socket): void;
+  /** Frames can be sent from now on. */
+  opened?(): void;
   /** The answer is no upgrade. */
   refused(response: IncomingMessage): void;
   /** It cannot be made, or the server has broken the protocol. */
   failed(error: Error): void;
-  pinged(): void;
+  pinged?(): void;
   message(bytes: Buffer): void;
   closed(code: number, reason: string): void;
 }
@@ -41,6 +44,7 @@ export class WebSocket {
   /** The server's close, or what stands for it: nothing is read behind it. */
   private last: [code: number, reason: string] | undefined;
   private goodbye: NodeJS.Timeout | undefined;
+  private isReferenced = true;
 
   constructor(
     url: URL,
@@ -51,7 +55,7 @@ export class WebSocket {
     const upgrade = { connection: "Upgrade", upgrade: "websocket", "sec-websocket-version": "13", "sec-websocket-key": key };
     const ask = url.protocol === "https:" ? secure : plain;
     this.request = ask(url, { agent: singleUse(url.protocol), ca, headers: { ...headers, ...upgrade } })
-      .on("socket", (stream) => listener.stream(stream))
+      .on("socket", (stream) => listener.stream?.(stream))
       .on("upgrade", (response, stream, ahead) => this.upgraded(key, response, stream, ahead))
       .on("response", (response) => {
         this.state = "closed";
@@ -86,6 +90,27 @@ export class WebSocket {
     else this.request.destroy(new Error("the node has not answered"));
   }
 
+  /** Keeps the process alive, as at first. */
+  ref(): void {
+    this.isReferenced = true;
+    this.stream?.ref();
+  }
+
+  /** Lets the process exit although the connection is open. */
+  unref(): void {
+    this.isReferenced = false;
+    this.stream?.unref();
+  }
+
+  /** Processes the bytes that have arrived, without the event loop. Returns whether more can follow. */
+  readNow(): boolean {
+    while (this.stream && !this.last) {
+      const result = readOnce(this.stream, (bytes) => this.received(bytes));
+      if (result !== "data") return result === "empty";
+    }
+    return false;
+  }
+
   private upgraded(key: string, { headers }: IncomingMessage, stream: Socket, ahead: Buffer): void {
     this.stream = stream;
     // An error is followed by the end, which says all.
@@ -97,6 +122,8 @@ export class WebSocket {
     this.state = "open";
     if (ahead.length > 0) stream.unshift(ahead);
     stream.setNoDelay().on("data", (chunk: Buffer) => this.received(chunk));
+    if (!this.isReferenced) stream.unref();
+    this.listener.opened?.();
   }
 
   private received(chunk: Buffer): void {
@@ -120,7 +147,7 @@ export class WebSocket {
   private control({ kind, payload }: Message): void {
     if (kind === PING) {
       this.send(framed(PONG, payload));
-      this.listener.pinged();
+      this.listener.pinged?.();
     } else if (kind === CLOSE) {
       const hasCode = payload.length >= 2;
       this.last = [hasCode ? payload.readUInt16BE() : NO_CODE, payload.toString("utf8", 2)];

@@ -16,6 +16,8 @@ export interface Hello {
   authenticates?: boolean;
   /** The range of options that the node grants. Older nodes take no options. */
   limits?: OptionLimits;
+  /** Whether the node accepts a stream connection. */
+  streams?: boolean;
   public: {
     port: number;
     path: string;

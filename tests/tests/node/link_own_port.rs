@@ -22,6 +22,7 @@ cases! {
     clients_beyond_node_are_served_in_process: run_script("link/in-process.mjs", "backend"),
     in_process_clients_cannot_bypass_sessions: run_script("link/sessions-required.mjs", "session"),
     last_events_arrive_before_close_or_exit: run_script("link/last-words.mjs", "backend"),
+    streams_have_flow_control: run_script("link/streams.mjs", "backend"),
 }
 
 #[tokio::test]

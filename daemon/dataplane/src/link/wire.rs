@@ -42,6 +42,9 @@ pub struct HelloMessage {
     /// The range of options that the node grants.
     #[serde(rename = "limits")]
     option_limits: OptionLimits,
+    /// Whether the node accepts stream connections.
+    #[serde(rename = "streams")]
+    accepts_streams: bool,
     /// The node's public listener.
     #[serde(rename = "public")]
     public_endpoint: PublicEndpoint,
@@ -79,6 +82,7 @@ impl HelloMessage {
             software_version: env!("CARGO_PKG_VERSION"),
             requires_session,
             option_limits,
+            accepts_streams: true,
             public_endpoint,
         }
     }

@@ -28,6 +28,11 @@ use crate::{
 /// retries.
 pub const MAILBOX_CAPACITY: usize = 1024;
 
+/// Number of extra clients that a shard may be given if its thread serves a linked server. On that
+/// shard, the server's replies need no cross-thread wakeup, which would cost more than all other
+/// processing.
+const LINKED_SERVER_SHARD_LOAD_BIAS: isize = 64;
+
 /// The listener on which a client's stream arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
@@ -35,6 +40,8 @@ pub enum ListenerKind {
     Tcp,
     /// QUIC, which is already encrypted. The shard gets one end of a local socket pair.
     Quic,
+    /// A linked server's stream connection. The shard gets one end of a local socket pair.
+    Link,
 }
 
 /// A message in a shard's mailbox.
@@ -125,5 +132,14 @@ impl ShardHandle {
     /// Returns the number of connections and streams, including those still in the mailbox.
     pub fn open_stream_count(&self) -> usize {
         self.metrics.open_stream_count.load(Relaxed) + self.metrics.connection_count.load(Relaxed)
+    }
+
+    /// Returns the load for balancing. The next client goes to the shard with the lowest score.
+    pub fn load_score(&self) -> isize {
+        let bonus = match self.metrics.server_link_count.load(Relaxed) {
+            0 => 0,
+            _ => LINKED_SERVER_SHARD_LOAD_BIAS,
+        };
+        self.open_stream_count().cast_signed() - bonus
     }
 }

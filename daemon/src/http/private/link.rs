@@ -1,6 +1,6 @@
-//! Upgrades an API request to the WebSocket link of a linked server.
+//! Upgrades an API request to a linked server's link or stream connection.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{HeaderMap, Request, header::HeaderValue, http::request::Parts};
 use tokio::net::TcpStream;
@@ -12,19 +12,23 @@ use super::{
 use crate::{
     app::keys::Scope,
     http::upgrade,
-    link::{HelloMessage, PublicEndpoint, ServerLink},
+    link::{HelloMessage, PublicEndpoint, ServerLink, StreamConnection},
 };
 
 /// Response header that gives the location of a local API key file, as a URL.
 const API_KEY_FILE_HEADER: &str = "tidings-key-file";
 
+/// Request header that asks for a stream connection instead of a link.
+const STREAMS_HEADER: &str = "tidings-streams";
+
 /// Interval at which a link's API key is rechecked, so that revoking it closes the link.
 const API_KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Accepts the WebSocket upgrade and spawns a task that serves the link.
+/// Accepts the WebSocket upgrade and spawns a task that serves the link or stream connection.
 pub(super) fn accept_linked_server_websocket(
     api: Arc<PrivateApi>,
     head: Parts,
+    caller: CallerConnection,
     shutdown: CancellationToken,
 ) -> Result<Response, ApiError> {
     let accepted = upgrade::is_websocket_upgrade(&head.headers)
@@ -42,7 +46,28 @@ pub(super) fn accept_linked_server_websocket(
         let Some((stream, read_ahead_bytes)) = listener::into_raw_stream(upgraded) else {
             return;
         };
+        let wants_streams = headers.contains_key(STREAMS_HEADER);
+        // Recheck the key on the control plane, even if a shard serves the connection.
+        let api_key_revocation_watcher = AbortOnDropHandle::new(tokio::spawn({
+            let api = api.clone();
+            async move { wait_for_key_revocation(&api, &headers).await }
+        }));
         let node = &api.node;
+        if wants_streams {
+            let connection = StreamConnection {
+                local_node: node.local_node.clone(),
+                peer: SocketAddr::new(caller.ip, 0),
+                fd_limit: api.client_fd_limit,
+                read_ahead_bytes,
+                drain_token: shutdown,
+                api_key_revocation_watcher,
+            };
+            return match listener::try_into_tcp(stream).map(TcpStream::into_std) {
+                Ok(Ok(stream)) => connection.serve_on_shard(stream).await,
+                Ok(Err(_)) => {}
+                Err(stream) => connection.serve(stream).await,
+            };
+        }
         let link = ServerLink {
             hello_message: HelloMessage::new(
                 node.node_name(),
@@ -54,10 +79,7 @@ pub(super) fn accept_linked_server_websocket(
             cluster_relay: node.relay().clone(),
             read_ahead_bytes,
             drain_token: shutdown,
-            // Recheck the key on the control plane, even if a shard serves the link.
-            api_key_revocation_watcher: AbortOnDropHandle::new(tokio::spawn(async move {
-                wait_for_key_revocation(&api, &headers).await;
-            })),
+            api_key_revocation_watcher,
         };
         match listener::try_into_tcp(stream).map(TcpStream::into_std) {
             Ok(Ok(stream)) => link.serve_on_shard(stream).await,
