@@ -45,6 +45,13 @@ async fn last_events_arrive_over_tls() {
 }
 
 #[tokio::test]
+async fn stream_frames_round_trip_and_survive_any_damage() {
+    ClientScript::javascript("link/stream-frames.mjs")
+        .run()
+        .await;
+}
+
+#[tokio::test]
 async fn response_parser_handles_any_split_and_any_damage() {
     ClientScript::javascript("link/response-parser.mjs")
         .run()

@@ -81,3 +81,45 @@ impl<'a> Frame<'a> {
         Ok((id, frame))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn frames_round_trip(
+            parts in vec((any::<u32>(), 0..5_usize, any::<u32>(), vec(any::<u8>(), 0..20)), 0..8),
+        ) {
+            let frames: Vec<_> = parts.iter().map(|(id, kind, credit, payload)| {
+                let (data, credit) = (Frame::Data(payload), Frame::Credit(*credit));
+                (*id, [Frame::Open, data, credit, Frame::End, Frame::Close][*kind])
+            }).collect();
+            let message: Vec<u8> = frames.iter().flat_map(|(id, it)| it.encode(*id)).collect();
+            let mut rest = &message[..];
+            for frame in frames {
+                prop_assert_eq!(Frame::take(&mut rest), Ok(frame));
+            }
+            prop_assert!(rest.is_empty());
+        }
+
+        #[test]
+        fn truncated_frame_is_an_error(payload in vec(any::<u8>(), 0..20), cut: prop::sample::Index) {
+            let bytes = Frame::Data(&payload).encode(1);
+            let mut prefix = &bytes[..cut.index(bytes.len())];
+            prop_assert_eq!(Frame::take(&mut prefix), Err(StreamError::Truncated));
+        }
+
+        #[test]
+        fn any_bytes_make_progress_or_fail(bytes in vec(prop_oneof![0..6_u8, any::<u8>()], 0..60)) {
+            let mut rest = &bytes[..];
+            let mut before = rest.len();
+            while Frame::take(&mut rest).is_ok() {
+                prop_assert!(rest.len() + HEADER_BYTES <= before);
+                before = rest.len();
+            }
+        }
+    }
+}
