@@ -11,8 +11,6 @@ export const KNOWN_DIFFERENCES = [
   { key: "can be overtaken", explains: isOvertakenBroadcast },
   { key: "before it joined", explains: isReplayFromBeforeJoin },
   { key: "only in its own process", explains: isAckedEmitToIdRoom },
-  { key: "`disconnectSockets(true)` in another process", explains: isRemoteClose },
-  { key: "instead of `transport error`", explains: isOversizedMessage },
   { key: "`socket.leave(socket.id)`", explains: isOwnRoomLeft },
 ];
 
@@ -54,23 +52,6 @@ function isAckedEmitToIdRoom({ program, history, differences }) {
   const ackedCount = (entries) => entries.filter((entry) => / event\(.*function\)$/.test(entry)).length;
   const lacksAckedEvent = differences.some(({ expected, actual }) => ackedCount(actual) < ackedCount(expected));
   return program.servers === 2 && Boolean(program.options.connectionStateRecovery) && hasGuest && lacksAckedEvent;
-}
-
-/** A node that closes a connection for another process sends a DISCONNECT only in that call's namespace. */
-function isRemoteClose({ program, way, differences }) {
-  const closes = includes(lastSources(program), /\.disconnectSockets\(true\)|it\.disconnect\(true\)/);
-  const isCutOff = ({ expected, actual }) =>
-    includes(expected, /^disconnect.*"server namespace disconnect"/) && includes(actual, /^disconnect.*"forced close"/);
-  const isCutOffClient = ({ expected, actual }) =>
-    includes(expected, /disconnect\("io server disconnect"/) && includes(actual, /disconnect\("transport close"/);
-  return way === "Server" && program.servers === 2 && closes && differences.some((it) => isCutOff(it) || isCutOffClient(it));
-}
-
-/** A node has one reason for all WebSockets that end. */
-function isOversizedMessage({ program, way, differences }) {
-  const hasOtherReason = ({ expected, actual }) =>
-    includes(expected, /^disconnect.*"transport error"/) && includes(actual, /^disconnect.*"transport close"/);
-  return way === "Server" && includes(lastSources(program), /"z"\.repeat/) && differences.some(hasOtherReason);
 }
 
 /** A node finds a socket by its id, without a room. Named applications do use a room. */

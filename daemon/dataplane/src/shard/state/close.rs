@@ -161,6 +161,9 @@ impl ShardState {
             return;
         };
         let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
+        if close && socket.linked_server_state.is_some() {
+            return self.disconnect_all_namespaces(connection);
+        }
         if socket.pre_connect_buffer.is_some() {
             // A client that awaits its CONNECT reply ignores DISCONNECT and would wait forever.
             // Close instead, so that it retries.
@@ -177,5 +180,22 @@ impl ShardState {
         if close {
             self.close_connection(connection, Reason::ForcedClose);
         }
+    }
+
+    /// Disconnects each connected socket and then closes the connection, as Socket.IO's
+    /// `disconnect(true)` does. A client would reconnect a namespace that got no DISCONNECT.
+    fn disconnect_all_namespaces(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        let indexes = connection.sockets.iter().map(|(_, index)| *index);
+        let connected: Vec<SocketKey> = indexes
+            .filter(|index| self.sockets[*index].pre_connect_buffer.is_none())
+            .map(|index| self.sockets.key_of(index))
+            .collect();
+        for socket in connected {
+            self.disconnect_socket(socket, false);
+        }
+        self.close_connection(key, Reason::ForcedClose);
     }
 }

@@ -203,7 +203,7 @@ impl ShardState {
                     PacketSource::CurrentTransport => self.flush_connection(key),
                     PacketSource::UpgradeProbe => self.flush_upgrade_probe(key),
                 }
-                self.handle_stream_end(key, via, Reason::TransportClose);
+                self.handle_stream_end(key, via, Reason::TransportError);
             }
         }
     }
