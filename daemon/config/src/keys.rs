@@ -382,7 +382,7 @@ settings! {
         /// Minimum size of a poll response that is compressed.
         http_compression_threshold: usize = KIB, BYTE_SIZE_TYPE;
         /// Compress WebSocket messages for clients that offer permessage-deflate, as browsers do.
-        /// It saves traffic on large events, and costs CPU time on the node and the clients.
+        /// Compression saves traffic on large events, and costs CPU time at both ends.
         per_message_deflate: bool = false, BOOLEAN_TYPE;
         /// Minimum size of a WebSocket message that is compressed. Messages under about 500 bytes
         /// hardly shrink.

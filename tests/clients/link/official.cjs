@@ -10,11 +10,8 @@ const REUSE_DELAY_MS = 3000;
 const LINKED_CONFIG = `
 [auth]
 mode = "backend"
-connect_timeout = "1s"
 [limits]
 connections_per_minute_per_ip = 0
-payload = "20MB"
-outbox = "20MB"
 [link]
 patience = "1s"
 [[namespaces]]

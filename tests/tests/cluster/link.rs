@@ -69,7 +69,6 @@ async fn run_adapter_script(name: &str) {
     let cluster = ClusterBuilder::with_nodes(["a", "b"])
         .with_toml_tables(&format!("{LINKED_NAMESPACE_CONFIG}{channels}"))
         .with_config_value("auth.mode", "backend")
-        .with_config_value("engine.per_message_deflate", true)
         .start()
         .await;
     let urls = [cluster["a"].private_url(), cluster["b"].private_url()];

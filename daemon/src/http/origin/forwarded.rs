@@ -28,8 +28,8 @@ pub enum OriginAccess {
     Full,
     /// The application allows every origin, so the node must ignore the client's cookies.
     WithoutCookies,
-    /// Nobody has allowed the origin, so the client may only join namespaces of linked servers,
-    /// which authenticate it themselves. The node ignores its cookies.
+    /// The origin is unchecked, so the client may only join namespaces of linked servers, which
+    /// authenticate it themselves. The node ignores its cookies.
     LinkedNamespacesOnly,
 }
 
