@@ -12,6 +12,9 @@ export const KNOWN_DIFFERENCES = [
   { key: "before it joined", explains: isReplayFromBeforeJoin },
   { key: "only in its own process", explains: isAckedEmitToIdRoom },
   { key: "`socket.leave(socket.id)`", explains: isOwnRoomLeft },
+  { key: "`socketsJoin` or `socketsLeave` of a room", explains: isOvertakenJoin },
+  { key: "disconnected in the same turn", explains: isAckDuringDisconnect },
+  { key: "a POST above `maxHttpBufferSize`", explains: isReasonAfterOversizedPost },
 ];
 
 /** The node rejects a client's packet itself, where Socket.IO's server does, or for a lone surrogate in the name. */
@@ -64,6 +67,32 @@ function isOwnRoomLeft({ program, way, history }) {
     });
   };
   return way === "Server" && program.setup.unnamedApplication && history.some(leavesOwnRoom);
+}
+
+/** A node knows a long room only by its hash, so the join goes from server to server, which takes longer. */
+function isOvertakenJoin({ program, way }) {
+  const changesLongRoom = includes(lastSources(program), /\.sockets(Join|Leave)\("r"\.repeat\(5000\)/);
+  const usesLongRoom = includes(lastSources(program), /\.(to|in|except)\("r"\.repeat\(5000\)/);
+  return way === "Server" && program.servers === 2 && changesLongRoom && usesLongRoom;
+}
+
+/** Socket.IO forgets a socket before its client can reply. A node may get the reply first. */
+function isAckDuringDisconnect({ program, way, differences }) {
+  const sources = lastSources(program);
+  const isOfLateAck = (entry) => /^(result|closed)\(/.test(entry);
+  const differsInAcks = ({ observer, expected, actual }) => observer === "runner" || [...expected, ...actual].every(isOfLateAck);
+  const hasBoth = includes(sources, /\.timeout\(TIMEOUT\).*\.emit\(/) && includes(sources, /\.disconnect(Sockets)?\(/);
+  return way === "Server" && hasBoth && differences.every(differsInAcks);
+}
+
+/** After a 413, the client both sends a close packet and aborts its poll. The first to arrive gives the reason. */
+function isReasonAfterOversizedPost({ program, way, differences }) {
+  const withoutReason = (entries) => entries.join().replaceAll(/"transport (close|error)"/g, "");
+  const differsInReason = ({ expected, actual }) => withoutReason(expected) === withoutReason(actual);
+  // The run ends at the first wrong entry, which may be before the client has noticed.
+  const observed = differences.filter(({ actual }) => actual.length > 0);
+  const isOversized = includes(lastSources(program), /^client\.emit.*repeat\(1000100\)/);
+  return way === "Server" && isOversized && observed.length > 0 && observed.every(differsInReason);
 }
 
 function lastSources({ steps }) {
