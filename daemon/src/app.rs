@@ -4,7 +4,10 @@
 //! |---|---|
 //! | `accounts` | users, sessions and API keys in the embedded store |
 //! | `admins` | accounts and sessions of the admin page |
-//! | `auth` | authenticates a socket at CONNECT |
+//! | `auth` | checks the session that a client presents |
+//! | `jwt` | verifies tokens |
+//! | `forward_auth` | asks the application who a client is |
+//! | `logins` | authenticates a socket at CONNECT, in one of those three ways |
 //! | `channels` | the default handler: `subscribe:` and `unsubscribe:` for configured channels |
 //! | `admin_rpc` | requests over the admin socket |
 //! | `cookie` | PURE: `express-session` cookie signatures |
@@ -17,5 +20,8 @@ pub mod admins;
 pub mod auth;
 pub mod channels;
 pub mod cookie;
+mod forward_auth;
+pub(crate) mod jwt;
 pub mod keys;
+pub mod logins;
 pub mod mongo_sessions;

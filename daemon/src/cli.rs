@@ -12,6 +12,7 @@
 //! | `doctor` | diagnostics |
 //! | `health` | health check of the local node |
 //! | `reload` | configuration reload |
+//! | `token` | explains why a JWT is rejected |
 //! | `generate` | man pages and shell completions |
 //! | `service` | runs root's commands as the systemd service |
 //! | `output` | table formatting |
@@ -43,6 +44,7 @@ mod output;
 mod password;
 mod reload;
 mod service;
+mod token;
 
 use args::{Cli, Command};
 
@@ -82,6 +84,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
     match command {
         Command::Serve(settings) => {
             let config = load_config(settings.config.as_deref())?;
+            token::load_verifier(&config)?;
             Ok(lifecycle::serve(config, settings.config))
         }
         Command::Demo(options) => {
@@ -95,6 +98,7 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
         Command::Check(settings) => {
             let config = load_config(settings.config.as_deref())?;
             crate::tls::load_server_cert(config.tls.as_ref())?;
+            token::load_verifier(&config)?;
             print_output(&config::summarize_config(&config))
         }
         Command::Migrate { dry_run, settings } => {
@@ -106,6 +110,10 @@ fn run_command(command: Command) -> Result<ExitCode, CliError> {
             print_output(&admin::run_account_command(AccountKind::Users, command)?)
         }
         Command::Session(command) => print_output(&admin::run_session_command(command)?),
+        Command::Token(args::TokenCommand::Check { token, target }) => {
+            let (report, exit_code) = token::check(token, &target)?;
+            print_output(&report).map(|_| exit_code)
+        }
         Command::Key(command) => print_output(&admin::run_key_command(command)?),
         Command::Admin(command) => {
             print_output(&admin::run_account_command(AccountKind::Admins, command)?)
@@ -153,6 +161,12 @@ enum CliError {
     /// The TLS certificate cannot be loaded.
     #[error(transparent)]
     LoadCertificate(#[from] crate::tls::TlsError),
+    /// The settings for tokens are missing, or a key in them cannot be used.
+    #[error("{0}")]
+    InvalidTokenSettings(String),
+    /// Reading a token from standard input failed.
+    #[error("cannot read the token: {0}")]
+    ReadToken(#[source] io::Error),
     /// The demo's data directory cannot be prepared.
     #[error(transparent)]
     DemoSetup(#[from] demo::DemoError),
@@ -190,6 +204,7 @@ impl CliError {
         match self {
             Self::InvalidConfig(_)
             | Self::LoadCertificate(_)
+            | Self::InvalidTokenSettings(_)
             | Self::AdminCall(admin::AdminError::InvalidSettings(_))
             | Self::Backup(backup::BackupCommandError::FetchBackup(
                 admin::AdminError::InvalidSettings(_),
@@ -212,6 +227,7 @@ impl CliError {
             | Self::MongoMigration(_)
             | Self::PasswordInput(_)
             | Self::PasswordHashing(_)
+            | Self::ReadToken(_)
             | Self::WriteOutput(_) => 1,
         }
     }

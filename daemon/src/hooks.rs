@@ -116,6 +116,20 @@ impl Hooks {
             .is_some()
     }
 
+    /// Returns whether any hook's connect events include the client's `auth` object.
+    pub(crate) fn includes_auth(&self) -> bool {
+        self.hooks.iter().any(|hook| hook.settings().include_auth)
+    }
+
+    /// Returns the names of the headers that any hook's connect events include.
+    pub(crate) fn included_header_names(&self) -> impl Iterator<Item = String> {
+        let names = self
+            .hooks
+            .iter()
+            .flat_map(|hook| &hook.settings().include_headers);
+        names.map(ToString::to_string)
+    }
+
     /// Asks all connect hooks of the namespace whether a new or recovering client may connect. The
     /// client is admitted once all have allowed it. `reject` builds the effect for a rejection.
     pub(crate) fn request_connect_approval(

@@ -12,6 +12,7 @@
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
+//! | `claims` | common | PURE: the JSON object that describes a logged-in user |
 //! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |
 //! | `cookies` | common | PURE: `Cookie` parsing and `Set-Cookie` formatting |
 //! | `passwords` | common | argon2id on a bounded blocking pool |
@@ -24,6 +25,7 @@
 //! | `compression` | dataplane | compression of poll responses and WebSocket messages |
 //! | `connection_options` | dataplane | PURE: the Engine.IO options in force for a connection |
 //! | `event` | dataplane | events in transit and in storage |
+//! | `login` | dataplane | PURE: a socket's claims, and the lifetime of its login |
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
 //! | `recovery` | dataplane | recoverable rooms: event history and socket records |
@@ -71,7 +73,7 @@ mod streams;
 mod test_table;
 
 use tidings_common::{
-    clock, histogram, http_client, json_object, locks, prometheus, rejection_log, utf8,
+    claims, clock, histogram, http_client, json_object, locks, prometheus, rejection_log, utf8,
 };
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
@@ -79,5 +81,5 @@ use tidings_dataplane::{
     admin_events, compression, connection_options, ids, link, linked_servers, peers, room_index,
     transport,
 };
-pub use tidings_dataplane::{cursor, event, handler, hub, limits, recovery, relay, shard};
+pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
 pub use tidings_protocol as protocol;

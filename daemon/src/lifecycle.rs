@@ -37,6 +37,7 @@ use tokio::{
     sync::mpsc,
 };
 
+use crate::app::logins::Logins;
 use crate::{
     admin_ui::{AdminUiHandler, AdminUiMonitor, OperatorAccount},
     app::{
@@ -134,12 +135,14 @@ async fn run_node(
     }
     let mut accounts = None;
     let gateway = gateway::build_gateway(&config, TestOptions::default(), async |foundation| {
-        let (opened, application) = build_application(&config, foundation, demo.is_some()).await?;
-        accounts = Some(opened);
+        let (opened, logins, application) =
+            build_application(&config, foundation, demo.is_some()).await?;
+        accounts = Some((opened, logins));
         Ok(application)
     })
     .await?;
-    let accounts = accounts.expect("a built gateway has opened its accounts");
+    let (accounts, logins) = accounts.expect("a built gateway has opened its accounts");
+    gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
     let bound = bind_listeners(&config, &gateway, activated).await?;
     let created = accounts
         .api_keys()
@@ -149,6 +152,7 @@ async fn run_node(
     let api = PrivateApi::new(
         gateway.node().clone(),
         accounts.clone(),
+        logins,
         gateway.channels().clone(),
         gateway.access_policy().clone(),
         gateway::client_fd_limit(),
@@ -268,7 +272,7 @@ async fn build_application(
     config: &Config,
     foundation: AppDependencies,
     demo: bool,
-) -> Result<(Accounts, Application), String> {
+) -> Result<(Accounts, Logins, Application), String> {
     let AppDependencies {
         store,
         rate_limits,
@@ -282,6 +286,7 @@ async fn build_application(
         cookie_secrets: config.auth.secrets.clone(),
         api_key: config.auth.api_key.clone(),
         is_clustered: config.cluster.key.is_some(),
+        has_external_logins: config.auth.has_external_logins(),
         cluster_relay: Some(cluster_relay.clone()),
     };
     let admin_relay = cluster_relay.clone();
@@ -294,7 +299,7 @@ async fn build_application(
         AuthMode::None => Authenticator::allow_all(),
         AuthMode::Auto | AuthMode::Session | AuthMode::Backend => {
             Authenticator::requiring_sessions(
-                store,
+                store.clone(),
                 config.auth.cookie.clone(),
                 accounts.cookie_keyring().clone(),
                 Some(cluster_relay),
@@ -302,6 +307,7 @@ async fn build_application(
             )
         }
     };
+    let logins = Logins::new(authenticator, &config.auth, store)?;
     let handler = ChannelHandler::new(
         config
             .namespaces
@@ -309,7 +315,7 @@ async fn build_application(
             .filter(|namespace| !namespace.is_pattern())
             .map(|namespace| namespace.name.clone()),
         channels,
-        authenticator,
+        logins.clone(),
         rate_limits.clone(),
         !config.recovery.window.is_zero(),
         mongo.map(|mongo| SnapshotReader::new(mongo, config.limits.outbox)),
@@ -333,6 +339,7 @@ async fn build_application(
     };
     Ok((
         accounts,
+        logins,
         Application {
             client_handler,
             public_routes: Arc::new(routes),

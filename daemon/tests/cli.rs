@@ -313,6 +313,7 @@ async fn create_sessions(data_dir: &Path, count: usize) {
     let (store, _) = Store::open(StoreConfig::new(data_dir.join("store"))).unwrap();
     for number in 0..count {
         let session = Session {
+            claims: None,
             id: format!("session{number}"),
             user: format!("user{number}"),
             created_ms: 0,

@@ -4,6 +4,7 @@ mod calls;
 mod diagnosis;
 mod disk_probe;
 pub(crate) mod replication;
+mod revoked_users;
 mod session_cache;
 mod session_calls;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use crate::{
 };
 use diagnosis::Diagnosis;
 use disk_probe::DiskProbe;
+use revoked_users::RevokedUsers;
 use session_cache::SessionCache;
 use thread::{CallContext, QueuedCall, StorageCallKind};
 use watchdog::WatchdogHandle;
@@ -64,6 +66,7 @@ struct StoreInner {
     session_cache: Arc<SessionCache<Session>>,
     /// MongoDB sessions that can be read without a call to the storage thread.
     mongo_session_cache: Arc<SessionCache<CachedMongoSession>>,
+    revoked_users: RevokedUsers,
     /// Signals a stalled or failed store, so that no call waits forever.
     watchdog: WatchdogHandle,
     /// The storage thread's handle, joined by `Store::close`.
@@ -118,6 +121,8 @@ impl Store {
         let session_cache = Arc::new(SessionCache::with_sessions(
             sessions::iter_by_descending_expiry(&opened.tables),
         ));
+        let revoked_users = crate::embedded::revocations::iter_revoked_users(&opened.tables);
+        let revoked_users = RevokedUsers::new(revoked_users);
         let (call_sender, queue) = channel();
         let disk = DiskProbe::new(
             opened.paths.root.clone(),
@@ -147,6 +152,7 @@ impl Store {
                 health,
                 session_cache,
                 mongo_session_cache: Arc::default(),
+                revoked_users,
                 watchdog,
                 storage_thread,
             }),

@@ -114,6 +114,12 @@ pub fn parse_private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError>
     Err(PemError::NoPrivateKey(wrong_content_hint(text)))
 }
 
+/// Returns the decoded first block in `text` that has this label, if there is one.
+pub fn find_block(text: &str, label: &str) -> Result<Option<Vec<u8>>, PemError> {
+    let block = parse_blocks(text).find(|block| block.label == label);
+    block.map(|block| block.decode()).transpose()
+}
+
 /// Checks that a library's strict parser can read the certificates in a file, and its private key
 /// if `needs_key` is set.
 pub fn check_strict_parser_accepts(path: &Path, needs_key: bool) -> Result<(), PemError> {

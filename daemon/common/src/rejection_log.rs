@@ -114,6 +114,25 @@ causes! {
         "http.client_ip_header";
     /// The client presented no valid session.
     InvalidSession: "rejected a client: it has no valid session", "auth.mode";
+    /// The client's token was rejected.
+    InvalidToken: "rejected a client's token; `tidings token check` explains why", "auth.jwt";
+    /// The application did not accept the client's credentials.
+    RejectedByApplication: "rejected a client: the application does not accept its login", "auth.forward";
+    /// The client's token could not be verified.
+    KeysUnavailable: "cannot verify a token without its issuer's key; the client will retry", "auth.jwt";
+    /// The application could not be asked about a client.
+    ApplicationUnavailable: "cannot ask the application about a client's login", "auth.forward";
+    /// A user's id is outside the configured rule.
+    InvalidUserId: "rejected a client: its user id is not allowed", "auth.user_id_chars, auth.user_id_max";
+    /// A subscription would have joined a room that has another owner.
+    ForeignRoom:
+        "rejected a subscription: the room's name can also be read as that of another user or \
+         claim; see docs/auth.md",
+        "channels";
+    /// A user exceeded the rate limit of events to other clients.
+    ClientEventRate:
+        "dropped client events: the user exceeded the rate limit",
+        "limits.client_events_per_minute_per_user";
 }
 
 /// One log throttle per cause.

@@ -3,8 +3,8 @@
 use super::channels::{CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS};
 use super::keys::{ConfigKey, SECTIONS};
 use super::{
-    ChangeStreamSettings, Channel, Config, DeliveryClass, Hook, ParamRule, SnapshotQuery,
-    StoredList,
+    ChangeStreamSettings, Channel, Config, DeliveryClass, ForwardAuthSettings, Hook, JwtSettings,
+    ParamRule, SnapshotQuery, StoredList,
 };
 
 /// Column at which comments are wrapped.
@@ -33,6 +33,12 @@ const SNAPSHOT_HELP: &str = "A MongoDB query whose result is returned with the s
 const STORED_SUBSCRIPTIONS_HELP: &str = "A per-user list of values in MongoDB to subscribe to, such as a watchlist. Requires a \
      channel with exactly one client-supplied variable.";
 
+const JWT_HELP: &str = "Tokens: clients may log in with a JWT that the application or its identity provider has \
+     issued. Add an [auth.jwt] table, or one [[auth.jwt]] table for each issuer.";
+
+const FORWARD_AUTH_HELP: &str =
+    "Other logins: the node asks the application who a client is. Add an [auth.forward] table.";
+
 const STREAMS_HELP: &str = "Streams: turn changes in MongoDB into events. Add one [[mongodb.streams]] table for each \
      stream. Requires a replica set. In a cluster, each stream is read by one node at a time.";
 
@@ -58,6 +64,12 @@ pub fn render_annotated_default_config() -> String {
             out.write_setting(key, &config);
         }
     }
+    out.text.push('\n');
+    out.write_comment(JWT_HELP);
+    out.write_key_help_comments("  ", JwtSettings::KEYS);
+    out.text.push('\n');
+    out.write_comment(FORWARD_AUTH_HELP);
+    out.write_key_help_comments("  ", ForwardAuthSettings::KEYS);
     out.text.push('\n');
     out.write_comment(STREAMS_HELP);
     out.write_key_help_comments("  ", ChangeStreamSettings::KEYS);
@@ -99,6 +111,7 @@ impl TomlWriter {
         let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
             "interval" => channel.class == DeliveryClass::Conflated,
             "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
+            "presence_claims" | "require" | "guests" | "client_events" => false,
             _ => true,
         };
         for key in CHANNEL_KEYS.iter().filter(is_relevant) {
@@ -151,6 +164,7 @@ impl TomlWriter {
 fn format_inline_table(param: &ParamRule) -> String {
     let pairs: Vec<_> = CHANNEL_PARAM_KEYS
         .iter()
+        .filter(|key| key.name != "claim")
         .map(|key| format!("{} = {}", key.name, (key.to_toml)(param)))
         .collect();
     format!("{{ {} }}", pairs.join(", "))

@@ -8,8 +8,8 @@ use super::keys::{ConfigKey, key};
 use super::problem::{ProblemCollector, SettingProblem};
 use super::value_type;
 use super::{
-    Channel, DeliveryClass, Namespace, ParamRule, RetentionLimits, RoomTemplate, SnapshotQuery,
-    StoredList, USER_TEMPLATE_VARIABLE,
+    Channel, DeliveryClass, Namespace, ParamRule, RequiredClaims, RetentionLimits, RoomTemplate,
+    SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE,
 };
 
 /// A channel's settings as written, before validation and before defaults are filled in.
@@ -20,6 +20,10 @@ pub(super) struct ChannelBuilder {
     interval: Option<Duration>,
     retention: RetentionLimits,
     presence: bool,
+    presence_claims: Vec<String>,
+    require: RequiredClaims,
+    guests: bool,
+    client_events: Vec<String>,
     namespace: String,
     pub(super) params: BTreeMap<String, ParamRule>,
     pub(super) snapshot: Option<SnapshotQuery>,
@@ -63,7 +67,7 @@ macro_rules! optional_channel_key {
 }
 
 /// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
-pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
+pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 12] = [
     key!(
         value_type::ROOM_TEMPLATE_LIST_TYPE,
         rooms,
@@ -110,6 +114,27 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
          \"conflated\"."
     ),
     key!(
+        value_type::CLAIM_NAME_LIST_TYPE,
+        presence_claims,
+        "Claims of each user that presence events include."
+    ),
+    key!(
+        value_type::REQUIRED_CLAIMS_TYPE,
+        require,
+        "Claims that a subscriber must have, such as a role."
+    ),
+    key!(
+        value_type::BOOLEAN_TYPE,
+        guests,
+        "Whether clients without a login may connect to the namespace and subscribe to this \
+         channel. They also get the namespace's broadcasts."
+    ),
+    key!(
+        value_type::CLIENT_EVENT_LIST_TYPE,
+        client_events,
+        "Events that members may send to each other, such as \"typing\". They are not stored."
+    ),
+    key!(
         value_type::NAMESPACE_NAME_TYPE,
         namespace,
         "Namespace in which the channel is available; must be one of [[namespaces]]."
@@ -117,7 +142,7 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
 ];
 
 /// Keys of a `params.VARIABLE` table.
-pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 3] = [
+pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 4] = [
     key!(
         value_type::CHARACTER_SET_TYPE,
         chars,
@@ -139,6 +164,12 @@ pub(super) const CHANNEL_PARAM_KEYS: [ConfigKey<ParamRule>; 3] = [
             "\"upper\" converts the value to upper case first, so that a and A are the same room."
         )
     },
+    key!(
+        value_type::OPTIONAL_TEXT_TYPE,
+        claim,
+        "Claim that holds the allowed value, or a list of them, in place of the other rules. A \
+         client that gives no value is subscribed to all."
+    ),
 ];
 
 impl Default for ChannelBuilder {
@@ -149,6 +180,10 @@ impl Default for ChannelBuilder {
             interval: None,
             retention: RetentionLimits::default(),
             presence: false,
+            presence_claims: Vec::new(),
+            require: RequiredClaims::default(),
+            guests: false,
+            client_events: Vec::new(),
             namespace: MAIN_NAMESPACE.into(),
             params: BTreeMap::new(),
             snapshot: None,
@@ -165,6 +200,10 @@ impl From<&Channel> for ChannelBuilder {
             interval: (!channel.interval.is_zero()).then_some(channel.interval),
             retention: channel.retention,
             presence: channel.presence,
+            presence_claims: channel.presence_claims.clone(),
+            require: channel.require.clone(),
+            guests: channel.guests,
+            client_events: channel.client_events.clone(),
             namespace: channel.namespace.clone(),
             params: channel.params.clone(),
             snapshot: channel.snapshot.clone(),
@@ -203,6 +242,10 @@ impl ChannelBuilder {
             retention: self.retention,
             params: self.params,
             presence: self.presence,
+            presence_claims: self.presence_claims,
+            require: self.require,
+            guests: self.guests,
+            client_events: self.client_events,
             namespace: self.namespace,
             snapshot: self.snapshot,
             stored: self.stored,

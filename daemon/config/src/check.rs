@@ -27,6 +27,7 @@ pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCol
     check_mongodb(config, problems);
     super::streams::validate_mongodb_streams(config, problems);
     super::hooks::check_hooks(config, problems);
+    super::logins::check_logins(config, problems);
     check_outbox_size(config, problems);
     check_link_payload_cap(config, problems);
     check_admin_ui(config, problems);

@@ -7,8 +7,8 @@ use super::{
     AcmeSettings, AdminUiSettings, AuthSettings, Channel, CharSet, ClusterSettings, Config,
     DeliveryClass, DrainSettings, EngineIoSettings, HttpSettings, LimitSettings,
     LinkedServerSettings, ListenSettings, LogSettings, MongoDbSettings, Namespace, NodeSettings,
-    ParamRule, RecoverySettings, RetentionLimits, RoomTemplate, SharedSessionSettings,
-    SnapshotQuery, SortField, StoredList,
+    ParamRule, RecoverySettings, RequiredClaims, RetentionLimits, RoomTemplate,
+    SharedSessionSettings, SnapshotQuery, SortField, StoredList,
 };
 
 /// Minimum time between two values of a conflated room whose channel sets no `interval`, including
@@ -70,6 +70,7 @@ pub(super) fn built_in_channels() -> BTreeMap<String, Channel> {
         chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
         max_len: 32,
         converts_to_uppercase: true,
+        claim: None,
     };
     let watchlist = Channel {
         interval: DEFAULT_CONFLATION_INTERVAL,
@@ -91,6 +92,10 @@ fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
         retention: RetentionLimits::default(),
         params: BTreeMap::new(),
         presence: false,
+        presence_claims: Vec::new(),
+        require: RequiredClaims::default(),
+        guests: false,
+        client_events: Vec::new(),
         namespace: MAIN_NAMESPACE.into(),
         snapshot: None,
         stored: None,

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hyper::header::HeaderName;
+
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
 use super::problem::ProblemCollector;
@@ -34,6 +36,10 @@ settings! {
         secret: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
         /// File that contains the signing secret.
         secret_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Whether "connect" events include the client's `auth` object and its claims.
+        include_auth: bool = false, BOOLEAN_TYPE;
+        /// Headers of the client's first request that "connect" events include.
+        include_headers: Vec<HeaderName> = Vec::new(), HEADER_NAME_LIST_TYPE;
         /// Whether a client's events are sent one at a time, each after the response to the
         /// previous one.
         ordered: bool = true, BOOLEAN_TYPE;

@@ -16,8 +16,9 @@ use super::defaults::host_name;
 use super::source::RawSetting;
 use super::value_type::{self, InvalidValue, ValueCategory};
 use super::{
-    AdminUiMode, AllowedOrigin, AuthMode, ChangeStreamSettings, ClientIpHeader, ClusterKeySource,
-    Config, EnabledTransports, LogFormat, RedactedUrl, Secret,
+    AdminUiMode, AllowedOrigin, AuthMode, ChangeStreamSettings, CharSet, ClientIpHeader,
+    ClusterKeySource, Config, EnabledTransports, ForwardAuthSettings, JwtSettings, LogFormat,
+    RedactedUrl, Secret,
 };
 
 const KIB: usize = 1024;
@@ -306,10 +307,11 @@ settings! {
 
     /// Client authentication.
     auth: AuthSettings {
-        /// How clients are authenticated. "session": every client needs a valid session. "backend":
-        /// the linked Socket.IO server authenticates clients of linked namespaces, and other
-        /// namespaces need a session. "auto": "backend" if no [[namespaces]] are configured,
-        /// otherwise "session". "none": no authentication, so any client can claim to be any user.
+        /// How clients are authenticated. "session": every client needs a login, which is a session
+        /// or one of [auth.jwt] and [auth.forward]. "backend": the linked Socket.IO server
+        /// authenticates clients of linked namespaces, and other namespaces need a login. "auto":
+        /// "backend" if neither [[namespaces]] nor those tables are configured, otherwise
+        /// "session". "none": no authentication, so any client can claim to be any user.
         mode: AuthMode = AuthMode::Auto, AUTH_MODE_TYPE;
         /// Name of the cookie that holds the signed session id. The default matches
         /// express-session.
@@ -325,6 +327,16 @@ settings! {
         /// An API key with all scopes, in addition to those created with `tidings key`. Prefer the
         /// environment variable TIDINGS_API_KEY to writing it in this file.
         api_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
+        /// Characters that user ids may have; other users cannot connect. If ids have no "-", for
+        /// example, a client's value may have one in the rooms "inbox:{user}-{folder}".
+        user_id_chars: CharSet = CharSet::parse(CharSet::ANY_TEXT_SPEC).expect("the default character set is valid"), CHARACTER_SET_TYPE;
+        /// Maximum length of a user id, in characters. Values above 128 have no effect.
+        user_id_max: usize = 128, POSITIVE_INTEGER_TYPE;
+    } and {
+        /// Issuers whose tokens are accepted.
+        jwt: Vec<JwtSettings> = Vec::new();
+        /// The application's URL that checks other logins.
+        forward: Option<ForwardAuthSettings> = None;
     }
 
     /// Rate and size limits.
@@ -335,6 +347,11 @@ settings! {
         /// that a channel handles. A faster client is throttled by backpressure; no event is
         /// dropped.
         events_per_second_per_socket: u32 = 0, LIMIT_OR_UNLIMITED_TYPE;
+        /// Maximum events per minute that a user sends to other clients (a channel's
+        /// client_events). They do not count towards events_per_minute_per_user.
+        client_events_per_minute_per_user: u32 = 3_000, LIMIT_OR_UNLIMITED_TYPE;
+        /// Maximum size of the data of such an event.
+        client_event_payload: usize = 10_000, BYTE_SIZE_TYPE;
         /// Maximum new connections per minute from one IP address (for IPv6, one /64 network).
         /// Clients that recover a session are not counted. "auto" means 10, or no limit if
         /// Socket.IO servers are linked, because many clients may share an address.

@@ -21,7 +21,9 @@
 //! | `stored` | per-user subscription lists in MongoDB |
 //! | `streams` | MongoDB change streams that become events |
 //! | `hooks` | webhooks |
-//! | `room`, `param`, `origin`, `secret`, `key_source`, `url` | validated value types |
+//! | `logins` | tokens, and logins that the application checks |
+//! | `room_access` | PURE: who may be in a room |
+//! | `claim_rules`, `room`, `param`, `origin`, `secret`, `key_source`, `url` | validated value types |
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,17 +39,20 @@ use tidings_cluster::address::HostPort;
 mod annotate;
 mod channels;
 mod check;
+mod claim_rules;
 mod client_ip;
 mod defaults;
 mod hooks;
 mod key_source;
 mod keys;
 mod load;
+mod logins;
 mod origin;
 mod param;
 mod problem;
 mod reload;
 mod room;
+mod room_access;
 mod secret;
 mod snapshot;
 mod source;
@@ -59,6 +64,7 @@ mod value_type;
 mod warnings;
 
 pub use annotate::render_annotated_default_config;
+pub use claim_rules::RequiredClaims;
 pub use client_ip::ClientIpHeader;
 pub use hooks::Hook;
 pub use key_source::ClusterKeySource;
@@ -68,11 +74,13 @@ pub use keys::{
     MongoDbSettings, NodeSettings, RecoverySettings, SharedSessionSettings,
 };
 pub use load::{CONFIG_FILE_VAR, find_data_dir, process_env_vars};
+pub use logins::{ForwardAuthSettings, JwtSettings};
 pub use origin::AllowedOrigin;
 pub use param::{CharSet, CharSetError, ParamRule};
 pub use problem::{ConfigError, SettingProblem};
 pub use reload::ReloadPlan;
 pub use room::{RoomTemplate, RoomTemplateError, USER_TEMPLATE_VARIABLE};
+pub use room_access::{Applicant, is_room_permitted};
 pub use secret::Secret;
 pub use snapshot::{FilterCondition, FilterValue, SnapshotQuery, SortField};
 pub use source::SettingSource;
@@ -163,7 +171,7 @@ const LENIENT_BASE64_DECODER: GeneralPurpose = GeneralPurpose::new(
 /// Authentication mode for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthMode {
-    /// `Backend` if no namespaces are configured, otherwise `Session`.
+    /// `Backend` if neither namespaces nor external logins are configured, otherwise `Session`.
     Auto,
     /// Every client needs a valid session.
     Session,
@@ -171,6 +179,17 @@ pub enum AuthMode {
     None,
     /// The linked server authenticates clients of linked namespaces; others need a valid session.
     Backend,
+}
+
+impl AuthSettings {
+    /// Returns the rule that the ids of users must meet.
+    pub fn user_id_rule(&self) -> ParamRule {
+        ParamRule {
+            chars: self.user_id_chars.clone(),
+            max_len: self.user_id_max,
+            ..ParamRule::default()
+        }
+    }
 }
 
 impl LimitSettings {
@@ -289,6 +308,14 @@ pub struct Channel {
     pub params: BTreeMap<String, ParamRule>,
     /// Whether room members are notified when users join and leave.
     pub presence: bool,
+    /// Claims of each user that presence events include.
+    pub presence_claims: Vec<String>,
+    /// Claims that a subscriber must have.
+    pub require: RequiredClaims,
+    /// Whether clients without a login may subscribe.
+    pub guests: bool,
+    /// Events that members may send to each other.
+    pub client_events: Vec<String>,
     /// The namespace in which the channel is offered.
     pub namespace: String,
     /// MongoDB query whose result is returned with the subscription.
@@ -326,7 +353,7 @@ impl Config {
     pub fn is_auth_left_to_linked_server(&self) -> bool {
         match self.auth.mode {
             AuthMode::Backend => true,
-            AuthMode::Auto => !self.has_explicit_namespaces,
+            AuthMode::Auto => !self.has_explicit_namespaces && !self.auth.has_external_logins(),
             AuthMode::Session | AuthMode::None => false,
         }
     }

@@ -10,7 +10,7 @@ use super::keys::ConfigKey;
 use super::problem::{ConfigError, ProblemCollector, SettingProblem, unknown_key_message};
 use super::source::{RawSetting, SettingSource};
 use super::value_type::ValueCategory;
-use super::{Config, RedactedUrl, check, defaults};
+use super::{Config, JwtSettings, RedactedUrl, check, defaults};
 
 mod credentials;
 mod env;
@@ -189,6 +189,22 @@ impl ConfigLoader {
             uses_default_channels: true,
             problems: ProblemCollector::default(),
         }
+    }
+
+    /// Applies a setting from outside the file to the first `[auth.jwt]` table, which is added if
+    /// there is none.
+    fn apply_first_issuer_setting(&mut self, location: SettingLocation<'_>, raw: RawSetting<'_>) {
+        let issuers = &mut self.config.auth.jwt;
+        if issuers.is_empty() {
+            issuers.push(JwtSettings::default());
+        }
+        parse_and_assign_setting(
+            &mut issuers[0],
+            JwtSettings::KEYS,
+            location,
+            raw,
+            &mut self.problems,
+        );
     }
 
     /// Fills in derived values and validates the configuration as a whole.

@@ -17,9 +17,16 @@ pub struct ParamRule {
     pub max_len: usize,
     /// Whether the value is upper-cased before validation.
     pub converts_to_uppercase: bool,
+    /// The claim that lists the allowed values, in place of the other rules.
+    pub claim: Option<String>,
 }
 
 impl ParamRule {
+    /// Returns whether `value` has the allowed characters and length.
+    pub fn allows(&self, value: &str) -> bool {
+        value.chars().nth(self.max_len).is_none() && value.chars().all(|c| self.chars.contains(c))
+    }
+
     /// Returns the normalized form of a client's value, or `None` if the rule rejects it.
     pub fn normalize_if_valid(&self, raw: &str) -> Option<String> {
         if raw.is_empty() || raw.chars().nth(self.max_len).is_some() {
@@ -30,10 +37,7 @@ impl ParamRule {
             true if self.chars.is_ascii() => raw.to_ascii_uppercase(),
             true => raw.to_uppercase(),
         };
-        value
-            .chars()
-            .all(|c| self.chars.contains(c))
-            .then_some(value)
+        self.allows(&value).then_some(value)
     }
 }
 
@@ -44,6 +48,7 @@ impl Default for ParamRule {
                 .expect("the default character set is valid"),
             max_len: DEFAULT_MAX_PARAM_CHARS,
             converts_to_uppercase: false,
+            claim: None,
         }
     }
 }
@@ -163,6 +168,7 @@ mod tests {
     #[test]
     fn param_rule_enforces_length_and_allowed_characters() {
         let symbol = ParamRule {
+            claim: None,
             chars: CharSet::parse("A-Z0-9.^=/:-").unwrap(),
             max_len: 5,
             converts_to_uppercase: true,
@@ -185,6 +191,7 @@ mod tests {
         for chars in [CharSet::ANY_TEXT_SPEC, " -\u{10ffff}"] {
             let chars = CharSet::parse(chars).unwrap();
             let param = ParamRule {
+                claim: None,
                 chars,
                 max_len: 7,
                 converts_to_uppercase: false,

@@ -130,6 +130,12 @@ fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     if one.mongodb.streams != other.mongodb.streams {
         names.push("mongodb.streams".to_owned());
     }
+    if one.auth.jwt != other.auth.jwt {
+        names.push("auth.jwt".to_owned());
+    }
+    if one.auth.forward != other.auth.forward {
+        names.push("auth.forward".to_owned());
+    }
     if one.hooks != other.hooks {
         names.push("hooks".to_owned());
     }

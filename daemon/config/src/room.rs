@@ -6,6 +6,10 @@ use std::fmt;
 /// Template variable for the session's user. All other variables are supplied by the client.
 pub const USER_TEMPLATE_VARIABLE: &str = "user";
 
+/// Bound on the work of splitting one room name, whose values a client chooses. Three UUIDs that
+/// are joined by hyphens take about 350 steps.
+const MAX_SPLIT_STEPS: usize = 1000;
+
 /// A room name with variables. A variable matches any non-empty string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RoomTemplate {
@@ -101,6 +105,28 @@ impl RoomTemplate {
         segments_match_room_name(&self.segments, room)
     }
 
+    /// Returns every way to read `room` as an expansion of this template, each as the values of the
+    /// variables in order. Returns `None` if there are too many to try.
+    pub(super) fn split_values<'r>(&self, room: &'r str) -> Option<Vec<Vec<&'r str>>> {
+        let mut search = SplitSearch {
+            remaining_steps: MAX_SPLIT_STEPS,
+            values: Vec::new(),
+            found: Vec::new(),
+        };
+        search.visit(&self.segments, room)?;
+        Some(search.found)
+    }
+
+    /// Returns whether two templates differ only in the names of their variables.
+    pub(super) fn has_same_shape(&self, other: &Self) -> bool {
+        let is_alike = |pair: (&TemplateSegment, &TemplateSegment)| match pair {
+            (TemplateSegment::Variable(_), TemplateSegment::Variable(_)) => true,
+            (one, other) => one == other,
+        };
+        self.segments.len() == other.segments.len()
+            && self.segments.iter().zip(&other.segments).all(is_alike)
+    }
+
     /// Returns the variable names in order.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         self.segments.iter().filter_map(|segment| match segment {
@@ -148,6 +174,42 @@ impl fmt::Display for RoomTemplate {
 impl fmt::Debug for RoomTemplate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RoomTemplate({})", self.source_text)
+    }
+}
+
+/// A depth-first search for the ways to split a room name into a template's values.
+struct SplitSearch<'r> {
+    remaining_steps: usize,
+    values: Vec<&'r str>,
+    found: Vec<Vec<&'r str>>,
+}
+
+impl<'r> SplitSearch<'r> {
+    /// Matches `segments` against `rest`. Returns `None` once the steps are used up.
+    fn visit(&mut self, segments: &[TemplateSegment], rest: &'r str) -> Option<()> {
+        self.remaining_steps = self.remaining_steps.checked_sub(1)?;
+        match segments {
+            [] if rest.is_empty() => self.found.push(self.values.clone()),
+            [] => {}
+            [TemplateSegment::Text(text), segments @ ..] => {
+                if let Some(rest) = rest.strip_prefix(text.as_str()) {
+                    self.visit(segments, rest)?;
+                }
+            }
+            [TemplateSegment::Variable(_), segments @ ..] => {
+                let can_end_at = |at: &usize| match segments {
+                    [TemplateSegment::Text(text), ..] => rest[*at..].starts_with(text.as_str()),
+                    _ => *at == rest.len(),
+                };
+                let ends = rest.char_indices().map(|(at, c)| at + c.len_utf8());
+                for end in ends.filter(can_end_at) {
+                    self.values.push(&rest[..end]);
+                    self.visit(segments, &rest[end..])?;
+                    self.values.pop();
+                }
+            }
+        }
+        Some(())
     }
 }
 

@@ -17,13 +17,10 @@ pub fn summarize_config(config: &Config) -> String {
     out.write_section("node", &describe_node(config));
     out.write_section("public", &describe_public_listener(config));
     out.write_section("private", &describe_private_listener(config));
-    out.write_section(
-        "clients",
-        &[
-            describe_authentication(config),
-            describe_origins_and_proxies(config),
-        ],
-    );
+    let mut clients = vec![describe_authentication(config)];
+    clients.extend(super::logins::describe_logins(config));
+    clients.push(describe_origins_and_proxies(config));
+    out.write_section("clients", &clients);
     out.write_section("limits", &describe_limits(config));
     out.write_section("connections", &describe_engine_io(config));
     out.write_section("namespaces", &describe_namespaces(config));
@@ -315,9 +312,32 @@ fn describe_channels(config: &Config) -> Vec<String> {
         .iter()
         .flat_map(|(name, channel)| {
             let data = describe_channel_queries(name, channel).into_iter();
-            std::iter::once(describe_channel(name, channel)).chain(data)
+            let access = describe_channel_access(channel);
+            std::iter::once(describe_channel(name, channel))
+                .chain(access)
+                .chain(data)
         })
         .collect()
+}
+
+/// Describes who may subscribe to a channel, and what its members may send.
+fn describe_channel_access(channel: &Channel) -> Vec<String> {
+    let mut lines = Vec::new();
+    if channel.guests {
+        lines.push("  open to guests without a login".to_owned());
+    }
+    if !channel.require.is_empty() {
+        lines.push(format!("  requires the claims {}", channel.require));
+    }
+    for (variable, rule) in &channel.params {
+        let claim = rule.claim.iter();
+        lines.extend(claim.map(|claim| format!("  {variable} must be in the claim {claim}")));
+    }
+    if !channel.client_events.is_empty() {
+        let events = comma_separated(&channel.client_events);
+        lines.push(format!("  members may send each other {events}"));
+    }
+    lines
 }
 
 /// Describes the MongoDB snapshot and stored list of a channel.

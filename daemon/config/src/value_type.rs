@@ -3,6 +3,7 @@
 //! | module | value types |
 //! |---|---|
 //! | `channel` | channels, rooms and events |
+//! | `login` | claims, tokens and forwarded logins |
 //! | `mongo` | MongoDB connection strings, collections and fields |
 //! | `web` | addresses, URLs and HTTP names |
 //! | `units` | parsing and formatting of durations and sizes |
@@ -51,13 +52,19 @@ macro_rules! optional_value_type {
 }
 
 mod channel;
+mod login;
 mod mongo;
 pub(super) mod units;
 mod web;
 
 pub(super) use channel::{
-    CASE_CONVERSION_TYPE, CHARACTER_SET_TYPE, DELIVERY_CLASS_TYPE, EVENT_NAME_TYPE,
-    EVENT_PATTERN_LIST_TYPE, NAMESPACE_NAME_TYPE, ROOM_TEMPLATE_LIST_TYPE,
+    CASE_CONVERSION_TYPE, CHARACTER_SET_TYPE, CLIENT_EVENT_LIST_TYPE, DELIVERY_CLASS_TYPE,
+    EVENT_NAME_TYPE, EVENT_PATTERN_LIST_TYPE, NAMESPACE_NAME_TYPE, ROOM_TEMPLATE_LIST_TYPE,
+};
+pub(super) use login::{
+    ALGORITHM_LIST_TYPE, CLAIM_NAME_LIST_TYPE, CLAIM_NAME_TYPE, COOKIE_NAME_LIST_TYPE,
+    HEADER_NAME_LIST_TYPE, HEADER_TABLE_TYPE, OPTIONAL_COOKIE_NAME_TYPE, OPTIONAL_TEXT_TYPE,
+    OPTIONAL_URL_TYPE, PUBLIC_KEY_TYPE, REQUIRED_CLAIMS_TYPE, TEXT_OR_LIST_TYPE,
 };
 pub(super) use mongo::{
     CHANGE_OPERATION_LIST_TYPE, COLLECTION_NAME_TYPE, DATABASE_NAME_TYPE, DOCUMENT_FIELD_LIST_TYPE,

@@ -56,6 +56,8 @@ impl Config {
              event payloads",
         );
         warnings.extend(super::hooks::unreachable_event_warnings(self));
+        warnings.extend(super::logins::login_warnings(self));
+        warnings.extend(super::room_access::unusable_room_warnings(self));
         warnings
     }
 

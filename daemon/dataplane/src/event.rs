@@ -87,11 +87,27 @@ pub struct EmitRequest {
     pub local_only: bool,
 }
 
+impl EmitRequest {
+    /// Makes the emit one that is never stored, and is dropped rather than overflow an outbox.
+    /// Unlike a volatile one, it waits for a client that is briefly busy.
+    pub fn into_best_effort(mut self) -> Self {
+        self.volatile = true;
+        self.excluded_rooms.push(BEST_EFFORT_MARKER.to_owned());
+        self
+    }
+}
+
+/// An exclusion that names no socket. It passes unchanged through peers of any version.
+pub(crate) const BEST_EFFORT_MARKER: &str = "\u{1}\u{1}emit:best-effort";
+
 /// Delivery mode of an emit.
 #[derive(Clone, Debug)]
 pub(crate) enum DeliveryMode {
     Live,
+    /// Dropped for a client that is not writable, such as one between two polls.
     Volatile,
+    /// Dropped only for a client whose outbox is full.
+    BestEffort,
     /// Delivers only the newest value of each room. `value_seq` orders the room's values on this
     /// node.
     Conflated {

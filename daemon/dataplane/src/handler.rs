@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::{
+    claims::Claims,
     event::{EmitRequest, Event, RoomClass},
+    login::{JoinLog, Login},
     protocol::{
         self,
         engine::RawMessage,
@@ -48,6 +50,23 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns the part of a user's claims that a room's presence events include.
+    fn presence_claims(&self, _namespace: &str, _room: &str, _claims: &Claims) -> Claims {
+        Claims::default()
+    }
+
+    /// Returns whether a client's own login entitles it to a room. A socket that was entitled when
+    /// it joined does not recover the room once it no longer is.
+    fn is_room_permitted(
+        &self,
+        _namespace: &str,
+        _user: Option<&str>,
+        _login: Option<&Login>,
+        _room: &str,
+    ) -> bool {
+        true
+    }
+
     /// Authenticates a client and decides whether it may join a namespace.
     fn authorize_connect(
         &self,
@@ -75,6 +94,12 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Called when a client has joined a namespace. The CONNECT reply precedes any effects
     /// requested here.
     fn on_connected(&self, _socket: &mut SocketContext<'_>) {}
+
+    /// Called when the session of a socket has got other claims.
+    fn on_claims_changed(&self, _socket: &mut SocketContext<'_>) {}
+
+    /// Called when a socket's login is due to be checked again.
+    fn on_login_recheck_due(&self, _socket: &mut SocketContext<'_>) {}
 
     /// Called when a client emits an event.
     fn on_client_event(&self, socket: &mut SocketContext<'_>, event: ClientEvent<'_>);
@@ -121,6 +146,11 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns the lower-case names of the headers to retain in [`Handshake::auth_headers`].
+    fn auth_header_names(&self) -> &[String] {
+        &[]
+    }
+
     /// Returns whether to retain CONNECT payloads for [`SocketView::auth_payload`].
     fn keeps_auth_payload(&self) -> bool {
         self.keeps_handshake()
@@ -146,6 +176,9 @@ pub struct Handshake {
     pub accepts_unlimited_poll_packets: bool,
     /// The request's `Cookie` headers, unless its origin may not use them.
     pub cookie: Option<String>,
+    /// The headers that the handler authenticates with.
+    #[serde(skip)]
+    pub auth_headers: Box<[(String, String)]>,
     /// Whether the client's origin is unchecked, so that only a linked server may admit it.
     #[serde(skip)]
     pub is_limited_to_linked_namespaces: bool,
@@ -178,6 +211,8 @@ pub struct AdmittedClient {
     pub session_id: Option<Arc<str>>,
     /// Expiry of the session, in Unix milliseconds.
     pub session_expires_at_ms: Option<u64>,
+    /// The claims and lifetime of the login. A guest has no `user`.
+    pub login: Option<Box<Login>>,
     /// Rooms to join immediately.
     pub initial_rooms: Vec<Arc<str>>,
 }
@@ -218,6 +253,10 @@ pub struct SocketView<'a> {
     pub user: Option<&'a Arc<str>>,
     /// The login session, if any.
     pub session_id: Option<&'a Arc<str>>,
+    /// The claims and lifetime of the login.
+    pub login: Option<&'a Login>,
+    /// When and how the socket joined its rooms.
+    pub join_log: &'a JoinLog,
     /// Whether the socket was recovered and gets the events that it missed.
     pub was_recovered: bool,
     /// The CONNECT payload, if the handler retains it.
@@ -274,6 +313,8 @@ pub enum Effect {
         /// Whether to close the whole connection too.
         close_connection: bool,
     },
+    /// Replaces the socket's login with a newer one of the same user.
+    RenewLogin(Box<Login>),
     /// Admits a client that awaits approval.
     AdmitClient,
     /// Permanently rejects a client that awaits approval.

@@ -18,6 +18,11 @@ pub fn generate_anonymous_user() -> Arc<str> {
     format!("{ANONYMOUS_USER_NAME}-{}", random::base62_string(12)).into()
 }
 
+/// Returns the user name of a guest. Like its socket's id, it is unchanged by a recovery.
+pub(crate) fn guest_user(socket_id: &str) -> Arc<str> {
+    format!("{ANONYMOUS_USER_NAME}-{socket_id}").into()
+}
+
 /// Returns whether `generate_anonymous_user` generated this name.
 pub(crate) fn is_anonymous(user: &str) -> bool {
     let rest = user.strip_prefix(ANONYMOUS_USER_NAME);

@@ -12,6 +12,7 @@ pub mod ids;
 pub mod limits;
 pub mod link;
 pub mod linked_servers;
+pub mod login;
 pub mod peers;
 pub mod recovery;
 pub mod relay;
@@ -20,5 +21,5 @@ pub mod shard;
 pub mod transport;
 
 // Lower layers, imported under the paths that the daemon uses for them.
-use tidings_common::{clock, histogram, locks, random, rejection_log, reloadable, utf8};
+use tidings_common::{claims, clock, histogram, locks, random, rejection_log, reloadable, utf8};
 use tidings_protocol as protocol;

@@ -34,6 +34,10 @@ const MAX_LOGIN_NAME_BYTES: usize = 512;
 pub struct LimitRules {
     /// Events per window from all sockets of one user.
     pub events_per_user: u32,
+    /// Events per window from one user to other clients.
+    pub client_events_per_user: u32,
+    /// Maximum size of the data of such an event.
+    pub client_event_bytes: usize,
     /// Engine.IO handshakes per window from one address.
     pub connections_per_ip: u32,
     /// Distinct rooms that one user's sockets may subscribe to.
@@ -76,6 +80,8 @@ tidings_common::named! {
         LoginsPerUser = "logins_per_minute_per_user",
         /// Connections per node.
         Connections = "connections",
+        /// Events to other clients per user.
+        ClientEvents = "client_events_per_minute_per_user",
     }
 
     /// Returns the limit's key in the `[limits]` table.
@@ -92,6 +98,7 @@ struct LimiterState {
     event_windows_by_user: SlidingWindowTable<Box<str>>,
     /// Counts rejected events, to distinguish abuse from a merely busy client.
     rejected_event_windows: SlidingWindowTable<Box<str>>,
+    client_event_windows_by_user: SlidingWindowTable<Box<str>>,
     handshake_windows_by_ip: SlidingWindowTable<IpPrefix>,
     login_windows_by_ip: SlidingWindowTable<IpPrefix>,
     login_windows_by_user: SlidingWindowTable<Box<str>>,
@@ -125,6 +132,7 @@ impl RateLimiter {
             rules: Reloadable::new(rules),
             event_windows_by_user: SlidingWindowTable::new(b'e', &sync_needed),
             rejected_event_windows: SlidingWindowTable::new(b'r', &sync_needed),
+            client_event_windows_by_user: SlidingWindowTable::new(b'c', &sync_needed),
             handshake_windows_by_ip: SlidingWindowTable::new(b'h', &sync_needed),
             login_windows_by_ip: SlidingWindowTable::new(b'i', &sync_needed),
             login_windows_by_user: SlidingWindowTable::new(b'u', &sync_needed),
@@ -171,6 +179,17 @@ impl RateLimiter {
                     retry_after,
                     is_abuse: inner.record_rejection_and_check_abuse(user, now_ms, threshold),
                 }
+            },
+        )
+    }
+
+    /// Counts one event of `user` to other clients.
+    pub fn try_count_client_event(&self, user: &str, now_ms: u64) -> Result<(), RetryAfter> {
+        let limit = self.0.rules.load().client_events_per_user;
+        try_count_request(&self.0.client_event_windows_by_user, user, now_ms, limit).inspect_err(
+            |_| {
+                self.record_rejection(LimitKind::ClientEvents);
+                log_rejection(Cause::ClientEventRate, || user.to_owned());
             },
         )
     }
@@ -351,13 +370,14 @@ impl LimiterState {
         of_kind.next().is_some_and(|table| act(table, name))
     }
 
-    fn window_tables(&self) -> [&dyn ErasedWindowTable; 5] {
+    fn window_tables(&self) -> [&dyn ErasedWindowTable; 6] {
         [
             &self.event_windows_by_user,
             &self.rejected_event_windows,
             &self.handshake_windows_by_ip,
             &self.login_windows_by_ip,
             &self.login_windows_by_user,
+            &self.client_event_windows_by_user,
         ]
     }
 }

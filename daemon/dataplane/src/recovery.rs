@@ -13,12 +13,14 @@
 //! | `socket_state` | a shard's recovery state for one socket |
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
+//! | `removals` | keeps a client from recovering what it was removed from while offline |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
 pub(crate) mod copies;
 pub mod event;
 pub mod reconnect_allowance;
 pub mod record;
+mod removals;
 pub mod service;
 pub(crate) mod socket_state;
 pub mod store_adapter;

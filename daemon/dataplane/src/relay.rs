@@ -14,6 +14,7 @@
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
 //! | `sessions` | looks up sessions that have not been replicated here yet |
 //! | `revocation` | ends sessions on all nodes |
+//! | `removals` | makes leaves and disconnects reach clients that are offline |
 //! | `proxied_request` | PURE: wire format of a proxied poll or POST |
 //! | `tunnel_header` | PURE: wire format of the header that opens a WebSocket tunnel |
 //! | `transport_options` | looks up the options of a connection on another node |
@@ -30,6 +31,7 @@ pub mod linked_servers;
 mod presence;
 mod proxied_request;
 mod query;
+mod removals;
 mod replication;
 mod revocation;
 mod rpc;

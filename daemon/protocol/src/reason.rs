@@ -55,6 +55,8 @@ tidings_common::named! {
         Unavailable = "unavailable",
         /// A newer connection replaced this one.
         Replaced = "replaced",
+        /// The client's token has expired, or its login could not be confirmed for too long.
+        LoginExpired = "login expired",
     }
 
     /// Returns Socket.IO's name for the reason, or our own if it has none.
@@ -69,6 +71,7 @@ impl Reason {
             Reason::SlowReader => (1013, "slow_reader"),
             Reason::RateLimited => (1013, "rate_limited"),
             Reason::Unavailable => (1013, "unavailable"),
+            Reason::LoginExpired => (1013, "login_expired"),
             Reason::Replaced => (1000, "replaced"),
             Reason::ParseError => (1002, "parse_error"),
             Reason::TransportError => (1002, "transport_error"),

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     admin_events::build_event,
     app::cookie::CookieKeyring,
+    claims::Claims,
     clock::now_ms,
     config::Config,
     event::RoomClass,
@@ -20,6 +21,7 @@ use crate::{
         Effect, NamespaceRules, SocketContext, SocketView,
     },
     limits::RateLimiter,
+    login::Login,
     protocol::{engine::RawMessage, reason::Reason},
     relay::ClusterRelay,
     reloadable::Reloadable,
@@ -160,6 +162,33 @@ impl ApplicationHandler for AdminUiHandler {
             true => None,
             false => self.inner_handler.try_authorize_connect(request),
         }
+    }
+
+    fn presence_claims(&self, namespace: &str, room: &str, claims: &Claims) -> Claims {
+        self.inner_handler.presence_claims(namespace, room, claims)
+    }
+
+    fn is_room_permitted(
+        &self,
+        namespace: &str,
+        user: Option<&str>,
+        login: Option<&Login>,
+        room: &str,
+    ) -> bool {
+        self.inner_handler
+            .is_room_permitted(namespace, user, login, room)
+    }
+
+    fn on_claims_changed(&self, context: &mut SocketContext<'_>) {
+        self.inner_handler.on_claims_changed(context);
+    }
+
+    fn on_login_recheck_due(&self, context: &mut SocketContext<'_>) {
+        self.inner_handler.on_login_recheck_due(context);
+    }
+
+    fn auth_header_names(&self) -> &[String] {
+        self.inner_handler.auth_header_names()
     }
 
     fn requires_connect_approval(&self, namespace: &str) -> bool {

@@ -196,6 +196,7 @@ impl OperatorAuth {
 /// Builds an admission that disconnects the socket when its token expires.
 fn admission_until_token_expiry(token: String, expires_ms: u64) -> AdmittedClient {
     AdmittedClient {
+        login: None,
         user: None,
         session_id: Some(token.into()),
         session_expires_at_ms: Some(expires_ms),

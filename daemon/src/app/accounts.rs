@@ -50,6 +50,9 @@ pub struct AccountOptions {
     pub api_key: Option<Secret>,
     /// Whether other nodes may hold copies of the sessions.
     pub is_clustered: bool,
+    /// Whether clients log in with tokens or through the application, which a logout must revoke
+    /// without knowing them.
+    pub has_external_logins: bool,
     /// Relay for notifying sockets and peers. `None` when the CLI opens the store without a node.
     pub cluster_relay: Option<Arc<ClusterRelay>>,
 }
@@ -112,6 +115,7 @@ struct AccountsShared {
     cookie_keyring: Reloadable<CookieKeyring>,
     session_ttl: Duration,
     is_clustered: bool,
+    has_external_logins: bool,
     cluster_relay: Option<Arc<ClusterRelay>>,
     /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
     /// revoked.
@@ -153,6 +157,7 @@ impl Accounts {
             cookie_keyring: Reloadable::new(keyring),
             session_ttl: options.session_ttl,
             is_clustered,
+            has_external_logins: options.has_external_logins,
             cluster_relay: options.cluster_relay,
             write_lock: Mutex::new(()),
         });
@@ -171,6 +176,11 @@ impl Accounts {
     /// Returns the accounts of the admin page.
     pub fn admins(&self) -> &AdminAccounts {
         &self.0.admins
+    }
+
+    /// Returns when a user was last logged out everywhere, in Unix milliseconds.
+    pub fn last_logout_ms(&self, user: &str) -> Option<u64> {
+        self.0.store.user_revoked_at_ms(user)
     }
 
     /// Returns the keyring that signs and verifies session cookies.

@@ -1,4 +1,4 @@
-//! Authenticates a socket at Socket.IO CONNECT.
+//! Checks the session that a client presents at Socket.IO CONNECT.
 //!
 //! A client presents `auth {sessionID, userId}`, or the session cookie from an `express-session`
 //! login or from `/auth/login`. `socket.io-client` does not reconnect after a CONNECT_ERROR, so
@@ -10,6 +10,7 @@ use super::{
     mongo_sessions::MongoSessionCache,
 };
 use crate::{
+    claims::Claims,
     cookies,
     ids::ANONYMOUS_USER_NAME,
     relay::{ClusterRelay, SessionLookupError},
@@ -39,6 +40,8 @@ pub struct Identity {
     pub user_id: Arc<str>,
     /// Session expiry in Unix milliseconds, or `u64::MAX` without a session.
     pub session_expires_at_ms: u64,
+    /// The session's claims.
+    pub claims: Claims,
 }
 
 /// Error from authenticating a client.
@@ -55,6 +58,9 @@ pub enum AuthError {
     /// The session lookup failed. The transport is closed, so that the client reconnects.
     #[error("sessions cannot be checked: {0}")]
     SessionLookupFailed(SessionLookupError),
+    /// An issuer's keys or the application cannot be reached. The cause has been logged.
+    #[error("the login cannot be checked now; try again")]
+    Unavailable,
 }
 
 /// Reason for a permanent rejection.
@@ -68,6 +74,16 @@ pub enum RejectionCode {
     ExpiredSession,
     /// The session belongs to another user.
     UserMismatch,
+    /// The token is malformed, has a wrong signature or lacks a claim.
+    InvalidToken,
+    /// The token has expired.
+    ExpiredToken,
+    /// The user has logged out since the token was issued.
+    RevokedToken,
+    /// The application does not accept the credentials.
+    Unauthorized,
+    /// The user's id is outside the configured rule.
+    InvalidUser,
 }
 
 /// Verifies client credentials. Cheap to clone.
@@ -346,6 +362,7 @@ fn validate_session(
         session_id: session.id.into(),
         user_id: session.user.into(),
         session_expires_at_ms: session.expires_ms,
+        claims: Claims::from_json(session.claims),
     })
 }
 
@@ -359,6 +376,7 @@ fn unverified_identity(credentials: &Credentials) -> Identity {
         session_id: "".into(),
         user_id: user.into(),
         session_expires_at_ms: u64::MAX,
+        claims: Claims::default(),
     }
 }
 
@@ -371,7 +389,7 @@ fn invalid_payload_error(prefix: &str) -> AuthError {
     rejection_error(RejectionCode::MissingCredentials, message)
 }
 
-fn rejection_error(code: RejectionCode, message: impl Into<String>) -> AuthError {
+pub(super) fn rejection_error(code: RejectionCode, message: impl Into<String>) -> AuthError {
     let message = message.into();
     AuthError::Rejected { code, message }
 }
@@ -389,6 +407,11 @@ impl RejectionCode {
             Self::InvalidSession => "invalid_session",
             Self::ExpiredSession => "expired_session",
             Self::UserMismatch => "user_mismatch",
+            Self::InvalidToken => "invalid_token",
+            Self::ExpiredToken => "expired_token",
+            Self::RevokedToken => "revoked_token",
+            Self::Unauthorized => "unauthorized",
+            Self::InvalidUser => "invalid_user",
         }
     }
 }

@@ -2,10 +2,13 @@
 //!
 //! `subscribe:<channel>` joins the channel's rooms and `unsubscribe:<channel>` leaves them. In a room
 //! template, `{user}` is the session's user. Any other variable `{x}` is a parameter that the client
-//! supplies as `x`, or as a list `xs`.
+//! supplies as `x`, or as a list `xs`, unless it comes from a claim.
 //!
 //! | module | contents |
 //! |---|---|
+//! | `access` | admits users and guests, and checks their rights to rooms |
+//! | `renewal` | renews the login of a connected socket |
+//! | `client_events` | relays events between the members of a room |
 //! | `params` | PURE: maps an event's argument to rooms |
 //! | `subscribe` | joins and leaves rooms |
 //! | `counted` | subscriptions counted against the per-user limit |
@@ -16,11 +19,14 @@
 //! | `pending` | subscriptions awaiting a hook's authorization |
 //! | `reply` | PURE: replies to clients |
 
+mod access;
+mod client_events;
 mod counted;
 mod hook_calls;
 mod linked;
 mod params;
 mod pending;
+mod renewal;
 mod reply;
 mod snapshot;
 mod stored;
@@ -31,30 +37,31 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use serde_json::{json, value::RawValue};
+use serde_json::value::RawValue;
 
 use counted::QuotaSubscriptions;
 pub use linked::LinkedNamespaces;
 use params::EventError;
 use pending::PendingSubscriptions;
-use reply::{error_event, error_reply, to_raw_json};
+use reply::{error_event, error_reply};
 pub use snapshot::SnapshotReader;
 use subscribe::EventOutcome;
 
-use super::auth::{AuthError, Authenticator, Identity};
+use super::logins::{AUTHORIZATION_HEADER, Logins};
 use crate::{
+    claims::Claims,
     clock::now_ms,
     config::{Channel, DeliveryClass},
     event::RoomClass,
     handler::{
         AdmittedClient, ApplicationHandler, BoxFuture, ClientEvent, ConnectError, ConnectRequest,
-        Effect, Handshake, NamespaceRules, SocketContext, SocketView,
+        Effect, NamespaceRules, SocketContext, SocketView,
     },
     hooks::Hooks,
-    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user},
+    ids::ANONYMOUS_USER_NAME,
     limits::RateLimiter,
+    login::Login,
     protocol::reason::Reason,
-    rejection_log::{self, Cause},
     reloadable::Reloadable,
 };
 
@@ -67,7 +74,9 @@ pub struct ChannelHandler {
     configured_namespaces: Arc<BTreeSet<String>>,
     /// Whether recoverable rooms keep a history.
     recovery_enabled: bool,
-    authenticator: Authenticator,
+    logins: Logins,
+    /// Names of the handshake headers that logins and connect hooks need.
+    auth_header_names: Arc<[String]>,
     limits: RateLimiter,
     quota_subscriptions: QuotaSubscriptions,
     snapshot_reader: Option<SnapshotReader>,
@@ -84,7 +93,7 @@ impl ChannelHandler {
     pub fn new(
         namespaces: impl IntoIterator<Item = String>,
         channels: Reloadable<BTreeMap<String, Channel>>,
-        authenticator: Authenticator,
+        logins: Logins,
         limits: RateLimiter,
         recovery_enabled: bool,
         snapshot_reader: Option<SnapshotReader>,
@@ -93,7 +102,13 @@ impl ChannelHandler {
             channels,
             configured_namespaces: Arc::new(namespaces.into_iter().collect()),
             recovery_enabled,
-            authenticator,
+            auth_header_names: Vec::from_iter(
+                logins
+                    .accepts_tokens()
+                    .then(|| AUTHORIZATION_HEADER.to_owned()),
+            )
+            .into(),
+            logins,
             limits,
             quota_subscriptions: QuotaSubscriptions::default(),
             snapshot_reader,
@@ -114,7 +129,13 @@ impl ChannelHandler {
 
     /// Sets the application's hooks.
     pub fn with_hooks(self, hooks: Hooks) -> Self {
-        Self { hooks, ..self }
+        let names = self.auth_header_names.iter().cloned();
+        let names: BTreeSet<_> = names.chain(hooks.included_header_names()).collect();
+        Self {
+            hooks,
+            auth_header_names: names.into_iter().collect(),
+            ..self
+        }
     }
 
     /// Returns whether `channel` is available in `namespace`. The built-in channels are withdrawn
@@ -150,11 +171,32 @@ impl ChannelHandler {
                 close_connection: false,
             });
         }
-        let message = format!("too many events, try again in {seconds} s");
-        Err(EventError {
-            retry_after_secs: Some(seconds),
-            ..EventError::new("rate_limited", message)
-        })
+        Err(EventError::rate_limited(seconds))
+    }
+
+    /// Passes a client's event to whatever handles it.
+    fn dispatch_event(
+        &self,
+        context: &mut SocketContext<'_>,
+        event: &ClientEvent<'_>,
+    ) -> Result<EventOutcome, EventError> {
+        let (namespace, name) = (context.socket.namespace, &*event.event.name);
+        if self.is_client_event(namespace, name) {
+            return self.relay_client_event(context, event);
+        }
+        self.check_rate_limit(context)?;
+        if self.is_channel_event(namespace, name) {
+            self.handle_channel_event(context, event)
+        } else if context.socket.login.is_some_and(Login::is_guest) {
+            // A hook may rely on its events being from users.
+            Err(access::login_required_error())
+        } else if self.is_refresh_event(namespace, name) {
+            self.refresh_token(context, event)
+        } else if self.forward_to_hook(context, event)? {
+            Ok(EventOutcome::Deferred)
+        } else {
+            self.handle_channel_event(context, event)
+        }
     }
 }
 
@@ -198,6 +240,20 @@ impl ApplicationHandler for ChannelHandler {
         with_presence.any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
+    fn presence_claims(&self, namespace: &str, room: &str, claims: &Claims) -> Claims {
+        self.select_presence_claims(namespace, room, claims)
+    }
+
+    fn is_room_permitted(
+        &self,
+        namespace: &str,
+        user: Option<&str>,
+        login: Option<&Login>,
+        room: &str,
+    ) -> bool {
+        self.permits(namespace, user, login, room)
+    }
+
     fn authorize_connect(
         &self,
         request: ConnectRequest,
@@ -208,16 +264,8 @@ impl ApplicationHandler for ChannelHandler {
         {
             return Box::pin(std::future::ready(Ok(admission)));
         }
-        let authenticator = self.authenticator.clone();
-        Box::pin(async move {
-            let auth = request.auth_payload.as_deref().map(RawValue::get);
-            let cookie = request.handshake.cookie.clone();
-            let login = authenticator
-                .authenticate(auth, cookie, now_ms())
-                .await
-                .map_err(|it| to_connect_error(it, &request.handshake))?;
-            Ok(admission_for_identity(login))
-        })
+        let this = self.clone();
+        Box::pin(async move { this.admit(&request, this.logins.authenticate(&request).await) })
     }
 
     fn try_authorize_connect(
@@ -230,13 +278,7 @@ impl ApplicationHandler for ChannelHandler {
         {
             return Some(Ok(admission));
         }
-        let auth = request.auth_payload.as_deref().map(RawValue::get);
-        let cookie = request.handshake.cookie.as_deref();
-        let result = self
-            .authenticator
-            .authenticate_from_cache(auth, cookie, now_ms())?;
-        let refused = |it| to_connect_error(it, &request.handshake);
-        Some(result.map(admission_for_identity).map_err(refused))
+        Some(self.admit(request, self.logins.try_authenticate(request)?))
     }
 
     fn requires_connect_approval(&self, namespace: &str) -> bool {
@@ -274,18 +316,7 @@ impl ApplicationHandler for ChannelHandler {
     }
 
     fn on_client_event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
-        let result = match self.check_rate_limit(context) {
-            Ok(()) => match self.is_channel_event(context.socket.namespace, &event.event.name) {
-                true => self.handle_channel_event(context, &event),
-                false => match self.forward_to_hook(context, &event) {
-                    Ok(true) => Ok(EventOutcome::Deferred),
-                    Ok(false) => self.handle_channel_event(context, &event),
-                    Err(failure) => Err(failure),
-                },
-            },
-            Err(failure) => Err(failure),
-        };
-        match (result, event.ack_id) {
+        match (self.dispatch_event(context, &event), event.ack_id) {
             (Ok(EventOutcome::Reply(reply)), Some(id)) => context.ack(id, reply),
             (Ok(_), _) => {}
             (Err(failure), Some(id)) => {
@@ -301,6 +332,8 @@ impl ApplicationHandler for ChannelHandler {
 
     fn intercepts_linked_event(&self, namespace: &str, event: &str) -> bool {
         self.is_channel_event(namespace, event)
+            || self.is_client_event(namespace, event)
+            || self.is_refresh_event(namespace, event)
     }
 
     fn has_linked_namespaces(&self) -> bool {
@@ -314,6 +347,22 @@ impl ApplicationHandler for ChannelHandler {
 
     fn keeps_handshake(&self) -> bool {
         self.linked_namespaces.has_linked_namespace()
+    }
+
+    fn keeps_auth_payload(&self) -> bool {
+        self.keeps_handshake() || self.hooks.includes_auth()
+    }
+
+    fn auth_header_names(&self) -> &[String] {
+        &self.auth_header_names
+    }
+
+    fn on_claims_changed(&self, context: &mut SocketContext<'_>) {
+        self.leave_forbidden_rooms(context);
+    }
+
+    fn on_login_recheck_due(&self, context: &mut SocketContext<'_>) {
+        self.recheck_login(context);
     }
 
     fn on_event_from_peer(&self, event: &str, args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
@@ -334,40 +383,4 @@ impl ApplicationHandler for ChannelHandler {
 /// Returns the room that all of a user's sockets join.
 pub fn user_room_name(user: &str) -> Arc<str> {
     format!("user:{user}").into()
-}
-
-/// Builds the admission for an authenticated client.
-fn admission_for_identity(login: Identity) -> AdmittedClient {
-    let has_session = !login.session_id.is_empty();
-    let user: Arc<str> = match &*login.user_id {
-        // Give each anonymous client its own id, so that they do not share limits.
-        ANONYMOUS_USER_NAME if !has_session => generate_anonymous_user(),
-        _ => login.user_id,
-    };
-    AdmittedClient {
-        initial_rooms: vec![user_room_name(&user)],
-        user: Some(user),
-        session_id: has_session.then_some(login.session_id),
-        session_expires_at_ms: has_session.then_some(login.session_expires_at_ms),
-    }
-}
-
-/// Converts an authentication error for the protocol. Also logs it, since pages often hide it.
-fn to_connect_error(error: AuthError, client: &Handshake) -> ConnectError {
-    match error {
-        AuthError::Rejected { code, message } => {
-            let code = code.as_str();
-            let example = || format!("{code}: {message}, from {}", client.ip);
-            rejection_log::log_rejection(Cause::InvalidSession, example);
-            let data = json!({ "code": code });
-            ConnectError::Permanent {
-                message,
-                data: Some(to_raw_json(&data)),
-            }
-        }
-        AuthError::SessionLookupFailed(error) => {
-            tracing::warn!(%error, "failed to look up a session");
-            ConnectError::Transient(Reason::Unavailable)
-        }
-    }
 }

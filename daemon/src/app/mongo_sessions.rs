@@ -321,6 +321,7 @@ fn to_cached_session(
 
 fn session_from_cached(row: &CachedMongoSession) -> Session {
     Session {
+        claims: None,
         id: row.session_id.clone(),
         user: row.user.clone(),
         created_ms: row.read_at_ms,

@@ -210,7 +210,7 @@ pub(super) fn query_node_and_format_response(
     ))
 }
 
-fn send_request_to_running_node(
+pub(super) fn send_request_to_running_node(
     target: &TargetNodeArgs,
     method: &'static str,
     path: &str,
@@ -338,7 +338,9 @@ pub(super) fn format_output(
     }
 }
 
-fn block_on<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T, AdminError> {
+pub(super) fn block_on<T>(
+    work: impl Future<Output = Result<T, AdminError>>,
+) -> Result<T, AdminError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

@@ -31,6 +31,7 @@ Clustering:
 
 Troubleshooting:
   tidings doctor                            check the node, its host and its dependencies
+  tidings token check < token.txt           explain why a client's JWT is rejected
 
 Backups:
   tidings backup tidings.backup             save users, keys, sessions and more, even while running
@@ -83,6 +84,9 @@ pub(super) enum Command {
     /// Manage the sessions that clients connect with
     #[command(subcommand)]
     Session(SessionCommand),
+    /// Inspect the tokens (JWT) that clients connect with
+    #[command(subcommand)]
+    Token(TokenCommand),
     /// Manage the API keys that backends use for the HTTP API
     #[command(subcommand)]
     Key(ApiKeyCommand),
@@ -112,6 +116,17 @@ pub(super) enum Command {
 pub(super) enum CertificateCommand {
     /// Make the running node request a new certificate now, for example after a key was leaked
     Renew(TargetNodeArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum TokenCommand {
+    /// Verify a token and explain the result; exits with an error if it is rejected
+    Check {
+        /// The token; if omitted, it is read from standard input and stays out of the shell's history
+        token: Option<String>,
+        #[command(flatten)]
+        target: TargetNodeArgs,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -154,6 +154,8 @@ pub(crate) fn rate_limit_rules(config: &Config) -> LimitRules {
     let limits = &config.limits;
     LimitRules {
         events_per_user: limits.events_per_minute_per_user,
+        client_events_per_user: limits.client_events_per_minute_per_user,
+        client_event_bytes: limits.client_event_payload,
         connections_per_ip: limits.effective_connections_per_ip(),
         subscriptions_per_user: limits.subscriptions_per_user,
         logins_per_ip: limits.logins_per_minute_per_ip,

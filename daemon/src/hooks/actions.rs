@@ -11,8 +11,9 @@ use super::{
 };
 use crate::{
     event::{EmitRequest, Event},
-    handler::{Effect, EffectSender},
+    handler::{Effect, EffectSender, SocketContext},
     hub::{LocalNode, order::EmitOrderTracker},
+    shard::target::{SocketAction, SocketSelector},
 };
 
 /// Maximum time to wait for a client's room joins to take effect.
@@ -43,19 +44,47 @@ impl ActionRunner {
                 (HookAction::JoinRooms(rooms), Some(sender)) => {
                     join_rooms_and_wait(sender, rooms).await
                 }
-                (HookAction::LeaveRooms(rooms), Some(sender)) => {
-                    let rooms = rooms.into_iter();
-                    let leave = rooms.map(|room| Effect::LeaveRoom(room.into()));
-                    sender.send(leave.collect()).await;
-                }
-                (HookAction::Disconnect(close_connection), Some(sender)) => {
-                    sender
-                        .send(vec![Effect::Disconnect { close_connection }])
-                        .await;
-                }
                 // The client has disconnected.
-                (_, None) => {}
+                (HookAction::JoinRooms(_), None) => {}
+                (HookAction::LeaveRooms(rooms), _) => {
+                    let leave = rooms
+                        .iter()
+                        .map(|room| Effect::LeaveRoom(room.as_str().into()));
+                    if !apply_if_connected(sender, leave.collect()).await {
+                        self.apply_to_absent_socket(hook, payload, SocketAction::Leave(rooms))
+                            .await;
+                    }
+                }
+                (HookAction::Disconnect(close), _) => {
+                    let effect = Effect::Disconnect {
+                        close_connection: close,
+                    };
+                    if !apply_if_connected(sender, vec![effect]).await {
+                        self.apply_to_absent_socket(
+                            hook,
+                            payload,
+                            SocketAction::Disconnect { close },
+                        )
+                        .await;
+                    }
+                }
             }
+        }
+    }
+
+    /// Applies an action to a socket that is offline, or has recovered on another connection.
+    async fn apply_to_absent_socket(
+        &self,
+        hook: &Hook,
+        payload: &HookPayload,
+        action: SocketAction,
+    ) {
+        let target = SocketSelector {
+            namespace: Some(payload.namespace.to_string()),
+            ..SocketSelector::for_socket(&payload.socket_id)
+        };
+        if let Some(relay) = hook.cluster_relay.get() {
+            relay.apply_socket_action(&self.0, target, action).await;
         }
     }
 
@@ -91,6 +120,20 @@ impl ActionRunner {
         };
         sent.map(drop).map_err(|error| error.to_string())
     }
+}
+
+/// Applies effects to a socket. Returns `false` if it is gone.
+async fn apply_if_connected(sender: Option<&EffectSender>, mut effects: Vec<Effect>) -> bool {
+    let Some(sender) = sender else {
+        return false;
+    };
+    let (reached_tx, reached_rx) = oneshot::channel();
+    let confirm = move |_: &mut SocketContext<'_>| {
+        let _ = reached_tx.send(());
+    };
+    effects.insert(0, Effect::RunCallback(Box::new(confirm)));
+    sender.send(effects).await;
+    reached_rx.await.is_ok()
 }
 
 /// Joins `rooms`, and waits until the client receives their events.

@@ -8,10 +8,7 @@ use std::{
     time::Instant,
 };
 
-use serde_json::{
-    json,
-    value::{RawValue, to_raw_value},
-};
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::{Notify, oneshot};
 
 use super::{
@@ -24,7 +21,7 @@ use super::{
     metrics::HookMetrics,
     queue::{self, HookEventQueue, QueueFull},
     response::HookResponse,
-    wire::HookPayload,
+    wire::{ConnectDetails, HookPayload},
 };
 use crate::{
     clock::now_ms,
@@ -147,6 +144,10 @@ impl Hook {
         })
     }
 
+    pub(super) fn settings(&self) -> &config::Hook {
+        &self.settings
+    }
+
     /// Returns the display name: the URL without secrets.
     pub(crate) fn name(&self) -> &str {
         &self.name
@@ -189,11 +190,7 @@ impl Hook {
     ) {
         let socket = &context.socket;
         let is_recovered = socket.was_recovered;
-        let details = json!({
-            "recovered": is_recovered,
-            "transport": socket.transport.name(),
-            "ip": socket.handshake.ip,
-        });
+        let details = ConnectDetails::new(socket, &self.settings);
         let request = HookRequest {
             event_name: CONNECT_EVENT_NAME.to_owned(),
             args: to_raw_value(&details).into_iter().collect(),

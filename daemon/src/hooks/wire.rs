@@ -1,12 +1,14 @@
 //! PURE: the body and signature of hook requests. See `docs/hooks.md` for the format.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::Serialize;
 use serde_json::value::RawValue;
 use sha2::Sha256;
+
+use crate::{config, handler::SocketView, login::Login};
 
 /// One event in the body of a hook request.
 #[derive(Debug, Serialize)]
@@ -31,6 +33,43 @@ pub(crate) struct HookPayload {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "others")]
     pub(crate) has_other_connections: Option<bool>,
+}
+
+/// The argument of a `connect` event. Credentials are included only if the hook asks for them.
+#[derive(Serialize)]
+pub(super) struct ConnectDetails<'a> {
+    recovered: bool,
+    transport: &'static str,
+    ip: IpAddr,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    guest: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claims: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<BTreeMap<&'a str, &'a str>>,
+}
+
+impl<'a> ConnectDetails<'a> {
+    pub(super) fn new(socket: &SocketView<'a>, hook: &config::Hook) -> Self {
+        let claims = socket
+            .login
+            .and_then(Login::claims)
+            .filter(|_| hook.include_auth);
+        let headers = socket.handshake.auth_headers.iter();
+        let headers = headers.map(|(name, value)| (name.as_str(), value.as_str()));
+        let included = headers.filter(|(name, _)| hook.include_headers.iter().any(|it| it == name));
+        Self {
+            recovered: socket.was_recovered,
+            transport: socket.transport.name(),
+            ip: socket.handshake.ip,
+            guest: socket.login.is_some_and(Login::is_guest),
+            auth: socket.auth_payload.filter(|_| hook.include_auth),
+            claims: claims.and_then(|claims| claims.as_json()),
+            headers: (!hook.include_headers.is_empty()).then(|| included.collect()),
+        }
+    }
 }
 
 /// Encodes the body of a request.

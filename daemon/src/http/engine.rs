@@ -530,9 +530,16 @@ fn build_handshake<B>(
     request: &Request<B>,
 ) -> Handshake {
     let headers = request.headers();
-    let keep_request = ctx.listener_state.node.client_handler.keeps_handshake();
+    let handler = &ctx.listener_state.node.client_handler;
+    let keep_request = handler.keeps_handshake();
+    let may_use_cookies = client.origin_access == OriginAccess::Full;
+    let cookie = cookies::join_cookie_headers(headers).filter(|_| may_use_cookies);
+    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let auth_header = |name: &String| match name.as_str() {
+        "cookie" => Some((name.clone(), cookie.clone()?)),
+        _ => Some((name.clone(), text(headers.get(name)?))),
+    };
     let header_pairs = || {
-        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         headers
             .iter()
             .map(|(name, value)| (name.to_string(), text(value)))
@@ -550,8 +557,12 @@ fn build_handshake<B>(
         secure: client.is_tls,
         reconnects_after_close_frame: client_reconnects_on_close_frame(headers),
         accepts_unlimited_poll_packets: client_accepts_unlimited_packets(headers),
-        cookie: cookies::join_cookie_headers(headers)
-            .filter(|_| client.origin_access == OriginAccess::Full),
+        auth_headers: handler
+            .auth_header_names()
+            .iter()
+            .filter_map(auth_header)
+            .collect(),
+        cookie,
         is_limited_to_linked_namespaces: client.origin_access == OriginAccess::LinkedNamespacesOnly,
         accepts_recovery: query.wants_state_recovery,
         url: keep_request.then(|| request.uri().to_string()),

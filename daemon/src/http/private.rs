@@ -75,6 +75,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{body_budget::BodyMemoryBudget, public_state::AccessPolicy};
+use crate::app::logins::Logins;
 use crate::{
     app::{
         accounts::Accounts,
@@ -126,6 +127,8 @@ pub(crate) struct PrivateApi {
     linked_clients_need_session: bool,
     /// First domain of the ACME certificate, if ACME is configured.
     acme_domain: Option<String>,
+    /// Source of the metrics of tokens and forwarded logins.
+    logins: Logins,
     /// Number of file descriptors available for clients.
     client_fd_limit: usize,
     /// Channel to the task that reloads the settings.
@@ -137,6 +140,7 @@ impl PrivateApi {
     pub(crate) fn new(
         node: Arc<Node>,
         accounts: Accounts,
+        logins: Logins,
         channels: Reloadable<BTreeMap<String, Channel>>,
         access_policy: Reloadable<AccessPolicy>,
         client_fd_limit: usize,
@@ -159,6 +163,7 @@ impl PrivateApi {
                 && config.auth.mode != crate::config::AuthMode::None,
             acme_domain: config.acme.domains.first().cloned(),
             client_fd_limit,
+            logins,
             reload_tx: None,
         }
     }

@@ -9,14 +9,14 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_common",
-        "clock cookies dial histogram http_client id json_object locks log_line log_throttle \
+        "claims clock cookies dial histogram http_client id json_object locks log_line log_throttle \
          passwords pem prometheus random rejection_log reloadable secret shell_syntax text_file \
          tls utf8",
     ),
     (
         "tidings_dataplane",
         "admin_events compression connection_options cursor event handler hub ids limits link \
-         linked_servers peers recovery relay room_index shard transport",
+         linked_servers login peers recovery relay room_index shard transport",
     ),
 ];
 

@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// The store format that this program writes, and the newest that it reads.
-pub(crate) const FORMAT_VERSION: u32 = 4;
+pub(crate) const FORMAT_VERSION: u32 = 5;
 
-/// Oldest format that is opened without a migration: later ones only added tables.
+/// Oldest format that is opened without a migration: later ones only added tables and fields.
 pub(crate) const OLDEST_COMPATIBLE_FORMAT: u64 = 3;
 
 /// The sled tree that holds only the format version. Every format has it, so that any release can

@@ -21,7 +21,7 @@ use crate::{
 const TABLE_NAME: &str = "revocations";
 /// First byte of the key of a single session's revocation, followed by the session id. Keys with
 /// `USER_KEY_PREFIX` continue with a user instead.
-const SESSION_KEY_PREFIX: u8 = b's';
+pub(super) const SESSION_KEY_PREFIX: u8 = b's';
 const USER_KEY_PREFIX: u8 = b'u';
 
 /// Revokes one session, or all sessions of a user.
@@ -171,6 +171,14 @@ pub(crate) fn exists_for_session(trees: &StoreTables, id: &str) -> bool {
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
+/// Returns each user whose sessions were all revoked, with the time of that.
+pub(crate) fn iter_revoked_users(trees: &StoreTables) -> impl Iterator<Item = (String, u64)> {
+    let table = trees.table(TableKind::Revocation);
+    let rows = table.rows_after_key(Some(&[USER_KEY_PREFIX]));
+    rows.filter_map(|(key, row)| decode(key, row).ok())
+        .map(|(revocation, _)| (revocation.user, revocation.revoked_ms))
+}
+
 /// Scans `limit` rows after the key `after`, and returns those received at or after `since_ms`.
 pub(crate) fn read_page(
     trees: &StoreTables,
@@ -198,7 +206,7 @@ pub(crate) fn read_page(
     Ok(page)
 }
 
-fn row_key(kind: u8, name: &str) -> Vec<u8> {
+pub(super) fn row_key(kind: u8, name: &str) -> Vec<u8> {
     [&[kind], name.as_bytes()].concat()
 }
 

@@ -1,6 +1,6 @@
 //! The sessions table, indexed by id and by user.
 
-use std::{cmp::Ordering, fmt};
+use std::{cmp::Ordering, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ use crate::{
 /// `unknown`.
 pub const EXPIRED_SESSION_RETENTION_MS: u64 = 60 * 60 * 1000;
 
+/// Separates the user from the claims in a row. UTF-8 never contains this byte.
+const CLAIMS_SEPARATOR: u8 = 0xff;
+
 /// A user's login session.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
@@ -31,6 +34,9 @@ pub struct Session {
     pub created_ms: u64,
     /// Expiry time, in Unix milliseconds.
     pub expires_ms: u64,
+    /// A JSON object that describes the user, if the session was given one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<Arc<str>>,
 }
 
 /// The outcome of storing a peer's copy of a session.
@@ -57,9 +63,14 @@ impl SessionMergeResult {
 
 impl Session {
     /// Returns the sort key that resolves conflicts between versions of one session: the greatest
-    /// wins.
-    fn merge_precedence(&self) -> (u64, u64, &str) {
-        (self.created_ms, self.expires_ms, &self.user)
+    /// wins. A copy that has lost its claims on a node of an earlier release loses.
+    fn merge_precedence(&self) -> (u64, u64, &str, Option<&str>) {
+        (
+            self.created_ms,
+            self.expires_ms,
+            &self.user,
+            self.claims.as_deref(),
+        )
     }
 }
 
@@ -72,6 +83,7 @@ impl Session {
             user: user.to_owned(),
             created_ms: 1,
             expires_ms: 1 << 50,
+            claims: None,
         }
     }
 }
@@ -209,21 +221,33 @@ pub(crate) fn session_user_from_row(row: &[u8]) -> Option<&[u8]> {
     let body = ExpiringRow::decode("", row).ok()?.body;
     let mut reader = RowReader::new("", body).ok()?;
     reader.read_raw_bytes(16).ok()?;
-    Some(reader.into_remaining())
+    Some(split_user_and_claims(reader.into_remaining()).0)
+}
+
+fn split_user_and_claims(bytes: &[u8]) -> (&[u8], Option<&[u8]>) {
+    let mut parts = bytes.splitn(2, |byte| *byte == CLAIMS_SEPARATOR);
+    (parts.next().unwrap_or_default(), parts.next())
 }
 
 fn encode(session: &Session) -> Vec<u8> {
-    RowWriter::new()
+    let mut row = RowWriter::new()
         .put_u64(session.created_ms)
         .put_u64(session.expires_ms)
-        .finish_with_bytes(session.user.as_bytes())
+        .finish_with_bytes(session.user.as_bytes());
+    if let Some(claims) = &session.claims {
+        row.push(CLAIMS_SEPARATOR);
+        row.extend_from_slice(claims.as_bytes());
+    }
+    row
 }
 
 impl DecodeRow for Session {
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError> {
         let mut reader = RowReader::new(kind.name(), ExpiringRow::decode(kind.name(), row)?.body)?;
         let (created_ms, expires_ms) = (reader.read_u64()?, reader.read_u64()?);
-        let user = decode_string(kind.name(), reader.into_remaining())?;
+        let (user, claims) = split_user_and_claims(reader.into_remaining());
+        let user = decode_string(kind.name(), user)?;
+        let claims = claims.map(|claims| decode_string(kind.name(), claims));
         if user.len() > MAX_KEY_BYTES {
             return Err(corrupt_row_error(
                 kind.name(),
@@ -235,6 +259,7 @@ impl DecodeRow for Session {
             user,
             created_ms,
             expires_ms,
+            claims: claims.transpose()?.map(Arc::from),
         })
     }
 }

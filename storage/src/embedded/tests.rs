@@ -65,6 +65,7 @@ fn arb_time_ms() -> impl Strategy<Value = u64> {
 fn arb_session() -> impl Strategy<Value = Session> {
     (arb_name(), arb_name(), 0..6_u64, arb_time_ms()).prop_map(
         |(id, user, created_ms, expires_ms)| Session {
+            claims: None,
             id,
             user,
             created_ms,

@@ -88,6 +88,11 @@ impl Store {
             true => StorageCallKind::Remove { is_durable },
             false => StorageCallKind::Put { is_durable },
         };
+        for record in &records {
+            if let ReplicatedRecord::Revocation(revocation) = record {
+                self.shared.revoked_users.record(revocation);
+            }
+        }
         // A single session is a new login, and its client is about to connect.
         let is_cached = records.len() == 1;
         Box::pin(async move {

@@ -14,6 +14,7 @@ use crate::{
         HasKey,
         kinds::{DecodeRow, TableKind},
         mongo_sessions::{self, CachedMongoSession},
+        removals::{self, Removal, RemovalSubject},
         revocations::{self, Revocation, RevocationPage},
         sessions::{self, Session},
         trees::StoreTables,
@@ -74,6 +75,7 @@ impl Store {
         Box::pin(async move {
             let id = revocation.session_id.as_deref().unwrap_or_default();
             check_id_and_user_length(id, &revocation.user)?;
+            self.shared.revoked_users.record(&revocation);
             let revocation = Arc::new(revocation);
             self.remove_sessions_in_batches(move |trees, after, limit| {
                 revocations::apply_revocation(trees, &revocation, received_at_ms, after, limit)
@@ -119,6 +121,20 @@ impl Store {
     pub fn is_session_revoked(&self, id: &str) -> StoreFuture<'_, bool> {
         let id = id.to_owned();
         self.run_read_call(move |ctx| Ok(revocations::exists_for_session(ctx.tables, &id)))
+    }
+
+    /// Returns the time up to which all logins of a user are revoked, if any, without a call to the
+    /// storage thread.
+    pub fn user_revoked_at_ms(&self, user: &str) -> Option<u64> {
+        self.shared.revoked_users.revoked_at_ms(user)
+    }
+
+    /// Returns the stored removals of these subjects.
+    pub fn list_removals(&self, subjects: Vec<RemovalSubject>) -> StoreFuture<'_, Vec<Removal>> {
+        self.run_read_call(move |ctx| {
+            let list = |subject| removals::list_for_subject(ctx.tables, subject);
+            Ok(subjects.iter().flat_map(list).collect())
+        })
     }
 
     /// Scans `limit` revocations after the key `after`, and returns those received at or after

@@ -24,6 +24,7 @@ const MAX_ROWS_PER_SWEEP: usize = 512;
 
 fn session_for_round(number: usize, round: u64) -> Session {
     Session {
+        claims: None,
         // Ids of realistic length, in pseudo-random order.
         id: format!(
             "{:032x}",

@@ -79,6 +79,7 @@ pub(crate) fn durable_log_batch(entries_to_put: Vec<(u8, u64, Vec<u8>)>) -> Hist
 
 pub(crate) fn new_session(id: &str, user: &str, expires_ms: u64) -> Session {
     Session {
+        claims: None,
         id: id.to_owned(),
         user: user.to_owned(),
         created_ms: 1,

@@ -3,8 +3,8 @@
 //!
 //! An example is a fenced block with `test=NAME` after its language. It runs unmodified against a
 //! real node, with the test acting as the backend. Its output must match the `prints=NAME` block
-//! line by line. `readme` runs the README's examples, `migration_guide` the chat, and
-//! `example_page` the login page.
+//! line by line. `readme` runs the README's examples, `migration_guide` the chat,
+//! `example_page` the login page, and `logins` those of `auth.md` and `react.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +25,18 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 20] = [
+const TESTED_EXAMPLE_NAMES: [&str; 32] = [
+    "auth-auth0",
+    "auth-clerk",
+    "auth-client",
+    "auth-cognito",
+    "auth-entra",
+    "auth-firebase",
+    "auth-forward",
+    "auth-keycloak",
+    "auth-own-token",
+    "auth-permissions",
+    "auth-supabase",
     "backend",
     "backend-python",
     "chat-nginx",
@@ -41,6 +52,7 @@ const TESTED_EXAMPLE_NAMES: [&str; 20] = [
     "link-python",
     "page",
     "quick-start",
+    "react",
     "recovery",
     "subscribe",
     "subscribe-python",

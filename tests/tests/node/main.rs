@@ -49,6 +49,7 @@ mod limits;
 mod link;
 mod link_origins;
 mod link_own_port;
+mod logins;
 mod logout;
 mod metrics;
 mod migration_guide;

@@ -1,15 +1,18 @@
-//! Cross-channel validation: unknown namespaces, exposed per-user rooms and conflicting classes.
+//! Validation of whole channels: namespaces, exposed rooms, permissions and conflicting classes.
 
 use super::quote_as_toml;
 use crate::{
-    Channel, Config, DeliveryClass, RoomTemplate, problem::ProblemCollector,
-    room::USER_TEMPLATE_VARIABLE, value_type,
+    Channel, Config, DeliveryClass, ParamRule, RoomTemplate, problem::ProblemCollector,
+    room_access::USER_ROOM, value_type,
 };
 
 pub(super) fn check_channel_conflicts(config: &Config, problems: &mut ProblemCollector) {
     for (at, (name, channel)) in config.channels.iter().enumerate() {
         check_namespace_exists(config, name, channel, problems);
         check_per_user_room_overlap(config, name, channel, problems);
+        check_claim_room_overlap(config, name, channel, problems);
+        check_guests(config, name, channel, problems);
+        check_member_features(name, channel, problems);
         for (earlier, other) in config.channels.iter().take(at) {
             check_consistent_delivery_class(name, channel, earlier, other, problems);
         }
@@ -43,8 +46,6 @@ fn check_per_user_room_overlap(
     channel: &Channel,
     problems: &mut ProblemCollector,
 ) {
-    let user_room = RoomTemplate::parse(&format!("user:{{{USER_TEMPLATE_VARIABLE}}}"));
-    let user_room = user_room.expect("the user room template is valid");
     let same_namespace = |other: &&Channel| other.namespace == channel.namespace;
     let rooms = config
         .channels
@@ -53,9 +54,9 @@ fn check_per_user_room_overlap(
         .flat_map(|other| &other.rooms);
     let private: Vec<_> = rooms
         .filter(|room| room.is_per_user())
-        .chain([&user_room])
+        .chain([&*USER_ROOM])
         .collect();
-    for open in channel.rooms.iter().filter(|room| !room.is_per_user()) {
+    for open in open_rooms(channel) {
         if let Some(private) = private.iter().find(|private| private.overlaps(open)) {
             let message = format!(
                 "overlaps \"{private}\", so any client could join another user's private room"
@@ -64,6 +65,95 @@ fn check_per_user_room_overlap(
                 &format!("channels.{name}.rooms"),
                 quote_as_toml(open),
                 &[],
+                message,
+            );
+        }
+    }
+}
+
+/// Returns the templates that depend on neither the user nor a claim.
+fn open_rooms(channel: &Channel) -> impl Iterator<Item = &RoomTemplate> {
+    let rooms = channel.rooms.iter();
+    rooms.filter(|room| !room.is_per_user() && !channel.has_claim_variable(room))
+}
+
+/// Rejects a template that reaches rooms which need a claim. A channel with `require` may repeat such
+/// a template, to admit a role to all its rooms.
+fn check_claim_room_overlap(
+    config: &Config,
+    name: &str,
+    channel: &Channel,
+    problems: &mut ProblemCollector,
+) {
+    let others = config.channels.values();
+    let others = others.filter(|other| other.namespace == channel.namespace);
+    let guarded =
+        others.flat_map(|other| other.rooms.iter().filter(|it| other.has_claim_variable(it)));
+    for open in open_rooms(channel) {
+        let is_intended =
+            |other: &RoomTemplate| !channel.require.is_empty() && other.has_same_shape(open);
+        if let Some(other) = guarded
+            .clone()
+            .find(|it| it.overlaps(open) && !is_intended(it))
+        {
+            let message = format!(
+                "overlaps \"{other}\", so a client could join those rooms without the claim"
+            );
+            problems.add_conflict(
+                &format!("channels.{name}.rooms"),
+                quote_as_toml(open),
+                &[],
+                message,
+            );
+        }
+    }
+}
+
+fn check_guests(config: &Config, name: &str, channel: &Channel, problems: &mut ProblemCollector) {
+    let mut linked = config.namespaces.iter().filter(|it| it.linked);
+    let message = if !channel.guests {
+        return;
+    } else if open_rooms(channel).count() < channel.rooms.len() || !channel.require.is_empty() {
+        "guests have no user or claims, which this channel needs"
+    } else if linked.any(|it| it.matches(&channel.namespace)) {
+        "not available in a linked namespace, whose server would get the guests too"
+    } else {
+        return;
+    };
+    problems.add_conflict(&format!("channels.{name}.guests"), "true", &[], message);
+}
+
+/// Rejects settings for claims and client events that contradict the channel's other settings.
+fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCollector) {
+    let mut reject = |key: &str, value: String, message: &str| {
+        problems.add_conflict(&format!("channels.{name}.{key}"), value, &[], message);
+    };
+    if !channel.client_events.is_empty() && channel.class == DeliveryClass::Conflated {
+        let message = "not available for class \"conflated\", where each would replace the room's latest value";
+        reject(
+            "client_events",
+            format!("{:?}", channel.client_events),
+            message,
+        );
+    }
+    if !channel.presence_claims.is_empty() && !channel.presence {
+        let value = format!("{:?}", channel.presence_claims);
+        reject("presence_claims", value, "needs presence = true");
+    }
+    for (variable, rule) in &channel.params {
+        let others = ParamRule {
+            claim: None,
+            ..rule.clone()
+        };
+        if let Some(claim) = rule
+            .claim
+            .as_ref()
+            .filter(|_| others != ParamRule::default())
+        {
+            let message = "a variable whose values come from a claim takes no other rule";
+            reject(
+                &format!("params.{variable}.claim"),
+                quote_as_toml(claim),
                 message,
             );
         }

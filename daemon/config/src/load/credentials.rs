@@ -27,12 +27,13 @@ enum CredentialFormat {
 }
 
 /// Settings that can come from a credential. Other files in the directory are ignored.
-const SYSTEMD_CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
+const SYSTEMD_CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 9] = [
     ("tls", "cert", CredentialFormat::FilePath),
     ("tls", "key", CredentialFormat::FilePath),
     ("cluster", "key", CredentialFormat::FilePath),
     ("auth", "api_key", CredentialFormat::FileContents),
     ("auth", "secrets", CredentialFormat::ListOfLines),
+    ("auth.jwt", "secret", CredentialFormat::FileContents),
     ("mongodb", "uri", CredentialFormat::FileContents),
     ("session", "secret", CredentialFormat::FileContents),
     ("admin_ui", "password_hash", CredentialFormat::FileContents),
@@ -89,11 +90,14 @@ impl ConfigLoader {
             source: SettingSource::SystemdCredential(format!("{section}.{key}")),
             sibling_keys: &[],
         };
+        let raw = RawSetting::TomlValue(value);
+        if section == "auth.jwt" {
+            return self.apply_first_issuer_setting(location, raw);
+        }
         let section = SECTIONS.iter().find(|known| known.name == section);
         let keys = section
             .expect("every credential belongs to a known section")
             .keys;
-        let raw = RawSetting::TomlValue(value);
         parse_and_assign_setting(&mut self.config, keys, location, raw, &mut self.problems);
     }
 }

@@ -6,7 +6,9 @@ use tidings_common::shell_syntax::{self, UnexpandedShellSyntax};
 use super::super::channels::{CHANNEL_KEYS, CHANNEL_PARAM_KEYS};
 use super::super::keys::SECTIONS;
 use super::super::problem::{SettingProblem, closest_known_name};
-use super::super::{Namespace, Secret, SnapshotQuery, StoredList, defaults, value_type};
+use super::super::{
+    ForwardAuthSettings, Namespace, Secret, SnapshotQuery, StoredList, defaults, value_type,
+};
 use super::raw_values::{self, StrayEnvSyntax};
 use super::service_links::is_container_injected_var;
 use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
@@ -92,6 +94,17 @@ impl ConfigLoader {
             {
                 self.apply_env_channel_setting(variable, channel, setting_path, value);
             }
+            ["auth", "jwt", key] => {
+                let location = env_setting_location("auth.jwt", key, variable);
+                self.apply_first_issuer_setting(location, RawSetting::EnvString(value));
+            }
+            ["auth", "forward", key] => parse_and_assign_setting(
+                self.config.auth.forward.get_or_insert_default(),
+                ForwardAuthSettings::KEYS,
+                env_setting_location("auth.forward", key, variable),
+                RawSetting::EnvString(value),
+                &mut self.problems,
+            ),
             [section, key] => self.apply_env_setting(variable, section, key, value),
             _ => self.report_unknown_variable(variable),
         }
@@ -298,6 +311,7 @@ fn is_shared_secret_var(name: &str) -> bool {
     [
         "TIDINGS_API_KEY",
         "TIDINGS_AUTH__API_KEY",
+        "TIDINGS_AUTH__JWT__SECRET",
         "TIDINGS_AUTH__SECRETS",
         "TIDINGS_SESSION__SECRET",
     ]

@@ -6,7 +6,10 @@ use super::super::channels::{
     CHANNEL_KEYS, CHANNEL_PARAM_KEYS, ChannelBuilder, NAMESPACE_KEYS, is_valid_channel_name,
 };
 use super::super::keys::{ConfigKey, SECTIONS};
-use super::super::{ChangeStreamSettings, Hook, Namespace, SnapshotQuery, StoredList, problem};
+use super::super::{
+    ChangeStreamSettings, ForwardAuthSettings, Hook, JwtSettings, Namespace, SnapshotQuery,
+    StoredList, problem,
+};
 use super::{ConfigLoader, RawSetting, SettingLocation, SettingSource, parse_and_assign_setting};
 
 impl ConfigLoader {
@@ -37,22 +40,34 @@ impl ConfigLoader {
             return;
         };
         for (key, value) in table {
-            if (name, key.as_str()) == ("mongodb", "streams") {
-                self.apply_mongodb_streams(value);
-                continue;
+            match (name, key.as_str()) {
+                ("mongodb", "streams") => self.apply_mongodb_streams(value),
+                ("auth", "jwt") => self.apply_jwt_issuers(value),
+                ("auth", "forward") => {
+                    let mut forward = ForwardAuthSettings::default();
+                    let keys = ForwardAuthSettings::KEYS;
+                    self.apply_table_entries(&mut forward, keys, "auth.forward", value);
+                    self.config.auth.forward = Some(forward);
+                }
+                _ => parse_and_assign_setting(
+                    &mut self.config,
+                    section.keys,
+                    file_setting_location(name, key),
+                    RawSetting::TomlValue(value),
+                    &mut self.problems,
+                ),
             }
-            let (location, raw) = (
-                file_setting_location(name, key),
-                RawSetting::TomlValue(value),
-            );
-            parse_and_assign_setting(
-                &mut self.config,
-                section.keys,
-                location,
-                raw,
-                &mut self.problems,
-            );
         }
+    }
+
+    /// Applies one `[auth.jwt]` table, or an array of them.
+    fn apply_jwt_issuers(&mut self, value: &Value) {
+        let tables = match value {
+            Value::Table(_) => &Value::Array(vec![value.clone()]),
+            _ => value,
+        };
+        self.config.auth.jwt =
+            self.parse_table_array("auth", "jwt", "auth.jwt", tables, JwtSettings::KEYS);
     }
 
     fn apply_namespaces(&mut self, value: &Value) {

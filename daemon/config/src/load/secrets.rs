@@ -31,6 +31,11 @@ pub(super) fn read_secret_files(config: &mut Config, problems: &mut ProblemColle
     let file = admin_ui.password_hash_file.as_deref();
     let hash = &value_type::OPTIONAL_PASSWORD_HASH_TYPE;
     read_secret_file(key, file, &mut admin_ui.password_hash, hash, problems);
+    for jwt in &mut config.auth.jwt {
+        let (key, file) = ("auth.jwt.secret", jwt.secret_file.as_deref());
+        let secret = &value_type::OPTIONAL_SECRET_TYPE;
+        read_secret_file(key, file, &mut jwt.secret, secret, problems);
+    }
     for hook in &mut config.hooks {
         let (key, file) = ("hooks.secret", hook.secret_file.as_deref());
         let secret = &value_type::OPTIONAL_SECRET_TYPE;

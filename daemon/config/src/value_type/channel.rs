@@ -2,7 +2,7 @@
 
 use toml::Value;
 
-use super::super::{CharSet, DeliveryClass, RoomTemplate};
+use super::super::{CharSet, DeliveryClass, RoomTemplate, source::RawSetting};
 use super::{
     InvalidValue, OrInvalidValue as _, ValueCategory, ValueType, parse_enum_choice,
     unexpected_value_message,
@@ -31,6 +31,27 @@ pub(crate) const EVENT_PATTERN_LIST_TYPE: ValueType<Vec<String>> = list_value_ty
                 "an event name with an optional trailing *",
             )),
         }
+    }
+);
+
+/// Prefixes of the events that the node itself sends or handles.
+const NODE_EVENT_PREFIXES: [&str; 5] = [
+    "subscribe:",
+    "unsubscribe:",
+    "subscribed:",
+    "presence:",
+    "auth:",
+];
+
+pub(crate) const CLIENT_EVENT_LIST_TYPE: ValueType<Vec<String>> = list_value_type!(
+    "a list of event names such as [\"typing\", \"cursor\"], without wildcards",
+    |text| {
+        let is_reserved =
+            text == "error" || NODE_EVENT_PREFIXES.iter().any(|it| text.starts_with(it));
+        (EVENT_NAME_TYPE.parse_raw)(RawSetting::EnvString(text))
+            .ok()
+            .filter(|_| !is_reserved && !text.contains('*'))
+            .ok_or_else(|| unexpected_value_message(text, "a name that clients may use"))
     }
 );
 

@@ -81,6 +81,7 @@ mod tests {
     #[test]
     fn json_contains_no_secrets() {
         let handshake = Handshake {
+            auth_headers: Box::default(),
             reconnects_after_close_frame: false,
             accepts_unlimited_poll_packets: false,
             ip: [192, 0, 2, 7].into(),

@@ -24,8 +24,8 @@ use super::{
 use crate::{
     cursor::slot::LogOffset,
     event::{
-        AckReport, AckRequest, ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent,
-        is_database_change_emit_id, unique_rooms_or_broadcast,
+        AckReport, AckRequest, BEST_EFFORT_MARKER, ClientAck, DeliveryMode, EmitRequest,
+        EncodedEmit, EncodedEvent, is_database_change_emit_id, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
     ids,
@@ -167,12 +167,14 @@ impl Hub {
         };
         if shards != 0 {
             let options = reserved_rooms::encoding_options(&excluded_rooms);
-            reserved_rooms::remove_markers(&mut excluded_rooms);
-            let delivery_mode = if request.volatile {
-                DeliveryMode::Volatile
-            } else {
-                DeliveryMode::Live
+            let delivery_mode = match request.volatile {
+                false => DeliveryMode::Live,
+                true if excluded_rooms.iter().any(|it| **it == *BEST_EFFORT_MARKER) => {
+                    DeliveryMode::BestEffort
+                }
+                true => DeliveryMode::Volatile,
             };
+            reserved_rooms::remove_markers(&mut excluded_rooms);
             let encoded_event =
                 EncodedEvent::with_options(&request.namespace, &request.event, None, options);
             let emit = EncodedEmit {

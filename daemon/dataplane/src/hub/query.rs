@@ -7,9 +7,11 @@ use std::{
 };
 
 use tidings_history::slots::RecoveryRecordOwner;
+use tidings_storage::{Revocation, Session};
 use tokio::sync::oneshot;
 
 use super::{Hub, linked_servers::add_numeric_aliases, subscribers};
+use crate::claims::Claims;
 use crate::shard::{
     command::Command, context::DataPlane, state::ShardState, target::NewUserByEndedSession,
 };
@@ -136,6 +138,27 @@ impl Hub {
         let (ended, new_expiries) = (Arc::new(ended), Arc::new(new_expiries));
         self.query_shards(move |state| state.apply_session_changes(&ended, &new_expiries))
             .await;
+    }
+
+    /// Gives the sockets of these sessions their new claims.
+    pub async fn replace_session_claims(&self, sessions: &[Session]) {
+        let claims = |it: &Session| (it.id.clone(), Claims::from_json(it.claims.clone()));
+        let claims: Arc<HashMap<_, _>> = Arc::new(sessions.iter().map(claims).collect());
+        if !claims.is_empty() {
+            self.query_shards(move |state| state.replace_session_claims(&claims))
+                .await;
+        }
+    }
+
+    /// Disconnects the sockets whose tokens, or other external logins, these revocations cover.
+    pub(crate) async fn disconnect_revoked_logins(&self, revocations: &[Revocation]) {
+        let user_wide = revocations.iter().filter(|it| it.session_id.is_none());
+        let logouts = user_wide.map(|it| (it.user.clone(), it.revoked_ms));
+        let logouts: Arc<HashMap<_, _>> = Arc::new(logouts.collect());
+        if !logouts.is_empty() {
+            self.query_shards(move |state| state.disconnect_revoked_logins(&logouts))
+                .await;
+        }
     }
 
     /// Returns the sessions that have sockets on this node.

@@ -9,6 +9,8 @@ const START_TIME_MS: u64 = 1_800_000_000_000;
 
 fn test_limit_rules() -> LimitRules {
     LimitRules {
+        client_event_bytes: 100,
+        client_events_per_user: 10,
         events_per_user: 4,
         connections_per_ip: 3,
         subscriptions_per_user: 2,

@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::login::JoinLog;
+
 /// The state needed to restore a socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSocket {
@@ -16,8 +18,11 @@ pub struct SavedSocket {
     pub session_id: String,
     /// Namespace name.
     pub namespace: String,
-    /// All of the socket's rooms. Recovery restores exactly these.
+    /// All of the socket's rooms. Recovery restores those that it has not lost meanwhile.
     pub rooms: Vec<String>,
+    /// When and how the socket joined them.
+    #[serde(default, rename = "joined", skip_serializing_if = "is_default")]
+    pub join_log: JoinLog,
 }
 
 /// Error from decoding a `SavedSocket`.
@@ -32,6 +37,10 @@ pub enum SavedSocketDecodeError {
 }
 
 const FORMAT_VERSION: u8 = 2;
+
+fn is_default(join_log: &JoinLog) -> bool {
+    *join_log == JoinLog::default()
+}
 
 impl SavedSocket {
     /// Encodes as a version byte followed by JSON.
@@ -66,7 +75,7 @@ mod tests {
         #[test]
         fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
             let [socket_id, user, session_id, namespace] = strings.try_into().unwrap();
-            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms };
+            let saved = SavedSocket { socket_id, user, session_id, namespace, rooms, join_log: JoinLog::new(1) };
             prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
         }
 

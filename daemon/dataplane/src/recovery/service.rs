@@ -280,7 +280,10 @@ impl RecoveryService {
         Ok(Some(ReturningClient {
             private_session_id,
             socket_id: saved.socket_id,
+            namespace: saved.namespace,
             rooms: saved.rooms,
+            join_log: saved.join_log,
+            has_lost_rooms: false,
             recovery_record: taken.recovery_record,
             record_takeover_receipt: RecordWriteReceipt {
                 log_position: taken.log_position,
@@ -365,6 +368,14 @@ impl RecoveryService {
         &self,
         returning: Box<ReturningClient>,
     ) -> MissedEventsOutcome {
+        // A removal since the admission may have missed the socket. The client's retry applies it.
+        if !self
+            .find_removals(&returning)
+            .await
+            .is_ok_and(|it| it.is_empty())
+        {
+            return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
+        }
         let ReturningClient {
             recovery_record,
             client_reported_offset,
@@ -409,25 +420,25 @@ impl RecoveryService {
         &self,
         returning: Box<ReturningClient>,
     ) -> MissedEventsOutcome {
-        let ReturningClient {
-            private_session_id,
-            recovery_record,
-            client_reported_offset,
-            identity_if_recovery_fails,
-            ..
-        } = *returning;
-        let slot = recovery_record_slot(
-            identity_if_recovery_fails.user.as_deref(),
-            &private_session_id,
-        );
+        self.release_taken_over_record(&returning, false).await;
+        let opened = self.start_new_recovery_record(returning.client_reported_offset);
+        MissedEventsOutcome::Unrecoverable(Box::new((returning.identity_if_recovery_fails, opened)))
+    }
+
+    /// Releases the record of a client that does not resume from it.
+    pub(super) async fn release_taken_over_record(
+        &self,
+        returning: &ReturningClient,
+        keep_for_recovery: bool,
+    ) {
+        let user = returning.identity_if_recovery_fails.user.as_deref();
+        let slot = recovery_record_slot(user, &returning.private_session_id);
         self.release_recovery_record(RecoveryRecordRelease {
-            private_session_id,
-            slot_and_owner: (slot, recovery_record.owning_connection),
-            keep_for_recovery: false,
+            private_session_id: returning.private_session_id.clone(),
+            slot_and_owner: (slot, returning.recovery_record.owning_connection),
+            keep_for_recovery,
         })
         .await;
-        let opened = self.start_new_recovery_record(client_reported_offset);
-        MissedEventsOutcome::Unrecoverable(Box::new((identity_if_recovery_fails, opened)))
     }
 
     /// Marks a record as permanently ended. Synchronous, because the client may reconnect before

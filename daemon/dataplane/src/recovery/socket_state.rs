@@ -21,6 +21,7 @@ use crate::{
     },
     event::Event,
     handler::AdmittedClient,
+    login::JoinLog,
     protocol::{frame::Frame, reason::Reason},
 };
 
@@ -48,7 +49,11 @@ pub(crate) struct ReturningClient {
     pub(crate) private_session_id: Arc<str>,
     /// The public socket id to restore.
     pub(crate) socket_id: String,
+    pub(crate) namespace: String,
     pub(crate) rooms: Vec<String>,
+    pub(crate) join_log: JoinLog,
+    /// Whether rooms were dropped from the record, which must then be rewritten.
+    pub(crate) has_lost_rooms: bool,
     /// The recovery record as of the takeover.
     pub(crate) recovery_record: RecoveryRecord,
     pub(crate) record_takeover_receipt: RecordWriteReceipt,
@@ -411,9 +416,10 @@ impl RecoveryState {
         true
     }
 
-    /// Blocks writes while missed events are being read.
-    pub(crate) fn begin_reading_missed_events(&mut self) {
+    /// Blocks writes while missed events are being read. One follows if `needs_rewrite`.
+    pub(crate) fn begin_reading_missed_events(&mut self, needs_rewrite: bool) {
         self.is_record_io_in_flight = true;
+        self.needs_record_rewrite |= needs_rewrite;
     }
 
     /// Builds the record to write from `encoded_socket` and the started feeds, omitting rooms that

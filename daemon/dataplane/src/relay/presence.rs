@@ -2,19 +2,21 @@
 //! and leaves on any node.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use serde_json::{json, value::to_raw_value};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
     ClusterRelay,
     rpc::{PeerRequest, request_peers},
 };
 use crate::{
+    claims::Claims,
     event::{EmitRequest, Event},
     hub::LocalNode,
     random,
@@ -151,23 +153,55 @@ async fn run_presence_notifier(local: &LocalNode) {
     }
 }
 
+/// The argument of `presence:join` and `presence:leave`.
+#[derive(Serialize)]
+struct UserChange<'a> {
+    room: &'a str,
+    user: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claims: Option<&'a RawValue>,
+}
+
+/// The argument of `presence:here`.
+#[derive(Serialize)]
+struct UserList<'a> {
+    room: &'a str,
+    count: usize,
+    users: &'a [Arc<str>],
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    claims: BTreeMap<&'a str, Option<&'a RawValue>>,
+}
+
 /// Emits one presence event to this node's clients.
 async fn emit_presence_event(local: &LocalNode, event: PresenceEvent) {
-    let of = |who: UserInRoom, name| {
-        let arg = json!({ "room": who.room, "user": who.user });
+    let of = |who: UserInRoom, name, claims: Option<Claims>| {
+        let arg = to_raw_value(&UserChange {
+            room: &who.room,
+            user: &who.user,
+            claims: claims.as_ref().and_then(Claims::as_json),
+        });
         (who.room, who.namespace, name, arg)
     };
     let (room, namespace, name, arg) = match event {
-        PresenceEvent::UserJoined(who) => of(who, "presence:join"),
-        PresenceEvent::UserLeft(who) => of(who, "presence:leave"),
+        PresenceEvent::UserJoined(who) => of(who.clone(), "presence:join", Some(who.claims)),
+        PresenceEvent::UserLeft(who) => of(who, "presence:leave", None),
         PresenceEvent::CurrentUsers {
             socket_id,
             namespace,
             room,
             user_count,
             users,
+            claims,
         } => {
-            let arg = json!({ "room": room, "count": user_count, "users": users });
+            let arg = to_raw_value(&UserList {
+                room: &room,
+                count: user_count,
+                users: &users,
+                claims: claims
+                    .iter()
+                    .map(|(user, it)| (&**user, it.as_json()))
+                    .collect(),
+            });
             (socket_id, namespace, "presence:here", arg)
         }
     };
@@ -177,7 +211,7 @@ async fn emit_presence_event(local: &LocalNode, event: PresenceEvent) {
         excluded_rooms: Vec::new(),
         event: Event {
             name: name.to_owned(),
-            args: vec![to_raw_value(&arg).expect("a JSON value always serializes")],
+            args: vec![arg.expect("strings and JSON always serialize")],
             attachments: Vec::new(),
         },
         volatile: false,

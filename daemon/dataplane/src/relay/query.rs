@@ -7,9 +7,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
+use tidings_storage::Revocation;
 
 use super::{
     ClusterRelay,
+    removals::{removals_for_action, store_removals},
     rpc::{PeerRequest, add_room_counts, request_all_peers},
 };
 use crate::{
@@ -95,29 +97,42 @@ impl ClusterRelay {
     }
 
     /// Applies an action to the matching sockets and returns their number. After a join, later
-    /// emits on any node reach the new members.
+    /// emits on any node reach the new members. A leave or disconnect also applies to clients that
+    /// are offline, except at the nodes that are listed as unresponsive.
     pub async fn apply_socket_action(
         &self,
         local: &LocalNode,
         target: SocketSelector,
-        act: SocketAction,
+        action: SocketAction,
     ) -> ClusterQueryResult<usize> {
+        let removals = removals_for_action(local, &target, &action);
         let request = PeerRequest::ApplySocketAction {
             target: target.clone(),
-            action: act.clone(),
+            action: action.clone(),
+            removals: removals.clone(),
         };
-        let here = async {
-            let count = local.hub.apply_socket_action(local, target, act).await;
-            self.peers.wait_for_all_announcement_acks().await;
-            count
-        };
-        let (mut merged_value, (theirs, unresponsive_peers)) =
-            self.query_cluster(here, &request).await;
-        merged_value += theirs.into_iter().sum::<usize>();
+        let here = self.apply_socket_action_locally(local, target, action, &removals);
+        let (own, (theirs, mut unresponsive_peers)) = self.query_cluster(here, &request).await;
+        unresponsive_peers.extend(own.is_none().then(|| local.node_name().into()));
         ClusterQueryResult {
-            merged_value,
+            merged_value: theirs.into_iter().chain([own]).flatten().sum(),
             unresponsive_peers,
         }
+    }
+
+    /// Applies an action on this node. Returns the number of sockets, or `None` if the action
+    /// reached only those that are connected.
+    pub(super) async fn apply_socket_action_locally(
+        &self,
+        local: &LocalNode,
+        target: SocketSelector,
+        action: SocketAction,
+        removals: &[Revocation],
+    ) -> Option<usize> {
+        let stored = store_removals(local, removals).await;
+        let count = local.hub.apply_socket_action(local, target, action).await;
+        self.peers.wait_for_all_announcement_acks().await;
+        stored.ok().map(|()| count)
     }
 
     /// Sends an event to the handlers of all other nodes, and returns their replies.

@@ -25,8 +25,13 @@ impl ClusterRelay {
         // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
-        let replication = self.replicate_records(vec![ReplicatedRecord::Revocation(revocation)]);
-        tokio::join!(close_sockets(local, ended.sessions), replication).1
+        let replication =
+            self.replicate_records(vec![ReplicatedRecord::Revocation(revocation.clone())]);
+        tokio::join!(
+            close_sockets(local, revocation, ended.sessions),
+            replication
+        )
+        .1
     }
 
     /// Applies the revocations of a peer whose release does not replicate. Returns the number of
@@ -39,8 +44,8 @@ impl ClusterRelay {
         let store = self.store()?;
         let mut count = 0;
         for revocation in revocations {
-            match store.revoke_sessions(revocation, now_ms()).await {
-                Ok(ended) => count += close_sockets(local, ended).await,
+            match store.revoke_sessions(revocation.clone(), now_ms()).await {
+                Ok(ended) => count += close_sockets(local, revocation, ended).await,
                 Err(error) => {
                     tracing::warn!(%error, "failed to store a peer's session revocation");
                     return None;
@@ -51,8 +56,10 @@ impl ClusterRelay {
     }
 }
 
-/// Closes this node's sockets in the given sessions of one user, and returns their number.
-async fn close_sockets(local: &LocalNode, ended: Vec<Session>) -> usize {
+/// Closes this node's sockets that a revocation covers. Returns the number of those that were in the
+/// `ended` sessions, which belong to one user.
+async fn close_sockets(local: &LocalNode, revocation: Revocation, ended: Vec<Session>) -> usize {
+    local.hub.disconnect_revoked_logins(&[revocation]).await;
     let Some(user) = ended.first().map(|session| session.user.clone()) else {
         return 0;
     };

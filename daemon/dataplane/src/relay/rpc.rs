@@ -42,6 +42,9 @@ pub(super) enum PeerRequest {
         target: SocketSelector,
         #[serde(rename = "act")]
         action: SocketAction,
+        /// Tombstones to store first, for clients that are offline.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        removals: Vec<Revocation>,
     },
     /// Returns the session with this id, if it is valid.
     #[serde(rename = "Session")]
@@ -116,10 +119,13 @@ impl ClusterRelay {
             PeerRequest::ListRooms { namespace } => {
                 encode_json(&hub.room_member_counts(&namespace).await)
             }
-            PeerRequest::ApplySocketAction { target, action } => {
-                let count = hub.apply_socket_action(&local, target, action).await;
-                self.peers.wait_for_all_announcement_acks().await;
-                encode_json(&count)
+            PeerRequest::ApplySocketAction {
+                target,
+                action,
+                removals,
+            } => {
+                let count = self.apply_socket_action_locally(&local, target, action, &removals);
+                count.await.as_ref().map(encode_json).unwrap_or_default()
             }
             PeerRequest::GetSession { id } => self.respond_with_session(&id).await,
             PeerRequest::GetTransportOptions { sid } => {

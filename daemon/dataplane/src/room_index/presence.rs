@@ -13,6 +13,8 @@ mod local_users;
 mod view;
 
 use std::{
+    cmp::Ordering,
+    hash::{Hash, Hasher},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
@@ -20,17 +22,53 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::claims::Claims;
 use local_users::LocalUsers;
 pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 pub(crate) use view::PresenceEvent;
 use view::PresenceView;
 
-/// A user in a room.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+/// A user in a room. Comparisons ignore the claims.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct UserInRoom {
     pub(crate) namespace: Arc<str>,
     pub(crate) room: Arc<str>,
     pub(crate) user: Arc<str>,
+    /// What the room's members are told about the user.
+    #[serde(default, skip_serializing_if = "Claims::is_absent")]
+    pub(crate) claims: Claims,
+}
+
+impl UserInRoom {
+    fn key(&self) -> (&str, &str, &str) {
+        (&self.namespace, &self.room, &self.user)
+    }
+}
+
+impl PartialEq for UserInRoom {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for UserInRoom {}
+
+impl Hash for UserInRoom {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.key().hash(hasher);
+    }
+}
+
+impl Ord for UserInRoom {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key().cmp(&other.key())
+    }
+}
+
+impl PartialOrd for UserInRoom {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// Presence state of a node.
@@ -141,6 +179,7 @@ mod tests {
 
     fn user_in_room(user: u8) -> UserInRoom {
         UserInRoom {
+            claims: Claims::default(),
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{}", user % 16).into(),

@@ -19,7 +19,8 @@
 //! | `backlog` | limits on queued output, and slow readers |
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | traffic to and from linked servers, and failover |
-//! | `sessions`, `query` | session changes; queries and actions of operators and the Admin UI |
+//! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
+//! | `query` | queries and actions of operators and the Admin UI |
 //! | `control_plane` | jobs that must not block the shard |
 //! | `cell` | access to the state from the shard's tasks |
 //!
@@ -36,6 +37,7 @@ mod effects;
 mod inline_delivery;
 mod input;
 mod linked;
+mod logins;
 mod membership;
 mod open;
 mod options;
@@ -189,6 +191,7 @@ impl ShardState {
         for key in self.sockets.keys_matching(has_expired) {
             self.disconnect_socket(key, false);
         }
+        self.sweep_external_logins(now_ms);
     }
 
     /// Publishes the shard's counters to the rest of the node.

@@ -43,6 +43,9 @@ impl Accounts {
         replaced: Option<Session>,
     ) -> Result<(Session, JoinHandle<()>), StoreError> {
         let stored = self.0.store.put_session(session).await?;
+        let has_new_claims = replaced
+            .as_ref()
+            .is_some_and(|it| it.claims != stored.claims);
         // Revoke the longer-lived version, so that an unreachable node cannot bring it back.
         let superseded = match replaced.filter(|it| it.expires_ms > stored.expires_ms) {
             Some(longer) if self.0.is_clustered => Some(
@@ -55,6 +58,10 @@ impl Accounts {
         let (node, announced) = (self.relay_and_local_node(), stored.clone());
         let replication = tokio::spawn(async move {
             if let Some((relay, local)) = node {
+                if has_new_claims {
+                    let sessions = std::slice::from_ref(&announced);
+                    local.hub.replace_session_claims(sessions).await;
+                }
                 relay
                     .replicate_session(&local, &announced, superseded)
                     .await;
@@ -63,15 +70,17 @@ impl Accounts {
         Ok((stored, replication))
     }
 
-    /// Removes sessions from the store, leaving a tombstone if other nodes may have copies.
+    /// Removes sessions from the store, leaving a tombstone if other nodes may have copies or
+    /// clients may have tokens.
     pub(super) async fn apply_revocation(
         &self,
         mut revocation: Revocation,
     ) -> Result<EndedSessions, StoreError> {
         revocation.expires_ms = self.tombstone_expiry(&revocation);
         let store = &self.0.store;
+        let needs_tombstone = self.0.is_clustered || self.revokes_tokens(&revocation);
         let sessions = match &revocation.session_id {
-            _ if self.0.is_clustered => store.revoke_sessions(revocation.clone(), now_ms()).await?,
+            _ if needs_tombstone => store.revoke_sessions(revocation.clone(), now_ms()).await?,
             Some(id) => store.delete_session(id).await?.into_iter().collect(),
             None => store.delete_user_sessions(&revocation.user).await?,
         };
@@ -104,14 +113,25 @@ impl Accounts {
     /// Disconnects the sockets of revoked sessions on all nodes.
     pub(super) async fn broadcast_revocation(&self, ended: EndedSessions) -> RevokedSessions {
         let sessions = ended.sessions.clone();
+        let revokes_tokens = self.revokes_tokens(&ended.revocation);
+        let next_second_ms = (ended.revocation.revoked_ms / 1000 + 1) * 1000;
         let unreachable_nodes = match self.relay_and_local_node() {
             Some((relay, local)) => relay.end_sessions(&local, ended).await,
             None => Vec::new(),
         };
+        if revokes_tokens {
+            // `iat` counts whole seconds. A token that is issued after this returns must be valid.
+            let wait_ms = next_second_ms.saturating_sub(now_ms()).min(1000);
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
         RevokedSessions {
             sessions,
             unreachable_nodes,
         }
+    }
+
+    fn revokes_tokens(&self, revocation: &Revocation) -> bool {
+        self.0.has_external_logins && revocation.session_id.is_none()
     }
 
     /// Returns the relay and the local node, or `None` if no node is running.

@@ -5,21 +5,25 @@ use super::{
     invalid_argument_error, is_valid_session_id, validate_user_id,
 };
 use crate::{
+    claims::ClaimSet,
     random,
     relay::{EndedSessions, SessionLookupError},
 };
 use serde::Serialize;
+use serde_json::value::RawValue;
 use std::time::Duration;
 use tidings_storage::{Revocation, Session, StoreError};
 
 const MIN_SESSION_TTL: Duration = Duration::from_secs(1);
 /// Longest allowed session lifetime: ten years.
 pub(super) const MAX_SESSION_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
+/// Maximum size of a session's claims, which every node stores.
+const MAX_CLAIMS_BYTES: usize = 16 << 10;
 /// Number of sessions read per store call while filling a page. Expired ones are skipped.
 const SESSION_SCAN_BATCH_SIZE: usize = 256;
 
 /// A session as returned by the HTTP API and the CLI.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct SessionView {
     /// Id that the client connects with. As sensitive as a password.
     #[serde(rename = "sessionID")]
@@ -29,6 +33,9 @@ pub struct SessionView {
     pub user_id: String,
     /// Expiry in RFC 3339 format.
     pub expires: String,
+    /// The session's claims, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claims: Option<Box<RawValue>>,
 }
 
 impl From<&Session> for SessionView {
@@ -37,16 +44,16 @@ impl From<&Session> for SessionView {
             session_id: session.id.clone(),
             user_id: session.user.clone(),
             expires: format_rfc3339(session.expires_ms),
+            claims: session
+                .claims
+                .as_deref()
+                .and_then(|it| serde_json::from_str(it).ok()),
         }
     }
 }
 
 impl Accounts {
-    /// Creates a session for `user`, who does not need an account here.
-    ///
-    /// A caller-supplied `id` replaces the same user's session with that id, which changes its
-    /// expiry. Another user's session is never replaced. All reachable nodes have the session when
-    /// this returns.
+    /// Creates a session without claims; see [`Self::create_session_with_claims`].
     pub async fn create_session(
         &self,
         user: &str,
@@ -54,10 +61,34 @@ impl Accounts {
         id: Option<String>,
         now_ms: u64,
     ) -> Result<Session, AccountError> {
+        self.create_session_with_claims(user, ttl, id, None, now_ms)
+            .await
+    }
+
+    /// Creates a session for `user`, who does not need an account here. `claims` is a JSON object.
+    ///
+    /// A caller-supplied `id` replaces the same user's session with that id, which changes its
+    /// expiry and claims. Another user's session is never replaced. All reachable nodes have the
+    /// session when this returns.
+    pub async fn create_session_with_claims(
+        &self,
+        user: &str,
+        ttl: Option<Duration>,
+        id: Option<String>,
+        claims: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Session, AccountError> {
         validate_user_id(user)?;
+        if claims.is_some_and(|it| it.len() > MAX_CLAIMS_BYTES || ClaimSet::parse(it).is_none()) {
+            let allowed = "an object of at most 16 KiB, with each name only once";
+            return invalid_argument_error("claims", allowed);
+        }
         let ttl = ttl.unwrap_or(self.0.session_ttl);
         let has_custom_id = id.is_some();
-        let session = self.build_session(user, ttl, id, now_ms)?;
+        let session = Session {
+            claims: claims.map(Into::into),
+            ..self.build_session(user, ttl, id, now_ms)?
+        };
         if has_custom_id {
             // The id may exist on another node. If the lookup fails, trust the caller.
             let _ = self.find_session(&session.id).await;
@@ -253,6 +284,7 @@ impl Accounts {
             user: user.to_owned(),
             created_ms: now_ms,
             expires_ms: now_ms.saturating_add(ttl.as_millis() as u64),
+            claims: None,
         })
     }
 }

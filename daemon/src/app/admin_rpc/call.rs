@@ -39,6 +39,8 @@ pub(crate) enum AdminCall {
     },
     /// Revoke a session.
     RevokeSession { id: String },
+    /// Get the time at which a user was last logged out everywhere.
+    GetLastLogout { user: String },
     /// List all API keys.
     ListApiKeys,
     /// Create an API key.
@@ -137,6 +139,11 @@ impl AdminCall {
                 format!("/admin/sessions/{}", percent_escape(id)),
                 None,
             ),
+            Self::GetLastLogout { user } => (
+                "GET",
+                format!("/admin/logouts/{}", percent_escape(user)),
+                None,
+            ),
             Self::ListApiKeys => ("GET", "/admin/keys".into(), None),
             Self::CreateApiKey { name, scopes } => {
                 let body = json!({"name": name, "scopes": scopes});
@@ -163,6 +170,7 @@ impl AdminCall {
             | Self::ListSessions { .. }
             | Self::CreateSession { .. }
             | Self::RevokeSession { .. }
+            | Self::GetLastLogout { .. }
             | Self::ListApiKeys => false,
         }
     }
@@ -219,6 +227,9 @@ impl AdminCall {
             }
             ("DELETE", ["", "admin", "sessions", id]) => Ok(Self::RevokeSession {
                 id: (*id).to_owned(),
+            }),
+            ("GET", ["", "admin", "logouts", user]) => Ok(Self::GetLastLogout {
+                user: (*user).to_owned(),
             }),
             ("GET", ["", "admin", "keys"]) => Ok(Self::ListApiKeys),
             ("POST", ["", "admin", "keys"]) => {
@@ -334,6 +345,7 @@ mod tests {
             any::<(String, Option<u64>)>()
                 .prop_map(|(user, ttl_secs)| AdminCall::CreateSession { user, ttl_secs }),
             string().prop_map(|id| AdminCall::RevokeSession { id }),
+            string().prop_map(|user| AdminCall::GetLastLogout { user }),
             any::<(String, Vec<String>)>()
                 .prop_map(|(name, scopes)| AdminCall::CreateApiKey { name, scopes }),
             string().prop_map(|id| AdminCall::RevokeApiKey { id }),

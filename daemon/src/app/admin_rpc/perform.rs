@@ -88,6 +88,7 @@ async fn dispatch_admin_call(
         AdminCall::RevokeSession { id } => {
             revocation_response(&accounts.revoke_session(&id, now_ms).await?)
         }
+        AdminCall::GetLastLogout { user } => json!({"logoutMs": accounts.last_logout_ms(&user)}),
         AdminCall::ListApiKeys => json!({"keys": keys.list().await?}),
         AdminCall::CreateApiKey { name, scopes } => {
             let key = keys.create(&name, parse_scopes(&scopes)?, now_ms).await?;

@@ -13,6 +13,7 @@ async fn authenticator_with_test_sessions() -> (Authenticator, Store, TempDir) {
     for (id, expires_ms) in [("good", NOW_MS + 1), ("old", NOW_MS)] {
         let (id, user) = (id.to_owned(), "ann".to_owned());
         let session = Session {
+            claims: None,
             id,
             user,
             created_ms: NOW_MS - 9,
@@ -36,6 +37,7 @@ fn test_keyring() -> CookieKeyring {
 
 fn expected_identity() -> Identity {
     Identity {
+        claims: Default::default(),
         session_id: "good".into(),
         user_id: "ann".into(),
         session_expires_at_ms: NOW_MS + 1,

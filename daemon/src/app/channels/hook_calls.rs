@@ -146,9 +146,10 @@ impl ChannelHandler {
         channel_name: &str,
         channel: &Channel,
         params: &RawParams,
-        selection: ValidatedSubscriptions,
+        mut selection: ValidatedSubscriptions,
         reply_mode: ReplyMode,
     ) -> Result<EventOutcome, EventError> {
+        self.retain_permitted(&context.socket, channel, &mut selection)?;
         let event_name = format!("subscribe:{channel_name}");
         let hook = self
             .hooks
@@ -193,6 +194,8 @@ impl ChannelHandler {
                 .get(&channel_name)
                 .ok_or_else(|| channel_removed_error(&channel_name));
             let outcome = channel.and_then(|channel| {
+                // The claims may have changed while the hook decided.
+                channels.retain_permitted(&context.socket, channel, &mut selection)?;
                 channels.subscribe(
                     context,
                     &channel_name,
@@ -243,7 +246,7 @@ fn send_ack_effect(id: u64, args: Vec<Box<RawValue>>) -> Effect {
 
 /// Reports a failed event to the client: in its acknowledgement if it requested one, else as an
 /// event.
-fn report_error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
+pub(super) fn report_error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
     match ack {
         Some(id) => send_ack_effect(id, vec![error_reply(failure)]),
         None => Effect::EmitToSocket(error_event(failure)),

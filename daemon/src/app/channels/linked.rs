@@ -121,13 +121,19 @@ impl LinkedNamespaces {
         })
     }
 
+    /// Returns whether the linked server alone authenticates the clients of `namespace`.
+    pub(super) fn is_authenticated_by_server(&self, namespace: &str) -> bool {
+        self.is_auth_delegated_to_server && self.contains(namespace)
+    }
+
     /// Returns an anonymous admission if the linked server authenticates the clients of
     /// `namespace`.
     pub(super) fn anonymous_admission(&self, namespace: &str) -> Option<AdmittedClient> {
-        (self.is_auth_delegated_to_server && self.contains(namespace)).then(|| AdmittedClient {
-            user: Some(generate_anonymous_user()),
-            ..AdmittedClient::default()
-        })
+        self.is_authenticated_by_server(namespace)
+            .then(|| AdmittedClient {
+                user: Some(generate_anonymous_user()),
+                ..AdmittedClient::default()
+            })
     }
 }
 

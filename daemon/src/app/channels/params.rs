@@ -8,6 +8,7 @@ use tidings_common::id;
 
 use super::reply::to_raw_json;
 use crate::{
+    claims::ClaimSet,
     config::{Channel, USER_TEMPLATE_VARIABLE},
     event::RoomName,
 };
@@ -30,6 +31,17 @@ impl EventError {
             code: code.into(),
             message: message.into(),
             retry_after_secs: None,
+        }
+    }
+
+    /// Returns the error for an event beyond a rate limit.
+    pub(super) fn rate_limited(seconds: u64) -> Self {
+        Self {
+            retry_after_secs: Some(seconds),
+            ..Self::new(
+                "rate_limited",
+                format!("too many events, try again in {seconds} s"),
+            )
         }
     }
 }
@@ -86,8 +98,14 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawPara
 
 /// Returns whether the client supplied no value for any of the channel's variables.
 pub(super) fn lacks_variable_values(channel: &Channel, params: &RawParams) -> bool {
-    let mut names = channel.params.keys();
-    !names.any(|name| params.contains_key(name) || params.contains_key(&format!("{name}s")))
+    !channel
+        .params
+        .keys()
+        .any(|name| has_variable_value(params, name))
+}
+
+fn has_variable_value(params: &RawParams, name: &str) -> bool {
+    params.contains_key(name) || params.contains_key(&format!("{name}s"))
 }
 
 /// Builds parameters that assign `values` to the channel's only variable.
@@ -103,14 +121,26 @@ pub(super) fn expand_subscriptions(
     channel: &Channel,
     params: &RawParams,
     user: &str,
+    claims: &ClaimSet<'_>,
 ) -> Result<ValidatedSubscriptions, EventError> {
     let mut rejected_values = Vec::new();
     // Cartesian product of the variables' values. Usually there is at most one variable.
     let mut combinations: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
     for (name, rule) in &channel.params {
         let mut accepted: Vec<String> = Vec::new();
-        for value in param_values(params, name)? {
-            match id::from_json(&value).and_then(|text| rule.normalize_if_valid(&text)) {
+        let granted = rule.claim.as_ref().map(|claim| claims.values(claim));
+        let values = match &granted {
+            Some(granted) if !has_variable_value(params, name) => {
+                granted.iter().map(to_raw_json).collect()
+            }
+            _ => param_values(params, name)?,
+        };
+        let validate = |text: String| match &granted {
+            Some(granted) => Some(text).filter(|it| !it.is_empty() && granted.contains(it)),
+            None => rule.normalize_if_valid(&text),
+        };
+        for value in values {
+            match id::from_json(&value).and_then(validate) {
                 Some(text) if accepted.contains(&text) => {}
                 Some(text) => accepted.push(text),
                 None => {
@@ -118,7 +148,11 @@ pub(super) fn expand_subscriptions(
                     rejected_values.push(RejectedParamValue {
                         message: format!("{name} {value} is not allowed"),
                         value,
-                        code: "invalid_params",
+                        code: if granted.is_some() {
+                            "forbidden"
+                        } else {
+                            "invalid_params"
+                        },
                     });
                 }
             }

@@ -2,6 +2,7 @@
 
 use super::{
     ChannelHandler,
+    access::{check_channel_access, parse_claims},
     params::{EventError, expand_subscriptions, params_from_variable_values},
     reply::{SubscribeReply, error_event, error_reply, to_raw_json},
     subscribe::{EventOutcome, channel_removed_error, socket_user_id},
@@ -34,6 +35,7 @@ impl ChannelHandler {
             if let Some(stored) = &channel.stored
                 && stored.at_connect
                 && self.is_channel_in_namespace(channel, context.socket.namespace)
+                && check_channel_access(&context.socket, channel).is_ok()
             {
                 self.restore_saved_subscriptions(context, name, stored, ReplyMode::SubscribedEvent);
             }
@@ -87,7 +89,8 @@ impl ChannelHandler {
             return Ok(EventOutcome::Reply(to_raw_json(&nothing)));
         }
         let params = params_from_variable_values(channel, values);
-        let selection = expand_subscriptions(channel, &params, &socket_user_id(context))?;
+        let claims = parse_claims(context.socket.login);
+        let selection = expand_subscriptions(channel, &params, &socket_user_id(context), &claims)?;
         self.authorize_and_subscribe(context, name, channel, &params, selection, reply_mode)
     }
 }

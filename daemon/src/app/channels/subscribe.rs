@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 
 use super::{
     ChannelHandler,
+    access::{check_channel_access, parse_claims},
     counted::QuotaSubscriptions,
     params::{
         EventError, RejectedParamValue, Subscription, ValidatedSubscriptions, expand_subscriptions,
@@ -54,8 +55,10 @@ impl ChannelHandler {
         let channel = channel.ok_or_else(unknown)?;
         let user = socket_user_id(context);
         let params = parse_params(event.event.args.first().copied(), &user)?;
+        let claims = parse_claims(context.socket.login);
         match verb {
             "subscribe" => {
+                check_channel_access(&context.socket, channel)?;
                 let reply_mode = event.ack_id.map_or(ReplyMode::ErrorsOnly, ReplyMode::Ack);
                 if let Some(stored) = &channel.stored
                     && lacks_variable_values(channel, &params)
@@ -63,7 +66,7 @@ impl ChannelHandler {
                     self.restore_saved_subscriptions(context, channel_name, stored, reply_mode);
                     return Ok(EventOutcome::Deferred);
                 }
-                let selection = expand_subscriptions(channel, &params, &user)?;
+                let selection = expand_subscriptions(channel, &params, &user, &claims)?;
                 self.authorize_and_subscribe(
                     context,
                     channel_name,
@@ -77,7 +80,7 @@ impl ChannelHandler {
                 let ValidatedSubscriptions {
                     accepted_subscriptions,
                     rejected_values,
-                } = expand_subscriptions(channel, &params, &user)?;
+                } = expand_subscriptions(channel, &params, &user, &claims)?;
                 let reply =
                     self.unsubscribe(context, &user, &accepted_subscriptions, &rejected_values);
                 Ok(EventOutcome::Reply(reply))
@@ -209,7 +212,7 @@ impl ChannelHandler {
     }
 
     /// Stops counting a socket's room against its user's subscription limit.
-    fn release_subscription_quota(&self, socket: &str, user: &str, room: &str) {
+    pub(super) fn release_subscription_quota(&self, socket: &str, user: &str, room: &str) {
         if self.quota_subscriptions.remove(socket, room) {
             self.limits.remove_subscription(user, room);
         }

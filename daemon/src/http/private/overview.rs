@@ -150,6 +150,7 @@ fn limit_usage_json(key: &str, value: u64, hits: u64) -> Value {
 fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
     match limit {
         LimitKind::Events => rules.events_per_user,
+        LimitKind::ClientEvents => rules.client_events_per_user,
         LimitKind::Handshakes => rules.connections_per_ip,
         LimitKind::Subscriptions => rules.subscriptions_per_user,
         LimitKind::LoginsPerIp => rules.logins_per_ip,

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use serde_json::value::RawValue;
+
 use super::{PrivateApi, emit::ApiResult, fields::JsonBodyFields, response::JsonResponse};
 use crate::{app::accounts::SessionView, clock::now_ms};
 
-const CREATE_SESSION_FIELDS: [&str; 3] = ["userId", "ttl", "sessionID"];
+const CREATE_SESSION_FIELDS: [&str; 4] = ["userId", "ttl", "sessionID", "claims"];
 
 /// Creates a session.
 pub(super) async fn create(api: &PrivateApi, body: &[u8]) -> ApiResult {
@@ -14,9 +16,11 @@ pub(super) async fn create(api: &PrivateApi, body: &[u8]) -> ApiResult {
     let ttl: Option<u64> = fields.deserialize_field("ttl", "a whole number of seconds")?;
     let id = fields.optional_string("sessionID")?;
     let ttl = ttl.map(Duration::from_secs);
+    let claims = fields.raw_value("claims").map(RawValue::get);
+    let claims = claims.filter(|claims| *claims != "null");
     let session = api
         .accounts
-        .create_session(&user, ttl, id, now_ms())
+        .create_session_with_claims(&user, ttl, id, claims, now_ms())
         .await?;
     Ok(JsonResponse::created(&SessionView::from(&session)))
 }
@@ -33,7 +37,7 @@ pub(super) async fn delete(api: &PrivateApi, id: &str) -> ApiResult {
     Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
 }
 
-/// Revokes all sessions of a user and disconnects their sockets.
+/// Revokes all sessions and tokens of a user, and disconnects their sockets.
 pub(super) async fn delete_user_sessions(api: &PrivateApi, user: &str) -> ApiResult {
     let revoked = api.accounts.revoke_user_sessions(user, now_ms()).await?;
     Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))

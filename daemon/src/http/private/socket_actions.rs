@@ -11,6 +11,7 @@ use super::{
     response::{JsonResponse, with_unreachable_nodes},
 };
 use crate::{
+    app::accounts::AccountError,
     event::RoomName,
     shard::target::{SocketAction, SocketSelector},
 };
@@ -26,6 +27,8 @@ pub(super) async fn disconnect_socket(api: &PrivateApi, id: &str, body: &[u8]) -
         .list_sockets(&api.node, SocketSelector::for_socket(id))
         .await;
     if !found.merged_value.iter().any(|socket| *socket.id == *id) {
+        let stored = api.node.relay().disconnect_offline_socket(&api.node, id);
+        stored.await.map_err(AccountError::Store)?;
         return Err(ApiError::not_found("there is no such socket"));
     }
     apply_socket_action(api, SocketSelector::for_socket(id), action).await

@@ -180,6 +180,7 @@ pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
         super::mongo::write_metrics(node, page);
         super::linked_servers::write_metrics(&api, page);
         super::hooks::write_metrics(&api, page);
+        api.logins.write_metrics(page);
     });
     JsonResponse::new(StatusCode::OK, text.await)
 }

@@ -178,7 +178,7 @@ fn arb_step() -> impl Strategy<Value = Step> {
     let revocation = (proptest::option::of(name()), name(), time(), expiry());
     prop_oneof![
         3 => session.prop_map(|(id, user, created_ms, expires_ms)| {
-            Step::CreateSession(Session { id, user, created_ms, expires_ms })
+            Step::CreateSession(Session { claims: None, id, user, created_ms, expires_ms })
         }),
         1 => revocation.prop_map(|(session_id, user, revoked_ms, expires_ms)| {
             Step::RevokeSessions(Revocation { session_id, user, revoked_ms, expires_ms })

@@ -26,10 +26,19 @@ impl ClusterRelay {
                 true => (Some(lock.write().await), None),
                 false => (None, Some(lock.read().await)),
             };
+            let revocations = records.iter().filter_map(|record| match record {
+                ReplicatedRecord::Revocation(it) if it.session_id.is_none() => Some(it.clone()),
+                _ => None,
+            });
+            let logouts: Vec<_> = revocations.collect();
             let merging = relay
                 .require_store()?
                 .merge_peer_records(records, now_ms(), durable);
-            let merged = merging.await?;
+            let merged = merging.await;
+            if let Some(local) = relay.local_node() {
+                local.hub.disconnect_revoked_logins(&logouts).await;
+            }
+            let merged = merged?;
             relay.apply_merge_side_effects(&merged).await;
             Ok(merged)
         });
@@ -51,6 +60,10 @@ impl ClusterRelay {
                     .map(|it| (it.id.clone(), None)),
             );
             local.hub.apply_session_changes(ended, new_expiries).await;
+            local
+                .hub
+                .replace_session_claims(&merged.renewed_sessions)
+                .await;
         }
         if let Some(observer) = self.account_observer() {
             for change in &merged.account_changes {

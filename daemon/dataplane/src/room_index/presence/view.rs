@@ -3,12 +3,13 @@
 //! Leaves are debounced, so that a page reload or a draining node causes no events.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use super::{PresenceChangePage, UserInRoom};
+use crate::claims::Claims;
 
 /// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
 /// 10 s.
@@ -31,6 +32,8 @@ pub(crate) enum PresenceEvent {
         room: Arc<str>,
         user_count: usize,
         users: Vec<Arc<str>>,
+        /// The claims of those of `users` who have any.
+        claims: Vec<(Arc<str>, Claims)>,
     },
 }
 
@@ -52,7 +55,7 @@ pub(super) struct PresenceView {
     /// Number of nodes on which each user is present.
     node_count_by_user: HashMap<UserInRoom, usize>,
     /// The users whose join has been announced to clients, by room.
-    announced_users_by_room: HashMap<NamespacedRoom, BTreeSet<Arc<str>>>,
+    announced_users_by_room: HashMap<NamespacedRoom, BTreeMap<Arc<str>, Claims>>,
     /// Users who have left a room, each with the time at which that is announced unless they
     /// rejoin.
     leave_announcement_time_by_user: HashMap<UserInRoom, Instant>,
@@ -118,19 +121,19 @@ impl PresenceView {
             Some(PendingEvent::UserJoined(room_user)) => {
                 let key = (room_user.namespace.clone(), room_user.room.clone());
                 let users = self.announced_users_by_room.entry(key).or_default();
-                users.insert(room_user.user.clone());
+                users.insert(room_user.user.clone(), room_user.claims.clone());
                 return Ok(PresenceEvent::UserJoined(room_user));
             }
             Some(PendingEvent::UserListForSocket(socket_id, key)) => {
                 let users = self.announced_users_by_room.get(&key);
+                let listed = users.into_iter().flatten().take(MAX_LISTED_USERS);
+                let with_claims = listed.clone().filter(|(_, claims)| !claims.is_absent());
                 return Ok(PresenceEvent::CurrentUsers {
                     socket_id,
-                    user_count: users.map_or(0, BTreeSet::len),
-                    users: users
-                        .into_iter()
-                        .flatten()
-                        .take(MAX_LISTED_USERS)
-                        .cloned()
+                    user_count: users.map_or(0, BTreeMap::len),
+                    users: listed.map(|(user, _)| user.clone()).collect(),
+                    claims: with_claims
+                        .map(|(user, it)| (user.clone(), it.clone()))
                         .collect(),
                     namespace: key.0,
                     room: key.1,
@@ -215,6 +218,7 @@ mod tests {
 
     fn user_in_room(number: usize) -> UserInRoom {
         UserInRoom {
+            claims: Claims::default(),
             namespace: "/".into(),
             room: "r".into(),
             user: format!("u{number}").into(),

@@ -63,6 +63,8 @@ impl SocketTable {
             namespace: &socket.namespace_name,
             user: socket.user.as_ref(),
             session_id: socket.session.as_ref(),
+            login: socket.login.as_deref(),
+            join_log: &socket.join_log,
             was_recovered: socket.is_recovered,
             auth_payload: socket.auth_payload.as_deref(),
             handshake: &connection.handshake,

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     event::{AckRequest, DeliveryMode, NamespaceId},
+    login::{ExternalLogin, JoinLog, Login},
     recovery::socket_state::{OwnedRecoveryRecord, RecoveryState},
     shard::keys::ConnectionKey,
 };
@@ -28,6 +29,8 @@ pub(crate) struct Socket {
     pub(crate) user: Option<Arc<str>>,
     pub(crate) session: Option<Arc<str>>,
     pub(crate) session_expires_at_ms: Option<u64>,
+    pub(crate) login: Option<Box<Login>>,
+    pub(crate) join_log: JoinLog,
     pub(crate) is_recovered: bool,
     /// Recovery state; present if the socket has a recovery id (`pid`) or is in recoverable rooms.
     pub(crate) recovery_state: Option<Box<RecoveryState>>,
@@ -49,6 +52,17 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
+    /// Returns the user who has logged in. Unlike `user`, this is `None` for a guest.
+    pub(crate) fn logged_in_user(&self) -> Option<&str> {
+        let is_guest = self.login.as_deref().is_some_and(Login::is_guest);
+        self.user.as_deref().filter(|_| !is_guest)
+    }
+
+    /// Returns the socket's login, if it is a token or was confirmed by the application.
+    pub(crate) fn external_login(&self) -> Option<&ExternalLogin> {
+        self.login.as_deref()?.as_external()
+    }
+
     /// Returns whether the socket's CONNECT was answered.
     pub(crate) fn is_connected(&self) -> bool {
         self.pre_connect_buffer.is_none()

@@ -29,8 +29,11 @@ const MIN_AGE_FOR_RATE_LIMIT_EXEMPTION: std::time::Duration = std::time::Duratio
 impl ShardState {
     /// Closes a connection: ends its sockets, shuts down its transport and removes its state.
     pub(crate) fn close_connection(&mut self, key: ConnectionKey, reason: Reason) {
-        let is_node_fault = matches!(reason, Reason::Unavailable | Reason::ShuttingDown);
-        if is_node_fault
+        let is_forced_reconnect = matches!(
+            reason,
+            Reason::Unavailable | Reason::ShuttingDown | Reason::LoginExpired
+        );
+        if is_forced_reconnect
             && !self.has_recoverable_socket(key)
             && let Some(connection) = self.connections.get_mut(key)
         {

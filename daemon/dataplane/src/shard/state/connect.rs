@@ -22,8 +22,11 @@ use tokio::sync::oneshot;
 
 use super::{ShardState, cell::ShardStateCell};
 use crate::{
+    clock::now_ms,
     event::BROADCAST_ROOM,
     handler::{AdmittedClient, ConnectError, ConnectRequest},
+    ids,
+    login::{JoinLog, Login},
     protocol::{reason::Reason, socket},
     recovery::socket_state::{
         OwnedRecoveryRecord, RecoveryStartMode, RecoveryState, ReturningClient,
@@ -76,7 +79,13 @@ async fn run_namespace_connect(
             }
             Some(returning) => {
                 wait_for_peer_room_acks(&state, socket).await?;
+                let has_lost_rooms = returning.has_lost_rooms;
                 match state.read_missed_events(socket, returning).await? {
+                    Ok(missed) if has_lost_rooms => {
+                        // The cursor must not pass events of a room that the record still has.
+                        wait_for_recovery_record_commit(&state, socket).await?;
+                        Some(missed)
+                    }
                     Ok(missed) => Some(missed),
                     // Recovery is impossible, so start over as a new client.
                     Err(fresh_start) => {
@@ -282,8 +291,8 @@ impl ShardState {
                 return None;
             }
         };
-        let defer_reason = if self.sockets.has_session_ended(&admission) {
-            // The session ended during admission; the retry will be rejected.
+        let defer_reason = if self.is_admission_outdated(&admission) {
+            // The login ended or changed during admission, which the retry will see.
             Some(Reason::Unavailable)
         } else {
             let is_returning = matches!(start, RecoveryStartMode::ResumeFromRecord(_));
@@ -369,6 +378,14 @@ impl ShardState {
                 _ => LinkedSocket::new(events),
             })
         });
+        let join_log = match &start {
+            RecoveryStartMode::ResumeFromRecord(returning) => returning.join_log.clone(),
+            _ => JoinLog::new(now_ms()),
+        };
+        let is_guest = admission.login.as_deref().is_some_and(Login::is_guest);
+        let user = admission
+            .user
+            .or_else(|| is_guest.then(|| ids::guest_user(&id)));
         let owner = record.as_ref().map(|record| record.owning_connection);
         let index = self.sockets.insert(Socket {
             generation: 0,
@@ -376,7 +393,9 @@ impl ShardState {
             namespace,
             namespace_name: name,
             connection_key,
-            user: admission.user,
+            user,
+            login: admission.login,
+            join_log,
             session: admission.session_id,
             session_expires_at_ms: admission.session_expires_at_ms,
             is_recovered: false,
@@ -411,7 +430,7 @@ impl ShardState {
         // the rooms' start positions.
         self.sockets
             .recovery_state_mut(key)?
-            .begin_reading_missed_events();
+            .begin_reading_missed_events(returning.has_lost_rooms);
         Some((key, Some(returning)))
     }
 }

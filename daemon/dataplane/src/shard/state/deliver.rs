@@ -31,7 +31,10 @@ impl ShardState {
                 let sent = self.deliver_with_ack_request(emit);
                 let _ = call.report_tx.send(AckReport::SentToSockets(sent));
             }
-            DeliveryMode::Live | DeliveryMode::Volatile | DeliveryMode::Recoverable { .. } => {
+            DeliveryMode::Live
+            | DeliveryMode::Volatile
+            | DeliveryMode::BestEffort
+            | DeliveryMode::Recoverable { .. } => {
                 self.deliver_to_recipients(emit);
             }
         }
@@ -117,7 +120,7 @@ impl ShardState {
             DeliveryMode::Live
             | DeliveryMode::AckRequested(_)
             | DeliveryMode::Recoverable { .. } => DropPolicy::Never,
-            DeliveryMode::Volatile => DropPolicy::WhenFull,
+            DeliveryMode::Volatile | DeliveryMode::BestEffort => DropPolicy::WhenFull,
             DeliveryMode::Conflated { conflation_key, .. } => {
                 DropPolicy::ReplaceByKey(*conflation_key)
             }
@@ -149,6 +152,11 @@ impl ShardState {
             (_, Some(_)) => event.frames_for_recovery_clients(),
             (_, None) => event.frames_without_recovery(),
         };
+        if matches!(emit.delivery_mode, DeliveryMode::Volatile)
+            && self.drops_volatile_event(connection)
+        {
+            return;
+        }
         self.send_event_frames(connection, event, frames, policy);
     }
 }

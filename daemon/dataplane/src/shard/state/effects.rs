@@ -80,6 +80,7 @@ impl ShardState {
                 Effect::JoinRoom(room) => match RoomName::new(room) {
                     Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
                         rooms_changed = true;
+                        self.log_join(key, &room);
                         self.notify_server_of_room_change(key, &room, true);
                     }
                     Ok(_) => {}
@@ -116,6 +117,7 @@ impl ShardState {
                 Effect::Disconnect { close_connection } => {
                     self.disconnect_socket(key, close_connection)
                 }
+                Effect::RenewLogin(login) => self.renew_login(key, login),
                 Effect::AdmitClient => self.approve_socket(key),
                 Effect::RejectClient { message, data } => {
                     self.reject_socket(key, &message, Some(data.get()));

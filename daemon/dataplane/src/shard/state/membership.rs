@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use super::ShardState;
 use crate::{
+    claims::Claims,
     event::{BROADCAST_ROOM, NamespaceId, RoomClass, RoomName},
+    login::Login,
     room_index::UserInRoom,
     shard::{
         keys::{SocketIndex, SocketKey},
@@ -54,7 +56,10 @@ impl ShardState {
                 .shards_by_room
                 .add_shard_to_room(namespace, room, self.index, announce);
         }
-        if let Some((room_user, socket)) = self.presence_entry(index, room) {
+        if let Some((mut room_user, socket)) = self.presence_entry(index, room) {
+            if let Some(claims) = self.sockets[index].login.as_deref().and_then(Login::claims) {
+                room_user.claims = plane.client_handler.presence_claims(name, room, claims);
+            }
             plane
                 .room_index
                 .presence
@@ -100,6 +105,7 @@ impl ShardState {
             LeaveOutcome::Removed => {}
             LeaveOutcome::RemovedLastMember => self.on_room_emptied(namespace, room),
         }
+        self.sockets[index].join_log.record_leave(room);
         if let Some((room_user, _)) = self.presence_entry(index, &Arc::from(room)) {
             self.data_plane
                 .room_index
@@ -142,6 +148,7 @@ impl ShardState {
             namespace: namespace.clone(),
             room: room.clone(),
             user: user.clone(),
+            claims: Claims::default(),
         };
         has_presence.then(|| (room_user(), &socket.id))
     }

@@ -43,6 +43,16 @@ impl ShardState {
         self.send_frames_with(key, frames, |frame| event.compress_frame(frame), policy);
     }
 
+    /// Returns whether a volatile event must be dropped, because the client cannot receive it now.
+    pub(super) fn drops_volatile_event(&mut self, key: ConnectionKey) -> bool {
+        let is_busy = self
+            .connections
+            .get(key)
+            .is_some_and(|it| !it.is_writable());
+        self.counters.volatile_frames_dropped += u64::from(is_busy);
+        is_busy
+    }
+
     fn send_frames_with(
         &mut self,
         key: ConnectionKey,
@@ -55,10 +65,6 @@ impl ShardState {
             return;
         };
         let counters = &mut self.counters;
-        if policy == DropPolicy::WhenFull && !connection.is_writable() {
-            counters.volatile_frames_dropped += 1;
-            return;
-        }
         let queued = connection.queue_frames(frames, compress, policy, limits, counters);
         self.schedule_flush_or_close(key, queued);
     }

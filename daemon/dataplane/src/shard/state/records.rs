@@ -54,6 +54,7 @@ impl ShardState {
         };
         let (connection, name) = (socket.connection_key, socket.namespace_name.clone());
         let is_connecting = socket.pre_connect_buffer.is_some();
+        let user = socket.logged_in_user().unwrap_or_default().to_owned();
         let Some(recovery) = &mut socket.recovery_state else {
             return;
         };
@@ -69,10 +70,11 @@ impl ShardState {
             let rooms = rooms.filter(|room| !recovery.is_leaving_room(room));
             SavedSocket {
                 socket_id: socket.id.to_string(),
-                user: socket.user.as_deref().unwrap_or_default().to_owned(),
+                user,
                 session_id: socket.session.as_deref().unwrap_or_default().to_owned(),
                 namespace: name.to_string(),
                 rooms: rooms.map(|room| room.to_string()).collect(),
+                join_log: socket.join_log.clone(),
             }
         });
         let draft = draft.and_then(|saved| recovery.build_record_draft(saved.encode()));

@@ -27,9 +27,16 @@ pub(super) async fn admit_client(
             offset,
         } => {
             let recovery = &plane.recovery_service;
-            recovery
-                .take_over_or_create_record(&namespace, &admission, recovery_id, offset)
-                .await?
+            let start =
+                recovery.take_over_or_create_record(&namespace, &admission, recovery_id, offset);
+            match start.await? {
+                RecoveryStartMode::ResumeFromRecord(returning) => {
+                    recovery
+                        .recheck_permissions(returning, &*plane.client_handler)
+                        .await?
+                }
+                start => start,
+            }
         }
     };
     Ok((admission, start))

@@ -139,7 +139,11 @@ impl ShardState {
                 held.push(BufferedItem::DirectFrames(frames));
                 self.check_held_output(index, held_bytes);
             }
-            None if volatile => self.send_frames(key, &frames, DropPolicy::WhenFull),
+            None if volatile => {
+                if !self.drops_volatile_event(key) {
+                    self.send_frames(key, &frames, DropPolicy::WhenFull);
+                }
+            }
             None => self.send_frames(key, &frames, DropPolicy::Never),
         }
     }

@@ -1,0 +1,190 @@
+//! PURE: decides who may be in a room, from its name and the channels of its namespace.
+//!
+//! Backends name rooms themselves, so values cannot be escaped, and a name may have several
+//! *readings*: `inbox:ann-marie-new` fits `inbox:{user}-{folder}` in two ways. One reading is
+//! chosen from the name alone, and only its rules give access.
+//!
+//! **Invariant:** a room that fits any template with `{user}` admits at most one user.
+
+use std::{cmp::Reverse, sync::LazyLock};
+
+use super::{Channel, Config, ParamRule, RoomTemplate, USER_TEMPLATE_VARIABLE};
+
+/// The room that all sockets of a user join.
+pub(super) static USER_ROOM: LazyLock<RoomTemplate> =
+    LazyLock::new(|| RoomTemplate::parse("user:{user}").expect("the user room template is valid"));
+
+/// A client whose access is checked.
+#[derive(Clone, Copy)]
+pub struct Applicant<'a> {
+    /// The user, or `None` for a guest.
+    pub user: Option<&'a str>,
+    /// Returns whether the named claim has a value.
+    pub has_claim: &'a dyn Fn(&str, &str) -> bool,
+}
+
+/// One way to read a room name as an expansion of a template.
+struct Reading<'a> {
+    template: &'a RoomTemplate,
+    /// The template's channel, or `None` for the user's own room.
+    channel: Option<&'a Channel>,
+    user: Option<&'a str>,
+    /// The values that must be in claims, each after the name of its claim.
+    claims: Vec<(&'a str, &'a str)>,
+    /// Total length of the values that the client chooses freely.
+    free_bytes: usize,
+}
+
+impl Channel {
+    /// Returns whether the applicant meets the channel's `guests` and `require` settings.
+    pub fn admits(&self, applicant: Applicant<'_>) -> bool {
+        (applicant.user.is_some() || self.guests)
+            && self.require.first_unmet(applicant.has_claim).is_none()
+    }
+
+    /// Returns whether a variable of `template` takes its value from a claim.
+    pub(super) fn has_claim_variable(&self, template: &RoomTemplate) -> bool {
+        let mut rules = template
+            .variables()
+            .filter_map(|name| self.params.get(name));
+        rules.any(|rule| rule.claim.is_some())
+    }
+}
+
+/// Returns whether the applicant may be in `room`, given the channels of its namespace and the rule
+/// for user ids. A room that belongs to no channel is not restricted.
+pub fn is_room_permitted<'a>(
+    channels: impl Iterator<Item = &'a Channel>,
+    user_id_rule: &ParamRule,
+    applicant: Applicant<'_>,
+    room: &'a str,
+) -> bool {
+    let templates = channels.flat_map(|channel| {
+        let rooms = channel.rooms.iter();
+        rooms.map(move |template| (template, Some(channel)))
+    });
+    let mut readings = Vec::new();
+    for (template, channel) in templates.chain([(&*USER_ROOM, None)]) {
+        let Some(splits) = template.split_values(room) else {
+            return false;
+        };
+        let valid = splits.iter();
+        let valid =
+            valid.filter_map(|values| Reading::new(template, channel, values, user_id_rule));
+        // Within a template, a separator belongs to the user id or claim, not to a client's value.
+        readings.extend(valid.min_by_key(|it| (it.free_bytes, Reverse(it.user.map(str::len)))));
+    }
+    let Some(best) = readings.iter().min_by_key(|it| it.rank()) else {
+        return true;
+    };
+    // Channels may share a template, as for the viewers and the editors of a document.
+    let mut alike = readings
+        .iter()
+        .filter(|it| it.template.has_same_shape(best.template));
+    let has_one_owner = alike
+        .clone()
+        .all(|it| it.user.is_none() || it.user == best.user);
+    has_one_owner && alike.any(|it| it.user == best.user && it.admits(applicant))
+}
+
+impl<'a> Reading<'a> {
+    /// Returns `None` if a value breaks its rule, so that no subscription has this reading.
+    fn new(
+        template: &'a RoomTemplate,
+        channel: Option<&'a Channel>,
+        values: &[&'a str],
+        user_id_rule: &ParamRule,
+    ) -> Option<Self> {
+        let mut reading = Self {
+            template,
+            channel,
+            user: None,
+            claims: Vec::new(),
+            free_bytes: 0,
+        };
+        for (name, value) in template.variables().zip(values) {
+            if name == USER_TEMPLATE_VARIABLE {
+                reading.user = Some(Some(*value).filter(|it| user_id_rule.allows(it))?);
+                continue;
+            }
+            let rule = channel?.params.get(name)?;
+            match &rule.claim {
+                Some(claim) => reading.claims.push((claim, value)),
+                None if rule.allows(value) => reading.free_bytes += value.len(),
+                None => return None,
+            }
+        }
+        Some(reading)
+    }
+
+    /// Orders the readings of different templates; the lowest is chosen.
+    ///
+    /// Rooms of users come first, then rooms of claims. A colon is more likely a separator than part
+    /// of an id. After that, the template that leaves the least to the client wins.
+    fn rank(&self) -> impl Ord + use<> {
+        let ids = self.claims.iter().map(|(_, value)| *value).chain(self.user);
+        let colons: usize = ids.clone().map(|id| id.matches(':').count()).sum();
+        let id_bytes: usize = ids.map(str::len).sum();
+        let is_unowned = self.user.is_none() && self.claims.is_empty();
+        let is_open = self
+            .channel
+            .is_none_or(|channel| channel.require.is_empty());
+        (
+            self.user.is_none(),
+            is_unowned,
+            colons,
+            self.free_bytes,
+            id_bytes,
+            is_open,
+        )
+    }
+
+    fn admits(&self, applicant: Applicant<'_>) -> bool {
+        let has_claim = |(name, value): &(&str, &str)| (applicant.has_claim)(name, value);
+        (self.user.is_none() || self.user == applicant.user)
+            && self.claims.iter().all(has_claim)
+            && self.channel.is_none_or(|channel| channel.admits(applicant))
+    }
+}
+
+/// Returns a warning for each template whose rooms all have another owner.
+pub(super) fn unusable_room_warnings(config: &Config) -> Vec<String> {
+    let user_id_rule = config.auth.user_id_rule();
+    let mut warnings = Vec::new();
+    for (name, channel) in &config.channels {
+        let user = sample_value(&user_id_rule, 0);
+        let applicant = Applicant {
+            user: Some(&user),
+            has_claim: &|_, _| true,
+        };
+        for template in &channel.rooms {
+            let room = template.expand(|variable| match channel.params.get(variable) {
+                Some(rule) => sample_value(rule, 1),
+                None => user.clone(),
+            });
+            let others = config.channels.values();
+            let others = others.filter(|other| other.namespace == channel.namespace);
+            if !is_room_permitted(others, &user_id_rule, applicant, &room) {
+                warnings.push(format!(
+                    "channels.{name}: nobody can subscribe to \"{template}\", because a room such \
+                     as {room:?} could be another user's; rename it, or exclude its separator from \
+                     auth.user_id_chars"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns the `nth` letter or digit that `rule` allows.
+fn sample_value(rule: &ParamRule, nth: usize) -> String {
+    let candidates = ('1'..='9')
+        .chain('a'..='z')
+        .chain('A'..='Z')
+        .map(String::from);
+    let mut allowed = candidates.filter(|value| rule.allows(value));
+    allowed.nth(nth).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

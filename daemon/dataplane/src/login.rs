@@ -1,0 +1,86 @@
+//! PURE: what a socket's login says beyond its user and session: its claims and its lifetime.
+
+mod join_log;
+
+use std::{fmt, sync::Arc};
+
+use crate::claims::Claims;
+pub use join_log::JoinLog;
+
+/// The login of a socket. A session without claims needs none, which keeps its socket small.
+#[derive(Clone, Debug)]
+pub enum Login {
+    /// The client has not logged in.
+    Guest,
+    /// A session with these claims.
+    Session(Claims),
+    /// A token, or a login that the application has confirmed.
+    External(ExternalLogin),
+}
+
+/// A login that the node does not store.
+#[derive(Clone, Debug)]
+pub struct ExternalLogin {
+    /// The claims of the token, or the application's response.
+    pub claims: Claims,
+    /// When the login was issued or confirmed, in Unix milliseconds. A later logout revokes it.
+    pub issued_at_ms: u64,
+    /// When the transport is closed, so that the client returns with a new login.
+    pub expires_at_ms: Option<u64>,
+    /// Set if the application must confirm the login again from time to time.
+    pub recheck: Option<Recheck>,
+}
+
+/// The schedule on which a login is checked again.
+#[derive(Clone)]
+pub struct Recheck {
+    /// Time of the next check, in Unix milliseconds.
+    pub due_at_ms: u64,
+    /// Delay before another check, if one has no result.
+    pub retry_delay_ms: u64,
+    /// The `Authorization` header to send. A secret: `Debug` does not print it.
+    pub authorization: Option<Arc<str>>,
+}
+
+impl Login {
+    /// Returns the login of a session, if it has claims.
+    pub fn for_session(claims: Claims) -> Option<Box<Self>> {
+        (!claims.is_absent()).then(|| Box::new(Self::Session(claims)))
+    }
+
+    /// Returns the claims, which a guest lacks.
+    pub fn claims(&self) -> Option<&Claims> {
+        match self {
+            Self::Guest => None,
+            Self::Session(claims) | Self::External(ExternalLogin { claims, .. }) => Some(claims),
+        }
+    }
+
+    /// Returns whether the client is a guest.
+    pub fn is_guest(&self) -> bool {
+        matches!(self, Self::Guest)
+    }
+
+    /// Returns the details of an external login.
+    pub fn as_external(&self) -> Option<&ExternalLogin> {
+        match self {
+            Self::External(login) => Some(login),
+            Self::Guest | Self::Session(_) => None,
+        }
+    }
+}
+
+impl ExternalLogin {
+    /// Returns whether the user's last logout, if any, revokes this login.
+    pub fn is_revoked_by(&self, logout_ms: Option<u64>) -> bool {
+        logout_ms.is_some_and(|logout_ms| self.issued_at_ms <= logout_ms)
+    }
+}
+
+impl fmt::Debug for Recheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recheck")
+            .field("due_at_ms", &self.due_at_ms)
+            .finish_non_exhaustive()
+    }
+}

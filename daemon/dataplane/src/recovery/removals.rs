@@ -1,0 +1,72 @@
+//! Keeps a client from recovering what it has lost while it was offline.
+//!
+//! Its record may be in any slot and may seem to be in use, so removals do not change records. They
+//! are stored on every node, and applied when the client returns.
+//!
+//! **Invariant:** a node stores a removal before it applies it to its sockets, and a returning client
+//! is checked again after its socket exists. One of the two therefore sees the other.
+
+use tidings_storage::{Removal, RemovalSubject, StoreError};
+
+use super::{
+    service::RecoveryService,
+    socket_state::{RecoveryStartMode, ReturningClient},
+};
+use crate::{
+    cursor::room::room_log_key,
+    handler::{ApplicationHandler, ConnectError},
+    protocol::reason::Reason,
+};
+
+impl RecoveryService {
+    /// Drops the rooms that a client was removed from, or that its login no longer permits. A client
+    /// that was disconnected starts as a new one.
+    pub(crate) async fn recheck_permissions(
+        &self,
+        mut returning: Box<ReturningClient>,
+        handler: &dyn ApplicationHandler,
+    ) -> Result<RecoveryStartMode, ConnectError> {
+        let Ok(removals) = self.find_removals(&returning).await else {
+            self.release_taken_over_record(&returning, true).await;
+            return Err(ConnectError::Transient(Reason::Unavailable));
+        };
+        if removals.iter().any(|removal| removal.room.is_none()) {
+            self.release_taken_over_record(&returning, false).await;
+            return Ok(self.start_new_recovery_record(returning.client_reported_offset));
+        }
+        let client = &returning.identity_if_recovery_fails;
+        let (user, login) = (client.user.as_deref(), client.login.as_deref());
+        let is_lost = |room: &&String| {
+            let is_permitted = handler.is_room_permitted(&returning.namespace, user, login, room);
+            !is_permitted && !returning.join_log.is_assigned(room)
+                || removals.iter().any(|it| it.room.as_ref() == Some(room))
+        };
+        let lost: Vec<String> = returning.rooms.iter().filter(is_lost).cloned().collect();
+        for room in &lost {
+            let key = room_log_key(&returning.namespace, room);
+            returning.recovery_record.room_positions.remove(&key);
+            returning.join_log.record_leave(room);
+        }
+        returning.rooms.retain(|room| !lost.contains(room));
+        returning.has_lost_rooms = !lost.is_empty();
+        Ok(RecoveryStartMode::ResumeFromRecord(returning))
+    }
+
+    /// Returns the removals that apply to a returning client and its rooms.
+    pub(super) async fn find_removals(
+        &self,
+        returning: &ReturningClient,
+    ) -> Result<Vec<Removal>, StoreError> {
+        let user = returning.identity_if_recovery_fails.user.iter();
+        let rooms = returning.rooms.iter().chain([&returning.socket_id]);
+        let subjects = rooms.map(|room| RemovalSubject::Member(room.clone()));
+        let subjects = subjects.chain(user.map(|user| RemovalSubject::User(user.to_string())));
+        let mut removals = self.store().list_removals(subjects.collect()).await?;
+        removals.retain(|it| {
+            it.namespace.iter().all(|name| *name == returning.namespace)
+                && it.room.iter().all(|room| returning.rooms.contains(room))
+                && returning.join_log.is_affected_by(it)
+        });
+        Ok(removals)
+    }
+}

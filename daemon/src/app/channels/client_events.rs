@@ -1,0 +1,111 @@
+//! Relays events from a room's member to its other members, such as typing indicators and cursors.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{json, value::RawValue};
+
+use super::{
+    ChannelHandler,
+    access::check_channel_access,
+    params::EventError,
+    reply::to_raw_json,
+    subscribe::{EventOutcome, socket_user_id},
+};
+use crate::{
+    clock::now_ms,
+    config::Channel,
+    event::{BROADCAST_ROOM, EmitRequest, Event},
+    handler::{ClientEvent, Effect, SocketContext},
+};
+
+/// The argument that a client sends.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SentArgument<'a> {
+    room: String,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+}
+
+/// The argument that the other members get. Only `data` is the sender's choice.
+#[derive(Serialize)]
+struct RelayedArgument<'a> {
+    room: &'a str,
+    user: &'a str,
+    socket: &'a str,
+    data: Option<&'a RawValue>,
+}
+
+impl ChannelHandler {
+    /// Returns whether a channel in `namespace` lets its members send `event` to each other.
+    pub(super) fn is_client_event(&self, namespace: &str, event: &str) -> bool {
+        let channels = self.channels.load();
+        channels
+            .values()
+            .any(|channel| self.lists_client_event(channel, namespace, event))
+    }
+
+    /// Sends an event to the other members of the room that it names.
+    pub(super) fn relay_client_event(
+        &self,
+        context: &mut SocketContext<'_>,
+        event: &ClientEvent<'_>,
+    ) -> Result<EventOutcome, EventError> {
+        let (socket, user, name) = (context.socket, socket_user_id(context), &*event.event.name);
+        let counted = self.limits.try_count_client_event(&user, now_ms());
+        counted.map_err(|wait| EventError::rate_limited(wait.seconds()))?;
+        let SentArgument { room, data } = parse_argument(event)?;
+        let limit = self.limits.rules().client_event_bytes;
+        if data.is_some_and(|data| data.get().len() > limit) {
+            return Err(EventError::new(
+                "invalid_params",
+                format!("data must be at most {limit} bytes"),
+            ));
+        }
+        let is_member = room != BROADCAST_ROOM && context.rooms.iter().any(|it| **it == *room);
+        let allows = |channel: &Channel| {
+            self.lists_client_event(channel, socket.namespace, name)
+                && channel.rooms.iter().any(|template| template.matches(&room))
+                && check_channel_access(&socket, channel).is_ok()
+        };
+        if !is_member || !self.channels.load().values().any(allows) {
+            let message = "the socket is not in that room, or may not send this event to it";
+            return Err(EventError::new("forbidden", message));
+        }
+        let argument = to_raw_json(&RelayedArgument {
+            room: &room,
+            user: &user,
+            socket: socket.id,
+            data,
+        });
+        let emit = EmitRequest {
+            namespace: socket.namespace.to_string(),
+            rooms: vec![room],
+            excluded_rooms: vec![socket.id.to_string()],
+            event: Event {
+                name: name.to_owned(),
+                args: vec![argument],
+                attachments: Vec::new(),
+            },
+            volatile: false,
+            idempotency_key: None,
+            local_only: false,
+        };
+        // A member must not be able to get a slow one disconnected.
+        context.push_effect(Effect::Broadcast(emit.into_best_effort()));
+        Ok(EventOutcome::Reply(to_raw_json(&json!({ "ok": true }))))
+    }
+
+    fn lists_client_event(&self, channel: &Channel, namespace: &str, event: &str) -> bool {
+        channel.client_events.iter().any(|name| name == event)
+            && self.is_channel_in_namespace(channel, namespace)
+    }
+}
+
+fn parse_argument<'a>(event: &ClientEvent<'a>) -> Result<SentArgument<'a>, EventError> {
+    let parsed = match event.event.args[..] {
+        [argument] if event.attachments.is_empty() => serde_json::from_str(argument.get()).ok(),
+        _ => None,
+    };
+    let message = "the only argument must be an object with the string room, and any JSON as data";
+    parsed.ok_or_else(|| EventError::new("invalid_params", message))
+}

@@ -1,0 +1,133 @@
+//! Renews the login of a connected socket: with a new token, or by asking the application again.
+
+use serde::Deserialize;
+use serde_json::{json, value::RawValue};
+
+use super::{
+    ChannelHandler,
+    hook_calls::report_error_effect,
+    params::EventError,
+    reply::to_raw_json,
+    subscribe::{EventOutcome, socket_user_id},
+};
+use crate::{
+    app::{accounts::format_rfc3339, auth::AuthError, logins::RecheckOutcome},
+    handler::{ClientEvent, Effect, SocketContext},
+    login::{ExternalLogin, Login},
+};
+
+/// The event with which a client presents a new token.
+const REFRESH_EVENT_NAME: &str = "auth:refresh";
+
+/// The argument of that event: the same object as `auth`, or the token alone.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum RefreshArgument {
+    Object { token: String },
+    Token(String),
+}
+
+impl ChannelHandler {
+    /// Returns whether the node handles `event` as a renewal. Without tokens, the name is the
+    /// application's.
+    pub(super) fn is_refresh_event(&self, namespace: &str, event: &str) -> bool {
+        event == REFRESH_EVENT_NAME
+            && self.logins.accepts_tokens()
+            && !self.linked_namespaces.is_authenticated_by_server(namespace)
+    }
+
+    /// Handles `auth:refresh`. If that fails, the socket keeps its login.
+    pub(super) fn refresh_token(
+        &self,
+        context: &mut SocketContext<'_>,
+        event: &ClientEvent<'_>,
+    ) -> Result<EventOutcome, EventError> {
+        if context.socket.login.and_then(Login::as_external).is_none() {
+            return Err(EventError::new(
+                "forbidden",
+                "the socket did not log in with a token; connect again",
+            ));
+        }
+        let argument = event.event.args.first().copied().unwrap_or(RawValue::NULL);
+        let Ok(RefreshArgument::Object { token } | RefreshArgument::Token(token)) =
+            serde_json::from_str(argument.get())
+        else {
+            return Err(EventError::new(
+                "invalid_params",
+                "the argument must be an object with the string token",
+            ));
+        };
+        let (this, ack) = (self.clone(), event.ack_id);
+        let (user, handshake) = (socket_user_id(context), context.socket.handshake.clone());
+        context.push_effect(Effect::SpawnTask(Box::pin(async move {
+            let error = match this.logins.authenticate_renewal(&token, &handshake).await {
+                Ok((new_user, login)) if *new_user == *user => {
+                    return this.renewal_effects(login, ack);
+                }
+                Ok(_) => EventError::new("user_mismatch", "the token belongs to another user"),
+                Err(AuthError::Rejected { code, message }) => {
+                    EventError::new(code.as_str(), message)
+                }
+                Err(_) => EventError::new("unavailable", AuthError::Unavailable.to_string()),
+            };
+            vec![report_error_effect(&error, ack)]
+        })));
+        Ok(EventOutcome::Deferred)
+    }
+
+    /// Asks the application whether a socket's user is still logged in.
+    pub(super) fn recheck_login(&self, context: &mut SocketContext<'_>) {
+        let authorization = current_authorization(context);
+        let (user, handshake) = (socket_user_id(context), context.socket.handshake.clone());
+        let this = self.clone();
+        context.push_effect(Effect::SpawnTask(Box::pin(async move {
+            let outcome = this
+                .logins
+                .recheck(&user, &handshake, authorization.clone())
+                .await;
+            vec![Effect::RunCallback(Box::new(move |context| {
+                // A token that the client has presented meanwhile is not affected.
+                if current_authorization(context) != authorization {
+                    return;
+                }
+                context.requested_effects.extend(match outcome {
+                    RecheckOutcome::Confirmed(login) => this.renewal_effects(login, None),
+                    RecheckOutcome::Ended => vec![Effect::Disconnect {
+                        close_connection: false,
+                    }],
+                    RecheckOutcome::Doubtful => vec![Effect::CloseForRetry],
+                    RecheckOutcome::Unknown => Vec::new(),
+                });
+            }))]
+        })));
+    }
+
+    /// Returns the effects that replace a login and apply its claims.
+    fn renewal_effects(self, login: ExternalLogin, ack: Option<u64>) -> Vec<Effect> {
+        let expires = login.expires_at_ms.map(format_rfc3339);
+        let apply_claims = move |context: &mut SocketContext<'_>| {
+            let left = self.leave_forbidden_rooms(context);
+            if let Some(id) = ack {
+                context.ack(
+                    id,
+                    to_raw_json(&json!({ "ok": true, "expires": expires, "left": left })),
+                );
+            }
+        };
+        vec![
+            Effect::RenewLogin(Box::new(Login::External(login))),
+            Effect::RunCallback(Box::new(apply_claims)),
+        ]
+    }
+}
+
+fn current_authorization(context: &SocketContext<'_>) -> Option<std::sync::Arc<str>> {
+    context
+        .socket
+        .login?
+        .as_external()?
+        .recheck
+        .as_ref()?
+        .authorization
+        .clone()
+}

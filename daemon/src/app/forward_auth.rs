@@ -1,0 +1,318 @@
+//! Asks the application who a client is, by sending it the client's cookies or token.
+//!
+//! Clients with the same credentials share one request, an accepted login is cached briefly, and
+//! the number of concurrent requests is limited. A reconnect storm thus stays at the node.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::Shared};
+use http_body_util::Full;
+use hyper::{
+    Request, Response, StatusCode,
+    header::{ACCEPT, AUTHORIZATION, COOKIE, USER_AGENT},
+};
+use tidings_storage::Store;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::sync::Semaphore;
+
+use super::accounts::is_valid_user_id;
+use crate::{
+    claims::{ClaimSet, Claims},
+    clock::now_ms,
+    config::ForwardAuthSettings,
+    handler::BoxFuture,
+    http_client::{PoolConfig, PooledClient, format_error_chain, with_timeout},
+    locks::lock,
+    login::{ExternalLogin, Recheck},
+    random, tls,
+};
+
+/// Maximum size of a response. It stays in memory as the claims of the client's sockets.
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// Maximum number of clients that wait for a response; further ones must retry. Each occupies a job
+/// of the control plane, which other work needs too.
+const MAX_WAITING_CLIENTS: usize = 512;
+
+/// Longest delay before a failed check of a connected client is retried.
+const MAX_RECHECK_RETRY_DELAY: Duration = Duration::from_secs(15);
+
+/// The headers that identify a client to the application.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct ForwardedCredentials {
+    cookie: Option<String>,
+    authorization: Option<Arc<str>>,
+}
+
+/// The reason why the application has not confirmed a login.
+#[derive(Clone, Debug)]
+pub(super) enum ForwardError {
+    /// The client is not logged in.
+    Rejected(&'static str),
+    /// The application has given no usable response, for this reason.
+    Unavailable(String),
+    /// The application has redirected the request, probably to its login page.
+    Redirected(StatusCode),
+}
+
+/// A login that the application has confirmed.
+#[derive(Clone)]
+struct Confirmation {
+    user: String,
+    claims: Claims,
+    requested_at_ms: u64,
+    received_at: Instant,
+    expires_at_ms: Option<u64>,
+}
+
+type Check = Shared<BoxFuture<Result<Confirmation, ForwardError>>>;
+
+/// The client of the application's route for the current user.
+pub(super) struct ForwardAuth {
+    settings: ForwardAuthSettings,
+    http_client: PooledClient,
+    /// Knows when users have logged out.
+    store: Store,
+    checks: Mutex<RecentChecks>,
+    requests: Semaphore,
+    waiting_clients: Semaphore,
+    /// Requests that were accepted, were rejected, and failed.
+    outcome_counts: [AtomicU64; 3],
+}
+
+/// The checks that are in flight or have recently ended.
+#[derive(Default)]
+struct RecentChecks {
+    by_credentials: HashMap<Arc<ForwardedCredentials>, (Instant, Check)>,
+    /// The keys with their start times, oldest first.
+    started: VecDeque<(Instant, Arc<ForwardedCredentials>)>,
+}
+
+impl ForwardAuth {
+    pub(super) fn new(settings: &ForwardAuthSettings, store: Store) -> Result<Arc<Self>, String> {
+        let http_client = PooledClient::new(PoolConfig {
+            trusted_root_certs: tls::trusted_roots(settings.ca.as_deref())?,
+            connect_timeout: settings.timeout,
+            retry_unsent_requests: true,
+        });
+        Ok(Arc::new(Self {
+            settings: settings.clone(),
+            http_client: http_client.map_err(|error| error.to_string())?,
+            store,
+            checks: Mutex::default(),
+            requests: Semaphore::new(settings.concurrency.min(MAX_WAITING_CLIENTS)),
+            waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
+            outcome_counts: Default::default(),
+        }))
+    }
+
+    /// Returns the credentials to send, or `None` if the client has none.
+    pub(super) fn credentials(
+        &self,
+        cookie_header: Option<&str>,
+        authorization: Option<Arc<str>>,
+    ) -> Option<ForwardedCredentials> {
+        let names = &self.settings.cookies;
+        let pairs = cookie_header.unwrap_or_default().split(';').map(str::trim);
+        let is_listed = |pair: &&str| {
+            let name = pair.split_once('=').map(|(name, _)| name);
+            name.is_some_and(|name| names.is_empty() || names.iter().any(|it| it == name))
+        };
+        let cookie = pairs.filter(is_listed).collect::<Vec<_>>().join("; ");
+        let cookie = Some(cookie).filter(|it| !it.is_empty());
+        (cookie.is_some() || authorization.is_some()).then_some(ForwardedCredentials {
+            cookie,
+            authorization,
+        })
+    }
+
+    /// Returns the user and the login that the application confirms.
+    pub(super) async fn authenticate(
+        self: &Arc<Self>,
+        credentials: ForwardedCredentials,
+    ) -> Result<(String, ExternalLogin), ForwardError> {
+        let busy = |_| ForwardError::Unavailable("too many clients are waiting".to_owned());
+        let _permit = self.waiting_clients.try_acquire().map_err(busy)?;
+        let authorization = credentials.authorization.clone();
+        let confirmed = self.join_or_start_check(credentials).await?;
+        let now_ms = now_ms();
+        if confirmed.expires_at_ms.is_some_and(|at| at <= now_ms) {
+            return Err(ForwardError::Rejected("the login has expired"));
+        }
+        let interval_ms = self.settings.recheck.as_millis() as u64;
+        // Spreads the checks of clients that have connected together.
+        let jitter_ms = u64::from_ne_bytes(random::bytes()) % (interval_ms / 4 + 1);
+        let stale_at_ms = now_ms + interval_ms + self.settings.grace.as_millis() as u64;
+        let login = ExternalLogin {
+            claims: confirmed.claims,
+            issued_at_ms: confirmed.requested_at_ms,
+            expires_at_ms: Some(stale_at_ms.min(confirmed.expires_at_ms.unwrap_or(u64::MAX))),
+            recheck: Some(Recheck {
+                due_at_ms: now_ms + interval_ms - jitter_ms,
+                retry_delay_ms: self
+                    .settings
+                    .recheck
+                    .min(MAX_RECHECK_RETRY_DELAY)
+                    .as_millis() as u64,
+                authorization,
+            }),
+        };
+        Ok((confirmed.user, login))
+    }
+
+    /// Returns the numbers of requests by outcome.
+    pub(super) fn outcome_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counts = self.outcome_counts.iter().map(|count| count.load(Relaxed));
+        ["accepted", "rejected", "failed"].into_iter().zip(counts)
+    }
+
+    fn join_or_start_check(self: &Arc<Self>, credentials: ForwardedCredentials) -> Check {
+        let mut checks = lock(&self.checks);
+        checks.remove_older_than(self.settings.timeout + self.settings.cache);
+        if let Some((_, check)) = checks.by_credentials.get(&credentials)
+            && check.peek().is_none_or(|result| self.is_reusable(result))
+        {
+            return check.clone();
+        }
+        let (this, credentials, now) = (self.clone(), Arc::new(credentials), Instant::now());
+        let sent = credentials.clone();
+        let check: BoxFuture<_> = Box::pin(async move { this.check(&sent).await });
+        let check = check.shared();
+        // The request goes on, and its result is recorded, if its first client disconnects.
+        tokio::spawn(check.clone());
+        checks.started.push_back((now, credentials.clone()));
+        checks
+            .by_credentials
+            .insert(credentials, (now, check.clone()));
+        check
+    }
+
+    /// A rejection is not reused, because a login may keep the client's cookie.
+    fn is_reusable(&self, result: &Result<Confirmation, ForwardError>) -> bool {
+        result.as_ref().is_ok_and(|it| {
+            it.received_at.elapsed() < self.settings.cache
+                && it.expires_at_ms.is_none_or(|at| at > now_ms())
+                && self.store.user_revoked_at_ms(&it.user) < Some(it.requested_at_ms)
+        })
+    }
+
+    async fn check(
+        &self,
+        credentials: &ForwardedCredentials,
+    ) -> Result<Confirmation, ForwardError> {
+        let requested_at_ms = now_ms();
+        let request = self.build_request(credentials)?;
+        let timeout = self.settings.timeout;
+        let response = with_timeout(timeout, async {
+            let _permit = self.requests.acquire().await;
+            self.http_client
+                .fetch(request, timeout, MAX_RESPONSE_BYTES)
+                .await
+        });
+        let result = match response.await {
+            Ok(response) => parse_response(&response, &self.settings, requested_at_ms),
+            Err(error) => Err(ForwardError::Unavailable(format_error_chain(&error))),
+        };
+        let outcome = match result {
+            Ok(_) => 0,
+            Err(ForwardError::Rejected(_)) => 1,
+            Err(_) => 2,
+        };
+        self.outcome_counts[outcome].fetch_add(1, Relaxed);
+        result
+    }
+
+    fn build_request(
+        &self,
+        credentials: &ForwardedCredentials,
+    ) -> Result<Request<Full<Bytes>>, ForwardError> {
+        let mut request = Request::get(self.settings.url.expose())
+            .header(ACCEPT, "application/json")
+            .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")));
+        if let Some(cookie) = &credentials.cookie {
+            request = request.header(COOKIE, cookie.as_bytes());
+        }
+        if let Some(authorization) = &credentials.authorization {
+            request = request.header(AUTHORIZATION, authorization.as_bytes());
+        }
+        let request = request.body(Full::default());
+        let mut request =
+            request.map_err(|_| ForwardError::Rejected("the token has invalid characters"))?;
+        for (name, value) in &self.settings.headers {
+            request.headers_mut().insert(name, value.clone());
+        }
+        Ok(request)
+    }
+}
+
+impl RecentChecks {
+    fn remove_older_than(&mut self, max_age: Duration) {
+        while self
+            .started
+            .front()
+            .is_some_and(|(at, _)| at.elapsed() > max_age)
+            && let Some((started_at, key)) = self.started.pop_front()
+        {
+            // A later check may have replaced this one.
+            if self
+                .by_credentials
+                .get(&key)
+                .is_some_and(|(at, _)| *at == started_at)
+            {
+                self.by_credentials.remove(&key);
+            }
+        }
+    }
+}
+
+fn parse_response(
+    response: &Response<Bytes>,
+    settings: &ForwardAuthSettings,
+    requested_at_ms: u64,
+) -> Result<Confirmation, ForwardError> {
+    let not_logged_in = ForwardError::Rejected("the application does not accept the login");
+    let status = response.status();
+    match status.as_u16() {
+        200..=299 => {}
+        401 | 403 => return Err(not_logged_in),
+        300..=399 if settings.reject_on_redirect => return Err(not_logged_in),
+        300..=399 => return Err(ForwardError::Redirected(status)),
+        _ => return Err(ForwardError::Unavailable(format!("it returned {status}"))),
+    }
+    let body = std::str::from_utf8(response.body())
+        .unwrap_or_default()
+        .trim();
+    // Some frameworks describe a visitor who is not logged in as `null` or as an object without a user.
+    let claims = ClaimSet::parse(if body == "null" { "{}" } else { body });
+    let claims = claims
+        .ok_or_else(|| ForwardError::Unavailable("its response is not a JSON object".to_owned()))?;
+    let user = claims
+        .text(&settings.user_claim)
+        .filter(|user| is_valid_user_id(user));
+    let user = user.ok_or(ForwardError::Rejected(
+        "the application's response names no user",
+    ))?;
+    let name = &settings.expires_claim;
+    let parse_date = || {
+        let date = OffsetDateTime::parse(&claims.text(name)?, &Rfc3339).ok()?;
+        Some(u64::try_from(date.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
+    };
+    let expires_at_ms = claims
+        .timestamp_ms(name)
+        .and_then(|it| it.or_else(parse_date));
+    Ok(Confirmation {
+        user,
+        claims: Claims::from_json(Some(body.into())),
+        requested_at_ms,
+        received_at: Instant::now(),
+        expires_at_ms,
+    })
+}

@@ -1,0 +1,373 @@
+//! Verifies JSON Web Tokens (RFC 7519) by the rules of RFC 8725.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `crypto` | signature checks with `ring` |
+//! | `key` | keys, and the algorithms that each allows |
+//! | `key_set` | fetches and caches an issuer's keys |
+//!
+//! **Invariant:** no error contains any part of a token, or a value from the settings that a client
+//! must not learn.
+
+mod crypto;
+mod key;
+mod key_set;
+
+use std::sync::Arc;
+
+use jsonwebtoken::{dangerous::insecure_decode_claims, errors::ErrorKind};
+use serde_json::value::RawValue;
+use tidings_storage::Store;
+
+use super::accounts::is_valid_user_id;
+use crate::{
+    claims::{ClaimSet, Claims},
+    config::JwtSettings,
+    login::ExternalLogin,
+};
+use key::VerificationKey;
+use key_set::KeySet;
+
+/// Maximum size of a token. Those of Entra reach 10 KiB with many groups.
+pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;
+
+/// Maximum number of keys that are tried for a token without a `kid`.
+const MAX_KEYS_TRIED: usize = 4;
+
+/// The reason why a token is not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TokenError {
+    #[error(
+        "the token is not a signed JWT; some providers issue one only if the login names an audience"
+    )]
+    Malformed,
+    #[error("the token's header has an unsupported algorithm or extension")]
+    UnsupportedHeader,
+    #[error("the token's algorithm is not allowed for the key")]
+    WrongAlgorithm,
+    #[error("the token's signature is invalid")]
+    InvalidSignature,
+    #[error("the issuer has no key with the token's id")]
+    UnknownKey,
+    #[error("the token is from another issuer")]
+    WrongIssuer,
+    #[error("the token is for another audience")]
+    WrongAudience,
+    #[error("the token is of another type")]
+    WrongType,
+    #[error("the token's claim {0} is missing or has a value that is not allowed")]
+    InvalidClaim(String),
+    #[error("the token is not valid yet")]
+    NotYetValid,
+    #[error("the token has expired")]
+    Expired,
+    #[error("the user has logged out since the token was issued")]
+    Revoked,
+    #[error("the user was logged out, and without the claim iat the token's age is unknown")]
+    UnknownAge,
+    /// The token may be valid, so the client should retry. Only for the log and the command line.
+    #[error("the issuer's keys are unavailable: {0}")]
+    KeysUnavailable(String),
+}
+
+/// A token that has passed all checks except that for a logout.
+#[derive(Debug)]
+pub(crate) struct VerifiedToken {
+    pub(crate) user: String,
+    /// `issued_at_ms` is 0 if the token's age is unknown.
+    pub(crate) login: ExternalLogin,
+}
+
+/// Verifies the tokens of the configured issuers.
+pub(crate) struct JwtVerifier {
+    issuers: Vec<Issuer>,
+}
+
+struct Issuer {
+    settings: JwtSettings,
+    keys: IssuerKeys,
+}
+
+enum IssuerKeys {
+    Configured(Box<VerificationKey>),
+    Fetched(Box<KeySet>),
+}
+
+impl JwtVerifier {
+    /// Loads the configured keys. Key sets are fetched later, and kept in `store`.
+    pub(crate) fn new(settings: &[JwtSettings], store: Option<&Store>) -> Result<Self, String> {
+        crypto::install();
+        let load = |settings: &JwtSettings| {
+            let keys = match VerificationKey::from_settings(settings)? {
+                Some(key) => IssuerKeys::Configured(Box::new(key)),
+                None => IssuerKeys::Fetched(Box::new(KeySet::new(settings, store.cloned())?)),
+            };
+            let settings = settings.clone();
+            Ok(Issuer { settings, keys })
+        };
+        let issuers = settings.iter().map(load).collect::<Result<_, String>>()?;
+        Ok(Self { issuers })
+    }
+
+    /// Returns whether any issuer is configured.
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.issuers.is_empty()
+    }
+
+    /// Returns the names of the cookies that may hold a token.
+    pub(crate) fn cookie_names(&self) -> impl Iterator<Item = &str> {
+        self.issuers
+            .iter()
+            .filter_map(|it| it.settings.cookie.as_deref())
+    }
+
+    /// Returns whether a token is a JWT that claims to be from a configured issuer.
+    pub(crate) fn recognizes(&self, token: &str) -> bool {
+        self.claimed_issuers(token).is_ok()
+    }
+
+    /// Verifies a token if that takes only shared secrets, which is cheap enough for a shard's
+    /// thread. Returns `None` if a public key is needed.
+    pub(crate) fn verify_with_secret(
+        &self,
+        token: &str,
+        now_ms: u64,
+    ) -> Option<Result<VerifiedToken, TokenError>> {
+        let issuers = match &self.issuers[..] {
+            // With one issuer, there is nothing to choose.
+            [only] if token.len() <= MAX_TOKEN_BYTES => vec![only],
+            _ => match self.claimed_issuers(token) {
+                Ok((issuers, _)) => issuers,
+                Err(error) => return Some(Err(error)),
+            },
+        };
+        let mut outcome = Err(TokenError::InvalidSignature);
+        for issuer in issuers {
+            let (IssuerKeys::Configured(key), Some(_)) = (&issuer.keys, &issuer.settings.secret)
+            else {
+                return None;
+            };
+            outcome = better_outcome(outcome, issuer.verify_with_key(token, key, now_ms));
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        Some(outcome)
+    }
+
+    /// Verifies a token. May wait for the issuer's keys.
+    pub(crate) async fn verify(
+        &self,
+        token: &str,
+        now_ms: u64,
+    ) -> Result<VerifiedToken, TokenError> {
+        let (issuers, issued_at_ms) = self.claimed_issuers(token)?;
+        let mut outcome = Err(TokenError::InvalidSignature);
+        for issuer in issuers {
+            outcome = better_outcome(outcome, issuer.verify(token, issued_at_ms, now_ms).await);
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Keeps all key sets up to date. Returns at once if there are none.
+    pub(crate) async fn refresh_key_sets(&self) {
+        futures_util::future::join_all(self.key_sets().map(KeySet::refresh_periodically)).await;
+    }
+
+    /// Returns each issuer with a key set, and whether its last fetch succeeded.
+    pub(crate) fn key_set_health(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.key_sets().map(|it| (it.issuer(), it.is_reachable()))
+    }
+
+    fn key_sets(&self) -> impl Iterator<Item = &KeySet> {
+        self.issuers.iter().filter_map(|issuer| match &issuer.keys {
+            IssuerKeys::Fetched(key_set) => Some(&**key_set),
+            IssuerKeys::Configured(_) => None,
+        })
+    }
+
+    /// Returns the issuers that a token may be from and its `iat`, both still unverified.
+    fn claimed_issuers(&self, token: &str) -> Result<(Vec<&Issuer>, Option<u64>), TokenError> {
+        let json = unverified_claims(token).ok_or(TokenError::Malformed)?;
+        let claims = ClaimSet::parse(json.get()).ok_or(TokenError::Malformed)?;
+        let issuers: Vec<_> = self
+            .issuers
+            .iter()
+            .filter(|it| it.is_named_in(&claims))
+            .collect();
+        match issuers.is_empty() {
+            true => Err(TokenError::WrongIssuer),
+            false => Ok((issuers, claims.timestamp_ms("iat").flatten())),
+        }
+    }
+}
+
+impl Issuer {
+    fn is_named_in(&self, claims: &ClaimSet<'_>) -> bool {
+        self.settings.issuer.is_none() || self.settings.issuer == claims.text("iss")
+    }
+
+    async fn verify(
+        &self,
+        token: &str,
+        issued_at_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Result<VerifiedToken, TokenError> {
+        let key_set = match &self.keys {
+            IssuerKeys::Configured(key) => return self.verify_with_key(token, key, now_ms),
+            IssuerKeys::Fetched(key_set) => key_set,
+        };
+        // Only `kid` is used. Keys and URLs in the header are ignored (RFC 8725, 3.10).
+        let header =
+            jsonwebtoken::decode_header(token).map_err(|_| TokenError::UnsupportedHeader)?;
+        let id = header.kid.as_deref();
+        // `iat` is rounded down, and from another clock.
+        let margin_ms = 1000 + self.settings.leeway.as_millis() as u64;
+        let issued_by_ms = issued_at_ms.map(|at| at.saturating_add(margin_ms));
+        let fetched = key_set.keys_with_id(id, issued_by_ms).await?;
+        let keys = fetched.keys.iter();
+        let keys = keys
+            .filter(|key| key.matches_id(id) && key.validation.algorithms.contains(&header.alg));
+        let outcomes = keys
+            .take(MAX_KEYS_TRIED)
+            .map(|key| self.verify_with_key(token, key, now_ms));
+        outcomes
+            .reduce(better_outcome)
+            .unwrap_or(Err(TokenError::WrongAlgorithm))
+    }
+
+    fn verify_with_key(
+        &self,
+        token: &str,
+        key: &VerificationKey,
+        now_ms: u64,
+    ) -> Result<VerifiedToken, TokenError> {
+        let decoded = jsonwebtoken::decode::<Box<RawValue>>(token, &key.key, &key.validation);
+        let decoded = decoded.map_err(|error| to_token_error(error.into_kind(), token))?;
+        let settings = &self.settings;
+        if let Some(expected) = &settings.token_type
+            && !decoded
+                .header
+                .typ
+                .is_some_and(|actual| is_same_media_type(&actual, expected))
+        {
+            return Err(TokenError::WrongType);
+        }
+        let claims = ClaimSet::parse(decoded.claims.get()).ok_or(TokenError::Malformed)?;
+        if !self.is_named_in(&claims) {
+            return Err(TokenError::WrongIssuer);
+        }
+        let invalid = |name: &str| TokenError::InvalidClaim(name.to_owned());
+        if let Some(name) = settings
+            .require
+            .first_unmet(|name, value| claims.contains(name, value))
+        {
+            return Err(invalid(name));
+        }
+        let user = claims
+            .text(&settings.user_claim)
+            .filter(|id| !id.is_empty());
+        let user = user.map(|id| {
+            format!(
+                "{}{id}",
+                settings.user_prefix.as_deref().unwrap_or_default()
+            )
+        });
+        let user = user.filter(|user| is_valid_user_id(user));
+        let user = user.ok_or_else(|| invalid(&settings.user_claim))?;
+        let time = |name| {
+            claims
+                .timestamp_ms(name)
+                .map(|it| it.ok_or_else(|| invalid(name)))
+                .transpose()
+        };
+        let (issued_ms, not_before_ms, expiry_ms) = (time("iat")?, time("nbf")?, time("exp")?);
+        let leeway_ms = settings.leeway.as_millis() as u64;
+        // A token from the future would outlast a logout.
+        if issued_ms.max(not_before_ms) > Some(now_ms + leeway_ms) {
+            return Err(TokenError::NotYetValid);
+        }
+        let expires_at_ms = expiry_ms.map(|at| at.saturating_add(leeway_ms));
+        if expires_at_ms.is_some_and(|at| at <= now_ms) {
+            return Err(TokenError::Expired);
+        }
+        let lifetime_ms = Some(settings.lifetime.as_millis() as u64).filter(|ms| *ms > 0);
+        let derived_ms = || expiry_ms?.checked_sub(lifetime_ms?);
+        let login = ExternalLogin {
+            claims: Claims::from_json(Some(Arc::from(decoded.claims.get()))),
+            issued_at_ms: issued_ms.or_else(derived_ms).or(not_before_ms).unwrap_or(0),
+            expires_at_ms,
+            recheck: None,
+        };
+        Ok(VerifiedToken { user, login })
+    }
+}
+
+impl VerifiedToken {
+    /// Fails if the user's last logout, if any, revokes the token.
+    pub(crate) fn check_logout(&self, logout_ms: Option<u64>) -> Result<(), TokenError> {
+        match (self.login.is_revoked_by(logout_ms), self.login.issued_at_ms) {
+            (false, _) => Ok(()),
+            (true, 0) => Err(TokenError::UnknownAge),
+            (true, _) => Err(TokenError::Revoked),
+        }
+    }
+}
+
+/// Returns a token's claims without any check.
+pub(crate) fn unverified_claims(token: &str) -> Option<Box<RawValue>> {
+    insecure_decode_claims(Some(token).filter(|it| it.len() <= MAX_TOKEN_BYTES)?).ok()
+}
+
+/// Removes the scheme `Bearer`, in any case, from the start of a token.
+pub(crate) fn strip_bearer_scheme(text: &str) -> &str {
+    match text.trim().split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim_start(),
+        _ => text.trim(),
+    }
+}
+
+/// Of the outcomes with two keys, returns the one that says more about the token.
+fn better_outcome(
+    first: Result<VerifiedToken, TokenError>,
+    second: Result<VerifiedToken, TokenError>,
+) -> Result<VerifiedToken, TokenError> {
+    let rank = |outcome: &Result<_, _>| match outcome {
+        Ok(_) => 3,
+        Err(TokenError::KeysUnavailable(_)) => 2,
+        Err(TokenError::InvalidSignature | TokenError::WrongAlgorithm | TokenError::UnknownKey) => {
+            0
+        }
+        Err(_) => 1,
+    };
+    std::cmp::max_by_key(first, second, rank)
+}
+
+fn to_token_error(kind: ErrorKind, token: &str) -> TokenError {
+    match kind {
+        ErrorKind::InvalidSignature => TokenError::InvalidSignature,
+        ErrorKind::InvalidAlgorithm => TokenError::WrongAlgorithm,
+        ErrorKind::InvalidAudience
+        | ErrorKind::MissingRequiredClaim(_)
+        | ErrorKind::InvalidClaimFormat(_) => TokenError::WrongAudience,
+        ErrorKind::Base64(_) => TokenError::Malformed,
+        _ if unverified_claims(token).is_some() => TokenError::UnsupportedHeader,
+        _ => TokenError::Malformed,
+    }
+}
+
+/// Compares two values of `typ`, which may omit `application/` (RFC 7515, 4.1.9).
+fn is_same_media_type(one: &str, other: &str) -> bool {
+    let normalize = |name: &str| {
+        name.to_ascii_lowercase()
+            .trim_start_matches("application/")
+            .to_owned()
+    };
+    normalize(one) == normalize(other)
+}
+
+#[cfg(test)]
+mod tests;

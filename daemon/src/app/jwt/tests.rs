@@ -1,0 +1,118 @@
+//! Tests of the verifier alone. `tests/clients/logins` has tokens from other libraries.
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use proptest::prelude::*;
+use ring::hmac;
+
+use super::*;
+use crate::config::Secret;
+
+const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+fn sign(claims: &str) -> String {
+    let message = format!(
+        "{}.{}",
+        BASE64.encode(r#"{"alg":"HS256"}"#),
+        BASE64.encode(claims)
+    );
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, SECRET.as_bytes()),
+        message.as_bytes(),
+    );
+    format!("{message}.{}", BASE64.encode(tag))
+}
+
+fn verifier(settings: JwtSettings) -> JwtVerifier {
+    let secret = Some(Secret::new(SECRET));
+    JwtVerifier::new(&[JwtSettings { secret, ..settings }], None).unwrap()
+}
+
+fn verify(verifier: &JwtVerifier, token: &str, now_ms: u64) -> Result<VerifiedToken, TokenError> {
+    verifier.verify_with_secret(token, now_ms).unwrap()
+}
+
+#[test]
+fn leeway_applies_to_both_ends_of_a_lifetime() {
+    let (verifier, token) = (
+        verifier(JwtSettings::default()),
+        sign(r#"{"sub":1,"nbf":100,"exp":200.5}"#),
+    );
+    let error_at = |now_ms| verify(&verifier, &token, now_ms).err();
+    assert_eq!(error_at(94_999), Some(TokenError::NotYetValid));
+    assert_eq!((error_at(95_000), error_at(205_499)), (None, None));
+    assert_eq!(error_at(205_500), Some(TokenError::Expired));
+}
+
+#[test]
+fn logout_needs_the_age_of_a_token() {
+    let lifetime = std::time::Duration::from_secs(100);
+    let (plain, timed) = (
+        JwtSettings::default(),
+        JwtSettings {
+            lifetime,
+            ..JwtSettings::default()
+        },
+    );
+    for (settings, claims, logout_ms, expected) in [
+        (&plain, r#"{"sub":1,"iat":100}"#, 99_999, Ok(())),
+        (
+            &plain,
+            r#"{"sub":1,"iat":100}"#,
+            100_000,
+            Err(TokenError::Revoked),
+        ),
+        (
+            &plain,
+            r#"{"sub":1,"exp":200}"#,
+            1,
+            Err(TokenError::UnknownAge),
+        ),
+        (&timed, r#"{"sub":1,"exp":200}"#, 99_999, Ok(())),
+        (
+            &timed,
+            r#"{"sub":1,"exp":200}"#,
+            100_000,
+            Err(TokenError::Revoked),
+        ),
+    ] {
+        let token = verify(&verifier(settings.clone()), &sign(claims), 150_000).unwrap();
+        assert_eq!(
+            token.check_logout(Some(logout_ms)),
+            expected,
+            "{claims} at {logout_ms}"
+        );
+    }
+}
+
+#[test]
+fn public_keys_are_never_used_on_a_shard() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let configured = JwtSettings {
+        public_key: Some(key.public_key_pem()),
+        ..JwtSettings::default()
+    };
+    let fetched = JwtSettings {
+        issuer: Some("https://id.example".into()),
+        ..JwtSettings::default()
+    };
+    let token = sign(r#"{"sub":"ann","iss":"https://id.example"}"#);
+    for issuers in [
+        &[configured.clone()][..],
+        std::slice::from_ref(&fetched),
+        &[configured, fetched],
+    ] {
+        let verifier = JwtVerifier::new(issuers, None).unwrap();
+        assert!(verifier.verify_with_secret(&token, 0).is_none());
+    }
+}
+
+proptest! {
+    #[test]
+    fn changed_token_is_rejected(at: prop::sample::Index, other in "[ -~é]{0,2}") {
+        let (verifier, token) = (verifier(JwtSettings::default()), sign(r#"{"sub":"ann"}"#));
+        let mut changed = token.clone();
+        let at = at.index(token.len());
+        changed.replace_range(at..=at, &other);
+        prop_assert_eq!(verify(&verifier, &changed, 0).is_ok(), changed == token);
+    }
+}

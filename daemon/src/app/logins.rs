@@ -1,0 +1,388 @@
+//! Authenticates a socket by a session, a token or the application, whichever its client presents.
+
+use std::sync::Arc;
+
+use serde_json::value::RawValue;
+use tidings_storage::{Store, json};
+
+use super::{
+    auth::{AuthError, Authenticator, Identity, RejectionCode, rejection_error},
+    forward_auth::{ForwardAuth, ForwardError, ForwardedCredentials},
+    jwt::{JwtVerifier, MAX_TOKEN_BYTES, TokenError, VerifiedToken, strip_bearer_scheme},
+};
+use crate::{
+    clock::now_ms,
+    config::{AuthSettings, ParamRule},
+    cookies,
+    handler::{AdmittedClient, ConnectRequest, Handshake},
+    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user},
+    login::{ExternalLogin, Login},
+    prometheus::MetricsPage,
+    rejection_log::{Cause, log_rejection},
+};
+
+/// The header that may hold a token.
+pub(super) const AUTHORIZATION_HEADER: &str = "authorization";
+
+/// The schemes of that header that count. Browsers add others, such as `Basic`, by themselves, and
+/// also for a foreign page.
+const TOKEN_SCHEMES: [&str; 2] = ["bearer", "token"];
+
+/// All ways to log in that a node accepts. Cheap to clone.
+#[derive(Clone)]
+pub struct Logins(Arc<LoginMethods>);
+
+struct LoginMethods {
+    sessions: Authenticator,
+    jwt: JwtVerifier,
+    forward: Option<Arc<ForwardAuth>>,
+    /// Knows when users have logged out.
+    store: Store,
+    user_id_rule: ParamRule,
+}
+
+/// How a client's credentials are checked.
+enum Method {
+    Session,
+    Jwt(String),
+    Forward(ForwardedCredentials),
+    /// The cookies may hold a session, or else a login of the application.
+    SessionOrForward(ForwardedCredentials),
+}
+
+/// The outcome of checking a connected client's login again.
+pub(super) enum RecheckOutcome {
+    Confirmed(ExternalLogin),
+    /// The user has logged out.
+    Ended,
+    /// The user has probably logged out. A new connect will tell.
+    Doubtful,
+    /// The application cannot be reached.
+    Unknown,
+}
+
+impl Logins {
+    /// Loads the configured keys. Fetches nothing yet.
+    pub fn new(
+        sessions: Authenticator,
+        settings: &AuthSettings,
+        store: Store,
+    ) -> Result<Self, String> {
+        Ok(Self(Arc::new(LoginMethods {
+            sessions,
+            jwt: JwtVerifier::new(&settings.jwt, Some(&store))?,
+            forward: settings
+                .forward
+                .as_ref()
+                .map(|forward| ForwardAuth::new(forward, store.clone()))
+                .transpose()?,
+            store,
+            user_id_rule: settings.user_id_rule(),
+        })))
+    }
+
+    /// Keeps the issuers' key sets up to date, for as long as the node runs.
+    pub async fn refresh_key_sets(self) {
+        self.0.jwt.refresh_key_sets().await;
+    }
+
+    /// Adds the metrics of key sets and of requests to the application.
+    pub(crate) fn write_metrics(&self, page: &mut MetricsPage) {
+        // Several tables may name one issuer.
+        let key_sets: std::collections::BTreeMap<_, _> = self.0.jwt.key_set_health().collect();
+        if !key_sets.is_empty() {
+            let help = "1 if the last fetch of the issuer's key set succeeded, else 0.";
+            let up = key_sets
+                .into_iter()
+                .map(|(issuer, is_up)| ([issuer], f64::from(is_up)));
+            page.add_family("auth_key_set_up", help, ["issuer"], up);
+        }
+        if let Some(forward) = &self.0.forward {
+            let help = "Requests to the application about a client's login.";
+            let counts = forward
+                .outcome_counts()
+                .map(|(name, count)| ([name], count as f64));
+            page.add_family("auth_forward_requests_total", help, ["outcome"], counts);
+        }
+    }
+
+    /// Returns whether clients may present a token.
+    pub(super) fn accepts_tokens(&self) -> bool {
+        self.0.jwt.is_enabled() || self.0.forward.is_some()
+    }
+
+    pub(super) fn user_id_rule(&self) -> &ParamRule {
+        &self.0.user_id_rule
+    }
+
+    /// Authenticates a CONNECT without waiting and without public keys. Returns `None` if that is
+    /// not possible.
+    pub(super) fn try_authenticate(
+        &self,
+        request: &ConnectRequest,
+    ) -> Option<Result<AdmittedClient, AuthError>> {
+        let result = match self.choose_method(request) {
+            Method::Session => {
+                let (auth, cookie) = (auth_json(request), request.handshake.cookie.as_deref());
+                self.admit_session(self.0.sessions.authenticate_from_cache(
+                    auth,
+                    cookie,
+                    now_ms(),
+                )?)
+            }
+            Method::Jwt(token) => {
+                let verified = self.0.jwt.verify_with_secret(&token, now_ms())?;
+                self.check_token(verified).map(admit_external)
+            }
+            Method::Forward(_) | Method::SessionOrForward(_) => return None,
+        };
+        Some(result.and_then(|client| self.check_user_id(client)))
+    }
+
+    /// Authenticates a CONNECT. The result has no rooms yet.
+    pub(super) async fn authenticate(
+        &self,
+        request: &ConnectRequest,
+    ) -> Result<AdmittedClient, AuthError> {
+        let session = async || {
+            let (auth, cookie) = (auth_json(request), request.handshake.cookie.clone());
+            self.admit_session(self.0.sessions.authenticate(auth, cookie, now_ms()).await)
+        };
+        let client = match self.choose_method(request) {
+            Method::Session => session().await?,
+            Method::Jwt(token) => admit_external(self.verify_token(&token).await?),
+            Method::Forward(credentials) => {
+                admit_external(self.ask_application(credentials).await?)
+            }
+            Method::SessionOrForward(credentials) => match session().await {
+                Err(AuthError::Rejected { .. }) => {
+                    admit_external(self.ask_application(credentials).await?)
+                }
+                result => result?,
+            },
+        };
+        self.check_user_id(client)
+    }
+
+    /// Checks the new token of a connected client, and returns its user and login.
+    pub(super) async fn authenticate_renewal(
+        &self,
+        token: &str,
+        handshake: &Handshake,
+    ) -> Result<(String, ExternalLogin), AuthError> {
+        match self.method_for_token(token, handshake) {
+            Method::Forward(credentials) => self.ask_application(credentials).await,
+            _ => self.verify_token(strip_bearer_scheme(token)).await,
+        }
+    }
+
+    /// Asks the application whether a connected client is still logged in as `user`.
+    pub(super) async fn recheck(
+        &self,
+        user: &str,
+        handshake: &Handshake,
+        authorization: Option<Arc<str>>,
+    ) -> RecheckOutcome {
+        let Some(forward) = &self.0.forward else {
+            return RecheckOutcome::Unknown;
+        };
+        let Some(credentials) = forward.credentials(handshake.cookie.as_deref(), authorization)
+        else {
+            return RecheckOutcome::Ended;
+        };
+        match forward
+            .authenticate(credentials)
+            .await
+            .inspect_err(log_forward_failure)
+        {
+            Ok((current, login)) if current == user => RecheckOutcome::Confirmed(login),
+            Ok(_) | Err(ForwardError::Rejected(_)) => RecheckOutcome::Ended,
+            Err(ForwardError::Redirected(_)) => RecheckOutcome::Doubtful,
+            Err(ForwardError::Unavailable(_)) => RecheckOutcome::Unknown,
+        }
+    }
+
+    fn choose_method(&self, request: &ConnectRequest) -> Method {
+        if !self.accepts_tokens() {
+            return Method::Session;
+        }
+        let handshake = &*request.handshake;
+        match explicit_credentials(request) {
+            (true, _) => return Method::Session,
+            (false, Some(token)) => return self.method_for_token(&token, handshake),
+            (false, None) => {}
+        }
+        let cookie = handshake.cookie.as_deref();
+        let mut names = self.0.jwt.cookie_names();
+        let token = names.find_map(|name| {
+            cookies::cookie_values_by_name(cookie?, name).find(|it| !it.is_empty())
+        });
+        if let Some(token) = token {
+            // Express percent-encodes the space in `Bearer TOKEN`.
+            return Method::Jwt(strip_bearer_scheme(&token.replace("%20", " ")).to_owned());
+        }
+        let forwarded = self
+            .0
+            .forward
+            .as_ref()
+            .and_then(|it| it.credentials(cookie, None));
+        forwarded.map_or(Method::Session, Method::SessionOrForward)
+    }
+
+    /// Sends a token to the application only if it is not from a configured issuer.
+    fn method_for_token(&self, token: &str, handshake: &Handshake) -> Method {
+        let bare = strip_bearer_scheme(token);
+        let forward = self.0.forward.as_ref();
+        let forward =
+            forward.filter(|_| token.len() <= MAX_TOKEN_BYTES && !self.0.jwt.recognizes(bare));
+        let forwarded = forward.and_then(|forward| {
+            // A token may bring another scheme, such as Django REST framework's `Token`.
+            let authorization = match bare.contains(' ') {
+                true => bare.into(),
+                false => format!("Bearer {bare}").into(),
+            };
+            forward.credentials(handshake.cookie.as_deref(), Some(authorization))
+        });
+        forwarded.map_or_else(|| Method::Jwt(bare.to_owned()), Method::Forward)
+    }
+
+    fn admit_session(
+        &self,
+        result: Result<Identity, AuthError>,
+    ) -> Result<AdmittedClient, AuthError> {
+        let identity = result.map_err(|error| match error {
+            AuthError::Rejected {
+                code: code @ RejectionCode::MissingCredentials,
+                ..
+            } if self.accepts_tokens() => rejection_error(
+                code,
+                "no login: auth needs the string token, or sessionID and userId",
+            ),
+            error => error,
+        })?;
+        let has_session = !identity.session_id.is_empty();
+        let user = match &*identity.user_id {
+            // Give each anonymous client its own id, so that they do not share limits.
+            ANONYMOUS_USER_NAME if !has_session => generate_anonymous_user(),
+            _ => identity.user_id,
+        };
+        Ok(AdmittedClient {
+            user: Some(user),
+            session_id: has_session.then_some(identity.session_id),
+            session_expires_at_ms: has_session.then_some(identity.session_expires_at_ms),
+            login: Login::for_session(identity.claims),
+            initial_rooms: Vec::new(),
+        })
+    }
+
+    async fn verify_token(&self, token: &str) -> Result<(String, ExternalLogin), AuthError> {
+        self.check_token(self.0.jwt.verify(token, now_ms()).await)
+    }
+
+    /// Checks a verified token against its user's last logout, and converts any error.
+    fn check_token(
+        &self,
+        verified: Result<VerifiedToken, TokenError>,
+    ) -> Result<(String, ExternalLogin), AuthError> {
+        let checked = verified.and_then(|token| {
+            token.check_logout(self.0.store.user_revoked_at_ms(&token.user))?;
+            Ok((token.user, token.login))
+        });
+        checked.map_err(|error| {
+            let code = match error {
+                TokenError::KeysUnavailable(reason) => {
+                    log_rejection(Cause::KeysUnavailable, || reason);
+                    return AuthError::Unavailable;
+                }
+                TokenError::Expired => RejectionCode::ExpiredToken,
+                TokenError::Revoked | TokenError::UnknownAge => RejectionCode::RevokedToken,
+                _ => RejectionCode::InvalidToken,
+            };
+            rejection_error(code, error.to_string())
+        })
+    }
+
+    async fn ask_application(
+        &self,
+        credentials: ForwardedCredentials,
+    ) -> Result<(String, ExternalLogin), AuthError> {
+        let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
+        let result = forward.authenticate(credentials).await;
+        result
+            .inspect_err(log_forward_failure)
+            .map_err(|error| match error {
+                ForwardError::Rejected(message) => {
+                    rejection_error(RejectionCode::Unauthorized, message)
+                }
+                ForwardError::Unavailable(_) | ForwardError::Redirected(_) => {
+                    AuthError::Unavailable
+                }
+            })
+    }
+
+    /// Rejects a user whose id is outside the rule on which the ownership of rooms relies.
+    fn check_user_id(&self, client: AdmittedClient) -> Result<AdmittedClient, AuthError> {
+        match client
+            .user
+            .as_deref()
+            .is_none_or(|user| self.0.user_id_rule.allows(user))
+        {
+            true => Ok(client),
+            false => Err(rejection_error(
+                RejectionCode::InvalidUser,
+                "this user id is not allowed",
+            )),
+        }
+    }
+}
+
+/// Returns whether a client means to log in. Cookies do not show that, because browsers add them.
+pub(super) fn has_explicit_credentials(request: &ConnectRequest) -> bool {
+    explicit_credentials(request) != (false, None)
+}
+
+/// Returns whether `auth` has a session id, and the token in `auth` or in the header.
+fn explicit_credentials(request: &ConnectRequest) -> (bool, Option<String>) {
+    let members =
+        json::extract_object_members(auth_json(request).unwrap_or("null"), ["sessionID", "token"]);
+    let [session_id, token] = members.unwrap_or_default();
+    let token = token.and_then(|token| serde_json::from_str::<String>(token.get()).ok());
+    let header = || {
+        let mut headers = request.handshake.auth_headers.iter();
+        let (_, value) = headers.find(|(name, _)| name == AUTHORIZATION_HEADER)?;
+        let (scheme, _) = value.split_once(' ')?;
+        TOKEN_SCHEMES
+            .iter()
+            .any(|it| scheme.eq_ignore_ascii_case(it))
+            .then(|| value.clone())
+    };
+    let has_session = session_id.is_some_and(|id| id.get() != "null");
+    (
+        has_session,
+        token.filter(|token| !token.is_empty()).or_else(header),
+    )
+}
+
+fn auth_json(request: &ConnectRequest) -> Option<&str> {
+    request.auth_payload.as_deref().map(RawValue::get)
+}
+
+fn admit_external((user, login): (String, ExternalLogin)) -> AdmittedClient {
+    AdmittedClient {
+        user: Some(user.into()),
+        login: Some(Box::new(Login::External(login))),
+        ..AdmittedClient::default()
+    }
+}
+
+fn log_forward_failure(error: &ForwardError) {
+    match error {
+        ForwardError::Rejected(_) => {}
+        ForwardError::Unavailable(reason) => {
+            log_rejection(Cause::ApplicationUnavailable, || reason.clone())
+        }
+        ForwardError::Redirected(status) => log_rejection(Cause::ApplicationUnavailable, || {
+            format!("it returned {status}; if that means \"not logged in\", set reject_on_redirect")
+        }),
+    }
+}

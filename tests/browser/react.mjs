@@ -1,0 +1,72 @@
+// The manual's React example in Chromium, under StrictMode.
+import assert from "node:assert/strict";
+import { until } from "../clients/lib/check.mjs";
+import { docExample, startNode } from "../clients/logins/node.mjs";
+import { hs256, JWT_CONFIG } from "../clients/logins/tokens.mjs";
+import { openBrowser } from "./chromium.mjs";
+import { bundle, startBalancer, startSite } from "./site.mjs";
+
+const TIMEOUT_MS = 30_000;
+
+const site = await startSite();
+const node = await startNode((cleanup) => process.on("exit", cleanup), `http.origins = ["${site.url}"]\n${JWT_CONFIG}`);
+const balancer = await startBalancer(node);
+site.script = await bundle(
+  docExample("react.md", "react"),
+  `export const NODE = "${balancer.url}";
+  export const getToken = async () => "${hs256({ sub: "ann" }).token}";
+  export const loadTrades = () => window.loadTrades();`,
+);
+
+const { context, closeBrowser } = await openBrowser();
+try {
+  const page = await context.newPage();
+  const [trades, errors] = [[{ orderId: "o-0" }], []];
+  const execute = () => {
+    trades.push({ orderId: `o-${trades.length}` });
+    return node.api("POST", "/users/ann/trades/executed", trades.at(-1));
+  };
+  let loads = 0;
+  // Each load overlaps with a trade, which the page therefore gets twice.
+  await page.exposeFunction("loadTrades", () => execute().then(() => ++loads && trades));
+  page.on("pageerror", (error) => errors.push(error));
+  const waitForText = (selector, text) =>
+    until(`${selector} shows ${text}`, async () => String(await page.locator(selector).allTextContents()) === text, TIMEOUT_MS);
+  const waitForAllTrades = async () => {
+    await waitForText("[role=status]", "live");
+    await waitForText("li", String(trades.map(({ orderId }) => orderId)));
+  };
+  const goOffline = () => {
+    balancer.switchTo(undefined);
+    return waitForText("[role=status]", "reconnecting");
+  };
+
+  await page.goto(site.url);
+  await waitForAllTrades();
+  await node.api("POST", "/quotes/AAPL", { price: 190.5 });
+  await node.api("POST", "/users/ann/portfolio", { cash: 1200 });
+  await waitForText("#figures", "Cash 1200, AAPL 190.5");
+  assert.equal((await node.api("GET", "/users/ann")).count, 1);
+
+  await goOffline();
+  for (let count = 0; count < 5; count++) await execute();
+  balancer.switchTo(node);
+  await waitForAllTrades();
+  assert.deepEqual([trades.length, loads], [7, 1], "the five trades were recovered, not loaded");
+
+  await goOffline();
+  await node.api("POST", "/users/ann/disconnect");
+  await execute();
+  balancer.switchTo(node);
+  await waitForAllTrades();
+  assert.equal(loads, 2, "without a recovery, the page loads again");
+  await node.api("POST", "/quotes/AAPL", { price: 191 });
+  await waitForText("#figures", "Cash 1200, AAPL 191");
+
+  await node.api("DELETE", "/users/ann/sessions");
+  await waitForText("[role=status]", "logged out");
+  assert.deepEqual(errors, []);
+} finally {
+  await closeBrowser();
+}
+process.exit();

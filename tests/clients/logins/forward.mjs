@@ -1,0 +1,158 @@
+// Logins that the node checks by asking the application, and credentials in the connect hook.
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+import { check, once, runChecks, until } from "../lib/check.mjs";
+import { docExample, outcomeOf, serveJson, spawnChild, startNode, subscribe } from "./node.mjs";
+import { hs256, JWT_CONFIG, nowSeconds } from "./tokens.mjs";
+
+const PROJECTS = '[channels.project]\nrooms = ["project:{id}"]\nparams.id.claim = "projects"\n';
+const FAST_RECHECK = 'recheck = "500ms"\ncache = "0s"\n';
+
+const withCookie = (cookie) => ({ extraHeaders: { cookie } });
+
+/** Starts a node and an application that responds with `app.respond()` and records the headers of its requests. */
+async function startWithApplication(defer, settings = "") {
+  const app = { requests: [], respond: () => [200, { id: 7, projects: ["a", "b"] }] };
+  const url = await serveJson(defer, ({ headers }) => app.respond(app.requests.push(headers)));
+  const node = await startNode(defer, `${PROJECTS}[auth.forward]\nurl = "${url}/api/me"\n${settings}`);
+  return { app, node };
+}
+
+check("Django's session cookie logs in, and its logout closes the socket", async (defer) => {
+  const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
+  const options = { cwd: process.env.TIDINGS_SUITE, stdio: ["ignore", "pipe", "inherit"] };
+  const django = spawnChild(path("../../../.tools/venv/bin/python"), ["-B", path("django_app.py")], options);
+  defer(() => django.kill());
+  const url = String(await once(django.stdout, "data", 40_000)).trim();
+  const cookies = new Map();
+  const cookieHeader = () => [...cookies].map((pair) => pair.join("=")).join("; ");
+  const visit = async (route, form) => {
+    const body = form && new URLSearchParams({ ...form, csrfmiddlewaretoken: cookies.get("csrftoken") });
+    const response = await fetch(url + route, { method: form ? "POST" : "GET", body, headers: { cookie: cookieHeader() }, redirect: "manual" });
+    for (const line of response.headers.getSetCookie()) cookies.set(...line.split(";")[0].split("="));
+    return response.status;
+  };
+  const config = docExample("auth.md", "auth-forward").replace("http://127.0.0.1:8000", url);
+  const node = await startNode(defer, `${config}${FAST_RECHECK}[channels.staff]\nrooms = ["staff"]\nrequire.groups = "staff"`);
+
+  await visit("/accounts/login/");
+  assert.equal(await visit("/accounts/login/", { username: "ann", password: "ann's password" }), 302);
+  const loggedIn = withCookie(cookieHeader());
+  const socket = await node.connect({}, loggedIn);
+  assert.equal(await node.userOf(socket), "1");
+  assert.deepEqual(await subscribe(socket, "staff"), ["staff"]);
+  const disconnect = once(socket, "disconnect");
+  assert.equal(await visit("/accounts/logout/", {}), 302);
+  assert.equal((await disconnect)[0], "io server disconnect");
+  assert.equal(await node.tryLogin({}, loggedIn), "!unauthorized");
+});
+
+check("401 and 403 reject for good, and other failures make the client retry", async (defer) => {
+  const { app, node } = await startWithApplication(defer, 'cache = "0s"\nuser_claim = "user.id"\ntimeout = "2s"');
+  for (const [response, expected] of [
+    [[200, { user: { id: 7 } }], "7"],
+    [[401, {}], "!unauthorized"],
+    [[403, ""], "!unauthorized"],
+    [[200, "null"], "!unauthorized"],
+    [[200, { user: null }], "!unauthorized"],
+    [[200, { user: { id: 7 }, expires: "2020-01-01T00:00:00Z" }], "!unauthorized"],
+    [[302, "", { location: "/login" }], "!unavailable"],
+    [[404, {}], "!unavailable"],
+    [[500, {}], "!unavailable"],
+    [[200, "<html>"], "!unavailable"],
+    [[200, { user: { id: 7 }, padding: "x".repeat(70_000) }], "!unavailable"],
+    [new Promise(() => {}), "!unavailable"],
+  ]) {
+    app.respond = () => response;
+    assert.equal(await node.tryLogin({}, withCookie("sid=secret-cookie")), expected, JSON.stringify(response).slice(0, 80));
+  }
+  assert.match(await node.metrics(), /auth_forward_requests_total\{outcome="failed"\} 6\n/);
+  assert.ok(!node.log.includes("secret-cookie"));
+});
+
+check("the application gets the listed cookies and foreign tokens, and nothing else", async (defer) => {
+  const settings = `cookies = ["sid"]\nheaders = { host = "app.example" }\n${JWT_CONFIG}issuer = "own"`;
+  const { app, node } = await startWithApplication(defer, settings);
+  assert.equal(await node.tryLogin({}, { extraHeaders: { cookie: "theme=dark; sid=1", "x-user": "root" } }), "7");
+  assert.equal(await node.tryLogin({ token: "opaque" }), "7");
+  assert.equal(await node.tryLogin({ token: "Token abc" }), "7");
+  assert.equal(await node.tryLogin({ token: "a\r\nx-user: root" }), "!unauthorized");
+  assert.equal(await node.tryLogin(hs256({ iss: "own", sub: "ann" })), "ann");
+  assert.equal(await node.tryLogin(await node.session("bob"), withCookie("sid=2")), "bob");
+  assert.equal(await node.tryLogin({}, withCookie("theme=dark")), "!missing_credentials");
+  assert.deepEqual(
+    app.requests.map((headers) => [headers.host, headers.cookie, headers.authorization, headers["x-user"]]),
+    [
+      ["app.example", "sid=1", undefined, undefined],
+      ["app.example", undefined, "Bearer opaque", undefined],
+      ["app.example", undefined, "Token abc", undefined],
+    ],
+  );
+});
+
+check("a reconnect storm causes one request per login, and few at a time", async (defer) => {
+  const { app, node } = await startWithApplication(defer, 'concurrency = 2\ncache = "1m"\ntimeout = "9s"');
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  app.respond = () => released.then(() => [200, { id: 7 }]);
+  const sockets = Array.from({ length: 40 }, (_, index) => node.client({}, withCookie(`sid=${index % 5}`)));
+  const outcomes = Promise.all(sockets.map(outcomeOf));
+  await until("all clients wait", () => app.requests.length >= 2 && sockets.every(({ io }) => io.engine.readyState === "open"));
+  assert.equal(app.requests.length, 2);
+  release();
+  assert.deepEqual(new Set(await outcomes), new Set(["connected"]));
+  await node.connect({}, withCookie("sid=0"));
+  assert.equal(app.requests.length, 5);
+});
+
+check("a recheck applies new claims, and an outage disconnects nobody", async (defer) => {
+  const { app, node } = await startWithApplication(defer, FAST_RECHECK);
+  const socket = await node.connect({}, withCookie("sid=1"));
+  assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
+  app.respond = () => [503, {}];
+  const before = app.requests.length;
+  await until("two failed checks", () => app.requests.length > before + 2);
+  assert.deepEqual(await node.roomsOf(socket), ["project:a", "project:b"]);
+  app.respond = () => [200, { id: 7, projects: ["b"] }];
+  await until("the room is left", async () => String(await node.roomsOf(socket)) === "project:b");
+  app.respond = () => [200, { id: 8 }];
+  assert.equal((await once(socket, "disconnect"))[0], "io server disconnect");
+});
+
+check("the transport closes when the login expires, or after the grace period", async (defer) => {
+  for (const [settings, first] of [
+    ["", () => ({ id: 7, expires: nowSeconds() + 3 })],
+    [`${FAST_RECHECK}grace = "2s"`, () => ({ id: 7 })],
+  ]) {
+    const { app, node } = await startWithApplication(defer, settings);
+    app.respond = (count) => (count === 1 ? [200, first()] : [503, {}]);
+    assert.equal(await outcomeOf(await node.connect({}, withCookie("sid=1"))), "login_expired");
+  }
+});
+
+check("a logout at the node does not wait for the recheck or the cache", async (defer) => {
+  const { app, node } = await startWithApplication(defer, 'cache = "1m"');
+  const socket = await node.connect({}, withCookie("sid=1"));
+  const disconnect = once(socket, "disconnect");
+  app.respond = () => [401, {}];
+  await node.api("DELETE", "/users/7/sessions");
+  assert.equal((await disconnect)[0], "io server disconnect");
+  assert.equal(await node.tryLogin({}, withCookie("sid=1")), "!unauthorized");
+});
+
+check("only a connect hook that opts in sees credentials", async (defer) => {
+  const seen = {};
+  const url = await serveJson(defer, (request, body) => {
+    seen[request.url] = JSON.parse(body).events[0].args[0];
+    return [200, {}];
+  });
+  const hook = (path) => `[[hooks]]\nurl = "${url}${path}"\nevents = ["connect"]\nsecret = "the secret of a hook in a test"\n`;
+  const node = await startNode(defer, `${JWT_CONFIG}${hook("/plain")}${hook("/all")}include_auth = true\ninclude_headers = ["Cookie", "x-device"]`);
+  const auth = { ...hs256({ sub: "ann" }, { noTimestamp: true }), tab: 3 };
+  await node.connect(auth, { extraHeaders: { cookie: "a=b", "x-device": "phone", "x-other": "1" } });
+  const plain = { recovered: false, transport: "websocket", ip: "127.0.0.1" };
+  const headers = { cookie: "a=b", "x-device": "phone" };
+  assert.deepEqual(seen, { "/plain": plain, "/all": { ...plain, auth, claims: { sub: "ann" }, headers } });
+});
+
+await runChecks();

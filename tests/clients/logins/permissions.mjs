@@ -1,0 +1,143 @@
+// Room permissions from claims, guests, presence, and events between clients.
+import assert from "node:assert/strict";
+import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { docExample, prepareNode, startCluster, startNode, subscribe } from "./node.mjs";
+import { hs256, JWT_CONFIG } from "./tokens.mjs";
+
+const CONFIG = JWT_CONFIG + docExample("auth.md", "auth-permissions");
+
+const send = async (socket, event, argument) => (await socket.emitWithAck(event, argument)).error?.code ?? "ok";
+
+async function member(node, sub, options) {
+  const socket = await node.connect(hs256({ sub, name: sub.toUpperCase(), email: "private", projects: ["a"] }), options);
+  socket.here = once(socket, "presence:here");
+  await subscribe(socket, "project");
+  return socket;
+}
+
+for (const way of ["token", "session"]) {
+  check(`the claims of a ${way} decide which rooms a client joins`, async (defer) => {
+    const node = await startNode(defer, CONFIG);
+    const connect = async (sub, claims) => node.connect(way === "token" ? hs256({ sub, ...claims }) : await node.session(sub, claims));
+    const ann = await connect("ann", { org_id: 42, projects: ["a", 7], realm_access: { roles: ["user", "auditor"] } });
+    assert.deepEqual(await subscribe(ann, "org"), ["42"]);
+    assert.equal(await subscribe(ann, "org", { org: "43" }), "forbidden");
+    assert.deepEqual(await ann.emitWithAck("subscribe:project", { ids: [7, "b"] }), {
+      ok: true,
+      joined: ["7"],
+      rejected: [{ value: "b", code: "forbidden" }],
+    });
+    assert.deepEqual(await subscribe(ann, "audit"), ["audit"]);
+    assert.deepEqual(await node.roomsOf(ann), ["audit", "org:42", "project:7"]);
+
+    for (const claims of [undefined, { org_id: "", projects: [], realm_access: "admin" }, { org_id: {}, projects: "ab" }]) {
+      const bob = await connect("bob", claims);
+      for (const [channel, params] of [["org", { org: "42" }], ["project", { id: "a" }], ["audit"]]) {
+        assert.equal(await subscribe(bob, channel, params), "forbidden", `${channel} with ${JSON.stringify(claims)}`);
+      }
+      await subscribe(bob, "org");
+      assert.deepEqual(await node.roomsOf(bob), []);
+    }
+  });
+}
+
+check("a session's claims reach every node, survive a restart, and can be replaced", async (defer) => {
+  const [first, second] = await startCluster(defer, 2, CONFIG);
+  const auth = await first.session("ann", { projects: ["a", "b"] });
+  await second.restart("SIGKILL");
+  const socket = await second.connect(auth);
+  assert.deepEqual(await subscribe(socket, "project"), ["a", "b"]);
+  await first.api("POST", "/sessions", { ...auth, claims: { projects: ["b"] } });
+  await until("the room is left", async () => String(await second.roomsOf(socket)) === "project:b");
+  assert.deepEqual((await second.api("GET", `/sessions/${auth.sessionID}`)).claims, { projects: ["b"] });
+  for (const claims of [[], "admin", { padding: "x".repeat(17_000) }]) {
+    assert.equal((await first.request("POST", "/api/v1/sessions", { userId: "ann", claims })).status, 400);
+  }
+});
+
+check("a guest may join only channels for guests", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const [guest, ann] = [await node.connect({}), await node.connect(hs256({ sub: "ann" }))];
+  assert.equal(await node.userOf(guest), `anonymous-${guest.id}`);
+  for (const socket of [guest, ann]) assert.deepEqual(await subscribe(socket, "news"), ["news"]);
+  for (const channel of ["org", "audit"]) assert.equal(await subscribe(guest, channel), "unauthorized");
+  assert.equal(await send(guest, "order:place", {}), "unauthorized");
+  await node.emit("news", "headline");
+  await until("both have the event", () => guest.notes.length + ann.notes.length === 2);
+
+  const impostor = await node.connect({ userId: "ann" });
+  assert.notEqual(await node.userOf(impostor), "ann");
+  assert.equal(await node.tryLogin({ token: "x" }), "!invalid_token");
+  assert.equal(await node.tryLogin({ sessionID: "x", userId: "ann" }), "!invalid_session");
+});
+
+check("no value from a client or a claim names another user's room", async (defer) => {
+  const channels = `
+    [channels.inbox]
+    rooms = ["inbox:{user}-{folder}"]
+    [channels.team]
+    rooms = ["team:{user}:{team}"]
+    params.team.claim = "teams"`;
+  const node = await startNode(defer, JWT_CONFIG + channels);
+  const ann = await node.connect(hs256({ sub: "ann", teams: ["x:y", "z"] }));
+  assert.equal(await subscribe(ann, "inbox", { folder: "marie-private" }), "forbidden");
+  assert.deepEqual(await subscribe(ann, "team"), ["z"]);
+  assert.deepEqual(await subscribe(await node.connect(hs256({ sub: "ann-marie" })), "inbox", { folder: "private" }), ["private"]);
+
+  const strict = await startNode(defer, `auth.user_id_chars = "a-z0-9"\n${JWT_CONFIG}${channels}`);
+  assert.deepEqual(await subscribe(await strict.connect(hs256({ sub: "ann" })), "inbox", { folder: "to-do" }), ["to-do"]);
+  assert.equal(await strict.tryLogin(hs256({ sub: "ann-marie" })), "!invalid_user");
+
+  const ambiguous = '[channels.a]\nrooms = ["in:{user}"]\n[channels.b]\nrooms = ["in:{user}-{folder}"]';
+  const { code, stdout, stderr } = await prepareNode(defer, ambiguous).run(["check"]);
+  assert.match(stdout + stderr, /user_id_chars/);
+  assert.equal(code, 0);
+});
+
+check("presence shows the chosen claims, across nodes", async (defer) => {
+  const [first, second] = await startCluster(defer, 2, CONFIG);
+  const ann = await member(first, "ann");
+  const joins = collect(ann, "presence:join");
+  await member(second, "bob");
+  const [joined] = await until("ann sees bob", () => joins.find(([{ user }]) => user === "bob"));
+  assert.deepEqual(joined, { room: "project:a", user: "bob", claims: { name: "BOB" } });
+  const [here] = await (await member(first, "ann")).here;
+  assert.deepEqual(here.claims, { ann: { name: "ANN" }, bob: { name: "BOB" } });
+});
+
+check("a client event reaches the other members on every node and transport, with its sender", async (defer) => {
+  const [first, second] = await startCluster(defer, 2, CONFIG);
+  const ann = await member(first, "ann");
+  const receivers = [await member(first, "bob"), await member(second, "cy"), await member(second, "di", { transports: ["polling"] })];
+  const [echoes, ...received] = [ann, ...receivers].map((socket) => collect(socket, "cursor"));
+  // More than the 100 other events that a user may send in a minute.
+  const expected = Array.from({ length: 150 }, (_, x) => ({ room: "project:a", user: "ann", socket: ann.id, data: { x, user: "root" } }));
+  for (const { room, data } of expected) ann.emit("cursor", { room, data });
+  await until("all events arrive", () => received.every(({ length }) => length >= expected.length));
+  for (const events of received) assert.deepEqual(events.flat(), expected);
+  assert.deepEqual(await subscribe(ann, "news"), ["news"]);
+  assert.deepEqual(echoes, []);
+});
+
+check("client events are limited in name, room, size and rate, and are not stored", async (defer) => {
+  const config = `limits.client_events_per_minute_per_user = 9\n${CONFIG}`.replace("presence = true", 'presence = true\nclass = "recoverable"');
+  const node = await startNode(defer, config);
+  const [ann, bob] = [await member(node, "ann"), await member(node, "bob")];
+  await subscribe(ann, "news");
+  const received = collect(bob, "typing");
+  assert.equal(await send(ann, "task:changed", { room: "project:a" }), "unknown_event");
+  for (const room of ["project:b", "news", "user:ann", bob.id]) assert.equal(await send(ann, "typing", { room }), "forbidden");
+  for (const argument of ["project:a", { room: "project:a", user: "root" }, { room: "project:a", data: "x".repeat(10_001) }]) {
+    assert.equal(await send(ann, "typing", argument), "invalid_params");
+  }
+  const outcomes = [];
+  while (outcomes.at(-1) !== "rate_limited") outcomes.push(await send(ann, "typing", { room: "project:a" }));
+  assert.deepEqual(outcomes, ["ok", "ok", "rate_limited"]);
+  await node.emit("project:a", "last");
+  await until("the last event", () => bob.notes.length);
+  assert.equal(received.length, 2);
+  const { events } = await node.api("GET", "/rooms/project:a/history");
+  assert.deepEqual(events.map(({ event }) => event), ["note"]);
+});
+
+await runChecks();

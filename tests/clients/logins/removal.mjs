@@ -1,0 +1,130 @@
+// What a client loses while it is offline stays lost when it recovers.
+import assert from "node:assert/strict";
+import { check, runChecks, until } from "../lib/check.mjs";
+import { serveJson, startCluster, startNode, subscribe } from "./node.mjs";
+import { hs256, JWT_CONFIG } from "./tokens.mjs";
+
+const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n`;
+
+const token = (sub, projects = ["a", "b"]) => hs256({ sub, projects });
+
+/** Connects a member of both projects, and takes it offline. `formerId` is its socket id. */
+async function offlineMember(node, user, auth = token(user)) {
+  const socket = await node.connect(auth);
+  await subscribe(socket, "project");
+  socket.formerId = socket.id;
+  await node.takeOffline(socket);
+  return socket;
+}
+
+async function emitToBoth(node, text) {
+  for (const id of ["a", "b"]) await node.emit(`project:${id}`, `${id} ${text}`);
+}
+
+/** Asserts that an offline client recovers with exactly these projects, and gets only their events. */
+async function assertRecovers(node, socket, projects) {
+  assert.equal(await node.reconnect(socket), "connected");
+  assert.ok(socket.recovered);
+  assert.deepEqual(await node.roomsOf(socket), projects.map((id) => `project:${id}`));
+  await until("the missed events", () => socket.notes.length >= projects.length);
+  // The reply follows the replay.
+  await socket.emitWithAck("unsubscribe:project", { id: "none" });
+  assert.deepEqual(socket.notes.sort(), projects.map((id) => `${id} missed`));
+}
+
+async function assertStartsAnew(node, socket) {
+  assert.equal(await node.reconnect(socket), "connected");
+  assert.deepEqual([socket.recovered, await node.roomsOf(socket), socket.notes], [false, [], []]);
+}
+
+// Each returns the node that clients leave, the one that the backend calls, and a function for the one that they return to.
+const DEPLOYMENTS = {
+  "one node": async (defer) => {
+    const node = await startNode(defer, CONFIG);
+    return [node, node, async () => node];
+  },
+  "one node that restarts": async (defer) => {
+    const node = await startNode(defer, CONFIG);
+    return [node, node, () => node.restart("SIGTERM").then(() => node)];
+  },
+  "three nodes": async (defer) => {
+    const [first, second, third] = await startCluster(defer, 3, CONFIG);
+    return [first, second, async () => third];
+  },
+};
+
+for (const [name, deploy] of Object.entries(DEPLOYMENTS)) {
+  check(`${name}: leave and disconnect reach clients that are offline`, async (defer) => {
+    const [home, backend, returnTo] = await deploy(defer);
+    const clients = {};
+    for (const user of ["byUser", "bySocket", "kicked", "kickedSocket", "demoted", "bystander"]) {
+      clients[user] = await offlineMember(home, user);
+    }
+    clients.session = await offlineMember(home, "session", await home.session("session", { projects: ["a", "b"] }));
+    await backend.api("POST", "/rooms/project:a/leave", { users: ["byUser", "session"], sockets: [clients.bySocket.formerId] });
+    await backend.api("POST", "/users/kicked/disconnect");
+    await backend.request("POST", `/api/v1/sockets/${clients.kickedSocket.formerId}/disconnect`);
+    clients.demoted.auth = token("demoted", ["b"]);
+    await emitToBoth(backend, "missed");
+
+    const node = await returnTo();
+    await assertRecovers(node, clients.bystander, ["a", "b"]);
+    for (const user of ["byUser", "bySocket", "session", "demoted"]) await assertRecovers(node, clients[user], ["b"]);
+    for (const user of ["kicked", "kickedSocket"]) await assertStartsAnew(node, clients[user]);
+  });
+}
+
+check("emptying a room reaches its offline members", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const socket = await offlineMember(node, "ann");
+  await node.api("POST", "/rooms/project:a/leave", { rooms: ["project:a"] });
+  await emitToBoth(node, "missed");
+  await assertRecovers(node, socket, ["b"]);
+});
+
+check("a removal that is made after a client's node was killed applies", async (defer) => {
+  const nodes = await startCluster(defer, 3, CONFIG);
+  const [socket, bystander] = [await offlineMember(nodes[2], "ann"), await offlineMember(nodes[2], "bob")];
+  await nodes[2].stop("SIGKILL");
+  await nodes[0].api("POST", "/rooms/project:a/leave", { users: ["ann"] });
+  for (const id of ["a", "b"]) {
+    const body = { room: `project:${id}`, event: "note", data: `${id} missed`, id };
+    await until("the event is stored", async () => (await nodes[0].request("POST", "/api/v1/emit", body)).ok, 30_000);
+  }
+  await assertRecovers(nodes[1], bystander, ["a", "b"]);
+  await assertRecovers(nodes[1], socket, ["b"]);
+});
+
+check("a room that is joined again after a removal is recovered, and so is one that the backend assigned", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const socket = await node.connect(token("ann", ["a"]));
+  await subscribe(socket, "project");
+  await node.api("POST", "/rooms/project:a/leave", { users: ["ann"] });
+  await subscribe(socket, "project");
+  await node.api("POST", "/rooms/project:b/join", { users: ["ann"] });
+  await node.takeOffline(socket);
+  await emitToBoth(node, "missed");
+  await assertRecovers(node, socket, ["a", "b"]);
+});
+
+check("a hook's leave reaches a client that went offline while it waited", async (defer) => {
+  let respond;
+  const url = await serveJson(defer, (_, body) => {
+    const [{ id }] = JSON.parse(body).events;
+    const actions = [{ leave: "project:a" }, { emit: { room: "user:watcher", event: "note", data: "done" } }];
+    return new Promise((resolve) => (respond = () => resolve([200, { results: [{ id, do: actions }] }])));
+  });
+  const hook = `[[hooks]]\nurl = "${url}"\nevents = ["quit"]\ntimeout = "20s"\nsecret = "the secret of a hook in a test"`;
+  const node = await startNode(defer, CONFIG + hook);
+  const [socket, watcher] = [await node.connect(token("ann")), await node.connect(token("watcher"))];
+  await subscribe(socket, "project");
+  socket.emit("quit");
+  await until("the hook is called", () => respond);
+  await node.takeOffline(socket);
+  respond();
+  await until("the actions are done", () => watcher.notes.length);
+  await emitToBoth(node, "missed");
+  await assertRecovers(node, socket, ["b"]);
+});
+
+await runChecks();

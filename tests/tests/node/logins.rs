@@ -1,0 +1,28 @@
+//! Logins that applications already have, and room permissions. The scripts in `clients/logins`
+//! start their own nodes, and take their settings and examples from the manual.
+
+use std::time::Duration;
+
+use tidings_tests::{ClientScript, cases, create_tmpfs_dir, node::tidings_binary_path};
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
+
+cases! {
+    tokens_are_verified_renewed_and_revoked: run_script("logins/jwt.mjs"),
+    key_sets_and_providers_work: run_script("logins/key-sets.mjs"),
+    application_is_asked_about_other_logins: run_script("logins/forward.mjs"),
+    claims_decide_on_rooms: run_script("logins/permissions.mjs"),
+    removal_is_final: run_script("logins/removal.mjs"),
+    chromium_misses_nothing_with_an_openid_provider: run_script("browser/openid.mjs"),
+    react_example_shows_recovered_trades: run_script("browser/react.mjs"),
+}
+
+async fn run_script(file: &str) {
+    let directory = create_tmpfs_dir("logins");
+    ClientScript::javascript(file)
+        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
+        .env("TIDINGS_SUITE", &directory.path().to_string_lossy())
+        .run_timeout(SCRIPT_TIMEOUT)
+        .run()
+        .await;
+}
