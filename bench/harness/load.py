@@ -98,7 +98,7 @@ def _target(server: Server) -> dict[str, object]:
         "beside": server.beside,
         "target": server.target,
         "path": server.path,
-        "auth": f"@{supplies.sessions(setup.sessions)}" if setup.sessions else None,
+        "auth": f"@{logins}" if (logins := server.logins()) else None,
         "ca": supplies.certificates().authority if setup.tls else None,
     }
 

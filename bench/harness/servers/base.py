@@ -72,6 +72,10 @@ class Server:
         """Further processes whose work is the server's."""
         return []
 
+    def logins(self) -> Path | None:
+        """Returns a file with each client's `auth`, unless clients need none."""
+        return self.supplies.sessions(self.setup.sessions) if self.setup.sessions else None
+
     def memory_kib(self) -> dict[str, int]:
         """What is resident now, and the most that ever was."""
         fields = {"resident": "VmRSS", "peak": "VmHWM"}

@@ -6,6 +6,7 @@ from ..figures import CONNECTS, READY, at
 from ..load import connect
 from ..model import Bar, Figure, Scenario, entries
 from ..servers import Bun, Floor, SocketIo, Socketioxide, Tidings
+from ..servers.tokens import TokenTidings
 from ..session import Session
 from ..supplies import Setup
 
@@ -22,6 +23,7 @@ FIGURES = (CONNECTS, REFUSED, *READY)
 PACED_BARS = (
     Bar("CPU per authenticated connect, of Socket.IO's", CPU, 0.15, SocketIo.name),
     Bar("CPU per authenticated connect, of socketioxide's", CPU, 1.0, Socketioxide.name),
+    Bar("CPU per connect with a token, of a session's", CPU, 1.2, Tidings.name, entry=TokenTidings.name),
 )
 AVALANCHE_BARS = (
     Bar("avalanche: time, of Socket.IO's", TIME, 1 / 4, SocketIo.name),
@@ -52,7 +54,7 @@ def _scenario(
     return Scenario(
         title,
         connect,
-        entries(Tidings, Socketioxide, SocketIo),
+        entries(Tidings, TokenTidings, Socketioxide, SocketIo),
         figures,
         bars,
         {"clients": CLIENTS, **options},
