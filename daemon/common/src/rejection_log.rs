@@ -124,6 +124,10 @@ causes! {
     ApplicationUnavailable: "cannot ask the application about a client's login", "auth.forward";
     /// A user's id is outside the configured rule.
     InvalidUserId: "rejected a client: its user id is not allowed", "auth.user_id_chars, auth.user_id_max";
+    /// The application's response has an expiry that cannot be read.
+    InvalidLoginExpiry:
+        "ignored the expiry of a login: it is neither a number nor a date with a time zone",
+        "auth.forward.expires_claim";
     /// A subscription would have joined a room that has another owner.
     ForeignRoom:
         "rejected a subscription: the room's name can also be read as that of another user or \

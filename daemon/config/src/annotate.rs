@@ -203,8 +203,16 @@ mod tests {
         }
         assert_eq!(table.len(), SECTIONS.len() + 1, "sections and channels");
         let watchlist = &table["channels"]["watchlist"];
-        // Per-channel retention overrides are omitted unless they are set.
-        let optional = ["window", "max_entries", "max_bytes"];
+        // Retention overrides and permissions are omitted unless they are set.
+        let optional = [
+            "window",
+            "max_entries",
+            "max_bytes",
+            "presence_claims",
+            "require",
+            "guests",
+            "client_events",
+        ];
         for key in &CHANNEL_KEYS {
             let is_present = watchlist.get(key.name).is_some();
             assert_eq!(is_present, !optional.contains(&key.name), "{}", key.name);

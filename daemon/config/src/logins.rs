@@ -238,9 +238,10 @@ pub(super) fn describe_logins(config: &Config) -> Vec<String> {
             (None, Some(_)) => "a secret (***)".to_owned(),
             (None, None) => "a public key".to_owned(),
         };
-        let issuer = jwt.issuer.as_deref().unwrap_or("any issuer");
+        let issuer = jwt.issuer.as_ref().map(|issuer| format!(" from {issuer}"));
+        let issuer = issuer.unwrap_or_default();
         format!(
-            "or a JWT from {issuer}, verified with {keys}; the user is in {}",
+            "or a JWT{issuer}, verified with {keys}; the user is in {}",
             jwt.user_claim
         )
     };

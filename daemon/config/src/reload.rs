@@ -176,6 +176,8 @@ mod tests {
             "limits",
             &[
                 "events_per_minute_per_user",
+                "client_events_per_minute_per_user",
+                "client_event_payload",
                 "connections_per_minute_per_ip",
                 "subscriptions_per_user",
                 "connections",
@@ -204,6 +206,7 @@ mod tests {
 proxy_protocol = true
             [auth]\nsecrets = ['0123456789abcdef']\napi_key = 'fedcba9876543210'\nsession_ttl = '1h'
             [limits]\nevents_per_minute_per_user = 1\nconnections_per_minute_per_ip = 1
+            client_events_per_minute_per_user = 1\nclient_event_payload = 1000
             subscriptions_per_user = 1\nconnections = 1\nlogins_per_minute_per_ip = 1
             logins_per_minute_per_user = 1\nabuse_windows = 1\npayload = 1000
             [log]\nlevel = 'debug'

@@ -147,30 +147,46 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// Returns a warning for each template whose rooms all have another owner.
-pub(super) fn unusable_room_warnings(config: &Config) -> Vec<String> {
+/// Returns warnings about templates whose rooms are not protected as their settings suggest.
+pub(super) fn room_access_warnings(config: &Config) -> Vec<String> {
     let user_id_rule = config.auth.user_id_rule();
+    let user = sample_value(&user_id_rule, 0);
     let mut warnings = Vec::new();
     for (name, channel) in &config.channels {
-        let user = sample_value(&user_id_rule, 0);
-        let applicant = Applicant {
-            user: Some(&user),
-            has_claim: &|_, _| true,
-        };
         for template in &channel.rooms {
             let room = template.expand(|variable| match channel.params.get(variable) {
                 Some(rule) => sample_value(rule, 1),
                 None => user.clone(),
             });
-            let others = config.channels.values();
-            let others = others.filter(|other| other.namespace == channel.namespace);
-            if !is_room_permitted(others, &user_id_rule, applicant, &room) {
-                warnings.push(format!(
-                    "channels.{name}: nobody can subscribe to \"{template}\", because a room such \
-                     as {room:?} could be another user's; rename it, or exclude its separator from \
-                     auth.user_id_chars"
-                ));
-            }
+            let permits = |has_claims: bool| {
+                let applicant = Applicant {
+                    user: Some(&user),
+                    has_claim: &|_, _| has_claims,
+                };
+                let channels = config.channels.values();
+                let channels = channels.filter(|other| other.namespace == channel.namespace);
+                is_room_permitted(channels, &user_id_rule, applicant, &room)
+            };
+            let needs_claims = !channel.require.is_empty() || channel.has_claim_variable(template);
+            let shadowed_user = room.strip_prefix("user:").filter(|id| {
+                user_id_rule.allows(id) && template.client_supplied_variables().next().is_some()
+            });
+            let problem = if !permits(true) {
+                format!(
+                    "nobody can subscribe to \"{template}\", because a room such as {room:?} could \
+                     be another user's; rename it, or exclude its separator from auth.user_id_chars"
+                )
+            } else if let Some(id) = shadowed_user {
+                format!(
+                    "\"{template}\" takes the own room of a user with an id such as {id:?}, who \
+                     cannot connect; rename it, or exclude its separator from auth.user_id_chars"
+                )
+            } else if needs_claims && channel.client_events.is_empty() && permits(false) {
+                format!("another channel admits users to \"{template}\" without its claims")
+            } else {
+                continue;
+            };
+            warnings.push(format!("channels.{name}: {problem}"));
         }
     }
     warnings

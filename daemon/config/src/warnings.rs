@@ -57,7 +57,7 @@ impl Config {
         );
         warnings.extend(super::hooks::unreachable_event_warnings(self));
         warnings.extend(super::logins::login_warnings(self));
-        warnings.extend(super::room_access::unusable_room_warnings(self));
+        warnings.extend(super::room_access::room_access_warnings(self));
         warnings
     }
 

@@ -24,7 +24,7 @@ pub(crate) fn guest_user(socket_id: &str) -> Arc<str> {
 }
 
 /// Returns whether `generate_anonymous_user` generated this name.
-pub(crate) fn is_anonymous(user: &str) -> bool {
+pub fn is_anonymous(user: &str) -> bool {
     let rest = user.strip_prefix(ANONYMOUS_USER_NAME);
     rest.is_some_and(|rest| rest.starts_with('-'))
 }

@@ -21,7 +21,7 @@ use hyper::{
 };
 use tidings_storage::Store;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, TryAcquireError};
 
 use super::accounts::is_valid_user_id;
 use crate::{
@@ -32,7 +32,9 @@ use crate::{
     http_client::{PoolConfig, PooledClient, format_error_chain, with_timeout},
     locks::lock,
     login::{ExternalLogin, Recheck},
-    random, tls,
+    random,
+    rejection_log::{Cause, log_rejection},
+    tls,
 };
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
@@ -41,6 +43,12 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Maximum number of clients that wait for a response; further ones must retry. Each occupies a job
 /// of the control plane, which other work needs too.
 const MAX_WAITING_CLIENTS: usize = 512;
+
+/// How many of them may be connected clients, so that their checks leave room for new logins.
+const MAX_WAITING_RECHECKS: usize = MAX_WAITING_CLIENTS / 2;
+
+/// An expiry above this many milliseconds (the year 5138) was sent in milliseconds, not seconds.
+const MAX_PLAUSIBLE_EXPIRY_MS: u64 = 100_000_000_000_000;
 
 /// Longest delay before a failed check of a connected client is retried.
 const MAX_RECHECK_RETRY_DELAY: Duration = Duration::from_secs(15);
@@ -84,6 +92,7 @@ pub(super) struct ForwardAuth {
     checks: Mutex<RecentChecks>,
     requests: Semaphore,
     waiting_clients: Semaphore,
+    waiting_rechecks: Semaphore,
     /// Requests that were accepted, were rejected, and failed.
     outcome_counts: [AtomicU64; 3],
 }
@@ -110,6 +119,7 @@ impl ForwardAuth {
             checks: Mutex::default(),
             requests: Semaphore::new(settings.concurrency.min(MAX_WAITING_CLIENTS)),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
+            waiting_rechecks: Semaphore::new(MAX_WAITING_RECHECKS),
             outcome_counts: Default::default(),
         }))
     }
@@ -139,8 +149,7 @@ impl ForwardAuth {
         self: &Arc<Self>,
         credentials: ForwardedCredentials,
     ) -> Result<(String, ExternalLogin), ForwardError> {
-        let busy = |_| ForwardError::Unavailable("too many clients are waiting".to_owned());
-        let _permit = self.waiting_clients.try_acquire().map_err(busy)?;
+        let _permit = self.waiting_clients.try_acquire().map_err(busy_error)?;
         let authorization = credentials.authorization.clone();
         let confirmed = self.join_or_start_check(credentials).await?;
         let now_ms = now_ms();
@@ -166,6 +175,15 @@ impl ForwardAuth {
             }),
         };
         Ok((confirmed.user, login))
+    }
+
+    /// Like [`Self::authenticate`], for a client that is already connected.
+    pub(super) async fn recheck(
+        self: &Arc<Self>,
+        credentials: ForwardedCredentials,
+    ) -> Result<(String, ExternalLogin), ForwardError> {
+        let _permit = self.waiting_rechecks.try_acquire().map_err(busy_error)?;
+        self.authenticate(credentials).await
     }
 
     /// Returns the numbers of requests by outcome.
@@ -273,6 +291,10 @@ impl RecentChecks {
     }
 }
 
+fn busy_error(_: TryAcquireError) -> ForwardError {
+    ForwardError::Unavailable("too many clients are waiting".to_owned())
+}
+
 fn parse_response(
     response: &Response<Bytes>,
     settings: &ForwardAuthSettings,
@@ -290,8 +312,10 @@ fn parse_response(
     let body = std::str::from_utf8(response.body())
         .unwrap_or_default()
         .trim();
-    // Some frameworks describe a visitor who is not logged in as `null` or as an object without a user.
-    let claims = ClaimSet::parse(if body == "null" { "{}" } else { body });
+    // Some frameworks describe a visitor who is not logged in by 204, `null`, or an object without
+    // a user.
+    let is_nobody = body == "null" || status == StatusCode::NO_CONTENT;
+    let claims = ClaimSet::parse(if is_nobody { "{}" } else { body });
     let claims = claims
         .ok_or_else(|| ForwardError::Unavailable("its response is not a JSON object".to_owned()))?;
     let user = claims
@@ -300,19 +324,27 @@ fn parse_response(
     let user = user.ok_or(ForwardError::Rejected(
         "the application's response names no user",
     ))?;
-    let name = &settings.expires_claim;
-    let parse_date = || {
-        let date = OffsetDateTime::parse(&claims.text(name)?, &Rfc3339).ok()?;
-        Some(u64::try_from(date.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
-    };
-    let expires_at_ms = claims
-        .timestamp_ms(name)
-        .and_then(|it| it.or_else(parse_date));
     Ok(Confirmation {
         user,
         claims: Claims::from_json(Some(body.into())),
         requested_at_ms,
         received_at: Instant::now(),
-        expires_at_ms,
+        expires_at_ms: parse_expiry_ms(&claims, &settings.expires_claim),
     })
+}
+
+/// Reads seconds or milliseconds since 1970, or a date in RFC 3339.
+fn parse_expiry_ms(claims: &ClaimSet<'_>, name: &str) -> Option<u64> {
+    let parse_date = || {
+        let date = OffsetDateTime::parse(&claims.text(name)?, &Rfc3339).ok()?;
+        Some(u64::try_from(date.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))
+    };
+    let expiry_ms = match claims.timestamp_ms(name)? {
+        Some(ms) if ms > MAX_PLAUSIBLE_EXPIRY_MS => Some(ms / 1000),
+        ms => ms.or_else(parse_date),
+    };
+    if expiry_ms.is_none() {
+        log_rejection(Cause::InvalidLoginExpiry, || format!("the field {name:?}"));
+    }
+    expiry_ms
 }

@@ -177,6 +177,14 @@ impl JwtVerifier {
         futures_util::future::join_all(self.key_sets().map(KeySet::refresh_periodically)).await;
     }
 
+    /// Fetches each key set once, and returns its issuer and the result.
+    pub(crate) async fn probe_key_sets(&self) -> Vec<(&str, Result<(), String>)> {
+        let fetches = self
+            .key_sets()
+            .map(async |it| (it.issuer(), it.fetch().await));
+        futures_util::future::join_all(fetches).await
+    }
+
     /// Returns each issuer with a key set, and whether its last fetch succeeded.
     pub(crate) fn key_set_health(&self) -> impl Iterator<Item = (&str, bool)> {
         self.key_sets().map(|it| (it.issuer(), it.is_reachable()))

@@ -15,7 +15,7 @@ use crate::{
     config::{AuthSettings, ParamRule},
     cookies,
     handler::{AdmittedClient, ConnectRequest, Handshake},
-    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user},
+    ids::{ANONYMOUS_USER_NAME, generate_anonymous_user, is_anonymous},
     login::{ExternalLogin, Login},
     prometheus::MetricsPage,
     rejection_log::{Cause, log_rejection},
@@ -191,7 +191,7 @@ impl Logins {
             return RecheckOutcome::Ended;
         };
         match forward
-            .authenticate(credentials)
+            .recheck(credentials)
             .await
             .inspect_err(log_forward_failure)
         {
@@ -322,11 +322,10 @@ impl Logins {
 
     /// Rejects a user whose id is outside the rule on which the ownership of rooms relies.
     fn check_user_id(&self, client: AdmittedClient) -> Result<AdmittedClient, AuthError> {
-        match client
-            .user
-            .as_deref()
-            .is_none_or(|user| self.0.user_id_rule.allows(user))
-        {
+        let is_generated = client.session_id.is_none() && client.login.is_none();
+        let is_allowed =
+            |user| self.0.user_id_rule.allows(user) || is_generated && is_anonymous(user);
+        match client.user.as_deref().is_none_or(is_allowed) {
             true => Ok(client),
             false => Err(rejection_error(
                 RejectionCode::InvalidUser,

@@ -8,6 +8,7 @@
 //! | `history` | memory use of recoverable rooms |
 //! | `link` | presence of linked Socket.IO servers |
 //! | `hooks` | reachability of hook URLs |
+//! | `logins` | reachability of key sets and of the route for logins |
 //! | `ports` | listener addresses |
 //! | `certificate` | the `[tls]` files or the stored ACME certificate |
 //! | `cluster` | cluster key and seeds |
@@ -33,6 +34,7 @@ mod finding;
 mod history;
 mod hooks;
 mod link;
+mod logins;
 mod machine;
 mod mongo;
 mod ports;
@@ -161,6 +163,7 @@ async fn run_checks(config: Config) -> Vec<Finding> {
     findings.extend(history::check_history_memory(&context));
     findings.extend(link::check_linked_servers(&context));
     findings.extend(hooks::check_hooks(&context).await);
+    findings.extend(logins::check_logins(&context).await);
     let (cluster, mongo) = tokio::join!(
         cluster::check_cluster(&context),
         mongo::check_mongodb(&context)

@@ -33,6 +33,8 @@ pub struct Removal {
     pub namespace: Option<String>,
     /// The room, or `None` if the sockets were disconnected.
     pub room: Option<String>,
+    /// Rooms whose members are exempt.
+    pub except: Vec<String>,
     /// Time of the removal, in Unix milliseconds. Later joins and connects are not affected.
     pub removed_ms: u64,
 }
@@ -40,7 +42,7 @@ pub struct Removal {
 impl Removal {
     /// Returns the row that stores this removal until `expires_ms`.
     pub fn to_tombstone(&self, expires_ms: u64) -> Revocation {
-        let scope = to_json(&(&self.namespace, &self.room));
+        let scope = to_json(&(&self.namespace, &self.room, &self.except));
         Revocation {
             session_id: Some(self.subject.id_prefix() + &scope),
             user: String::new(),
@@ -65,11 +67,12 @@ pub(crate) fn list_for_subject(trees: &StoreTables, subject: &RemovalSubject) ->
     let rows = table.rows_after_key(Some(&prefix));
     let rows = rows.take_while(|(key, _)| key.starts_with(&prefix));
     let decode = |(key, row): (&[u8], &[u8])| {
-        let (namespace, room) = serde_json::from_slice(&key[prefix.len()..]).ok()?;
+        let (namespace, room, except) = serde_json::from_slice(&key[prefix.len()..]).ok()?;
         Some(Removal {
             subject: subject.clone(),
             namespace,
             room,
+            except,
             removed_ms: revocations::decode(key, row).ok()?.0.revoked_ms,
         })
     };

@@ -54,6 +54,9 @@ check("401 and 403 reject for good, and other failures make the client retry", a
     [[401, {}], "!unauthorized"],
     [[403, ""], "!unauthorized"],
     [[200, "null"], "!unauthorized"],
+    [[204, ""], "!unauthorized"],
+    [[200, { user: { id: 7 }, expires: Date.now() - 1000 }], "!unauthorized"],
+    [[200, { user: { id: 7 }, expires: "tomorrow" }], "7"],
     [[200, { user: null }], "!unauthorized"],
     [[200, { user: { id: 7 }, expires: "2020-01-01T00:00:00Z" }], "!unauthorized"],
     [[302, "", { location: "/login" }], "!unavailable"],
@@ -67,7 +70,9 @@ check("401 and 403 reject for good, and other failures make the client retry", a
     assert.equal(await node.tryLogin({}, withCookie("sid=secret-cookie")), expected, JSON.stringify(response).slice(0, 80));
   }
   assert.match(await node.metrics(), /auth_forward_requests_total\{outcome="failed"\} 6\n/);
+  await until("the unreadable expiry is logged", () => node.log.includes("ignored the expiry of a login"));
   assert.ok(!node.log.includes("secret-cookie"));
+  assert.match((await node.run(["doctor"])).stdout, /logins .*: reachable/);
 });
 
 check("the application gets the listed cookies and foreign tokens, and nothing else", async (defer) => {

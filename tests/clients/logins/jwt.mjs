@@ -179,7 +179,8 @@ for (const transport of ["websocket", "polling"]) {
     await until("two expiries", () => node.emit("project:a", sent.push(sent.length + 1)).then(() => recoveries.length >= 2), 30_000);
     await until("all events", () => socket.notes.length >= sent.length);
     assert.deepEqual([socket.notes, recoveries.slice(0, 2)], [sent, [true, true]]);
-    assert.equal(disconnects[0][0], "transport close");
+    // A poll ends with an HTTP error, because python-socketio does not reconnect after a close packet.
+    assert.equal(disconnects[0][0], transport === "polling" ? "transport error" : "transport close");
   });
 }
 

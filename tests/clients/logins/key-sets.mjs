@@ -176,6 +176,7 @@ check("without any keys, a client retries until the issuer is back", async (defe
   const { code, stdout } = await node.run(["token", "check", auth.token]);
   assert.match(stdout, /returned 503/);
   assert.equal(code, 69);
+  assert.match((await node.run(["doctor"])).stdout, /cannot fetch its keys: .*returned 503/);
   const socket = node.client(auth, { reconnection: true, reconnectionDelay: 100 });
   await until("the first attempt has failed", () => socket.io.backoff.attempts > 0);
   issuer.isDown = false;

@@ -9,7 +9,7 @@ import { text } from "node:stream/consumers";
 import { io } from "socket.io-client";
 import { until } from "../lib/check.mjs";
 
-const API_KEY = "key-of-the-login-tests";
+export const API_KEY = "key-of-the-login-tests";
 const START_TIMEOUT_MS = 30_000;
 
 const ENVIRONMENT = {

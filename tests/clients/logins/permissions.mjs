@@ -27,6 +27,7 @@ for (const way of ["token", "session"]) {
       joined: ["7"],
       rejected: [{ value: "b", code: "forbidden" }],
     });
+    assert.equal(await subscribe(ann, "project", { projectId: "a" }), "invalid_params");
     assert.deepEqual(await subscribe(ann, "audit"), ["audit"]);
     assert.deepEqual(await node.roomsOf(ann), ["audit", "org:42", "project:7"]);
 
@@ -92,6 +93,29 @@ check("no value from a client or a claim names another user's room", async (defe
   const { code, stdout, stderr } = await prepareNode(defer, ambiguous).run(["check"]);
   assert.match(stdout + stderr, /user_id_chars/);
   assert.equal(code, 0);
+});
+
+check("a user whose own room a channel gives to another cannot connect", async (defer) => {
+  const node = await startNode(defer, `${JWT_CONFIG}[channels.topic]\nrooms = ["user:{user}:{topic}"]`);
+  assert.equal(await node.tryLogin(hs256({ sub: "ann" })), "ann");
+  assert.equal(await node.tryLogin(hs256({ sub: "ann:marie" })), "!invalid_user");
+});
+
+check("the rule for user ids does not apply to generated ones", async (defer) => {
+  const node = await startNode(defer, '[auth]\nmode = "none"\nuser_id_chars = "0-9"');
+  assert.match(await node.tryLogin({}), /^anonymous-/);
+  assert.equal(await node.tryLogin({ userId: "ann" }), "!invalid_user");
+});
+
+check("only the channel that lists a client event can permit it", async (defer) => {
+  const channels = `[channels]
+    view = { rooms = ["doc:{id}"], params.id.claim = "views" }
+    edit = { rooms = ["doc:{id}"], params.id.claim = "edits", client_events = ["change"] }`;
+  const node = await startNode(defer, JWT_CONFIG + channels);
+  const ann = await node.connect(hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
+  await subscribe(ann, "view");
+  assert.equal(await send(ann, "change", { room: "doc:a" }), "forbidden");
+  assert.equal(await send(ann, "change", { room: "doc:b" }), "ok");
 });
 
 check("presence shows the chosen claims, across nodes", async (defer) => {

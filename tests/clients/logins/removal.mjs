@@ -1,7 +1,10 @@
 // What a client loses while it is offline stays lost when it recovers.
 import assert from "node:assert/strict";
-import { check, runChecks, until } from "../lib/check.mjs";
-import { serveJson, startCluster, startNode, subscribe } from "./node.mjs";
+import { Emitter } from "@socket.io/redis-emitter";
+import { Redis } from "ioredis";
+import { check, once, runChecks, until } from "../lib/check.mjs";
+import { installed } from "../link/installed.mjs";
+import { API_KEY, serveJson, startCluster, startNode, subscribe } from "./node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
 
 const CONFIG = `${JWT_CONFIG}[channels.project]\nrooms = ["project:{id}"]\nclass = "recoverable"\nparams.id.claim = "projects"\n`;
@@ -80,6 +83,44 @@ check("emptying a room reaches its offline members", async (defer) => {
   await node.api("POST", "/rooms/project:a/leave", { rooms: ["project:a"] });
   await emitToBoth(node, "missed");
   await assertRecovers(node, socket, ["b"]);
+});
+
+check("an emitter's leave reaches all offline clients but those that it excludes", async (defer) => {
+  const node = await startNode(defer, `listen.redis = "127.0.0.1:0"\n${CONFIG}`);
+  const redis = new Redis(`redis://:${API_KEY}@${node.addresses.redis}`);
+  defer(() => redis.disconnect());
+  const [ann, bob] = [await offlineMember(node, "ann"), await offlineMember(node, "bob")];
+  new Emitter(redis).except("user:bob").socketsLeave("project:a");
+  await redis.ping();
+  await emitToBoth(node, "missed");
+  await assertRecovers(node, ann, ["b"]);
+  await assertRecovers(node, bob, ["a", "b"]);
+});
+
+check("a linked server's joins are recovered, and its socketsLeave reaches offline clients", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const { Server } = await installed();
+  const io = new Server({ tidings: { url: `http://${node.addresses.private}`, key: API_KEY } });
+  defer(() => io.close());
+  io.on("connection", (socket) => {
+    if (!socket.recovered) socket.join(["project:a", "project:b"]);
+    socket.on("unsubscribe:project", (_, reply) => reply());
+  });
+  await once(io.engine, "linked");
+  const clients = [];
+  for (const user of ["ann", "bob"]) {
+    const socket = await node.connect(token(user, []));
+    await socket.emitWithAck("unsubscribe:project", { id: "none" });
+    await until("the server has joined the rooms", async () => (await node.roomsOf(socket)).length === 2);
+    await node.takeOffline(socket);
+    clients.push(socket);
+  }
+  io.in("user:ann").socketsLeave("project:a");
+  // The response follows the leave.
+  await io.fetchSockets();
+  await emitToBoth(node, "missed");
+  await assertRecovers(node, clients[0], ["b"]);
+  await assertRecovers(node, clients[1], ["a", "b"]);
 });
 
 check("a removal that is made after a client's node was killed applies", async (defer) => {

@@ -114,7 +114,32 @@ fn rule_for_user_ids_removes_the_ambiguity() {
     let channels = channels_of(&["in:{user}", "in:{user}-{folder}"]);
     let config = load(&format!("[auth]\nuser_id_chars = \"0-9\"\n{channels}")).unwrap();
     assert!(permits(&config, "12", "in:12-to-do"));
-    assert_eq!(unusable_room_warnings(&config), [""; 0]);
+    assert_eq!(room_access_warnings(&config), [""; 0]);
+}
+
+#[test]
+fn misleading_channels_cause_a_warning() {
+    let open_and_restricted = r#"[channels]
+        open = { rooms = ["audit"] }
+        restricted = { rooms = ["audit"], require.role = "admin" }"#;
+    for (channels, expected) in [
+        (
+            &*channels_of(&["in:{user}", "in:{user}-{folder}"]),
+            "c1: nobody can subscribe",
+        ),
+        (
+            &channels_of(&["user:{user}:{topic}"]),
+            "c0: \"user:{user}:{topic}\" takes the own room",
+        ),
+        (open_and_restricted, "restricted: another channel admits"),
+    ] {
+        let warnings = room_access_warnings(&load(channels).unwrap());
+        assert!(
+            matches!(&warnings[..], [it] if it.contains(expected)),
+            "{warnings:?}"
+        );
+    }
+    assert_eq!(room_access_warnings(&load("").unwrap()), [""; 0]);
 }
 
 #[test]

@@ -14,7 +14,9 @@ use super::{
 };
 use crate::{
     cursor::room::room_log_key,
+    event::BROADCAST_ROOM,
     handler::{ApplicationHandler, ConnectError},
+    login::JoinLog,
     protocol::reason::Reason,
 };
 
@@ -36,9 +38,14 @@ impl RecoveryService {
         }
         let client = &returning.identity_if_recovery_fails;
         let (user, login) = (client.user.as_deref(), client.login.as_deref());
+        let is_permitted =
+            |room: &str| handler.is_room_permitted(&returning.namespace, user, login, room);
+        if returning.join_log.is_missing() {
+            let assigned = returning.rooms.iter().filter(|room| !is_permitted(room));
+            returning.join_log = JoinLog::for_earlier_release(assigned);
+        }
         let is_lost = |room: &&String| {
-            let is_permitted = handler.is_room_permitted(&returning.namespace, user, login, room);
-            !is_permitted && !returning.join_log.is_assigned(room)
+            !is_permitted(room) && !returning.join_log.is_assigned(room)
                 || removals.iter().any(|it| it.room.as_ref() == Some(room))
         };
         let lost: Vec<String> = returning.rooms.iter().filter(is_lost).cloned().collect();
@@ -59,12 +66,15 @@ impl RecoveryService {
     ) -> Result<Vec<Removal>, StoreError> {
         let user = returning.identity_if_recovery_fails.user.iter();
         let rooms = returning.rooms.iter().chain([&returning.socket_id]);
-        let subjects = rooms.map(|room| RemovalSubject::Member(room.clone()));
+        let is_member = |room: &String| rooms.clone().any(|it| it == room);
+        let subjects = rooms.clone().cloned().chain([BROADCAST_ROOM.to_owned()]);
+        let subjects = subjects.map(RemovalSubject::Member);
         let subjects = subjects.chain(user.map(|user| RemovalSubject::User(user.to_string())));
         let mut removals = self.store().list_removals(subjects.collect()).await?;
         removals.retain(|it| {
             it.namespace.iter().all(|name| *name == returning.namespace)
                 && it.room.iter().all(|room| returning.rooms.contains(room))
+                && !it.except.iter().any(is_member)
                 && returning.join_log.is_affected_by(it)
         });
         Ok(removals)

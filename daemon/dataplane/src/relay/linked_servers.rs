@@ -101,6 +101,7 @@ impl ClusterRelay {
         target: SocketSelector,
         action: SocketAction,
     ) {
+        self.store_server_removals(local, &target, &action).await;
         let message = InterServerMessage {
             sender_id: local.node_name().to_owned(),
             recipient_id: Some(NODE_RECIPIENT_ID.to_owned()),

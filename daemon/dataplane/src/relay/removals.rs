@@ -8,7 +8,7 @@ use tidings_storage::{Removal, RemovalSubject, ReplicatedRecord, Revocation, Sto
 use super::ClusterRelay;
 use crate::{
     clock::now_ms,
-    event::RoomName,
+    event::{BROADCAST_ROOM, RoomName},
     hub::LocalNode,
     ids,
     shard::target::{SocketAction, SocketSelector},
@@ -34,6 +34,26 @@ impl ClusterRelay {
         let records = removals.into_iter().map(ReplicatedRecord::Revocation);
         self.replicate_records(records.collect()).await;
         Ok(())
+    }
+
+    /// Stores the removals of a linked server's action, and replicates them in the background.
+    pub(super) async fn store_server_removals(
+        &self,
+        local: &LocalNode,
+        target: &SocketSelector,
+        action: &SocketAction,
+    ) {
+        let removals = removals_for_action(local, target, action);
+        if !removals.is_empty()
+            && store_removals(local, &removals).await.is_ok()
+            && let Some(relay) = self.weak_self.upgrade()
+        {
+            let records = removals
+                .into_iter()
+                .map(ReplicatedRecord::Revocation)
+                .collect();
+            tokio::spawn(async move { relay.replicate_records(records).await });
+        }
     }
 }
 
@@ -61,15 +81,19 @@ pub(super) fn removals_for_action(
     let expires_ms = removed_ms.saturating_add(retention.as_millis() as u64);
     let users = target.users.iter().filter(is_valid).cloned();
     let members = target.rooms.iter().filter(is_valid).cloned();
+    let members = members.chain(target.everybody.then(|| BROADCAST_ROOM.to_owned()));
+    let except: Vec<_> = target.except.iter().filter(is_valid).cloned().collect();
     let subjects = users
         .map(RemovalSubject::User)
         .chain(members.map(RemovalSubject::Member));
     let tombstones = subjects.flat_map(|subject| {
+        let except = &except;
         rooms.iter().map(move |room| {
             let removal = Removal {
                 subject: subject.clone(),
                 namespace: target.namespace.clone(),
                 room: room.cloned(),
+                except: except.clone(),
                 removed_ms,
             };
             removal.to_tombstone(expires_ms)

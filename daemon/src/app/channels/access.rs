@@ -1,6 +1,10 @@
 //! Admits clients, and checks which rooms their logins entitle them to.
 
-use std::{cell::LazyCell, sync::Arc};
+use std::{
+    cell::{LazyCell, RefCell},
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use serde_json::json;
 
@@ -13,11 +17,12 @@ use super::{
 };
 use crate::{
     app::{
-        auth::{AuthError, RejectionCode},
+        auth::{AuthError, RejectionCode, rejection_error},
         logins::has_explicit_credentials,
     },
     claims::{ClaimSet, Claims},
     config::{self, Applicant, Channel},
+    event::BROADCAST_ROOM,
     handler::{AdmittedClient, ConnectError, ConnectRequest, Effect, SocketContext, SocketView},
     login::Login,
     protocol::reason::Reason,
@@ -44,13 +49,15 @@ impl ChannelHandler {
         match authenticated {
             Ok(mut client) => {
                 let (user, login) = (client.user.as_deref(), client.login.as_deref());
-                let own_room = user.map(user_room_name).filter(|room| {
-                    let is_permitted = self.permits(namespace, user, login, room);
-                    if !is_permitted {
-                        log_rejection(Cause::ForeignRoom, || room.to_string());
-                    }
-                    is_permitted
-                });
+                let own_room = user.map(user_room_name);
+                if own_room
+                    .as_ref()
+                    .is_some_and(|room| !self.permits(namespace, user, login, room))
+                {
+                    let message = "a channel gives the room of this user id to another user";
+                    let error = rejection_error(RejectionCode::InvalidUser, message);
+                    return Err(to_connect_error(error, request));
+                }
                 client.initial_rooms = own_room.into_iter().collect();
                 Ok(client)
             }
@@ -74,13 +81,37 @@ impl ChannelHandler {
         login: Option<&Login>,
         room: &str,
     ) -> bool {
+        with_applicant(user, login, |applicant| {
+            self.permits_applicant(namespace, applicant, room)
+        })
+    }
+
+    fn permits_applicant(&self, namespace: &str, applicant: Applicant<'_>, room: &str) -> bool {
         let channels = self.channels.load();
         let channels = channels
             .values()
             .filter(|it| self.is_channel_in_namespace(it, namespace));
-        with_applicant(user, login, |applicant| {
-            config::is_room_permitted(channels, self.logins.user_id_rule(), applicant, room)
-        })
+        config::is_room_permitted(channels, self.logins.user_id_rule(), applicant, room)
+    }
+
+    /// Returns whether this channel alone entitles a socket to a room.
+    pub(super) fn channel_permits(
+        &self,
+        channel: &Channel,
+        socket: &SocketView<'_>,
+        room: &str,
+    ) -> bool {
+        channel.rooms.iter().any(|template| template.matches(room))
+            && with_applicant(logged_in_user(socket), socket.login, |applicant| {
+                let channels = std::iter::once(channel);
+                channel.admits(applicant)
+                    && config::is_room_permitted(
+                        channels,
+                        self.logins.user_id_rule(),
+                        applicant,
+                        room,
+                    )
+            })
     }
 
     /// Moves the subscriptions that the socket is not entitled to among the rejected values.
@@ -92,24 +123,19 @@ impl ChannelHandler {
     ) -> Result<(), EventError> {
         check_channel_access(socket, channel)?;
         let user = logged_in_user(socket);
-        selection.accepted_subscriptions.retain(|subscription| {
-            let mut rooms = subscription.rooms.iter();
-            let Some(room) =
-                rooms.find(|room| !self.permits(socket.namespace, user, socket.login, room))
-            else {
-                return true;
-            };
-            log_rejection(Cause::ForeignRoom, || {
-                format!("{room} for {}", user.unwrap_or("a guest"))
-            });
-            selection.rejected_values.push(RejectedParamValue {
-                value: to_raw_json(&subscription.client_facing_id),
-                code: "forbidden",
-                message: format!(
-                    "the room {room:?} may belong to another user or needs other claims"
-                ),
-            });
-            false
+        let subscriptions = std::mem::take(&mut selection.accepted_subscriptions);
+        with_applicant(user, socket.login, |applicant| {
+            for subscription in subscriptions {
+                let mut rooms = subscription.rooms.iter();
+                match rooms.find(|room| !self.permits_applicant(socket.namespace, applicant, room))
+                {
+                    None => selection.accepted_subscriptions.push(subscription),
+                    Some(room) => {
+                        let id = &subscription.client_facing_id;
+                        selection.rejected_values.push(reject_room(id, room, user));
+                    }
+                }
+            }
         });
         Ok(())
     }
@@ -117,21 +143,16 @@ impl ChannelHandler {
     /// Leaves the rooms that the socket's login no longer entitles it to, and returns them.
     pub(super) fn leave_forbidden_rooms(&self, context: &mut SocketContext<'_>) -> Vec<Arc<str>> {
         let socket = context.socket;
-        let is_forbidden = |room: &&Arc<str>| {
-            !socket.join_log.is_assigned(room)
-                && self.is_channel_room(socket.namespace, room)
-                && !self.permits(
-                    socket.namespace,
-                    logged_in_user(&socket),
-                    socket.login,
-                    room,
-                )
-        };
-        let rooms = context
-            .rooms
-            .iter()
-            .filter(|room| ***room != *crate::event::BROADCAST_ROOM);
-        let forbidden: Vec<_> = rooms.filter(is_forbidden).cloned().collect();
+        let forbidden: Vec<_> =
+            with_applicant(logged_in_user(&socket), socket.login, |applicant| {
+                let is_forbidden = |room: &&Arc<str>| {
+                    ***room != *BROADCAST_ROOM
+                        && !socket.join_log.is_assigned(room)
+                        && self.is_channel_room(socket.namespace, room)
+                        && !self.permits_applicant(socket.namespace, applicant, room)
+                };
+                context.rooms.iter().filter(is_forbidden).cloned().collect()
+            });
         for room in &forbidden {
             self.release_subscription_quota(socket.id, &socket_user_id(context), room);
             context.push_effect(Effect::LeaveRoom(room.clone()));
@@ -173,16 +194,28 @@ pub(super) fn check_channel_access(
     channel: &Channel,
 ) -> Result<(), EventError> {
     let user = logged_in_user(socket);
-    match (
-        with_applicant(user, socket.login, |it| channel.admits(it)),
-        user,
-    ) {
-        (true, _) => Ok(()),
-        (false, Some(_)) => Err(EventError::new(
-            "forbidden",
-            "the login lacks a claim that this channel requires",
-        )),
-        (false, None) => Err(login_required_error()),
+    with_applicant(user, socket.login, |applicant| {
+        if channel.admits(applicant) {
+            return Ok(());
+        }
+        match user.and(channel.require.first_unmet(applicant.has_claim)) {
+            Some(claim) => Err(EventError::new(
+                "forbidden",
+                format!("the login's claim {claim:?} lacks a value that this channel requires"),
+            )),
+            None => Err(login_required_error()),
+        }
+    })
+}
+
+fn reject_room(value: &str, room: &str, user: Option<&str>) -> RejectedParamValue {
+    log_rejection(Cause::ForeignRoom, || {
+        format!("{room} for {}", user.unwrap_or("a guest"))
+    });
+    RejectedParamValue {
+        value: to_raw_json(&value),
+        code: "forbidden",
+        message: format!("the room {room:?} may belong to another user or needs other claims"),
     }
 }
 
@@ -212,9 +245,16 @@ fn with_applicant<T>(
     login: Option<&Login>,
     decide: impl FnOnce(Applicant<'_>) -> T,
 ) -> T {
-    // Most rooms need no claim.
+    // Most rooms need no claim, and one event can check 1,000 rooms against a long list.
     let claims = LazyCell::new(|| parse_claims(login));
-    let has_claim = &|name: &str, value: &str| claims.contains(name, value);
+    let values_by_claim = RefCell::new(HashMap::<String, HashSet<String>>::new());
+    let has_claim = &|name: &str, value: &str| {
+        let mut values_by_claim = values_by_claim.borrow_mut();
+        let values = values_by_claim.entry(name.to_owned());
+        values
+            .or_insert_with(|| claims.values(name).into_iter().collect())
+            .contains(value)
+    };
     decide(Applicant { user, has_claim })
 }
 

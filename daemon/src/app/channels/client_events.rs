@@ -5,7 +5,6 @@ use serde_json::{json, value::RawValue};
 
 use super::{
     ChannelHandler,
-    access::check_channel_access,
     params::EventError,
     reply::to_raw_json,
     subscribe::{EventOutcome, socket_user_id},
@@ -64,8 +63,7 @@ impl ChannelHandler {
         let is_member = room != BROADCAST_ROOM && context.rooms.iter().any(|it| **it == *room);
         let allows = |channel: &Channel| {
             self.lists_client_event(channel, socket.namespace, name)
-                && channel.rooms.iter().any(|template| template.matches(&room))
-                && check_channel_access(&socket, channel).is_ok()
+                && self.channel_permits(channel, &socket, &room)
         };
         if !is_member || !self.channels.load().values().any(allows) {
             let message = "the socket is not in that room, or may not send this event to it";

@@ -16,6 +16,9 @@ use crate::{
 /// Maximum number of values, or combinations of values, in one event.
 const MAX_PARAM_VALUES_PER_EVENT: usize = 1000;
 
+/// The fields in which a client may repeat its own user id.
+const USER_FIELDS: [&str; 2] = [USER_TEMPLATE_VARIABLE, "userId"];
+
 /// Error sent to a client whose event failed.
 #[derive(Debug, Serialize)]
 pub(super) struct EventError {
@@ -87,7 +90,7 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<RawPara
         let value = params.get(**name);
         value.is_some_and(|value| id::from_json(value).as_deref() != Some(user))
     };
-    match [USER_TEMPLATE_VARIABLE, "userId"].iter().find(other) {
+    match USER_FIELDS.iter().find(other) {
         Some(name) => {
             let message = format!("{name} must be the session's own user, or left out");
             Err(EventError::new("forbidden", message))
@@ -106,6 +109,15 @@ pub(super) fn lacks_variable_values(channel: &Channel, params: &RawParams) -> bo
 
 fn has_variable_value(params: &RawParams, name: &str) -> bool {
     params.contains_key(name) || params.contains_key(&format!("{name}s"))
+}
+
+fn has_unknown_field(channel: &Channel, params: &RawParams) -> bool {
+    let is_variable = |name: &str| channel.params.contains_key(name);
+    params.keys().any(|field| {
+        !is_variable(field)
+            && !field.strip_suffix('s').is_some_and(is_variable)
+            && !USER_FIELDS.contains(&field.as_str())
+    })
 }
 
 /// Builds parameters that assign `values` to the channel's only variable.
@@ -130,7 +142,10 @@ pub(super) fn expand_subscriptions(
         let mut accepted: Vec<String> = Vec::new();
         let granted = rule.claim.as_ref().map(|claim| claims.values(claim));
         let values = match &granted {
-            Some(granted) if !has_variable_value(params, name) => {
+            // A misspelt field must not subscribe to everything that is permitted.
+            Some(granted)
+                if !has_variable_value(params, name) && !has_unknown_field(channel, params) =>
+            {
                 granted.iter().map(to_raw_json).collect()
             }
             _ => param_values(params, name)?,

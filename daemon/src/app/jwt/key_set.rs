@@ -154,25 +154,21 @@ impl KeySet {
         }
         let result = self.fetch().await;
         *last_fetch = Some(Instant::now());
-        let issuer = self.issuer();
+        if result.is_err() && self.current.load().keys.is_empty() {
+            self.load_stored_keys().await;
+        }
+        let (issuer, cached_keys) = (self.issuer(), self.current.load().keys.len());
         match (&result, self.is_reachable.swap(result.is_ok(), Relaxed)) {
             (Err(error), true) => {
-                tracing::warn!(
-                    issuer,
-                    error,
-                    "cannot fetch an issuer's keys; the last ones stay in use"
-                );
+                tracing::warn!(issuer, error, cached_keys, "cannot fetch an issuer's keys");
             }
             (Ok(()), false) => tracing::info!(issuer, "fetched an issuer's keys again"),
             _ => {}
         }
-        if result.is_err() && self.current.load().keys.is_empty() {
-            self.load_stored_keys().await;
-        }
         result
     }
 
-    async fn fetch(&self) -> Result<(), String> {
+    pub(super) async fn fetch(&self) -> Result<(), String> {
         let requested_at_ms = now_ms();
         let url = match &self.settings.jwks_url {
             Some(url) => url.clone(),

@@ -96,11 +96,8 @@ fn public_keys_are_never_used_on_a_shard() {
         ..JwtSettings::default()
     };
     let token = sign(r#"{"sub":"ann","iss":"https://id.example"}"#);
-    for issuers in [
-        &[configured.clone()][..],
-        std::slice::from_ref(&fetched),
-        &[configured, fetched],
-    ] {
+    let both = [configured, fetched];
+    for issuers in [&both[..1], &both[1..], &both[..]] {
         let verifier = JwtVerifier::new(issuers, None).unwrap();
         assert!(verifier.verify_with_secret(&token, 0).is_none());
     }

@@ -30,7 +30,8 @@ pub(super) async fn check_hooks(context: &CheckContext) -> Vec<Finding> {
     findings
 }
 
-async fn try_connect(url: &str) -> Result<(), String> {
+/// Opens and closes a TCP connection to the server of a URL.
+pub(super) async fn try_connect(url: &str) -> Result<(), String> {
     let uri: hyper::Uri = url.parse().map_err(|_| "invalid URL".to_owned())?;
     let host = uri.host().unwrap_or_default();
     let port = match uri.scheme_str() {

@@ -86,7 +86,7 @@ impl ConnectionTable {
         // HTTP error.
         let rejection = match reason {
             Reason::ShuttingDown => Some(Rejection::ShuttingDown),
-            Reason::Unavailable => Some(Rejection::Unavailable),
+            Reason::Unavailable | Reason::LoginExpired => Some(Rejection::Unavailable),
             _ => None,
         };
         let end = |packet| PollResponse::Packets(engine::encode_polling_payload(&[packet]), None);
@@ -148,5 +148,6 @@ fn should_keep_final_responses(reason: Reason) -> bool {
             | Reason::Replaced
             | Reason::ShuttingDown
             | Reason::Unavailable
+            | Reason::LoginExpired
     )
 }

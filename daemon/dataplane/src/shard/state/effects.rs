@@ -80,7 +80,6 @@ impl ShardState {
                 Effect::JoinRoom(room) => match RoomName::new(room) {
                     Ok(room) if self.join_or_cancel_pending_leave(key, &room) => {
                         rooms_changed = true;
-                        self.log_join(key, &room);
                         self.notify_server_of_room_change(key, &room, true);
                     }
                     Ok(_) => {}

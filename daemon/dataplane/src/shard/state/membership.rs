@@ -163,7 +163,11 @@ impl ShardState {
                 .presence
                 .resend_user_list(&room_user, socket);
         }
-        self.join_room(key.index, room) || stays
+        let has_joined = self.join_room(key.index, room) || stays;
+        if has_joined {
+            self.log_join(key, room);
+        }
+        has_joined
     }
 
     /// Leaves a room, and returns whether the socket's rooms changed.
