@@ -10,7 +10,7 @@ const UUID = "5f0c3a1e-7b52-4c8d-9e6f-2a1b3c4d5e6f";
 // of tokens that have the same key but must not log in. `role` is a claim and a value that a channel can require.
 const PROVIDERS = {
   auth0: {
-    source: "auth0.com/docs/secure/tokens/access-tokens/access-token-profiles",
+    source: "auth0/docs-v2, main/docs/secure/tokens/access-tokens/access-token-profiles.mdx",
     claims: {
       iss: "https://TENANT.auth0.com/",
       sub: "auth0|123456",
@@ -23,7 +23,7 @@ const PROVIDERS = {
     role: ["https://shop.example/roles", "admin"],
   },
   keycloak: {
-    source: "keycloak/keycloak, core/src/main/java/org/keycloak/representations/AccessToken.java",
+    source: "keycloak/keycloak, services/src/main/java/org/keycloak/protocol/oidc/TokenManager.java",
     claims: {
       iss: "https://id.shop.example/realms/REALM",
       sub: UUID,
@@ -49,7 +49,7 @@ const PROVIDERS = {
     role: ["admin", "true"],
   },
   supabase: {
-    source: "supabase.com/docs/guides/auth/jwt-fields",
+    source: "supabase/supabase, apps/docs/content/guides/auth/jwt-fields.mdx",
     alg: "ES256",
     jwk: { key_ops: ["verify"], ext: true },
     claims: {
@@ -60,11 +60,11 @@ const PROVIDERS = {
       is_anonymous: false,
       app_metadata: { provider: "email", plan: "pro" },
     },
-    foreign: [{ role: "anon", sub: undefined }, { is_anonymous: true }],
+    foreign: [{ role: "anon" }, { is_anonymous: true }],
     role: ["app_metadata.plan", "pro"],
   },
   clerk: {
-    source: "clerk.com/docs/guides/sessions/session-tokens",
+    source: "clerk/clerk-docs, docs/guides/sessions/session-tokens.mdx",
     claims: {
       iss: "https://clerk.shop.example",
       sub: "user_2abc",
@@ -88,18 +88,18 @@ const PROVIDERS = {
     role: ["cognito:groups", "admin"],
   },
   entra: {
-    source: "learn.microsoft.com/entra/identity-platform/access-token-claims-reference",
+    source: "MicrosoftDocs/entra-docs, docs/identity-platform/access-token-claims-reference.md",
     jwk: { alg: undefined, x5t: "thumbprint", issuer: "https://login.microsoftonline.com/TENANT/v2.0" },
     claims: {
       iss: "https://login.microsoftonline.com/TENANT/v2.0",
       aud: "API_CLIENT_ID",
       sub: "pairwise",
       oid: UUID,
-      scp: "Files.Read User.Read",
+      scp: "SCOPE orders.read",
       groups: Array(200).fill(UUID),
     },
-    foreign: [{ iss: "https://login.microsoftonline.com/other/v2.0" }],
-    role: ["scp", "User.Read"],
+    foreign: [{ iss: "https://login.microsoftonline.com/other/v2.0" }, { scp: undefined }],
+    role: ["scp", "orders.read"],
   },
 };
 

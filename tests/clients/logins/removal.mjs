@@ -100,7 +100,7 @@ check("an emitter's leave reaches all offline clients but those that it excludes
 check("a linked server's joins are recovered, and its socketsLeave reaches offline clients", async (defer) => {
   const node = await startNode(defer, CONFIG);
   const { Server } = await installed();
-  const io = new Server({ tidings: { url: `http://${node.addresses.private}`, key: API_KEY } });
+  const io = new Server({ tidings: `http://${node.addresses.private}`, key: API_KEY });
   defer(() => io.close());
   io.on("connection", (socket) => {
     if (!socket.recovered) socket.join(["project:a", "project:b"]);
