@@ -98,7 +98,7 @@ check("an emitter's leave reaches all offline clients but those that it excludes
 });
 
 check("a linked server's joins are recovered, and its socketsLeave reaches offline clients", async (defer) => {
-  const node = await startNode(defer, CONFIG);
+  const node = await startNode(defer, `${CONFIG}[[namespaces]]\nname = "/"\nlinked = true`);
   const { Server } = await installed();
   const io = new Server({ tidings: `http://${node.addresses.private}`, key: API_KEY });
   defer(() => io.close());

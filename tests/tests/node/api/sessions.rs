@@ -96,7 +96,7 @@ async fn validation_error_names_the_field() {
         ),
         (
             json!({"userId": "a", "user": "b"}),
-            "unknown field `user`; allowed fields: `userId`, `ttl`, `sessionID`",
+            "unknown field `user`; allowed fields: `userId`, `ttl`, `sessionID`, `claims`",
         ),
     ] {
         let (status, response) = node
