@@ -10,7 +10,7 @@ import { forEachSocket, LocalDelivery } from "./local-delivery";
 import { Memberships } from "./memberships";
 import { type DataPacket, PacketCodec } from "./packet-codec";
 import { Recovery, type SavedSession } from "./recovery";
-import { decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
+import { ALL_CONNECTED, decodeRoom, encodeRoom, RoomNames, SERVER_DELIVERY } from "./room-names";
 import { Subscriptions } from "./subscriptions";
 import type { Packet, RoomAction, RoomEvent, SocketChange } from "./words";
 
@@ -300,12 +300,15 @@ export class LinkAdapter extends Adapter {
    */
   private changeRemoteSockets(type: MessageType, options: BroadcastOptions, change: SocketChange, rooms: Room[]): boolean {
     const { cluster, links, names, nsp } = this.context;
-    if (options.flags?.local || cluster.isAlone) return false;
+    if (options.flags?.local || (cluster.isAlone && change.join)) return false;
     const isAppliedByNodes = links.hasSubscriptions && rooms.every((room) => names.isReversible(room));
     if (isAppliedByNodes) {
       const { rooms: selected, except } = names.target(options);
-      links.sendToPrimary({ action: { nsp: nsp.name, rooms: selected, except: [...except, SERVER_DELIVERY], ...change } });
+      // A single server has changed all connected sockets, but a removal must also reach the clients that are offline.
+      const done = cluster.isAlone ? ALL_CONNECTED : SERVER_DELIVERY;
+      links.sendToPrimary({ action: { nsp: nsp.name, rooms: selected, except: [...except, done], ...change } });
     }
+    if (cluster.isAlone) return false;
     const close = change.disconnect === "connection";
     this.send(type, { opts: encodeSelection(options), rooms: rooms.map(encodeRoom), close, isAppliedByNodes });
     return true;

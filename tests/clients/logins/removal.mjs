@@ -115,9 +115,10 @@ check("a linked server's joins are recovered, and its socketsLeave reaches offli
     await node.takeOffline(socket);
     clients.push(socket);
   }
+  const watcher = await node.connect(token("watcher"));
   io.in("user:ann").socketsLeave("project:a");
-  // The response follows the leave.
-  await io.fetchSockets();
+  io.to(watcher.id).emit("note", "done");
+  await until("the leave is done", () => watcher.notes.length);
   await emitToBoth(node, "missed");
   await assertRecovers(node, clients[0], ["b"]);
   await assertRecovers(node, clients[1], ["a", "b"]);

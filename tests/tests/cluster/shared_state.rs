@@ -324,6 +324,7 @@ async fn new_node_is_ready_only_after_full_session_sync() {
         user: "ann".to_owned(),
         created_ms: now_ms,
         expires_ms: now_ms + 3_600_000 + number * 100_000,
+        claims: None,
     };
     let config = |node: &RunningNode| StoreConfig::new(node.data_dir().join("store"));
     let (store, _) = Store::open(config(&cluster["a"])).expect("failed to open the store");

@@ -82,6 +82,7 @@ pub(super) fn removals_for_action(
     let users = target.users.iter().filter(is_valid).cloned();
     let members = target.rooms.iter().filter(is_valid).cloned();
     let members = members.chain(target.everybody.then(|| BROADCAST_ROOM.to_owned()));
+    // Offline clients are not in the broadcast room, whose name is not a valid one.
     let except: Vec<_> = target.except.iter().filter(is_valid).cloned().collect();
     let subjects = users
         .map(RemovalSubject::User)
