@@ -111,7 +111,9 @@ impl TomlWriter {
         let is_relevant = |key: &&ConfigKey<ChannelBuilder>| match key.name {
             "interval" => channel.class == DeliveryClass::Conflated,
             "window" | "max_entries" | "max_bytes" => draft.has_retention_setting(key.name),
-            "presence_claims" | "require" | "guests" | "client_events" => false,
+            "presence_interval" | "presence_claims" | "require" | "guests" | "client_events" => {
+                false
+            }
             _ => true,
         };
         for key in CHANNEL_KEYS.iter().filter(is_relevant) {
@@ -208,6 +210,7 @@ mod tests {
             "window",
             "max_entries",
             "max_bytes",
+            "presence_interval",
             "presence_claims",
             "require",
             "guests",
@@ -218,11 +221,8 @@ mod tests {
             assert_eq!(is_present, !optional.contains(&key.name), "{}", key.name);
         }
         for key in &CHANNEL_PARAM_KEYS {
-            assert!(
-                watchlist["params"]["symbol"].get(key.name).is_some(),
-                "{}",
-                key.name
-            );
+            let is_present = watchlist["params"]["symbol"].get(key.name).is_some();
+            assert_eq!(is_present, key.name != "claim", "{}", key.name);
         }
     }
 

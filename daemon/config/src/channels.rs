@@ -20,6 +20,7 @@ pub(super) struct ChannelBuilder {
     interval: Option<Duration>,
     retention: RetentionLimits,
     presence: bool,
+    presence_interval: Duration,
     presence_claims: Vec<String>,
     require: RequiredClaims,
     guests: bool,
@@ -67,7 +68,7 @@ macro_rules! optional_channel_key {
 }
 
 /// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
-pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 12] = [
+pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 13] = [
     key!(
         value_type::ROOM_TEMPLATE_LIST_TYPE,
         rooms,
@@ -112,6 +113,11 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 12] = [
         presence,
         "Whether room members are notified when users join and leave. Not available for class \
          \"conflated\"."
+    ),
+    key!(
+        value_type::DURATION_OR_OFF_TYPE,
+        presence_interval,
+        "If set, the joins and leaves of a room are sent as one presence:update per interval."
     ),
     key!(
         value_type::CLAIM_NAME_LIST_TYPE,
@@ -180,6 +186,7 @@ impl Default for ChannelBuilder {
             interval: None,
             retention: RetentionLimits::default(),
             presence: false,
+            presence_interval: Duration::ZERO,
             presence_claims: Vec::new(),
             require: RequiredClaims::default(),
             guests: false,
@@ -200,6 +207,7 @@ impl From<&Channel> for ChannelBuilder {
             interval: (!channel.interval.is_zero()).then_some(channel.interval),
             retention: channel.retention,
             presence: channel.presence,
+            presence_interval: channel.presence_interval,
             presence_claims: channel.presence_claims.clone(),
             require: channel.require.clone(),
             guests: channel.guests,
@@ -242,6 +250,7 @@ impl ChannelBuilder {
             retention: self.retention,
             params: self.params,
             presence: self.presence,
+            presence_interval: self.presence_interval,
             presence_claims: self.presence_claims,
             require: self.require,
             guests: self.guests,

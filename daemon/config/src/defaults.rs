@@ -92,6 +92,7 @@ fn single_room_channel(room: &str, class: DeliveryClass) -> Channel {
         retention: RetentionLimits::default(),
         params: BTreeMap::new(),
         presence: false,
+        presence_interval: Duration::ZERO,
         presence_claims: Vec::new(),
         require: RequiredClaims::default(),
         guests: false,

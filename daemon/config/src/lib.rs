@@ -308,6 +308,8 @@ pub struct Channel {
     pub params: BTreeMap<String, ParamRule>,
     /// Whether room members are notified when users join and leave.
     pub presence: bool,
+    /// Minimum time between two batches of presence events; zero if they are not batched.
+    pub presence_interval: Duration,
     /// Claims of each user that presence events include.
     pub presence_claims: Vec<String>,
     /// Claims that a subscriber must have.

@@ -99,6 +99,7 @@ fn is_channel_change_reloadable(old: Option<&Channel>, new: Option<&Channel>) ->
                 && old.rooms == new.rooms
                 && old.namespace == new.namespace
                 && old.presence == new.presence
+                && old.presence_interval == new.presence_interval
         }
         // Rooms without a channel are live and have no presence.
         (Some(old), None) => old.class == DeliveryClass::Live && !old.presence,

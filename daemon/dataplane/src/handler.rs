@@ -50,6 +50,12 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns the minimum time between two batches of a room's presence events, if they are
+    /// batched.
+    fn presence_interval(&self, _namespace: &str, _room: &str) -> Option<std::time::Duration> {
+        None
+    }
+
     /// Returns the part of a user's claims that a room's presence events include.
     fn presence_claims(&self, _namespace: &str, _room: &str, _claims: &Claims) -> Claims {
         Claims::default()

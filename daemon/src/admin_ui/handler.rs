@@ -164,6 +164,10 @@ impl ApplicationHandler for AdminUiHandler {
         }
     }
 
+    fn presence_interval(&self, namespace: &str, room: &str) -> Option<std::time::Duration> {
+        self.inner_handler.presence_interval(namespace, room)
+    }
+
     fn presence_claims(&self, namespace: &str, room: &str, claims: &Claims) -> Claims {
         self.inner_handler.presence_claims(namespace, room, claims)
     }

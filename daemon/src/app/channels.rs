@@ -35,6 +35,7 @@ mod subscribe;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
 use serde_json::value::RawValue;
@@ -238,6 +239,16 @@ impl ApplicationHandler for ChannelHandler {
             .values()
             .filter(|channel| channel.presence && self.is_channel_in_namespace(channel, namespace));
         with_presence.any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
+    }
+
+    fn presence_interval(&self, namespace: &str, room: &str) -> Option<Duration> {
+        let channels = self.channels.load();
+        let batched = channels.values().filter(|channel| {
+            !channel.presence_interval.is_zero()
+                && self.is_channel_in_namespace(channel, namespace)
+                && channel.rooms.iter().any(|template| template.matches(room))
+        });
+        batched.map(|channel| channel.presence_interval).min()
     }
 
     fn presence_claims(&self, namespace: &str, room: &str, claims: &Claims) -> Claims {

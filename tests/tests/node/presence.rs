@@ -71,3 +71,28 @@ async fn presence_reports_each_user_once_across_connections() {
     );
     one.assert_no_event_for(Duration::from_millis(200)).await;
 }
+
+#[tokio::test]
+async fn batched_presence_sends_updates() {
+    let channel = format!("{CHAT_CHANNEL_TOML}presence_interval = '200ms'");
+    let node = NodeBuilder::new().toml_tables(&channel).start().await;
+    let mut clients = Vec::new();
+    for (index, user) in ["ann", "bob"].into_iter().enumerate() {
+        let mut client = node.connect_client(&node.create_session(user).await).await;
+        client
+            .emit("subscribe:chat", json!([{"room": "tea"}]))
+            .await;
+        clients.push(client);
+        let update = json!({"room": "chat:tea", "count": index + 1, "joined": [user], "left": []});
+        for client in &mut clients {
+            assert_eq!(client.expect_event("presence:update").await.args[0], update);
+        }
+        let here = clients[index].expect_event("presence:here").await;
+        assert_eq!(here.args[0]["users"], json!(["ann", "bob"][..=index]));
+    }
+    clients.remove(1).disconnect().await;
+    assert_eq!(
+        clients[0].expect_event("presence:update").await.args[0],
+        json!({"room": "chat:tea", "count": 1, "joined": [], "left": ["bob"]})
+    );
+}

@@ -140,6 +140,13 @@ fn check_member_features(name: &str, channel: &Channel, problems: &mut ProblemCo
         let value = format!("{:?}", channel.presence_claims);
         reject("presence_claims", value, "needs presence = true");
     }
+    if !channel.presence_interval.is_zero() && !channel.presence {
+        let value = format!(
+            "\"{}\"",
+            value_type::units::format_duration(channel.presence_interval)
+        );
+        reject("presence_interval", value, "needs presence = true");
+    }
     for (variable, rule) in &channel.params {
         let others = ParamRule {
             claim: None,

@@ -1,26 +1,23 @@
-//! Presence across nodes: syncs this node's users to each peer, and notifies local clients of joins
-//! and leaves on any node.
+//! Presence across nodes: syncs this node's users to each peer. `events` notifies local clients.
+
+mod events;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
     ClusterRelay,
     rpc::{PeerRequest, request_peers},
 };
 use crate::{
-    claims::Claims,
-    event::{EmitRequest, Event},
     hub::LocalNode,
     random,
-    room_index::{PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom},
+    room_index::{PeerSyncProgress, Presence, PresenceChangePage},
 };
 
 /// Interval at which a peer is checked even without changes, because it may have considered this
@@ -37,7 +34,7 @@ impl ClusterRelay {
     /// Syncs presence to peers and notifies clients for as long as the node runs.
     pub async fn run_presence_sync(&self, local: Arc<LocalNode>) {
         tokio::join!(
-            run_presence_notifier(&local),
+            events::run_presence_notifier(&local),
             self.sync_presence_to_peers(&local)
         );
     }
@@ -129,96 +126,5 @@ impl PeerPresenceSync {
         self.is_stalled = !has_moved;
         self.next_resync_at = Some(Instant::now() + RESYNC_INTERVAL);
         self.progress.acked_seq = known.unwrap_or(self.progress.acked_seq);
-    }
-}
-
-/// Emits presence events to local clients as they become due.
-async fn run_presence_notifier(local: &LocalNode) {
-    let presence = &local.room_index.presence;
-    loop {
-        let wake_at = match presence.next_event(Instant::now()) {
-            Ok(event) => {
-                emit_presence_event(local, event).await;
-                continue;
-            }
-            Err(wake_at) => wake_at,
-        };
-        let changed = presence.cluster_view_changed.notified();
-        match wake_at {
-            Some(wake_at) => {
-                let _ = tokio::time::timeout_at(wake_at.into(), changed).await;
-            }
-            None => changed.await,
-        }
-    }
-}
-
-/// The argument of `presence:join` and `presence:leave`.
-#[derive(Serialize)]
-struct UserChange<'a> {
-    room: &'a str,
-    user: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    claims: Option<&'a RawValue>,
-}
-
-/// The argument of `presence:here`.
-#[derive(Serialize)]
-struct UserList<'a> {
-    room: &'a str,
-    count: usize,
-    users: &'a [Arc<str>],
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    claims: BTreeMap<&'a str, Option<&'a RawValue>>,
-}
-
-/// Emits one presence event to this node's clients.
-async fn emit_presence_event(local: &LocalNode, event: PresenceEvent) {
-    let of = |who: UserInRoom, name, claims: Option<Claims>| {
-        let arg = to_raw_value(&UserChange {
-            room: &who.room,
-            user: &who.user,
-            claims: claims.as_ref().and_then(Claims::as_json),
-        });
-        (who.room, who.namespace, name, arg)
-    };
-    let (room, namespace, name, arg) = match event {
-        PresenceEvent::UserJoined(who) => of(who.clone(), "presence:join", Some(who.claims)),
-        PresenceEvent::UserLeft(who) => of(who, "presence:leave", None),
-        PresenceEvent::CurrentUsers {
-            socket_id,
-            namespace,
-            room,
-            user_count,
-            users,
-            claims,
-        } => {
-            let arg = to_raw_value(&UserList {
-                room: &room,
-                count: user_count,
-                users: &users,
-                claims: claims
-                    .iter()
-                    .map(|(user, it)| (&**user, it.as_json()))
-                    .collect(),
-            });
-            (socket_id, namespace, "presence:here", arg)
-        }
-    };
-    let request = EmitRequest {
-        namespace: namespace.to_string(),
-        rooms: vec![room.to_string()],
-        excluded_rooms: Vec::new(),
-        event: Event {
-            name: name.to_owned(),
-            args: vec![arg.expect("strings and JSON always serialize")],
-            attachments: Vec::new(),
-        },
-        volatile: false,
-        idempotency_key: None,
-        local_only: true,
-    };
-    if let Err(error) = local.hub.emit(local, request).await {
-        tracing::debug!(%error, "failed to emit a presence event");
     }
 }

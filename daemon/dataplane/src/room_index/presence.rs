@@ -6,9 +6,11 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `batches` | PURE: the changes of rooms whose events are batched |
 //! | `local_users` | PURE: this node's users, and their change log for peers |
 //! | `view` | PURE: the users of all nodes, and the events for room members |
 
+mod batches;
 mod local_users;
 mod view;
 
@@ -26,7 +28,7 @@ use crate::claims::Claims;
 use local_users::LocalUsers;
 pub(crate) use local_users::{PeerSyncProgress, PresenceChangePage};
 pub(crate) use view::PresenceEvent;
-use view::PresenceView;
+use view::{BatchInterval, PresenceView};
 
 /// A user in a room. Comparisons ignore the claims.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,8 +122,12 @@ impl Presence {
     }
 
     /// Returns the next event that is due, or else the time at which to check again.
-    pub(crate) fn next_event(&self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
-        self.state().cluster_view.next_event(now)
+    pub(crate) fn next_event(
+        &self,
+        now: Instant,
+        batch_interval: BatchInterval<'_>,
+    ) -> Result<PresenceEvent, Option<Instant>> {
+        self.state().cluster_view.next_event(now, batch_interval)
     }
 
     /// Returns the next page of changes for a peer, and the progress that the page starts from.
@@ -173,7 +179,7 @@ mod tests {
         time::Duration,
     };
 
-    use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+    use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 
     use super::*;
 
@@ -206,21 +212,36 @@ mod tests {
         /// must converge, and each user's joins and leaves must alternate.
         #[test]
         fn joins_and_leaves_alternate_and_converge(
-            steps in proptest::collection::vec((0u8..6, any::<u8>()), 0..80))
+            steps in proptest::collection::vec((0u8..6, any::<u8>()), 0..80),
+            interval in proptest::option::of((1..3000u64).prop_map(Duration::from_millis)))
         {
             let (here, there) = (Presence::default(), Presence::default());
             let socket: Arc<str> = "s".into();
             let mut counts: BTreeMap<UserInRoom, (u32, u32)> = BTreeMap::new();
             let mut known: BTreeSet<Arc<str>> = BTreeSet::new();
             let (mut acked, mut now) = (PeerSyncProgress::default(), Instant::now());
+            // The last count, and whether `known` has all users.
+            let (mut known_count, mut is_complete) = (0, true);
             let mut listen = |now: Instant| {
-                while let Ok(event) = here.next_event(now) {
+                while let Ok(event) = here.next_event(now, &|_, _| interval) {
                     match event {
                         PresenceEvent::UserJoined(who) => prop_assert!(known.insert(who.user)),
                         PresenceEvent::UserLeft(who) => prop_assert!(known.remove(&who.user)),
-                        PresenceEvent::CurrentUsers { users, .. } => {
+                        PresenceEvent::Update { changes: None, user_count, .. } => {
+                            (known_count, is_complete) = (user_count, false);
+                        }
+                        PresenceEvent::Update { changes: Some(changes), user_count, .. } => {
+                            prop_assert!(changes.left.iter().all(|user| known.remove(user)));
+                            prop_assert!(changes.joined.into_keys().all(|user| known.insert(user)));
+                            prop_assert!(is_complete && known.len() == user_count);
+                        }
+                        PresenceEvent::CurrentUsers { users, recipients, room, .. } => {
                             let users: BTreeSet<_> = users.into_iter().collect();
-                            prop_assert_eq!(&users, &known);
+                            if recipients == [room] {
+                                (known, is_complete) = (users, true);
+                            } else if is_complete {
+                                prop_assert_eq!(&users, &known);
+                            }
                         }
                     }
                 }
@@ -250,7 +271,37 @@ mod tests {
                 .filter(|(_, (here, there))| here + there > 0)
                 .map(|(who, _)| who.user)
                 .collect();
-            prop_assert_eq!(known, there);
+            match is_complete {
+                true => prop_assert_eq!(known, there),
+                false => prop_assert_eq!(known_count, there.len()),
+            }
         }
+    }
+
+    #[test]
+    fn batches_are_an_interval_apart() {
+        let (presence, start, interval) =
+            (Presence::default(), Instant::now(), Duration::from_secs(1));
+        let next = |now| presence.next_event(now, &|_, _| Some(interval));
+        let joined_at = |now| {
+            let events = std::iter::from_fn(|| next(now).ok());
+            let joined = events.filter_map(|event| match event {
+                PresenceEvent::Update { changes, .. } => Some(changes?.joined.len()),
+                _ => None,
+            });
+            joined.collect::<Vec<_>>()
+        };
+        let join = |user| presence.on_socket_joined(user_in_room(user), &"s".into());
+        join(1);
+        assert_eq!(joined_at(start), [1]);
+        join(2);
+        join(3);
+        assert_eq!(next(start), Err(Some(start + interval)));
+        assert_eq!(joined_at(start + interval), [2]);
+        assert_eq!(
+            next(start + 2 * interval),
+            Err(None),
+            "a quiet room has no batch"
+        );
     }
 }

@@ -8,7 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{PresenceChangePage, UserInRoom};
+use super::{
+    PresenceChangePage, UserInRoom,
+    batches::{Batch, Batches, PresenceChanges},
+};
 use crate::claims::Claims;
 
 /// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
@@ -18,6 +21,13 @@ const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Maximum number of users listed by name for a joining socket.
 const MAX_LISTED_USERS: usize = 1000;
 
+/// The same limit where events are batched. A larger room reports only its number of users, because
+/// sending every name to every member takes quadratic time.
+const MAX_BATCHED_USERS: usize = if cfg!(test) { 5 } else { 500 };
+
+/// Returns the interval of a namespace's room, if its events are batched.
+pub(crate) type BatchInterval<'a> = &'a dyn Fn(&str, &str) -> Option<Duration>;
+
 /// A presence event for the members of a room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PresenceEvent {
@@ -25,9 +35,18 @@ pub(crate) enum PresenceEvent {
     UserJoined(UserInRoom),
     /// A user left.
     UserLeft(UserInRoom),
-    /// The current users, for one socket that just joined.
+    /// The changes in a room whose events are batched.
+    Update {
+        namespace: Arc<str>,
+        room: Arc<str>,
+        user_count: usize,
+        /// `None` in a room with too many users to name.
+        changes: Option<PresenceChanges>,
+    },
+    /// The current users.
     CurrentUsers {
-        socket_id: Arc<str>,
+        /// The sockets that have just joined, or the room itself.
+        recipients: Vec<Arc<str>>,
         namespace: Arc<str>,
         room: Arc<str>,
         user_count: usize,
@@ -37,15 +56,16 @@ pub(crate) enum PresenceEvent {
     },
 }
 
-type NamespacedRoom = (Arc<str>, Arc<str>);
+pub(super) type NamespacedRoom = (Arc<str>, Arc<str>);
 
 /// A queued event. User lists are built only when dequeued, so that they reflect all earlier
 /// events.
 #[derive(Debug)]
 enum PendingEvent {
     UserJoined(UserInRoom),
+    UserLeft(UserInRoom),
     /// A socket that needs the room's user list.
-    UserListForSocket(Arc<str>, NamespacedRoom),
+    ListForSocket(Arc<str>, NamespacedRoom),
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +81,9 @@ pub(super) struct PresenceView {
     leave_announcement_time_by_user: HashMap<UserInRoom, Instant>,
     leave_announcement_queue: BTreeSet<(Instant, UserInRoom)>,
     pending_events: VecDeque<PendingEvent>,
+    batches: Batches,
+    /// The list of users that follows the update that was returned last.
+    list_after_update: Option<PresenceEvent>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +91,17 @@ struct PeerUsers {
     boot_id: u64,
     applied_seq: u64,
     users: HashSet<UserInRoom>,
+}
+
+impl PendingEvent {
+    fn room(&self) -> NamespacedRoom {
+        match self {
+            Self::UserJoined(who) | Self::UserLeft(who) => {
+                (who.namespace.clone(), who.room.clone())
+            }
+            Self::ListForSocket(_, room) => room.clone(),
+        }
+    }
 }
 
 impl PresenceView {
@@ -112,50 +146,132 @@ impl PresenceView {
     pub(super) fn queue_user_list(&mut self, room_user: &UserInRoom, socket: &Arc<str>) {
         let key = (room_user.namespace.clone(), room_user.room.clone());
         self.pending_events
-            .push_back(PendingEvent::UserListForSocket(socket.clone(), key));
+            .push_back(PendingEvent::ListForSocket(socket.clone(), key));
     }
 
     /// Returns the next event that is due, or else the time at which to check again.
-    pub(super) fn next_event(&mut self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
-        match self.pending_events.pop_front() {
-            Some(PendingEvent::UserJoined(room_user)) => {
-                let key = (room_user.namespace.clone(), room_user.room.clone());
-                let users = self.announced_users_by_room.entry(key).or_default();
-                users.insert(room_user.user.clone(), room_user.claims.clone());
-                return Ok(PresenceEvent::UserJoined(room_user));
-            }
-            Some(PendingEvent::UserListForSocket(socket_id, key)) => {
-                let users = self.announced_users_by_room.get(&key);
-                let listed = users.into_iter().flatten().take(MAX_LISTED_USERS);
-                let with_claims = listed.clone().filter(|(_, claims)| !claims.is_absent());
-                return Ok(PresenceEvent::CurrentUsers {
-                    socket_id,
-                    user_count: users.map_or(0, BTreeMap::len),
-                    users: listed.map(|(user, _)| user.clone()).collect(),
-                    claims: with_claims
-                        .map(|(user, it)| (user.clone(), it.clone()))
-                        .collect(),
-                    namespace: key.0,
-                    room: key.1,
+    pub(super) fn next_event(
+        &mut self,
+        now: Instant,
+        batch_interval: BatchInterval<'_>,
+    ) -> Result<PresenceEvent, Option<Instant>> {
+        if let Some(list) = self.list_after_update.take() {
+            return Ok(list);
+        }
+        while let Some(pending) = self
+            .pending_events
+            .pop_front()
+            .or_else(|| self.pop_due_leave(now))
+        {
+            let room = pending.room();
+            self.record_announcement(&room, &pending);
+            let Some(interval) = batch_interval(&room.0, &room.1) else {
+                return Ok(match pending {
+                    PendingEvent::UserJoined(who) => PresenceEvent::UserJoined(who),
+                    PendingEvent::UserLeft(who) => PresenceEvent::UserLeft(who),
+                    PendingEvent::ListForSocket(socket_id, _) => {
+                        self.list_users(room, vec![socket_id], MAX_LISTED_USERS)
+                    }
                 });
+            };
+            let batch = self.batches.open(room, interval, now);
+            match pending {
+                PendingEvent::UserJoined(who) => batch.changes.add_join(who.user, who.claims),
+                PendingEvent::UserLeft(who) => batch.changes.add_leave(who.user),
+                PendingEvent::ListForSocket(socket_id, _) => batch.new_sockets.push(socket_id),
             }
-            None => {}
         }
-        match self.leave_announcement_queue.first() {
-            Some((end, _)) if *end > now => return Err(Some(*end)),
-            None => return Err(None),
-            Some(_) => {}
+        if let Some((room, batch)) = self.batches.pop_due(now) {
+            return Ok(self.announce_batch(room, batch));
         }
-        let (_, room_user) = self.leave_announcement_queue.pop_first().ok_or(None)?;
+        let next_leave = self.leave_announcement_queue.first().map(|(at, _)| *at);
+        Err(next_leave
+            .into_iter()
+            .chain(self.batches.next_due_time())
+            .min())
+    }
+
+    fn pop_due_leave(&mut self, now: Instant) -> Option<PendingEvent> {
+        self.leave_announcement_queue
+            .first()
+            .filter(|(at, _)| *at <= now)?;
+        let (_, room_user) = self.leave_announcement_queue.pop_first()?;
         self.leave_announcement_time_by_user.remove(&room_user);
-        let key = (room_user.namespace.clone(), room_user.room.clone());
-        if let Some(users) = self.announced_users_by_room.get_mut(&key) {
-            users.remove(&room_user.user);
-            if users.is_empty() {
-                self.announced_users_by_room.remove(&key);
+        Some(PendingEvent::UserLeft(room_user))
+    }
+
+    fn record_announcement(&mut self, room: &NamespacedRoom, event: &PendingEvent) {
+        match event {
+            PendingEvent::UserJoined(who) => {
+                let users = self
+                    .announced_users_by_room
+                    .entry(room.clone())
+                    .or_default();
+                users.insert(who.user.clone(), who.claims.clone());
             }
+            PendingEvent::UserLeft(who) => {
+                if let Some(users) = self.announced_users_by_room.get_mut(room) {
+                    users.remove(&who.user);
+                    if users.is_empty() {
+                        self.announced_users_by_room.remove(room);
+                    }
+                }
+            }
+            PendingEvent::ListForSocket(..) => {}
         }
-        Ok(PresenceEvent::UserLeft(room_user))
+    }
+
+    /// Returns the first event of a batch that is not empty, and queues the second, if any.
+    fn announce_batch(&mut self, room: NamespacedRoom, batch: Batch) -> PresenceEvent {
+        let Batch {
+            changes,
+            new_sockets,
+            ..
+        } = batch;
+        let user_count = self
+            .announced_users_by_room
+            .get(&room)
+            .map_or(0, BTreeMap::len);
+        let previous_count = user_count + changes.left.len() - changes.joined.len();
+        let is_small = user_count <= MAX_BATCHED_USERS;
+        if is_small && previous_count > MAX_BATCHED_USERS {
+            // The members' lists are outdated.
+            return self.list_users(room.clone(), vec![room.1], MAX_BATCHED_USERS);
+        }
+        if changes.is_empty() {
+            return self.list_users(room, new_sockets, MAX_BATCHED_USERS);
+        }
+        if !new_sockets.is_empty() {
+            self.list_after_update =
+                Some(self.list_users(room.clone(), new_sockets, MAX_BATCHED_USERS));
+        }
+        PresenceEvent::Update {
+            namespace: room.0,
+            room: room.1,
+            user_count,
+            changes: is_small.then_some(changes),
+        }
+    }
+
+    fn list_users(
+        &self,
+        room: NamespacedRoom,
+        recipients: Vec<Arc<str>>,
+        limit: usize,
+    ) -> PresenceEvent {
+        let users = self.announced_users_by_room.get(&room);
+        let listed = users.into_iter().flatten().take(limit);
+        let with_claims = listed.clone().filter(|(_, claims)| !claims.is_absent());
+        PresenceEvent::CurrentUsers {
+            recipients,
+            user_count: users.map_or(0, BTreeMap::len),
+            users: listed.map(|(user, _)| user.clone()).collect(),
+            claims: with_claims
+                .map(|(user, it)| (user.clone(), it.clone()))
+                .collect(),
+            namespace: room.0,
+            room: room.1,
+        }
     }
 
     /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
@@ -232,25 +348,28 @@ mod tests {
         view.add_user(&ann);
         view.add_user(&ann);
         assert_eq!(
-            view.next_event(begin),
+            view.next_event(begin, &|_, _| None),
             Ok(PresenceEvent::UserJoined(ann.clone()))
         );
         view.remove_user(&ann, begin);
         assert_eq!(
-            view.next_event(begin),
+            view.next_event(begin, &|_, _| None),
             Err(None),
             "the user is still on another node"
         );
         view.remove_user(&ann, begin);
         assert_eq!(
-            view.next_event(begin),
+            view.next_event(begin, &|_, _| None),
             Err(Some(begin + LEAVE_GRACE_PERIOD))
         );
         view.add_user(&ann);
-        assert_eq!(view.next_event(begin + LEAVE_GRACE_PERIOD), Err(None));
+        assert_eq!(
+            view.next_event(begin + LEAVE_GRACE_PERIOD, &|_, _| None),
+            Err(None)
+        );
         view.remove_user(&ann, begin);
         assert_eq!(
-            view.next_event(begin + LEAVE_GRACE_PERIOD),
+            view.next_event(begin + LEAVE_GRACE_PERIOD, &|_, _| None),
             Ok(PresenceEvent::UserLeft(ann))
         );
         assert!(
@@ -269,13 +388,13 @@ mod tests {
         view.add_user(&user_in_room(MAX_LISTED_USERS + 5));
         for _ in 0..MAX_LISTED_USERS + 5 {
             assert!(matches!(
-                view.next_event(now),
+                view.next_event(now, &|_, _| None),
                 Ok(PresenceEvent::UserJoined(_))
             ));
         }
         let Ok(PresenceEvent::CurrentUsers {
             user_count, users, ..
-        }) = view.next_event(now)
+        }) = view.next_event(now, &|_, _| None)
         else {
             panic!("expected a user list");
         };

@@ -1,0 +1,148 @@
+//! Sends presence events to this node's clients.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::{
+    claims::Claims,
+    event::{EmitRequest, Event},
+    hub::LocalNode,
+    room_index::{PresenceEvent, UserInRoom},
+};
+
+/// The argument of `presence:join` and `presence:leave`.
+#[derive(Serialize)]
+struct UserChange<'a> {
+    room: &'a str,
+    user: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claims: Option<&'a RawValue>,
+}
+
+/// The argument of `presence:here`.
+#[derive(Serialize)]
+struct UserList<'a> {
+    room: &'a str,
+    count: usize,
+    users: &'a [Arc<str>],
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    claims: ClaimsByUser<'a>,
+}
+
+/// The argument of `presence:update`.
+#[derive(Serialize)]
+struct Update<'a> {
+    room: &'a str,
+    count: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    joined: Option<Vec<&'a Arc<str>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left: Option<&'a BTreeSet<Arc<str>>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    claims: ClaimsByUser<'a>,
+}
+
+type ClaimsByUser<'a> = BTreeMap<&'a str, &'a RawValue>;
+
+/// Emits presence events as they become due.
+pub(super) async fn run_presence_notifier(local: &LocalNode) {
+    let (presence, handler) = (&local.room_index.presence, &local.client_handler);
+    let batch_interval = |namespace: &str, room: &str| handler.presence_interval(namespace, room);
+    loop {
+        let next = presence.next_event(Instant::now(), &batch_interval);
+        let changed = presence.cluster_view_changed.notified();
+        match next {
+            Ok(event) => {
+                if let Err(error) = local.hub.emit(local, to_emit_request(event)).await {
+                    tracing::debug!(%error, "failed to emit a presence event");
+                }
+            }
+            Err(Some(wake_at)) => {
+                let _ = tokio::time::timeout_at(wake_at.into(), changed).await;
+            }
+            Err(None) => changed.await,
+        }
+    }
+}
+
+fn to_emit_request(event: PresenceEvent) -> EmitRequest {
+    match &event {
+        PresenceEvent::UserJoined(who) => user_change("presence:join", who, who.claims.as_json()),
+        PresenceEvent::UserLeft(who) => user_change("presence:leave", who, None),
+        PresenceEvent::Update {
+            namespace,
+            room,
+            user_count,
+            changes,
+        } => {
+            let update = Update {
+                room,
+                count: *user_count,
+                joined: changes.as_ref().map(|it| it.joined.keys().collect()),
+                left: changes.as_ref().map(|it| &it.left),
+                claims: claims_by_user(changes.iter().flat_map(|it| &it.joined)),
+            };
+            local_emit(
+                namespace,
+                std::slice::from_ref(room),
+                "presence:update",
+                &update,
+            )
+        }
+        PresenceEvent::CurrentUsers {
+            recipients,
+            namespace,
+            room,
+            user_count,
+            users,
+            claims,
+        } => {
+            let list = UserList {
+                room,
+                count: *user_count,
+                users,
+                claims: claims_by_user(claims.iter().map(|(user, it)| (user, it))),
+            };
+            local_emit(namespace, recipients, "presence:here", &list)
+        }
+    }
+}
+
+fn user_change(name: &str, who: &UserInRoom, claims: Option<&RawValue>) -> EmitRequest {
+    let (room, user) = (&who.room, &who.user);
+    let change = UserChange { room, user, claims };
+    local_emit(&who.namespace, std::slice::from_ref(room), name, &change)
+}
+
+fn claims_by_user<'a>(users: impl Iterator<Item = (&'a Arc<str>, &'a Claims)>) -> ClaimsByUser<'a> {
+    users
+        .filter_map(|(user, claims)| Some((&**user, claims.as_json()?)))
+        .collect()
+}
+
+fn local_emit(
+    namespace: &str,
+    rooms: &[Arc<str>],
+    name: &str,
+    argument: &impl Serialize,
+) -> EmitRequest {
+    EmitRequest {
+        namespace: namespace.to_owned(),
+        rooms: rooms.iter().map(|room| room.to_string()).collect(),
+        excluded_rooms: Vec::new(),
+        event: Event {
+            name: name.to_owned(),
+            args: vec![to_raw_value(argument).expect("strings and JSON always serialize")],
+            attachments: Vec::new(),
+        },
+        volatile: false,
+        idempotency_key: None,
+        local_only: true,
+    }
+}
