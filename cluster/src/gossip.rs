@@ -119,7 +119,7 @@ impl Socket for GossipSocket {
 }
 
 /// Returns whether a message carries state changes rather than only heartbeats.
-fn has_state_changes(message: &ChitchatMessage) -> bool {
+pub(crate) fn has_state_changes(message: &ChitchatMessage) -> bool {
     match message {
         ChitchatMessage::SynAck { delta, .. } | ChitchatMessage::Ack { delta } => {
             *delta != Default::default()

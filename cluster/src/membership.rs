@@ -34,6 +34,14 @@ const GOSSIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which dead nodes are remembered.
 const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
+pub(crate) const FAILURE_DETECTOR_CONFIG: FailureDetectorConfig = FailureDetectorConfig {
+    phi_threshold: 1.0,
+    sampling_window_size: 1,
+    initial_interval: FAILURE_DETECTOR_INTERVAL,
+    max_interval: FAILURE_DETECTOR_INTERVAL,
+    dead_node_grace_period: DEAD_NODE_GRACE_PERIOD,
+};
+
 const LIFECYCLE_GOSSIP_KEY: &str = "state";
 /// Value of `LIFECYCLE_GOSSIP_KEY` for a node that has announced its shutdown.
 const SHUTDOWN_GOSSIP_VALUE: &str = "left";
@@ -77,13 +85,7 @@ pub(crate) async fn start_gossip(
         listen_addr: config.listen_address,
         // See `seeds`.
         seed_nodes: Vec::new(),
-        failure_detector_config: FailureDetectorConfig {
-            phi_threshold: 1.0,
-            sampling_window_size: 1,
-            initial_interval: FAILURE_DETECTOR_INTERVAL,
-            max_interval: FAILURE_DETECTOR_INTERVAL,
-            dead_node_grace_period: DEAD_NODE_GRACE_PERIOD,
-        },
+        failure_detector_config: FAILURE_DETECTOR_CONFIG,
         marked_for_deletion_grace_period: DEAD_NODE_GRACE_PERIOD,
         catchup_callback: None,
         extra_liveness_predicate: None,

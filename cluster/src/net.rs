@@ -8,6 +8,7 @@
 //! | `hello` | the handshake that identifies both ends of a link |
 //! | `dial` | one connection attempt |
 //! | `probe` | reachability check for diagnostics |
+//! | `gossip_compression` | PURE: compresses gossip messages |
 //! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
 //! | `extension` | the stream of the application-defined protocol |
 //! | `inbound` | a link from a peer |
@@ -25,6 +26,7 @@ mod driver;
 mod endpoint;
 mod extension;
 mod flow;
+pub(crate) mod gossip_compression;
 mod hello;
 mod inbound;
 mod outbound;

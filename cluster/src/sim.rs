@@ -21,6 +21,7 @@
 //! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
 mod benchmarks;
+mod gossip_scale;
 mod mutants;
 mod world;
 

@@ -13,6 +13,9 @@ use crate::proto::{Hello, LinkRejection};
 /// Maximum size of an encoded hello.
 const MAX_HELLO_BYTES: usize = 4096;
 
+/// A flag in the byte that may follow the address.
+const COMPRESSED_GOSSIP_FLAG: u8 = 1;
+
 /// Timeout of the hello exchange that opens a link.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -125,6 +128,9 @@ fn encode_hello(hello: &Hello) -> Bytes {
     bytes.put_length_prefixed::<u16>(hello.node_name.as_bytes());
     bytes.put_u64(hello.generation);
     bytes.put_length_prefixed::<u16>(hello.address.to_string());
+    if hello.accepts_compressed_gossip {
+        bytes.put_u8(COMPRESSED_GOSSIP_FLAG);
+    }
     bytes.freeze()
 }
 
@@ -136,6 +142,7 @@ fn decode_hello(buf: &mut Bytes) -> Option<Hello> {
         node_name: buf.take_string::<u16>()?.into(),
         generation: buf.try_get_u64().ok()?,
         address: buf.take_string::<u16>()?.parse().ok()?,
+        accepts_compressed_gossip: buf.try_get_u8().unwrap_or(0) & COMPRESSED_GOSSIP_FLAG != 0,
     })
 }
 
@@ -200,6 +207,7 @@ mod tests {
                 node_name: name.into(),
                 generation: 1,
                 address: "10.0.0.1:7946".parse().unwrap(),
+                accepts_compressed_gossip: true,
             }).into())),
             code in any::<u8>(),
         ) {
@@ -218,10 +226,14 @@ mod tests {
             node_name: "gw-1".into(),
             generation: 1_800_000_000_000,
             address: "10.0.0.1:7946".parse().unwrap(),
+            accepts_compressed_gossip: true,
         };
         let mut buf = encode_hello(&hello);
         assert_eq!(decode_hello(&mut buf.clone()).unwrap(), hello);
-        for len in 0..buf.len() {
+        let without_flags = buf.len() - 1;
+        let earlier_release = decode_hello(&mut buf.slice(..without_flags)).unwrap();
+        assert!(!earlier_release.accepts_compressed_gossip);
+        for len in 0..without_flags {
             assert_eq!(decode_hello(&mut buf.slice(..len)), None);
         }
         buf = [&buf[..], b"later"].concat().into();
@@ -258,6 +270,7 @@ mod tests {
             node_name: "gw".into(),
             generation: 258,
             address: holder_address,
+            accepts_compressed_gossip: false,
         };
         let expected = b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7";
         assert_eq!(&encode_hello(&hello)[..], expected);

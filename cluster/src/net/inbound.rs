@@ -14,11 +14,11 @@ use quinn::{Connection, Incoming, RecvStream, SendStream};
 use super::{
     ClientTunnel, ClusterCore, Link,
     endpoint::{INITIAL_BI_STREAMS, MAX_BI_STREAMS},
-    extension, hello, relay,
+    extension, gossip_compression, hello, relay,
     stream::{
-        CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, FrameDecoder,
-        GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES, MAX_REQUEST_BYTES, RELAY_STREAM_KIND,
-        REQUEST_STREAM_KIND, TUNNEL_STREAM_KIND,
+        COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, EXTENSION_STREAM_KIND,
+        FORWARDED_FRAMES_STREAM_KIND, FrameDecoder, GOSSIP_STREAM_KIND, MAX_GOSSIP_BYTES,
+        MAX_REQUEST_BYTES, RELAY_STREAM_KIND, REQUEST_STREAM_KIND, TUNNEL_STREAM_KIND,
     },
 };
 use crate::{
@@ -153,7 +153,11 @@ async fn read_uni_stream(
     match read_stream_kind(&mut stream).await? {
         CONTROL_STREAM_KIND => read_control_stream(core, id, stream).await,
         FORWARDED_FRAMES_STREAM_KIND => read_forwarded_frames(core, &peer, stream).await,
-        GOSSIP_STREAM_KIND => read_gossip_message(core, theirs, stream).await,
+        GOSSIP_STREAM_KIND => deliver_gossip(core, theirs, read_gossip(stream).await?),
+        COMPRESSED_GOSSIP_STREAM_KIND => {
+            let message = gossip_compression::decompress(&read_gossip(stream).await?)?;
+            deliver_gossip(core, theirs, message)
+        }
         EXTENSION_STREAM_KIND => extension::read_extension_stream(core, &peer.name, stream).await,
         RELAY_STREAM_KIND => relay::read_relay_stream(core, id, &peer.name, stream).await,
         // A stream kind of a later version.
@@ -210,15 +214,12 @@ async fn read_forwarded_frames(
     Ok(())
 }
 
-async fn read_gossip_message(
-    core: &ClusterCore,
-    theirs: &Hello,
-    mut stream: RecvStream,
-) -> io::Result<()> {
-    let message = stream
-        .read_to_end(MAX_GOSSIP_BYTES)
-        .await
-        .map_err(invalid_data_error)?;
+async fn read_gossip(mut stream: RecvStream) -> io::Result<Vec<u8>> {
+    let message = stream.read_to_end(MAX_GOSSIP_BYTES).await;
+    message.map_err(invalid_data_error)
+}
+
+fn deliver_gossip(core: &ClusterCore, theirs: &Hello, message: Vec<u8>) -> io::Result<()> {
     let message = core
         .departed_nodes()
         .add_departed_to_incoming_digest(theirs.address, message);

@@ -21,11 +21,11 @@ use tokio::{
 use super::{
     ClientTunnel, ClusterCore,
     endpoint::MAX_BI_STREAMS,
-    extension, relay,
+    extension, gossip_compression, relay,
     send_queue::SendQueue,
     stream::{
-        CONTROL_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND, GOSSIP_STREAM_KIND, MAX_RESPONSE_BYTES,
-        REQUEST_STREAM_KIND, encode_length_prefixed,
+        COMPRESSED_GOSSIP_STREAM_KIND, CONTROL_STREAM_KIND, FORWARDED_FRAMES_STREAM_KIND,
+        GOSSIP_STREAM_KIND, MAX_RESPONSE_BYTES, REQUEST_STREAM_KIND, encode_length_prefixed,
     },
 };
 use crate::proto::{Hello, LinkId};
@@ -217,7 +217,13 @@ async fn write_gossip_messages(
     mut gossip: mpsc::Receiver<Bytes>,
 ) -> io::Result<()> {
     while let Some(message) = gossip.recv().await {
-        let mut stream = open_stream(&link, GOSSIP_STREAM_KIND).await?;
+        let is_accepted = link.peer_hello.accepts_compressed_gossip;
+        let compressed = is_accepted.then(|| gossip_compression::compress(&message));
+        let (kind, message) = match compressed.flatten() {
+            Some(compressed) => (COMPRESSED_GOSSIP_STREAM_KIND, compressed.into()),
+            None => (GOSSIP_STREAM_KIND, message),
+        };
+        let mut stream = open_stream(&link, kind).await?;
         stream.write_chunk(message).await?;
         let _ = stream.finish();
     }

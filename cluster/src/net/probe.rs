@@ -133,6 +133,7 @@ pub async fn probe_cluster_node(
         node_name: Arc::from(PROBE_NODE_NAME),
         generation: 0,
         address: any,
+        accepts_compressed_gossip: false,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
     let chain = connection.peer_identity();

@@ -13,6 +13,8 @@ pub(super) const GOSSIP_STREAM_KIND: u8 = 3;
 pub(super) const EXTENSION_STREAM_KIND: u8 = 4;
 /// First byte of a unidirectional stream of relayed frames.
 pub(super) const RELAY_STREAM_KIND: u8 = 5;
+/// First byte of a unidirectional stream with one compressed gossip message.
+pub(super) const COMPRESSED_GOSSIP_STREAM_KIND: u8 = 6;
 /// First byte of a bidirectional stream with one request and its response.
 pub(super) const REQUEST_STREAM_KIND: u8 = 1;
 /// First byte of a client tunnel: a length-prefixed head and its reply, then client data in both

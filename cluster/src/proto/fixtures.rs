@@ -27,6 +27,7 @@ pub(crate) fn test_hello(name: &str, generation: u64, port: u16) -> Hello {
         node_name: name.into(),
         generation,
         address: test_address(port),
+        accepts_compressed_gossip: true,
     }
 }
 

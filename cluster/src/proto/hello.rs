@@ -23,6 +23,8 @@ pub(crate) struct Hello {
     pub generation: u64,
     /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
+    /// Whether the node reads compressed gossip, which earlier releases do not.
+    pub accepts_compressed_gossip: bool,
 }
 
 /// Reason why a node rejects a link.

@@ -157,6 +157,7 @@ impl Node {
             node_name: self.settings.name.clone(),
             generation: self.settings.generation,
             address: self.settings.address,
+            accepts_compressed_gossip: true,
         }
     }
 
