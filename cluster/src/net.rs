@@ -2,8 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `udp_socket` | the UDP socket |
-//! | `quic_timer` | connection timers |
+//! | `udp_socket` | the UDP socket, with a detour for relayed packets |
 //! | `endpoint` | QUIC endpoint and transport settings |
 //! | `hello` | the handshake that identifies both ends of a link |
 //! | `dial` | one connection attempt |
@@ -31,7 +30,6 @@ mod hello;
 mod inbound;
 mod outbound;
 mod probe;
-mod quic_timer;
 mod relay;
 mod send_queue;
 mod stream;

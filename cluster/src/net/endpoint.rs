@@ -16,7 +16,7 @@ use quinn::{
 };
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::{quic_timer::TimerFdRuntime, udp_socket::QuicSocket};
+use super::udp_socket::QuicSocket;
 use crate::{StartError, identity::TlsIdentity, key::KeyError};
 
 /// Time without traffic after which a link is closed. Gossip detects a dead peer sooner.
@@ -51,7 +51,7 @@ pub(crate) fn open_quic_endpoint(
     let client = Arc::new(client.map_err(KeyError::from_certificate_error)?);
     let mut client = ClientConfig::new(client);
     client.transport_config(transport);
-    let runtime = Arc::new(TimerFdRuntime::new());
+    let runtime = Arc::new(quinn::TokioRuntime);
     let config = EndpointConfig::default();
     let failed = |source| StartError::Bind { address, source };
     let socket = QuicSocket::new(socket.into()).map_err(failed)?;

@@ -149,7 +149,7 @@ impl RelayTunnel {
     }
 
     /// Moves injected packets into the endpoint's buffers. Returns their number, if any waited.
-    pub(super) fn try_receive_packets(
+    fn try_receive_packets(
         &self,
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],

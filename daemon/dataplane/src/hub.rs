@@ -4,7 +4,6 @@ mod ack_ids;
 mod dedup;
 mod delivery_watermark;
 pub mod feed;
-mod idle_gap;
 pub mod linked_servers;
 mod local_node;
 pub mod order;
@@ -106,7 +105,6 @@ pub struct Hub {
     /// them.
     overdue_log_appends: order::OverdueAppendCounter,
     delivery_watermarks: delivery_watermark::DeliveryWatermarks,
-    emit_pause_detector: idle_gap::EmitPauseDetector,
     /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
     ack_id_generator: AckIdGenerator,
@@ -124,7 +122,6 @@ impl Hub {
             emit_deduplicator: dedup::EmitDeduplicator::default(),
             overdue_log_appends: order::OverdueAppendCounter::default(),
             delivery_watermarks: delivery_watermark::DeliveryWatermarks::default(),
-            emit_pause_detector: idle_gap::EmitPauseDetector::new(Instant::now()),
             commit_latency: Arc::default(),
             ack_id_generator: AckIdGenerator::new(),
             accepted_emit_count: AtomicU64::new(0),
@@ -325,15 +322,8 @@ impl Hub {
 
     /// Sends an emit to the shards in `mask`, waiting for mailbox space, and returns how many got
     /// it.
-    ///
-    /// Fast path: after an idle gap, an emit for one parked shard may be delivered inline on this
-    /// thread.
     async fn send_to_shards(&self, mask: u64, emit: Arc<EncodedEmit>) -> usize {
-        let try_inline = self
-            .emit_pause_detector
-            .record_emit(emit.encoded_event.delivery_started_at())
-            && mask.is_power_of_two();
-        let mut dedup = 0;
+        let mut shard_count = 0;
         for (index, shard) in self.shards.iter().enumerate() {
             if mask & (1 << index) == 0 {
                 continue;
@@ -342,13 +332,10 @@ impl Hub {
             if !matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) {
                 wait_for_lagging_shard(&shard.metrics).await;
             }
-            if try_inline && shard.state_while_parked.try_deliver_inline(&emit) {
-                return 1;
-            }
             let emit = Command::DeliverEmit(emit.clone());
-            dedup += usize::from(shard.mailbox.send(emit).await.is_ok());
+            shard_count += usize::from(shard.mailbox.send(emit).await.is_ok());
         }
-        dedup
+        shard_count
     }
 }
 

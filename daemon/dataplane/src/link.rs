@@ -48,7 +48,10 @@ use crate::{
     locks::lock,
     protocol::frame::MAX_CLOSE_REASON_BYTES,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
-    shard::{command::Command, state::ShardState},
+    shard::{
+        command::Command,
+        state::{ShardState, ShardStateCell},
+    },
     utf8::truncate_utf8,
 };
 use commands::RequestHandler;
@@ -136,8 +139,8 @@ impl ServerLink {
         let shards = self.local_node.shards.clone();
         let nth = self.local_node.linked_servers.connected_servers().len() % shards.len();
         let load = shards[nth].metrics.clone();
-        let serve = move |state: &mut ShardState| {
-            let Some(shard) = state.state_cell() else {
+        let serve = move |_: &mut ShardState| {
+            let Some(shard) = ShardStateCell::current() else {
                 return;
             };
             tokio::task::spawn_local(async move {

@@ -58,7 +58,6 @@ pub(super) fn create_shard_handles(
                 ShardHandle {
                     mailbox,
                     loop_waker: Arc::default(),
-                    state_while_parked: Arc::default(),
                     metrics: Arc::new(ShardMetrics::default()),
                 },
                 receiver,

@@ -16,11 +16,7 @@ use crate::{
         poll_response::{PollResponse, PostResponse},
         reason::Transport,
     },
-    shard::{
-        keys::SocketKey,
-        metrics::ShardMetrics,
-        state::{ParkedShardState, ShardState},
-    },
+    shard::{keys::SocketKey, metrics::ShardMetrics, state::ShardState},
     transport::websocket::DetachedWebSocket,
 };
 
@@ -124,8 +120,6 @@ pub struct ShardHandle {
     pub loop_waker: Arc<Notify>,
     /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
-    /// The shard's state while its thread is parked.
-    pub state_while_parked: Arc<ParkedShardState>,
 }
 
 impl ShardHandle {

@@ -11,8 +11,6 @@ pub(crate) struct EventLoopStatus {
     is_running_step: bool,
     /// Whether the loop has dequeued commands that it has not run yet.
     has_dequeued_commands: bool,
-    /// Whether the shard's thread is parked, so that another thread may be using its state.
-    is_thread_parked: bool,
     /// The time at which the loop wakes by itself.
     sleeps_until: Instant,
 }
@@ -23,7 +21,6 @@ impl EventLoopStatus {
             wake,
             is_running_step: false,
             has_dequeued_commands: false,
-            is_thread_parked: false,
             sleeps_until: Instant::now(),
         }
     }
@@ -63,14 +60,5 @@ impl EventLoopStatus {
 
     pub(crate) fn set_has_dequeued_commands(&mut self, holds_commands: bool) {
         self.has_dequeued_commands = holds_commands;
-    }
-
-    /// Returns whether the shard's thread is parked.
-    pub(crate) fn is_thread_parked(&self) -> bool {
-        self.is_thread_parked
-    }
-
-    pub(crate) fn set_thread_parked(&mut self, is_parked: bool) {
-        self.is_thread_parked = is_parked;
     }
 }

@@ -1,7 +1,6 @@
 //! `ShardState`, which holds everything that a shard owns, and the operations that span its parts.
 //!
-//! The state needs no locks, because only one thread has it at a time: the shard's own, or an
-//! emitter's during `inline_delivery`.
+//! The state needs no locks, because only the shard's thread uses it.
 //!
 //! The submodules add methods to `ShardState` and form one layer, because they call each other:
 //! queueing output may close a connection, and closing one may handle its buffered input.
@@ -14,7 +13,7 @@
 //! | `connect` | a CONNECT, from the packet to the reply |
 //! | `effects` | calls to the handler, and the effects that it requests |
 //! | `membership` | joins and leaves, the interest barrier, and snapshots |
-//! | `deliver`, `inline_delivery` | emits from the mailbox, or on the emitter's thread |
+//! | `deliver` | emits from the mailbox |
 //! | `output` | queueing frames and flushing outboxes |
 //! | `backlog` | limits on queued output, and slow readers |
 //! | `records` | feeds and records of recoverable sockets |
@@ -34,7 +33,6 @@ mod connect;
 mod control_plane;
 mod deliver;
 mod effects;
-mod inline_delivery;
 mod input;
 mod linked;
 mod logins;
@@ -68,7 +66,7 @@ use crate::{
     },
 };
 
-pub use self::{cell::ShardStateCell, inline_delivery::ParkedShardState};
+pub use self::cell::ShardStateCell;
 
 /// Everything a shard owns.
 pub struct ShardState {

@@ -22,7 +22,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, ReadBuf},
     net::TcpStream,
-    runtime::{LocalOptions, LocalRuntime},
+    runtime::LocalOptions,
     sync::{Notify, mpsc, watch},
 };
 
@@ -35,7 +35,7 @@ use crate::{
         context::DataPlane,
         keys::ConnectionKey,
         metrics::ShardMetrics,
-        state::{ParkedShardState, ShardState, ShardStateCell},
+        state::{ShardState, ShardStateCell},
     },
     transport::websocket::DetachedWebSocket,
 };
@@ -124,12 +124,13 @@ pub fn spawn(
     mailbox: mpsc::Receiver<Command>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let metrics = plane.shards[index].metrics.clone();
-    let parked_state = plane.shards[index].state_while_parked.clone();
     std::thread::Builder::new()
         .name(format!("shard-{index}"))
         .spawn(move || {
-            let runtime =
-                build_runtime(index, parked_state).expect("failed to build a shard's runtime");
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build_local(LocalOptions::default())
+                .expect("failed to build a shard's runtime");
             // Run the loop as a task: the `block_on` future is woken through the kernel, even from
             // its own thread.
             let ended = runtime.block_on(async move {
@@ -140,28 +141,6 @@ pub fn spawn(
                 exit_after_panic(index);
             }
         })
-}
-
-/// Builds a runtime that moves the shard's state into `parked_state` whenever its thread parks.
-fn build_runtime(
-    index: usize,
-    parked_state: Arc<ParkedShardState>,
-) -> std::io::Result<LocalRuntime> {
-    let parked = parked_state.clone();
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .on_thread_park(move || {
-            if let Some(state) = ShardStateCell::current().and_then(|own| own.replace(None)) {
-                parked_state.park(state);
-            }
-        })
-        .on_thread_unpark(move || {
-            if let Some(own) = ShardStateCell::current() {
-                let state = parked.unpark().unwrap_or_else(|| exit_after_panic(index));
-                own.replace(Some(state));
-            }
-        })
-        .build_local(LocalOptions::default())
 }
 
 /// Exits the process for a quick restart, because the shard's clients would otherwise hang.

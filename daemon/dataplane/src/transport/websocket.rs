@@ -379,8 +379,6 @@ struct DirectSyscallWriter<'a>(&'a TcpStream);
 
 impl DirectSyscallWriter<'_> {
     /// Calls `send`, and on `EAGAIN` retries through `try_io`, so that tokio waits for writability.
-    /// Only clearing the readiness would be a race: during an inline delivery, the shard's thread
-    /// may already have seen the socket become writable.
     fn send(&self, mut send: impl FnMut() -> Result<usize, Errno>) -> io::Result<usize> {
         match send() {
             Err(Errno::AGAIN) => self.0.try_io(Interest::WRITABLE, || Ok(send()?)),

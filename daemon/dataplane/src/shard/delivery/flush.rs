@@ -42,11 +42,6 @@ impl DeliveryState {
         !self.connections_to_flush.is_empty()
     }
 
-    /// Returns whether a flush is neither in progress nor needed.
-    pub(crate) fn is_idle(&self) -> bool {
-        !self.is_flushing && self.connections_to_flush.is_empty()
-    }
-
     /// Returns whether this turn has queued so much that it must flush before it continues.
     pub(crate) fn needs_early_flush(&self, counters: &LocalCounters) -> bool {
         counters.delivery_count - self.delivery_count_at_last_flush >= MAX_DELIVERIES_PER_FLUSH

@@ -218,7 +218,7 @@ impl ShardState {
             auth_payload,
             handshake,
         };
-        if let Some(state) = self.state_cell() {
+        if let Some(state) = ShardStateCell::current() {
             tokio::task::spawn_local(async move {
                 let mut connecting = pin!(run_namespace_connect(state.clone(), key, request));
                 let first_poll = poll_fn(|cx| Poll::Ready(connecting.as_mut().poll(cx))).await;
