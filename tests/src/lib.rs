@@ -34,6 +34,9 @@ pub mod engine_ws;
 pub mod express;
 pub mod fake_systemd;
 pub mod hook_server;
+// Not imported from `tidings-test-support`, which would replace the allocator of embedded nodes.
+#[path = "../support/src/latency.rs"]
+mod latency;
 pub mod machine;
 pub mod mongod;
 pub mod netns;
@@ -59,6 +62,7 @@ pub use engine_ws::{EngineWsClient, IncomingMessage};
 pub use express::ExpressApp;
 pub use fake_systemd::FakeSystemd;
 pub use hook_server::MockWebhookServer;
+pub use latency::check_latency;
 pub use machine::DebianContainer;
 pub use mongod::Mongod;
 pub use netns::VirtualNetwork;
@@ -107,13 +111,6 @@ pub fn create_tmpfs_dir(prefix: &str) -> tempfile::TempDir {
         false => builder.tempdir(),
     };
     dir.expect("failed to create a temporary directory")
-}
-
-/// Asserts that less than `limit` has elapsed since `since`.
-#[track_caller]
-pub fn assert_elapsed_within(limit: Duration, since: Instant) {
-    let elapsed = since.elapsed();
-    assert!(elapsed < limit, "took too long: {elapsed:?}");
 }
 
 /// Polls `condition` every 20 ms until it is true. Panics with `what` after [`DEFAULT_TIMEOUT`].

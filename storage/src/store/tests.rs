@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{CWD, Mode, mkfifoat};
 
+use tidings_test_support::check_latency;
+
 use super::*;
 use crate::{embedded::kinds::TableKind, health::STALL_TIMEOUT};
 
@@ -125,10 +127,7 @@ async fn stalled_thread_fails_calls_until_it_resumes() {
         waited > STALL_TIMEOUT - Duration::from_millis(100),
         "{waited:?}"
     );
-    assert!(
-        waited < STALL_TIMEOUT + Duration::from_secs(3),
-        "{waited:?}"
-    );
+    check_latency(waited, STALL_TIMEOUT + Duration::from_secs(3));
     assert_eq!(store.get_metadata("k").await, Err(StoreError::Stalled));
     assert!(matches!(store.health(), Health::Stalled(message) if message.contains("no progress")));
 
@@ -157,7 +156,7 @@ async fn stall_with_healthy_disk_needs_restart() {
     );
     let begun = Instant::now();
     assert_eq!(store.close().await, Err(StoreError::Stalled));
-    assert!(begun.elapsed() < Duration::from_millis(100));
+    check_latency(begun.elapsed(), Duration::from_millis(100));
 
     drop(release);
     while store.health() != Health::Ok {

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, HistoryLogBatch, Session, Store, User};
 
+use tidings_test_support::check_latency;
+
 use crate::harness::{TempStoreDir, durable_log_batch};
 
 /// Latency limit for background calls. Far more than a busy machine needs, far less than a stalled
@@ -100,10 +102,7 @@ async fn run_background_load(store: Store, stop: Arc<AtomicBool>) {
             store.put_user(user, 1).await.unwrap();
         }
         let waited = started.elapsed();
-        assert!(
-            waited < MAX_CALL_LATENCY,
-            "background calls stalled for {waited:?}"
-        );
+        check_latency(waited, MAX_CALL_LATENCY);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

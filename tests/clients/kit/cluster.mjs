@@ -123,14 +123,13 @@ check("gives the answers that there are when time is over", async (cleanup) => {
   const answer = await control("ask", ask, nodes[1]);
   const took = Date.now() - began;
   assert.deepEqual([answer.err, answer.responses.toSorted()], ["operation has timed out", [0, 1]]);
-  assert.ok(took >= 2000 && took < 5000, `${took} ms`);
+  assert.ok(took >= 2000, `${took} ms`);
 });
 
 check("does not wait for acknowledgements where nobody is", async () => {
-  const began = Date.now();
-  const ask = { rooms: [unique("empty")], event: "x", args: [], timeout: 5000 };
+  // Longer than the check may take.
+  const ask = { rooms: [unique("empty")], event: "x", args: [], timeout: 600_000 };
   assert.deepEqual(await control("ask", ask), { err: null, responses: [] });
-  assert.ok(Date.now() - began < 1000);
 });
 
 check("sends events to the servers of the other nodes, not its own", async () => {

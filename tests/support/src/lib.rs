@@ -6,6 +6,7 @@
 
 pub mod golden;
 mod json;
+mod latency;
 mod msgpack;
 mod mutate;
 pub mod sim;
@@ -13,6 +14,7 @@ pub mod sim;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 pub use json::json_text_strategy;
+pub use latency::check_latency;
 pub use msgpack::msgpack_bytes_strategy;
 pub use mutate::with_random_mutations;
 

@@ -10,8 +10,8 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::port;
 use tidings_tests::{
     Certificate, ClientScript, ClusterBuilder, EnginePollingClient, EngineWsClient,
-    IncomingMessage, LoadBalancer, NodeBuilder, RawHttpClient, RunningCluster, RunningNode,
-    assert_elapsed_within, cases, eventually,
+    IncomingMessage, LoadBalancer, NodeBuilder, RawHttpClient, RunningCluster, RunningNode, cases,
+    check_latency, eventually,
 };
 
 const SOCKET_IO_PATH: &str = "/socket.io/";
@@ -238,11 +238,11 @@ mod requests {
             .await
             .expect("no response to the poll");
         assert!([400, 503].contains(&response.status), "{response:?}");
-        assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, killed);
+        check_latency(killed.elapsed(), MAX_FAILURE_DETECTION_TIME);
         eventually("the session is reported as unknown", async || {
             let requested_at = Instant::now();
             let response = session.get().await;
-            assert!(requested_at.elapsed() < Duration::from_secs(1));
+            check_latency(requested_at.elapsed(), Duration::from_secs(1));
             response.status == 400 && response.json()["code"] == 1
         })
         .await;
@@ -477,12 +477,12 @@ mod nodes {
         let killed = Instant::now();
         wait_for_close_frame(&mut proxied_by_b).await;
         wait_for_close_frame(&mut owned_by_b).await;
-        assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, killed);
+        check_latency(killed.elapsed(), MAX_FAILURE_DETECTION_TIME);
         eventually("the owner closes the socket", async || {
             local_socket_count(&nodes["a"]).await == 0
         })
         .await;
-        assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, killed);
+        check_latency(killed.elapsed(), MAX_FAILURE_DETECTION_TIME);
     }
 
     #[tokio::test]
@@ -509,7 +509,7 @@ mod nodes {
             "{status}; its log:\n{}",
             nodes["b"].log_output()
         );
-        assert_elapsed_within(Duration::from_secs(5), started_at);
+        check_latency(started_at.elapsed(), Duration::from_secs(5));
         eventually("the owner closes the sockets", async || {
             local_socket_count(&nodes["a"]).await == 0
         })

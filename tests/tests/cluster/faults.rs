@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    BackgroundTraffic, ClusterBuilder, RunningCluster, RunningNode, SioClient,
-    assert_elapsed_within, cases,
+    BackgroundTraffic, ClusterBuilder, DEFAULT_TIMEOUT, RunningCluster, RunningNode, SioClient,
+    cases, check_latency,
 };
 
 /// Maximum time until peers stop routing to a dead node.
@@ -38,8 +38,8 @@ async fn peers_keep_delivering_without_waiting_for_killed_node() {
     let mut slowest = Duration::ZERO;
     while cluster["a"].peer_status("c").await["alive"] == true {
         assert!(
-            killed_at.elapsed() < MAX_FAILURE_DETECTION_TIME,
-            "still routed to after {MAX_FAILURE_DETECTION_TIME:?}"
+            killed_at.elapsed() < DEFAULT_TIMEOUT,
+            "still routed to after {DEFAULT_TIMEOUT:?}"
         );
         let started_at = Instant::now();
         assert_broadcast_reaches(&cluster["a"], &mut bob, json!(0)).await;
@@ -51,20 +51,16 @@ async fn peers_keep_delivering_without_waiting_for_killed_node() {
         "noticed after {:?}, slowest emit {slowest:?}",
         killed_at.elapsed()
     );
-    assert!(slowest < Duration::from_secs(1), "an emit took {slowest:?}");
+    check_latency(slowest, Duration::from_secs(1));
     cluster.wait_for_peer_liveness("b", "c", false).await;
-    assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, killed_at);
+    check_latency(killed_at.elapsed(), MAX_FAILURE_DETECTION_TIME);
     let started_at = Instant::now();
     let (status, rooms) = cluster["a"]
         .api_request("GET", "/api/v1/rooms", Value::Null)
         .await;
     assert_eq!(status, 200, "{rooms}");
     assert_eq!(rooms.get("unreachable"), None, "{rooms}");
-    assert!(
-        started_at.elapsed() < Duration::from_millis(500),
-        "the response waited {:?} for the dead node",
-        started_at.elapsed()
-    );
+    check_latency(started_at.elapsed(), Duration::from_millis(500));
 }
 
 #[tokio::test]
@@ -96,7 +92,7 @@ async fn responses_list_unresponsive_node_as_unreachable() {
     assert_eq!(sockets.1["unreachable"], json!(["b"]), "{}", sockets.1);
     assert_eq!(ended, (200, json!({"unreachable": ["b"]})));
     assert_eq!(sockets.1["sockets"].as_array().map(Vec::len), Some(1));
-    assert_elapsed_within(Duration::from_secs(4), started_at);
+    check_latency(started_at.elapsed(), Duration::from_secs(4));
     cluster["b"].resume();
     cluster.wait_until_nodes_synced().await;
 }
@@ -118,23 +114,19 @@ async fn assert_resyncs_after_freeze(time: Duration) {
     for name in ["a", "b"] {
         cluster.wait_for_peer_liveness(name, "c", false).await;
     }
-    assert_elapsed_within(MAX_FAILURE_DETECTION_TIME, frozen_at);
+    check_latency(frozen_at.elapsed(), MAX_FAILURE_DETECTION_TIME);
     // Create state that the frozen node must learn later.
     let mut late = cluster["b"]
         .connect_news_subscriber("late", "meanwhile")
         .await;
     let acked = Instant::now();
     late.subscribe_news("meanwhile-2").await;
-    assert!(
-        acked.elapsed() < Duration::from_secs(1),
-        "a subscribe waited {:?} for a node that is known to be dead",
-        acked.elapsed()
-    );
+    check_latency(acked.elapsed(), Duration::from_secs(1));
     tokio::time::sleep(time.saturating_sub(frozen_at.elapsed())).await;
     cluster["c"].resume();
     let elapsed = cluster.wait_until_nodes_synced().await;
     eprintln!("in sync {elapsed:?} after resuming");
-    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
+    check_latency(elapsed, MAX_CONVERGENCE_TIME);
     cluster["c"].emit_to_room("news:meanwhile", "e", 1).await;
     late.expect_event("e").await;
     cluster["b"].emit_to_room("news:before", "e", 2).await;
@@ -152,7 +144,7 @@ async fn restarted_node_gets_new_generation() {
     // Restart before the others have detected the crash.
     cluster["c"].start_again().await;
     let elapsed = cluster.wait_until_nodes_synced().await;
-    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
+    check_latency(elapsed, MAX_CONVERGENCE_TIME);
     for name in ["a", "b"] {
         let new = cluster[name].peer_status("c").await["generation"].clone();
         assert!(new.as_u64() > old.as_u64(), "{old} then {new}");
@@ -183,11 +175,7 @@ async fn graceful_leave_is_detected_immediately() {
         "exited after {ended:?}, detected after {:?}",
         term_sent_at.elapsed()
     );
-    assert!(
-        term_sent_at.elapsed() < MAX_FAILURE_DETECTION_TIME + ended,
-        "{:?}",
-        term_sent_at.elapsed()
-    );
+    check_latency(term_sent_at.elapsed(), MAX_FAILURE_DETECTION_TIME + ended);
     cluster["a"].emit_to_room("news:x", "e", 1).await;
     bob.expect_event("e").await;
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tidings_tests::{
     BackgroundTraffic, ClusterBuilder, DelayingUdpRelay, RunningCluster, SioClient, VirtualNetwork,
-    cases,
+    cases, check_latency,
 };
 
 /// Maximum time until peers stop routing to an isolated node.
@@ -66,7 +66,7 @@ async fn assert_resyncs_after_isolation(time: Duration) {
         cluster.wait_for_peer_liveness(observer, peer, false).await;
     }
     let noticed = started_at.elapsed();
-    assert!(noticed < MAX_FAILURE_DETECTION_TIME, "{noticed:?}");
+    check_latency(noticed, MAX_FAILURE_DETECTION_TIME);
     assert!(network.dropped_packet_count() > 0);
     // Both sides keep serving, and their subscriptions diverge.
     let mut there = cluster["c"]
@@ -84,7 +84,7 @@ async fn assert_resyncs_after_isolation(time: Duration) {
     eprintln!(
         "isolated for {time:?}: detected after {noticed:?}, in sync {elapsed:?} after healing"
     );
-    assert!(elapsed < MAX_CONVERGENCE_TIME, "{elapsed:?}");
+    check_latency(elapsed, MAX_CONVERGENCE_TIME);
     clients.push(cluster["b"].connect_news_subscriber("again", "x").await);
     assert_emits_reach_all_nodes(&cluster, &mut clients).await;
     cluster["a"].emit_to_room("news:island", "e", 2).await;

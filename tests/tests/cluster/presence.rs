@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tidings_tests::{ClusterBuilder, SioClient};
+use tidings_tests::{ClusterBuilder, SioClient, check_latency};
 
 const CHAT_CHANNEL_CONFIG: &str = "[channels.chat]\nrooms = ['chat']\npresence = true\n";
 
@@ -48,7 +48,7 @@ async fn join_and_leave_fire_once_across_node_crash() {
             "bob"
         );
         let elapsed = started_at.elapsed();
-        assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
+        check_latency(elapsed, Duration::from_secs(10));
     }
     // No leave for ann, who has another connection.
     clients[2].assert_no_event_for(Duration::from_secs(2)).await;

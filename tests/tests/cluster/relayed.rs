@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
     BackgroundTraffic, ClusterBuilder, DEFAULT_TIMEOUT, EnginePollingClient, RunningCluster,
-    RunningNode, VirtualNetwork, assert_elapsed_within, cases, eventually,
+    RunningNode, VirtualNetwork, cases, check_latency, eventually,
 };
 
 /// Maximum time until service is restored after a link fails.
@@ -118,7 +118,7 @@ async fn assert_relayed_until_link_heals(cut: fn(&VirtualNetwork, usize, usize))
     assert_cross_node_features_work(&cluster["a"], &cluster["b"], "at-b").await;
     assert_cross_node_features_work(&cluster["b"], &cluster["a"], "at-a").await;
     eprintln!("service was back after {:?}", cut_at.elapsed());
-    assert_elapsed_within(MAX_FAILOVER_TIME, cut_at);
+    check_latency(cut_at.elapsed(), MAX_FAILOVER_TIME);
     for id in ["cut a 0", "cut b 0"] {
         assert_eq!(trader.expect_event("trade").await.args[0], id);
     }
@@ -159,7 +159,7 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
     // Relaying must not keep a fully isolated node alive.
     network.isolate_namespace(2);
     let noticed = cluster.wait_for_peer_liveness("a", "b", false).await;
-    assert!(noticed < MAX_FAILURE_DETECTION_TIME, "{noticed:?}");
+    check_latency(noticed, MAX_FAILURE_DETECTION_TIME);
     assert_eq!(
         cluster["a"].peer_status("b").await["relayedVia"],
         Value::Null
@@ -198,7 +198,7 @@ async fn assert_relay_failover(drains: bool) {
     emit_to_recoverable_rooms(&cluster, "replaced").await;
     assert_cross_node_features_work(&cluster["a"], &cluster["b"], "at-b").await;
     eprintln!("service was back after {:?}", stopped_at.elapsed());
-    assert_elapsed_within(MAX_FAILOVER_TIME, stopped_at);
+    check_latency(stopped_at.elapsed(), MAX_FAILOVER_TIME);
     traffic.stop().await.assert_exactly_once();
     if drains {
         cluster[relay].wait_for_exit(DEFAULT_TIMEOUT).await;

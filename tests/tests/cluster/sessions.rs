@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
-    ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient, eventually,
+    ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient, check_latency,
+    eventually,
 };
 
 const PASSWORD: &str = "correct horse battery";
@@ -53,10 +54,7 @@ async fn assert_all_disconnected(clients: Vec<SioClient>, started_at: Instant) {
         );
     }
     let elapsed = started_at.elapsed();
-    assert!(
-        elapsed < MAX_REVOCATION_TIME,
-        "the last socket ended after {elapsed:?}"
-    );
+    check_latency(elapsed, MAX_REVOCATION_TIME);
 }
 
 /// Asserts that every node rejects the session.
@@ -206,7 +204,7 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     cluster["c"].suspend();
     let started_at = Instant::now();
     assert_eq!(session_lookup_status(node, &unknown).await, 503);
-    assert!(started_at.elapsed() < Duration::from_millis(1_900));
+    check_latency(started_at.elapsed(), Duration::from_millis(1_900));
     // The transport closes. Clients would treat a CONNECT_ERROR as final.
     match node
         .client_builder()
@@ -220,7 +218,7 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     }
     let started_at = Instant::now();
     assert_eq!(session_lookup_status(node, &known).await, 200);
-    assert!(started_at.elapsed() < Duration::from_millis(500));
+    check_latency(started_at.elapsed(), Duration::from_millis(500));
     node.connect_client(&known).await;
     // Once the peer is considered dead, it is no longer waited for.
     eventually("the frozen node is considered dead", async || {

@@ -9,7 +9,7 @@ use tidings_tests::raw_http::Response;
 use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
     ClusterBuilder, DEFAULT_TIMEOUT, RawHttpClient, RunningCluster, RunningNode, VirtualNetwork,
-    eventually,
+    check_latency, eventually,
 };
 
 const PASSWORD: &str = "correct horse battery";
@@ -411,8 +411,5 @@ async fn change_is_forwarded_around_broken_link() {
         cluster["a"].api_request("DELETE", &path, Value::Null),
         closed
     );
-    assert!(
-        elapsed < MAX_PROPAGATION_TIME,
-        "the socket was closed after {elapsed:?}"
-    );
+    check_latency(elapsed, MAX_PROPAGATION_TIME);
 }

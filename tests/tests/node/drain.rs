@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tidings_tests::sio::DisconnectKind;
-use tidings_tests::{NodeBuilder, RawHttpClient, assert_elapsed_within};
+use tidings_tests::{NodeBuilder, RawHttpClient, check_latency};
 
 #[tokio::test]
 async fn drain_closes_transports_so_clients_reconnect() {
@@ -107,7 +107,7 @@ async fn drain_meets_deadline_despite_stalled_client() {
     let start = Instant::now();
     node.send_sigterm();
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
-    assert_elapsed_within(Duration::from_secs(6), start);
+    check_latency(start.elapsed(), Duration::from_secs(6));
 }
 
 #[tokio::test]
@@ -118,5 +118,5 @@ async fn idle_node_drains_quickly() {
         .await;
     let start = Instant::now();
     assert!(node.terminate_and_wait().await.success());
-    assert_elapsed_within(Duration::from_secs(3), start);
+    check_latency(start.elapsed(), Duration::from_secs(3));
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
     EnginePollingClient, EngineWsClient, MockWebhookServer, NodeBuilder, RunningNode,
-    sio::ConnectFailure,
+    check_latency, sio::ConnectFailure,
 };
 use tokio::time::sleep;
 
@@ -111,10 +111,7 @@ async fn events_are_sequential_per_client_and_batched_across_clients() {
         "events were not batched: {} requests",
         requests.len()
     );
-    assert!(
-        took < Duration::from_secs(5),
-        "clients waited for one another: {took:?}"
-    );
+    check_latency(took, Duration::from_secs(5));
     for client in &clients {
         let events = server.received_events();
         let client_events = events.iter().filter(|it| it["socket"] == client.sid());
@@ -249,10 +246,7 @@ async fn slow_hook_has_bounded_queue_and_does_not_block_other_work() {
     first.subscribe("news", json!({})).await;
     node.connect_with_new_session("late").await;
     let took = start.elapsed();
-    assert!(
-        took < Duration::from_secs(2),
-        "other clients were blocked for {took:?}"
-    );
+    check_latency(took, Duration::from_secs(2));
     let error_event = first.expect_event("error").await;
     assert_eq!(error_event.args[0]["code"], "unavailable");
 }
@@ -338,7 +332,7 @@ async fn recovered_client_joins_rooms_before_hook_emits() {
         let start = Instant::now();
         ann = node.reconnect_client(&session, &recovery).await;
         let took = start.elapsed();
-        assert!(took < Duration::from_secs(2), "{took:?}");
+        check_latency(took, Duration::from_secs(2));
         assert!(ann.is_recovered());
         ann.expect_event("missed").await;
         assert_eq!(ann.expect_event("for").await.args[0], "orders:desk");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tidings_tests::sio::DisconnectKind;
-use tidings_tests::{EXPECT_NOTHING_DURATION, NodeBuilder, assert_elapsed_within};
+use tidings_tests::{EXPECT_NOTHING_DURATION, NodeBuilder, check_latency};
 
 /// Documented maximum time from logout to disconnect.
 const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ async fn deleting_session_closes_only_its_sockets() {
         second.wait_for_disconnect().await,
         DisconnectKind::ServerDisconnect
     );
-    assert_elapsed_within(MAX_LOGOUT_DELAY, start);
+    check_latency(start.elapsed(), MAX_LOGOUT_DELAY);
     let error = node
         .client_builder()
         .auth(one.auth_payload())
@@ -59,7 +59,7 @@ async fn deleting_user_sessions_closes_all_their_sockets() {
             DisconnectKind::ServerDisconnect
         );
     }
-    assert_elapsed_within(MAX_LOGOUT_DELAY, start);
+    check_latency(start.elapsed(), MAX_LOGOUT_DELAY);
     node.emit(json!({"user": "bob", "event": "still here", "args": [1]}))
         .await;
     bob.expect_event("still here").await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tidings_tests::{
-    ClientScript, DEFAULT_TIMEOUT, NodeBuilder, RunningNode, SioClient, assert_elapsed_within,
+    ClientScript, DEFAULT_TIMEOUT, NodeBuilder, RunningNode, SioClient, check_latency,
     node::API_KEY, port,
 };
 use tokio::{
@@ -203,7 +203,7 @@ async fn flood_and_garbage_do_not_slow_other_clients() {
     // Scale the limit with the total time, since both grow on a busy machine.
     let all = start.elapsed();
     let limit = Duration::from_secs(2).max(all / 5);
-    assert!(slowest < limit, "{slowest:?} of {all:?}");
+    check_latency(slowest, limit);
 }
 
 /// Encodes a command as a RESP array.
@@ -298,5 +298,5 @@ async fn silent_connections_do_not_block_new_ones() {
         "+OK\r\n"
     );
     // Without eviction, the silent connections would hold their slots for 10 s.
-    assert_elapsed_within(Duration::from_secs(6), start);
+    check_latency(start.elapsed(), Duration::from_secs(6));
 }

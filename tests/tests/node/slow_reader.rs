@@ -4,7 +4,9 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tidings_tests::{DEFAULT_TIMEOUT, IncomingMessage, NodeBuilder, RunningNode, eventually};
+use tidings_tests::{
+    DEFAULT_TIMEOUT, IncomingMessage, NodeBuilder, RunningNode, check_latency, eventually,
+};
 
 /// Returns the resident set size of process `id`.
 fn read_resident_memory_bytes(id: u32) -> usize {
@@ -59,10 +61,7 @@ async fn slow_reader_is_closed_without_affecting_others() {
         fetch_user_socket_count(&node, "slow").await == 0
     })
     .await;
-    assert!(
-        worst < DEFAULT_TIMEOUT / 5,
-        "another client waited for {worst:?}"
-    );
+    check_latency(worst, DEFAULT_TIMEOUT / 5);
     let grown = read_resident_memory_bytes(node.pid()).saturating_sub(before);
     assert!(grown < 64 << 20, "{} KiB more than before", grown / 1024);
     // Drain the buffered events. The close frame follows only if the buffers had room for it.

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::{NodeBuilder, RawHttpClient, assert_elapsed_within};
+use tidings_tests::{NodeBuilder, RawHttpClient, check_latency};
 
 /// Asserts that a node with `settings` fails to start and logs every string in `expected`.
 async fn assert_config_rejected(settings: &[(&str, Value)], expected: &[&str]) {
@@ -144,7 +144,7 @@ mod store {
             .await;
         assert!(!status.success(), "{log}");
         assert!(log.contains(data) || log.contains("lock"), "{log}");
-        assert_elapsed_within(Duration::from_secs(10), start);
+        check_latency(start.elapsed(), Duration::from_secs(10));
         let alice = first.create_session("alice").await;
         first.connect_client(&alice).await;
     }

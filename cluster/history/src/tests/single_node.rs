@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use tidings_test_support::check_latency;
+
 use super::harness::{Host, Node, bytes_from_str, payload_text};
 use crate::slots::{DeliveryCursor, ReconnectOffset, RecoveryRecord, RecoveryRecordOwner};
 use crate::{HistoryError, HistoryEvent, RecoveryOutcome};
@@ -157,7 +159,7 @@ async fn failing_disk_is_retried_while_emits_fail_fast() {
         node.try_emit("a:u1", "3").await,
         Err(HistoryError::SlotUnavailable)
     );
-    assert!(started_at.elapsed() < Duration::from_millis(100));
+    check_latency(started_at.elapsed(), Duration::from_millis(100));
     assert_eq!(
         node.history.storage_failure().unwrap().error,
         "the disk is full"

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tidings_tests::express::COOKIE_SECRETS;
 use tidings_tests::sio::DisconnectKind;
-use tidings_tests::{ClusterBuilder, ExpressApp, Mongod, RunningNode, eventually};
+use tidings_tests::{ClusterBuilder, ExpressApp, Mongod, RunningNode, check_latency, eventually};
 
 /// Guaranteed maximum time from a logout until its sockets are closed.
 const MAX_LOGOUT_PROPAGATION_TIME: Duration = Duration::from_secs(2);
@@ -59,10 +59,7 @@ async fn login_and_logout_apply_on_all_nodes() {
         );
     }
     let elapsed = started_at.elapsed();
-    assert!(
-        elapsed < MAX_LOGOUT_PROPAGATION_TIME,
-        "the last socket ended after {elapsed:?}"
-    );
+    check_latency(elapsed, MAX_LOGOUT_PROPAGATION_TIME);
     for name in NODE_NAMES {
         let client = cluster[name]
             .client_builder()

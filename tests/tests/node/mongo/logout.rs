@@ -9,8 +9,7 @@ use tidings_tests::mongod::FailPoint;
 use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
-    EXPECT_NOTHING_DURATION, ExpressApp, Mongod, RunningNode, SioClient, assert_elapsed_within,
-    eventually,
+    EXPECT_NOTHING_DURATION, ExpressApp, Mongod, RunningNode, SioClient, check_latency, eventually,
 };
 
 use super::support::{
@@ -33,7 +32,7 @@ async fn expect_disconnect(client: &mut SioClient) {
         DisconnectKind::ServerDisconnect
     );
     let took = start.elapsed();
-    assert!(took < MAX_LOGOUT_DELAY, "disconnect took {took:?}");
+    check_latency(took, MAX_LOGOUT_DELAY);
 }
 
 async fn delete_session_and_expect_disconnect(
@@ -119,7 +118,7 @@ async fn relogin_with_same_session_id_is_accepted_promptly() {
             .is_ok()
     })
     .await;
-    assert_elapsed_within(MAX_LOGOUT_DELAY, start);
+    check_latency(start.elapsed(), MAX_LOGOUT_DELAY);
 }
 
 #[tokio::test]
@@ -142,7 +141,7 @@ async fn session_expiry_and_extension_are_tracked() {
         DisconnectKind::ServerDisconnect
     );
     let took = start.elapsed();
-    assert!(took < ttl + MAX_LOGOUT_DELAY, "{took:?}");
+    check_latency(took, ttl + MAX_LOGOUT_DELAY);
     longer.assert_no_event_for(Duration::from_secs(1)).await;
 }
 
@@ -188,7 +187,7 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
         );
     }
     let took = start.elapsed();
-    assert!(took < Duration::from_secs(10), "disconnects took {took:?}");
+    check_latency(took, Duration::from_secs(10));
     let change = doc! { "$set": { "session": visitor } };
     let result = sessions.update_one(doc! { "_id": "2600" }, change).await;
     assert_eq!(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{Mongod, RunningNode, assert_elapsed_within, eventually};
+use tidings_tests::{Mongod, RunningNode, check_latency, eventually};
 
 use super::support::{
     assert_connect_fails_retryably, build_node_with_mongodb, fetch_health_status,
@@ -26,7 +26,7 @@ async fn assert_client_gets_events_promptly(
     node.emit(json!({"broadcast": true, "event": "still here", "args": [1]}))
         .await;
     client.expect_event("still here").await;
-    assert_elapsed_within(Duration::from_secs(1), start);
+    check_latency(start.elapsed(), Duration::from_secs(1));
 }
 
 /// Retries until `session` connects, as a reconnecting client would.
@@ -116,7 +116,7 @@ async fn slow_mongodb_times_out_without_blocking_others() {
         refused,
         assert_client_gets_events_promptly(&node, &mut client)
     );
-    assert_elapsed_within(Duration::from_secs(3), start);
+    check_latency(start.elapsed(), Duration::from_secs(3));
     node.connect_client(&alice).await;
     // MongoDB still answers pings, so only the slow queries can mark it degraded.
     wait_for_mongodb_health(&node, false).await;

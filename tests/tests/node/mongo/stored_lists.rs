@@ -8,8 +8,7 @@ use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
 use tidings_tests::{
-    EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode,
-    assert_elapsed_within,
+    EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode, check_latency,
 };
 
 use super::support::{insert_documents, wait_for_mongodb_health};
@@ -129,7 +128,7 @@ async fn slow_watchlist_lookup_does_not_delay_connect() {
         .emit_and_await_reply("subscribe:watchlist", json!({"symbol": "AAPL"}))
         .await;
     assert_eq!(ack["joined"], json!(["AAPL"]), "{ack}");
-    assert_elapsed_within(Duration::from_millis(1500), start);
+    check_latency(start.elapsed(), Duration::from_millis(1500));
     let subscribed = alice.expect_event("subscribed:watchlist").await;
     assert_eq!(
         subscribed.first_arg()["error"]["code"],
