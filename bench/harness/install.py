@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from .paths import PEER_BUILD, ROOT
@@ -70,3 +71,15 @@ def debian(package: str, program: str) -> None:
         check=True,
         stdout=subprocess.DEVNULL,
     )
+
+
+def unpack_debian(package: str, root: Path) -> None:
+    """Unpacks a Debian package into `root`, unless that exists."""
+    if root.is_dir():
+        return
+    if not shutil.which("apt-get"):
+        raise InstallError(f"unpack Debian's {package} into {root}")
+    root.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["apt-get", "--quiet=2", "download", package], cwd=folder, check=True)
+        subprocess.run(["dpkg-deb", "--extract", *Path(folder).glob("*.deb"), root], check=True)

@@ -40,6 +40,10 @@ enum Cli {
     Connect(scenario::connect::ConnectScenario),
     /// Hold idle clients; measure server memory per connection, before and after a flood of emits.
     Idle(scenario::idle::IdleScenario),
+    /// Join all clients to a presence room; measure the bytes and server CPU time of its events.
+    Presence(scenario::presence::PresenceScenario),
+    /// Publish to NATS JetStream instead; measure the rate and server CPU time per stored event.
+    Jetstream(scenario::jetstream::JetStreamScenario),
 }
 
 fn main() -> ExitCode {
@@ -47,6 +51,8 @@ fn main() -> ExitCode {
         Cli::Emit(emit) => emit.measure(),
         Cli::Connect(connect) => connect.measure(),
         Cli::Idle(idle) => idle.measure(),
+        Cli::Presence(presence) => presence.measure(),
+        Cli::Jetstream(jetstream) => jetstream.measure(),
     };
     let reason = match measured {
         Ok(report) => match writeln!(io::stdout(), "{report}") {

@@ -10,6 +10,8 @@ use crate::{fleet::ClientFleet, process::CpuSample, target::TargetOptions};
 pub(crate) mod connect;
 pub(crate) mod emit;
 pub(crate) mod idle;
+pub(crate) mod jetstream;
+pub(crate) mod presence;
 
 /// Connects all clients without retries. Returns the fleet and a report of what connecting cost.
 fn connect_fleet(options: &TargetOptions) -> Result<(ClientFleet, Value)> {

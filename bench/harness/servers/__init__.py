@@ -10,6 +10,7 @@ redis    what makes servers of Socket.IO one
 linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
 mongo    those that find their sessions in MongoDB
+nats     NATS JetStream
 stored   Tidings on a store that a suite fills
 trader   the executor
 """
@@ -31,6 +32,7 @@ from .linked import (
     RelayedSocketIo,
 )
 from .mongo import SharedSocketIo, SharedTidings
+from .nats import JetStream
 from .peers import Bun, Floor, JoinedFloor, SocketIo, Socketioxide
 from .redis import Redis
 from .stored import StoredTidings
@@ -42,6 +44,6 @@ SERVERS: tuple[type[Server], ...] = (
     SocketIo, Socketioxide, Bun, Floor, JoinedFloor, Redis, TidingsPair, *LARGER, SocketIoPair,
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
     StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
-    AdaptedSocketIoPair, Executor,
+    AdaptedSocketIoPair, Executor, JetStream,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))

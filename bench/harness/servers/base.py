@@ -151,7 +151,7 @@ class Peer(Server):
         said = json.loads(self._first_line())
         self.version = self.say_version(said["version"])
         self.target = f"127.0.0.1:{said['port']}"
-        self.emit_url = f"http://{self.target}/emit"
+        self.emit_url = f"http://127.0.0.1:{said.get('emitPort', said['port'])}/emit"
 
     def say_version(self, version: str) -> str:
         """What the report says was measured."""
@@ -159,6 +159,9 @@ class Peer(Server):
 
     def _environment(self) -> dict[str, str]:
         """How the peers are told what a scenario asks for."""
+        if self.setup.tls:
+            certificates = self.supplies.certificates()
+            return {"TLS_CERT": str(certificates.chain), "TLS_KEY": str(certificates.key)}
         if not self.setup.sessions:
             return {}
         return {"SESSIONS_FILE": str(self.supplies.sessions(self.setup.sessions))}

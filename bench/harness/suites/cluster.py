@@ -45,7 +45,7 @@ def suite(session: Session) -> None:
 def across(listeners: int, rate: float, seconds: float) -> Scenario:
     """From one node to the other."""
     what = f"{listeners:,} listener{'s' if listeners > 1 else ''}"
-    most = 1 / 8 if listeners == 1 else 0.4
+    most = 0.3 if listeners == 1 else 0.4
     return Scenario(
         f"{what} on the second node, {rate:g} emits/s on the first",
         fanout,

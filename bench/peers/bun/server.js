@@ -3,10 +3,12 @@
 // acknowledgement. It keeps no sessions, checks nothing and sends no Engine.IO pings.
 // Prints {"port", "version"} once it serves.
 
+const { TLS_CERT, TLS_KEY } = process.env;
+const listener = { port: 0, hostname: "127.0.0.1", development: false };
+
 const server = Bun.serve({
-  port: 0,
-  hostname: "127.0.0.1",
-  development: false,
+  ...listener,
+  tls: TLS_CERT && { cert: Bun.file(TLS_CERT), key: Bun.file(TLS_KEY) },
   fetch: (request, server) => (server.upgrade(request) ? undefined : handleEmit(request)),
   websocket: {
     perMessageDeflate: false,
@@ -14,7 +16,9 @@ const server = Bun.serve({
     message: (socket, packet) => handlePacket(socket, packet),
   },
 });
-console.log(JSON.stringify({ port: server.port, version: Bun.version }));
+// Emits arrive without TLS, as at the private listener of Tidings.
+const emits = TLS_CERT ? Bun.serve({ ...listener, fetch: handleEmit }) : server;
+console.log(JSON.stringify({ port: server.port, emitPort: emits.port, version: Bun.version }));
 
 function handlePacket(socket, packet) {
   if (packet.startsWith("40")) {
