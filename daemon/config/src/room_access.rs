@@ -42,6 +42,18 @@ impl Channel {
             && self.require.first_unmet(applicant.has_claim).is_none()
     }
 
+    /// Returns whether this channel alone entitles the applicant to `room`.
+    pub fn grants_room(
+        &self,
+        user_id_rule: &ParamRule,
+        applicant: Applicant<'_>,
+        room: &str,
+    ) -> bool {
+        self.rooms.iter().any(|template| template.matches(room))
+            && self.admits(applicant)
+            && decide_access(std::iter::once(self), user_id_rule, applicant, room) == Some(true)
+    }
+
     /// Returns whether a variable of `template` takes its value from a claim.
     pub(super) fn has_claim_variable(&self, template: &RoomTemplate) -> bool {
         let mut rules = template
@@ -59,6 +71,16 @@ pub fn is_room_permitted<'a>(
     applicant: Applicant<'_>,
     room: &'a str,
 ) -> bool {
+    decide_access(channels, user_id_rule, applicant, room).unwrap_or(true)
+}
+
+/// Returns whether the applicant may be in `room`, or `None` if no subscription can name it.
+fn decide_access<'a>(
+    channels: impl Iterator<Item = &'a Channel>,
+    user_id_rule: &ParamRule,
+    applicant: Applicant<'_>,
+    room: &'a str,
+) -> Option<bool> {
     let templates = channels.flat_map(|channel| {
         let rooms = channel.rooms.iter();
         rooms.map(move |template| (template, Some(channel)))
@@ -66,7 +88,7 @@ pub fn is_room_permitted<'a>(
     let mut readings = Vec::new();
     for (template, channel) in templates.chain([(&*USER_ROOM, None)]) {
         let Some(splits) = template.split_values(room) else {
-            return false;
+            return Some(false);
         };
         let valid = splits.iter();
         let valid =
@@ -74,9 +96,7 @@ pub fn is_room_permitted<'a>(
         // Within a template, a separator belongs to the user id or claim, not to a client's value.
         readings.extend(valid.min_by_key(|it| (it.free_bytes, Reverse(it.user.map(str::len)))));
     }
-    let Some(best) = readings.iter().min_by_key(|it| it.rank()) else {
-        return true;
-    };
+    let best = readings.iter().min_by_key(|it| it.rank())?;
     // Channels may share a template, as for the viewers and the editors of a document.
     let mut alike = readings
         .iter()
@@ -84,7 +104,7 @@ pub fn is_room_permitted<'a>(
     let has_one_owner = alike
         .clone()
         .all(|it| it.user.is_none() || it.user == best.user);
-    has_one_owner && alike.any(|it| it.user == best.user && it.admits(applicant))
+    Some(has_one_owner && alike.any(|it| it.user == best.user && it.admits(applicant)))
 }
 
 impl<'a> Reading<'a> {

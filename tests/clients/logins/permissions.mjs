@@ -110,12 +110,17 @@ check("the rule for user ids does not apply to generated ones", async (defer) =>
 check("only the channel that lists a client event can permit it", async (defer) => {
   const channels = `[channels]
     view = { rooms = ["doc:{id}"], params.id.claim = "views" }
-    edit = { rooms = ["doc:{id}"], params.id.claim = "edits", client_events = ["change"] }`;
+    edit = { rooms = ["doc:{id}"], params.id.claim = "edits", client_events = ["change"] }
+    read = { rooms = ["note:{id}"] }
+    write = { rooms = ["note:{id}"], params.id.chars = "0-9", client_events = ["change"] }`;
   const node = await startNode(defer, JWT_CONFIG + channels);
   const ann = await node.connect(hs256({ sub: "ann", views: ["a", "b"], edits: ["b"] }));
   await subscribe(ann, "view");
   assert.equal(await send(ann, "change", { room: "doc:a" }), "forbidden");
   assert.equal(await send(ann, "change", { room: "doc:b" }), "ok");
+  assert.deepEqual(await subscribe(ann, "read", { ids: ["1", "x"] }), ["1", "x"]);
+  assert.equal(await send(ann, "change", { room: "note:1" }), "ok");
+  assert.equal(await send(ann, "change", { room: "note:x" }), "forbidden");
 });
 
 check("presence shows the chosen claims, across nodes", async (defer) => {

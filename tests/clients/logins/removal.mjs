@@ -95,6 +95,12 @@ check("an emitter's leave reaches all offline clients but those that it excludes
   await emitToBoth(node, "missed");
   await assertRecovers(node, ann, ["b"]);
   await assertRecovers(node, bob, ["a", "b"]);
+
+  const cy = await offlineMember(node, "cy");
+  const tooManyToStore = Array.from({ length: 500 }, (_, index) => `another-room-${index}`);
+  new Emitter(redis).except(tooManyToStore).disconnectSockets();
+  await redis.ping();
+  await assertStartsAnew(node, cy);
 });
 
 check("a linked server's joins are recovered, and its socketsLeave reaches offline clients", async (defer) => {

@@ -36,19 +36,6 @@ impl JoinLog {
         self.joins.get(room).is_some_and(|join| join.is_assigned)
     }
 
-    /// Returns whether the socket's record is from a release that kept no log.
-    pub(crate) fn is_missing(&self) -> bool {
-        self.connected_ms == 0
-    }
-
-    /// Starts the log of such a socket, given the rooms that its login does not entitle it to.
-    /// Those releases had no claims, so a backend has assigned these rooms.
-    pub(crate) fn for_earlier_release<'a>(assigned: impl Iterator<Item = &'a String>) -> Self {
-        let mut log = Self::new(1);
-        assigned.for_each(|room| log.record_join(&room.as_str().into(), 1, true));
-        log
-    }
-
     pub(crate) fn record_join(&mut self, room: &Arc<str>, at_ms: u64, is_assigned: bool) {
         self.joins.insert(room.clone(), Join { at_ms, is_assigned });
     }

@@ -16,7 +16,6 @@ use crate::{
     cursor::room::room_log_key,
     event::BROADCAST_ROOM,
     handler::{ApplicationHandler, ConnectError},
-    login::JoinLog,
     protocol::reason::Reason,
 };
 
@@ -40,10 +39,6 @@ impl RecoveryService {
         let (user, login) = (client.user.as_deref(), client.login.as_deref());
         let is_permitted =
             |room: &str| handler.is_room_permitted(&returning.namespace, user, login, room);
-        if returning.join_log.is_missing() {
-            let assigned = returning.rooms.iter().filter(|room| !is_permitted(room));
-            returning.join_log = JoinLog::for_earlier_release(assigned);
-        }
         let is_lost = |room: &&String| {
             !is_permitted(room) && !returning.join_log.is_assigned(room)
                 || removals.iter().any(|it| it.room.as_ref() == Some(room))

@@ -11,12 +11,16 @@ use crate::{
     event::{BROADCAST_ROOM, RoomName},
     hub::LocalNode,
     ids,
+    linked_servers::reserved_rooms::SERVER_DELIVERY_ROOM,
     shard::target::{SocketAction, SocketSelector},
 };
 
 /// How much longer than the recovery window a removal is kept. The window starts only when a
 /// client's loss is noticed, which takes longest if its node has died too.
 const RETENTION_MARGIN: Duration = Duration::from_secs(15 * 60);
+
+/// Limit on the rooms in a removal's `except`, as JSON. They are part of a key in the store.
+const MAX_EXEMPT_ROOMS_BYTES: usize = 1024;
 
 impl ClusterRelay {
     /// Keeps an offline socket from recovering, on any node.
@@ -81,26 +85,41 @@ pub(super) fn removals_for_action(
     let expires_ms = removed_ms.saturating_add(retention.as_millis() as u64);
     let users = target.users.iter().filter(is_valid).cloned();
     let members = target.rooms.iter().filter(is_valid).cloned();
-    let members = members.chain(target.everybody.then(|| BROADCAST_ROOM.to_owned()));
-    // Offline clients are not in the broadcast room, whose name is not a valid one.
-    let except: Vec<_> = target.except.iter().filter(is_valid).cloned().collect();
     let subjects = users
         .map(RemovalSubject::User)
         .chain(members.map(RemovalSubject::Member));
-    let tombstones = subjects.flat_map(|subject| {
-        let except = &except;
-        rooms.iter().map(move |room| {
-            let removal = Removal {
-                subject: subject.clone(),
-                namespace: target.namespace.clone(),
-                room: room.cloned(),
-                except: except.clone(),
-                removed_ms,
-            };
-            removal.to_tombstone(expires_ms)
-        })
+    let selected =
+        subjects.flat_map(|subject| rooms.iter().map(move |room| (subject.clone(), *room)));
+    // Every recovery reads the removals of the broadcast room, so a leave uses the room itself.
+    let everybody = rooms.iter().filter(|_| target.everybody).map(|room| {
+        let members_of = room.map_or(BROADCAST_ROOM, String::as_str);
+        (RemovalSubject::Member(members_of.to_owned()), *room)
+    });
+    let except = exempt_rooms(target);
+    let tombstones = selected.chain(everybody).map(|(subject, room)| {
+        let removal = Removal {
+            subject,
+            namespace: target.namespace.clone(),
+            room: room.cloned(),
+            except: except.clone(),
+            removed_ms,
+        };
+        removal.to_tombstone(expires_ms)
     });
     tombstones.collect()
+}
+
+/// Returns the rooms whose offline members a removal spares. If there are too many to store, it
+/// spares nobody.
+fn exempt_rooms(target: &SocketSelector) -> Vec<String> {
+    // With these two, a linked server excludes the connected sockets that it changes itself.
+    let is_exempt =
+        |room: &&String| ![BROADCAST_ROOM, SERVER_DELIVERY_ROOM].contains(&room.as_str());
+    let rooms: Vec<_> = target.except.iter().filter(is_exempt).cloned().collect();
+    match serde_json::to_vec(&rooms) {
+        Ok(json) if json.len() <= MAX_EXEMPT_ROOMS_BYTES => rooms,
+        _ => Vec::new(),
+    }
 }
 
 /// Stores tombstones durably on this node.

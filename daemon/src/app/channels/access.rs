@@ -101,17 +101,9 @@ impl ChannelHandler {
         socket: &SocketView<'_>,
         room: &str,
     ) -> bool {
-        channel.rooms.iter().any(|template| template.matches(room))
-            && with_applicant(logged_in_user(socket), socket.login, |applicant| {
-                let channels = std::iter::once(channel);
-                channel.admits(applicant)
-                    && config::is_room_permitted(
-                        channels,
-                        self.logins.user_id_rule(),
-                        applicant,
-                        room,
-                    )
-            })
+        with_applicant(logged_in_user(socket), socket.login, |applicant| {
+            channel.grants_room(self.logins.user_id_rule(), applicant, room)
+        })
     }
 
     /// Moves the subscriptions that the socket is not entitled to among the rejected values.
