@@ -19,7 +19,7 @@ use tidings::handler::{
 use tidings::http::public::{AppRoutes, PublicRequest};
 use tidings::node::Node;
 use tidings_tests::sio::SioClientBuilder;
-use tidings_tests::{EngineWsClient, SioClient, check_latency, eventually};
+use tidings_tests::{EngineWsClient, SioClient, eventually};
 use tokio::sync::watch;
 
 /// Number of deferred jobs, chosen to exceed the control plane's in-flight and queue capacity.
@@ -277,7 +277,10 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
         total_delay += start.elapsed();
     }
     // The once-a-second housekeeping would also retry, so require a much shorter delay.
-    check_latency(total_delay, Duration::from_millis(500));
+    assert!(
+        total_delay < Duration::from_millis(500),
+        "deferred work was delayed by {total_delay:?}"
+    );
     embedded.shut_down().await;
 }
 

@@ -298,5 +298,8 @@ async fn silent_connections_do_not_block_new_ones() {
         "+OK\r\n"
     );
     // Without eviction, the silent connections would hold their slots for 10 s.
-    check_latency(start.elapsed(), Duration::from_secs(6));
+    assert!(
+        start.elapsed() < Duration::from_secs(6),
+        "no connection was evicted"
+    );
 }

@@ -7,9 +7,7 @@ use mongodb::Database;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{
-    EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode, check_latency,
-};
+use tidings_tests::{EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode};
 
 use super::support::{insert_documents, wait_for_mongodb_health};
 
@@ -128,7 +126,10 @@ async fn slow_watchlist_lookup_does_not_delay_connect() {
         .emit_and_await_reply("subscribe:watchlist", json!({"symbol": "AAPL"}))
         .await;
     assert_eq!(ack["joined"], json!(["AAPL"]), "{ack}");
-    check_latency(start.elapsed(), Duration::from_millis(1500));
+    assert!(
+        start.elapsed() < Duration::from_millis(1500),
+        "waited for the slow read"
+    );
     let subscribed = alice.expect_event("subscribed:watchlist").await;
     assert_eq!(
         subscribed.first_arg()["error"]["code"],
