@@ -2,7 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `udp_socket` | the UDP socket, with a detour for relayed packets |
+//! | `udp_socket` | the UDP socket, which can send packets through relays |
 //! | `endpoint` | QUIC endpoint and transport settings |
 //! | `hello` | the handshake that identifies both ends of a link |
 //! | `dial` | one connection attempt |

@@ -1,4 +1,4 @@
-//! The UDP socket under the QUIC endpoint: quinn's own, with a detour for relayed packets.
+//! The UDP socket under the QUIC endpoint: quinn's own, extended to send packets through relays.
 
 use std::{
     io::{self, IoSliceMut},
@@ -19,7 +19,7 @@ use super::tunnel::RelayTunnel;
 #[derive(Debug)]
 pub(crate) struct QuicSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    /// The same socket, for packets that are sent without waiting for quinn's readiness.
+    /// A duplicate of `socket` for `send_direct`, which does not wait for writability.
     direct_socket: UdpSocket,
     is_ipv6: bool,
     /// Diverts outgoing packets to relays, and holds the packets that arrived through them.

@@ -44,7 +44,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// of the control plane, which other work needs too.
 const MAX_WAITING_CLIENTS: usize = 512;
 
-/// How many of them may be connected clients, so that their checks leave room for new logins.
+/// Maximum number of waiting clients that are rechecks, which leaves capacity for new logins.
 const MAX_WAITING_RECHECKS: usize = MAX_WAITING_CLIENTS / 2;
 
 /// An expiry above this many milliseconds (the year 5138) was sent in milliseconds, not seconds.

@@ -90,7 +90,8 @@ pub(super) fn removals_for_action(
         .chain(members.map(RemovalSubject::Member));
     let selected =
         subjects.flat_map(|subject| rooms.iter().map(move |room| (subject.clone(), *room)));
-    // Every recovery reads the removals of the broadcast room, so a leave uses the room itself.
+    // A leave for all sockets is stored under the room that is left, not under the broadcast room,
+    // whose removals every recovery reads.
     let everybody = rooms.iter().filter(|_| target.everybody).map(|room| {
         let members_of = room.map_or(BROADCAST_ROOM, String::as_str);
         (RemovalSubject::Member(members_of.to_owned()), *room)
@@ -109,10 +110,10 @@ pub(super) fn removals_for_action(
     tombstones.collect()
 }
 
-/// Returns the rooms whose offline members a removal spares. If there are too many to store, it
-/// spares nobody.
+/// Returns the rooms whose offline members are exempt from a removal, or none if the list is too
+/// large to store.
 fn exempt_rooms(target: &SocketSelector) -> Vec<String> {
-    // With these two, a linked server excludes the connected sockets that it changes itself.
+    // A linked server lists these rooms only to skip the connected sockets that it changes itself.
     let is_exempt =
         |room: &&String| ![BROADCAST_ROOM, SERVER_DELIVERY_ROOM].contains(&room.as_str());
     let rooms: Vec<_> = target.except.iter().filter(is_exempt).cloned().collect();

@@ -4,9 +4,9 @@
 //! handling is a large part of the cost. At the first request of any other kind, the connection is
 //! handed to hyper permanently, together with the bytes already read.
 //!
-//! It raises the rate of recoverable emits on one node to 1.24 times that with hyper alone, at 0.79
-//! of the CPU per emit (`bench/run kept`, flat out; medians of nine alternating rounds, with ranges
-//! of 1.02–1.49 and 0.63–0.97).
+//! Compared with hyper alone, the fast path gives 1.24 (1.02–1.49) times the rate of recoverable
+//! emits on one node, at 0.79 (0.63–0.97) of the CPU per emit. These are medians of nine
+//! alternating rounds under the flat-out load of `bench/run kept`.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -19,7 +19,7 @@ pub(crate) struct PresenceChanges {
     pub(crate) left: BTreeSet<Arc<str>>,
 }
 
-/// What a room's members have yet to be told.
+/// The presence events of one room that have not been sent yet.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     pub(super) changes: PresenceChanges,

@@ -21,8 +21,8 @@ const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Maximum number of users listed by name for a joining socket.
 const MAX_LISTED_USERS: usize = 1000;
 
-/// The same limit where events are batched. A larger room reports only its number of users, because
-/// sending every name to every member takes quadratic time.
+/// Maximum number of users listed by name in a room with batched events. A larger room's updates
+/// have only a count, because sending every name to every member takes quadratic time.
 const MAX_BATCHED_USERS: usize = if cfg!(test) { 5 } else { 500 };
 
 /// Returns the interval of a namespace's room, if its events are batched.
@@ -82,7 +82,7 @@ pub(super) struct PresenceView {
     leave_announcement_queue: BTreeSet<(Instant, UserInRoom)>,
     pending_events: VecDeque<PendingEvent>,
     batches: Batches,
-    /// The list of users that follows the update that was returned last.
+    /// The `presence:here` to return next, after the update of the same batch.
     list_after_update: Option<PresenceEvent>,
 }
 
