@@ -24,7 +24,8 @@ use std::{
 use sd_notify::NotifyState;
 
 use tidings_cluster::Cluster;
-use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError, mongo::Mongo};
+use tidings_mongo::Mongo;
+use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

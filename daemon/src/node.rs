@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
-use tidings_storage::mongo::Mongo;
+use tidings_mongo::Mongo;
 
 use crate::{
     acme::AcmeManager,

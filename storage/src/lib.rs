@@ -1,4 +1,4 @@
-//! Persistent state of a Tidings node, and access to an application's MongoDB.
+//! Persistent state of a Tidings node.
 //!
 //! * [`Store`] is the handle to the local store. Its methods are `async`, but all row access runs on
 //!   one thread, `tidings-store` (`store/thread.rs`), which applies queued calls in a group commit.
@@ -11,13 +11,12 @@
 //! * `codec` encodes rows; `health` tracks the storage thread's liveness.
 //! * `files` writes the small side files that must survive a power loss.
 //! * [`json`] extracts selected members from foreign JSON.
-//! * [`mongo`] accesses the application's MongoDB, if one is configured.
 //!
 //! **Invariant:** only `embedded` and `open` name sled types, apart from one conversion in `error`, and
 //! neither is called from an async task.
 //!
 //! **Invariant:** this crate never reads a clock to interpret a row. Times are Unix milliseconds
-//! passed in by the caller. Only MongoDB's health is timestamped here.
+//! passed in by the caller.
 //!
 //! ## Directory layout
 //!
@@ -50,8 +49,6 @@ mod health;
 mod inspect;
 mod journal;
 pub mod json;
-#[cfg_attr(not(feature = "mongodb"), path = "mongo/stub.rs")]
-pub mod mongo;
 mod open;
 mod store;
 

@@ -673,6 +673,7 @@ fn assert_binary_is_up_to_date(binary: &Path) {
         "daemon/protocol/src",
         "storage/src",
         "storage/codec/src",
+        "storage/mongo/src",
         "cluster/src",
         "cluster/history/src",
     ] {

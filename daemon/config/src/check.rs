@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use tidings_common::{pem, text_file::redact_path};
-use tidings_storage::mongo::{UNAVAILABLE_REASON, parse_uri, tls_file_paths, uri_warnings};
+use tidings_mongo::{UNAVAILABLE_REASON, parse_uri, tls_file_paths, uri_warnings};
 
 use super::{Channel, Config, problem::ProblemCollector, value_type, warnings::is_loopback};
 use crate::tls;

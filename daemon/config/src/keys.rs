@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use tidings_cluster::address::DEFAULT_PORT;
-use tidings_storage::mongo::session::{DocumentIdTemplate, FieldPath};
+use tidings_mongo::session::{DocumentIdTemplate, FieldPath};
 use toml::Value;
 
 use super::defaults::host_name;

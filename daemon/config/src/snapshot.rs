@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use tidings_storage::mongo::FieldValue;
+use tidings_mongo::FieldValue;
 
 use super::channels::ChannelBuilder;
 use super::keys::settings;

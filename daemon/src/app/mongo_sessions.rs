@@ -26,10 +26,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_storage::{
-    CachedMongoSession, Session, Store,
-    mongo::{MongoSessionError, MongoSessions, SessionChange, session::StoredSession},
-};
+use tidings_mongo::{MongoSessionError, MongoSessions, SessionChange, session::StoredSession};
+use tidings_storage::{CachedMongoSession, Session, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::accounts::is_valid_user_id;

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-use tidings_storage::mongo::{Index, LeaseDocument, LeaseUpdate, Mongo, MongoError};
+use tidings_mongo::{Index, LeaseDocument, LeaseUpdate, Mongo, MongoError};
 
 use super::output;
 use crate::config::{Config, FilterCondition};

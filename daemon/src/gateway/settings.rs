@@ -2,13 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidings_storage::{
-    Store,
-    mongo::{
-        Mongo, MongoConfig, MongoSessions,
-        session::{Cipher, SessionFormat},
-    },
+use tidings_mongo::{
+    Mongo, MongoConfig, MongoSessions,
+    session::{Cipher, SessionFormat},
 };
+use tidings_storage::Store;
 use tokio::sync::mpsc;
 
 use super::{StartError, TestOptions};

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
-use tidings_storage::{Health, mongo::MongoHealth};
+use tidings_mongo::MongoHealth;
+use tidings_storage::Health;
 
 use super::public::json_response;
 use crate::{node::Node, shard::context::NodePhase};

@@ -13,7 +13,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures_util::{StreamExt, stream::FuturesOrdered};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
-use tidings_storage::mongo::{
+use tidings_mongo::{
     ChangeEvent, ChangeReadOutcome, ChangeReader, ChangeStreamError, ChangedDocument, Mongo,
     READ_CHANGES_OPERATION_NAME, ResumePoint, WatchSpec,
 };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidings_storage::mongo::{LeaseDocument, LeaseUpdate, ResumePoint};
+use tidings_mongo::{LeaseDocument, LeaseUpdate, ResumePoint};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,

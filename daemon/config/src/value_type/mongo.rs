@@ -1,7 +1,7 @@
 //! Value types for MongoDB settings.
 
-use tidings_storage::mongo::parse_uri;
-use tidings_storage::mongo::session::{DocumentIdTemplate, FieldPath};
+use tidings_mongo::parse_uri;
+use tidings_mongo::session::{DocumentIdTemplate, FieldPath};
 
 use super::super::channels::is_valid_channel_name;
 use super::super::snapshot::{FilterCondition, SortField, is_field_path};

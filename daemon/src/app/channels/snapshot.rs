@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::value::RawValue;
-use tidings_storage::mongo::{FieldValue, FindError, FindQuery, Mongo, MongoError};
+use tidings_mongo::{FieldValue, FindError, FindQuery, Mongo, MongoError};
 
 use super::params::{EventError, Subscription};
 use crate::config::{Channel, FilterCondition, SnapshotQuery, StoredList, USER_TEMPLATE_VARIABLE};

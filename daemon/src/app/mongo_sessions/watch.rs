@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream, stream::FuturesUnordered};
-use tidings_storage::mongo::{MongoError, ResumePoint, SessionChange, SessionWatchError};
+use tidings_mongo::{MongoError, ResumePoint, SessionChange, SessionWatchError};
 use tokio::sync::mpsc;
 
 use super::{LogoutDetectionMode, MongoSessionCache, SessionUpdate};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tidings_storage::mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
+use tidings_mongo::{LEASES_COLLECTION, Mongo, MongoError, Privileges};
 
 use super::{CheckContext, Finding};
 use crate::{

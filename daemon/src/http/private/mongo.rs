@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
-use tidings_storage::mongo::MongoHealth;
+use tidings_mongo::MongoHealth;
 
 use super::metrics::{self, MetricDef, metric_defs};
 use crate::{

@@ -1,4 +1,4 @@
-//! Access to the MongoDB in which an application stores its sessions and data.
+//! The implementation on top of the official driver.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -40,7 +40,6 @@ mod types;
 mod uri;
 mod uri_options;
 
-use crate::BoxFuture;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -49,6 +48,7 @@ use mongodb::bson::{Document, Timestamp, doc};
 use mongodb::error::ErrorKind;
 use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
 use mongodb::{Client, Database};
+use tidings_storage::BoxFuture;
 use tokio::sync::{OnceCell, Semaphore};
 
 pub use changes::{ChangeReader, ChangedDocument};
@@ -69,6 +69,9 @@ use health::HealthTracker;
 
 /// Reason why MongoDB is unavailable in a build without the driver; `None` in this build.
 pub const UNAVAILABLE_REASON: Option<UriError> = None;
+
+/// The target by which `log.level` selects this crate's messages.
+const LOG_TARGET: &str = "tidings_storage::mongo";
 
 /// Return type of MongoDB operations.
 type MongoFuture<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
@@ -272,9 +275,11 @@ impl Mongo {
         if changed {
             match self.health() {
                 MongoHealth::Degraded { reason, .. } => {
-                    tracing::warn!(why = reason, "MongoDB is degraded")
+                    tracing::warn!(target: LOG_TARGET, why = reason, "MongoDB is degraded")
                 }
-                MongoHealth::Unknown | MongoHealth::Up => tracing::info!("MongoDB is available"),
+                MongoHealth::Unknown | MongoHealth::Up => {
+                    tracing::info!(target: LOG_TARGET, "MongoDB is available")
+                }
             }
         }
     }

@@ -17,8 +17,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::Deserialize;
-
-use crate::BoxFuture;
+use tidings_storage::BoxFuture;
 
 pub use error::MongoError;
 pub use health::MongoHealth;

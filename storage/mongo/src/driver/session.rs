@@ -11,9 +11,9 @@ use mongodb::bson::raw::{RawBsonRef, RawDocument};
 use serde::de::IgnoredAny;
 use serde_json::{Value, value::RawValue};
 use sha2::{Digest, Sha256};
+use tidings_storage::json;
 
 use super::to_json;
-use crate::json;
 
 pub use cipher::Cipher;
 pub use format::{
