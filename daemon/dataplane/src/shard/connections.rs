@@ -34,6 +34,10 @@ pub(super) use self::{
     server_binding::ServerBinding,
 };
 
+/// Initial capacity of a shard's tables of connections and sockets. Unused entries take no physical
+/// memory, whereas the allocator may keep the buffers that a growing table leaves behind.
+pub(super) const INITIAL_TABLE_CAPACITY: usize = 16_384;
+
 /// The connections of one shard, and the transports of those that are still closing.
 ///
 /// **Invariant:** `keys_by_sid` lists exactly the connections in `slab`.
@@ -54,7 +58,7 @@ impl ConnectionTable {
     /// Creates an empty table. Must be called inside the shard's runtime.
     pub(super) fn new(max_payload_bytes: usize) -> Self {
         Self {
-            slab: Slab::new(),
+            slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             keys_by_sid: HashMap::new(),
             last_generation: 0,
             websocket_decoder_pool: DecoderPool::new(max_payload_bytes),

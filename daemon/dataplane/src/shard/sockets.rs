@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) use self::{
-    connect_buffer::{BufferedItem, PreConnectBuffer},
+    connect_buffer::BufferedItem,
     linked_socket::LinkedSocket,
     socket::{ConnectPhase, Socket},
 };
@@ -41,7 +41,6 @@ pub(super) use self::{
 ///
 /// **Invariant:** every entry of `index_by_id` refers to a socket with that id. While a recovered
 /// socket and its predecessor share an id, the entry refers to the newer one.
-#[derive(Default)]
 pub(super) struct SocketTable {
     slab: Slab<Socket>,
     index_by_id: HashMap<Arc<str>, SocketIndex>,
@@ -50,6 +49,17 @@ pub(super) struct SocketTable {
     /// Recently ended sessions, each with its end time and new user, if any. A client whose
     /// admission was in flight may use one only if it is that user.
     ended_sessions: HashMap<String, (Instant, Option<String>)>,
+}
+
+impl Default for SocketTable {
+    fn default() -> Self {
+        Self {
+            slab: Slab::with_capacity(super::connections::INITIAL_TABLE_CAPACITY),
+            index_by_id: HashMap::new(),
+            last_generation: 0,
+            ended_sessions: HashMap::new(),
+        }
+    }
 }
 
 impl SocketTable {

@@ -17,13 +17,14 @@ pub(super) struct QuotaSubscriptions(Arc<Mutex<SubscriptionsBySocket>>);
 type SubscriptionsBySocket = HashMap<Arc<str>, HashMap<Arc<str>, SubscriptionState>>;
 
 /// One socket's subscription to one room.
-#[derive(Debug, Default)]
-struct SubscriptionState {
-    /// Whether any request for this subscription has succeeded.
-    is_confirmed: bool,
-    /// Ids of the subscribe requests that still await their snapshot. If all fail, an unconfirmed
+#[derive(Debug)]
+enum SubscriptionState {
+    /// A request for this subscription has succeeded.
+    Confirmed,
+    /// The ids of the subscribe requests, which all await their snapshot. If all fail, the
     /// subscription is removed.
-    pending_request_ids: HashSet<u64>,
+    #[expect(clippy::box_collection, reason = "keeps the common variant small")]
+    Tentative(Box<HashSet<u64>>),
 }
 
 impl QuotaSubscriptions {
@@ -31,9 +32,8 @@ impl QuotaSubscriptions {
     pub(super) fn add_confirmed(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
-        let is_new = !rooms.contains_key(room);
-        rooms.entry(room.clone()).or_default().is_confirmed = true;
-        is_new
+        let previous = rooms.insert(room.clone(), SubscriptionState::Confirmed);
+        previous.is_none()
     }
 
     /// Records a subscription that stays tentative until the request with id `claim` gets its
@@ -42,11 +42,12 @@ impl QuotaSubscriptions {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
         let is_new = !rooms.contains_key(room);
-        rooms
+        let state = rooms
             .entry(room.clone())
-            .or_default()
-            .pending_request_ids
-            .insert(claim);
+            .or_insert_with(|| SubscriptionState::Tentative(Box::default()));
+        if let SubscriptionState::Tentative(request_ids) = state {
+            request_ids.insert(claim);
+        }
         is_new
     }
 
@@ -54,10 +55,10 @@ impl QuotaSubscriptions {
     pub(super) fn confirm_tentative(&self, socket: &str, room: &str, claim: u64) {
         let mut sockets = lock(&self.0);
         let rooms = sockets.get_mut(socket);
-        if let Some(counted) = rooms.and_then(|rooms| rooms.get_mut(room))
-            && counted.pending_request_ids.remove(&claim)
+        if let Some(state) = rooms.and_then(|rooms| rooms.get_mut(room))
+            && matches!(state, SubscriptionState::Tentative(ids) if ids.contains(&claim))
         {
-            counted.is_confirmed = true;
+            *state = SubscriptionState::Confirmed;
         }
     }
 
@@ -68,12 +69,10 @@ impl QuotaSubscriptions {
         let Some(rooms) = sockets.get_mut(socket) else {
             return false;
         };
-        let Some(counted) = rooms.get_mut(room) else {
+        let Some(SubscriptionState::Tentative(request_ids)) = rooms.get_mut(room) else {
             return false;
         };
-        let was_claimed = counted.pending_request_ids.remove(&claim);
-        let is_gone =
-            was_claimed && !counted.is_confirmed && counted.pending_request_ids.is_empty();
+        let is_gone = request_ids.remove(&claim) && request_ids.is_empty();
         if is_gone {
             rooms.remove(room);
         }

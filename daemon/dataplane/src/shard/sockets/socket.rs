@@ -38,7 +38,7 @@ pub(crate) struct Socket {
     /// cluster.
     pub(crate) room_announcement_seq: u64,
     /// Buffer for output that arrives before the CONNECT is answered; `None` afterwards.
-    pub(crate) pre_connect_buffer: Option<PreConnectBuffer>,
+    pub(crate) pre_connect_buffer: Option<Box<PreConnectBuffer>>,
     /// Buffer for emits that arrive while subscription snapshots are pending; `None` otherwise.
     pub(crate) snapshot_buffer: Option<Box<SnapshotBuffer>>,
     /// Emits that await this client's acknowledgement, by packet id.
@@ -84,7 +84,7 @@ impl Socket {
     pub(crate) fn held_bytes(&self) -> usize {
         let for_connect = self
             .pre_connect_buffer
-            .as_ref()
+            .as_deref()
             .map(PreConnectBuffer::total_bytes);
         let for_snapshots = self
             .snapshot_buffer

@@ -37,7 +37,7 @@ use crate::{
         keys::{ConnectionKey, SocketKey},
         metrics::ConnectOutcome,
         rooms::BarrierAction,
-        sockets::{ConnectPhase, LinkedSocket, PreConnectBuffer, Socket},
+        sockets::{ConnectPhase, LinkedSocket, Socket},
     },
     transport::outbox::DropPolicy,
 };
@@ -402,7 +402,7 @@ impl ShardState {
             recovery_state: record
                 .map(|record| Box::new(RecoveryState::with_recovery_record(record))),
             room_announcement_seq: 0,
-            pre_connect_buffer: Some(PreConnectBuffer::default()),
+            pre_connect_buffer: Some(Box::default()),
             snapshot_buffer: None,
             pending_acks: HashMap::new(),
             auth_payload,
