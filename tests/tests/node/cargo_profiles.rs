@@ -15,8 +15,12 @@ fn read_opt_level_overrides(profile: &str) -> BTreeMap<&'static str, &'static st
 
 #[test]
 fn dist_profile_fully_optimizes_every_package() {
+    let manifest = include_str!("../../../Cargo.toml");
+    assert!(manifest.contains("[profile.dist]\ninherits = \"release\"\nopt-level = 3\n"));
     let shipped = read_opt_level_overrides("dist");
-    for name in read_opt_level_overrides("release").keys() {
+    let mut lower_levels = read_opt_level_overrides("release");
+    lower_levels.retain(|_, level| *level != "3");
+    for name in lower_levels.keys() {
         let level = shipped.get(name);
         assert_eq!(
             level,
