@@ -21,8 +21,8 @@ use crate::{StartError, identity::TlsIdentity, key::KeyError};
 
 /// Time without traffic after which a link is closed. Gossip detects a dead peer sooner.
 const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
-/// Interval of keep-alive packets on an idle link.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval of keep-alive packets on an idle link. QUIC retransmits a lost one.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// Maximum unidirectional streams per peer: one for each gossip message, plus four long-lived ones.
 const MAX_UNI_STREAMS: VarInt = VarInt::from_u32(256);
 /// Initial limit of bidirectional streams (requests and tunnels) per peer. It grows on demand up to
