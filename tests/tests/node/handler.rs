@@ -19,7 +19,10 @@ use tidings::handler::{
 use tidings::http::public::{AppRoutes, PublicRequest};
 use tidings::node::Node;
 use tidings_tests::sio::SioClientBuilder;
-use tidings_tests::{EngineWsClient, SioClient, eventually};
+use tidings_tests::{
+    EXPECT_NOTHING_DURATION, EnginePollingClient, EngineWsClient, SioClient, check_latency,
+    eventually,
+};
 use tokio::sync::watch;
 
 /// Number of deferred jobs, chosen to exceed the control plane's in-flight and queue capacity.
@@ -37,6 +40,8 @@ struct ScriptedHandler {
     connect_payloads: Mutex<Vec<String>>,
     /// Watch channel that holds back deferred acks until it is set to `true`.
     deferred_acks_released: watch::Sender<bool>,
+    /// Whether each socket gets a recovery record.
+    has_recoverable_rooms: bool,
 }
 
 impl ScriptedHandler {
@@ -49,7 +54,7 @@ impl ScriptedHandler {
 impl ApplicationHandler for ScriptedHandler {
     fn namespace_rules(&self, name: &str) -> Option<NamespaceRules> {
         (name == "/").then_some(NamespaceRules {
-            has_recoverable_rooms: false,
+            has_recoverable_rooms: self.has_recoverable_rooms,
             is_configured_by_name: true,
         })
     }
@@ -191,6 +196,13 @@ impl EmbeddedNode {
         (client, shard_prefix)
     }
 
+    async fn recovery_record_count(&self) -> usize {
+        let history = self.gateway.node().recovery_service.event_log();
+        let slots = history.slot_statuses().await.into_iter();
+        let owned = slots.filter_map(|slot| slot.owner_status);
+        owned.map(|slot| slot.recovery_record_count).sum()
+    }
+
     async fn shut_down(self) {
         assert!(self.gateway.drain().await.is_clean());
     }
@@ -256,6 +268,56 @@ async fn slow_connect_handler_does_not_trigger_connect_timeout() {
     embedded.shut_down().await;
 }
 
+/// Checks that a shard without connections, which sleeps without a timer, wakes for the timers of
+/// its first connection. An embedded node has no watchdog that would wake it.
+#[tokio::test(flavor = "multi_thread")]
+async fn first_connection_of_idle_shard_times_out() {
+    let embedded = EmbeddedNode::start(ScriptedHandler::default(), |config| {
+        // Longer than the housekeeping interval: an earlier timer always wakes the shard.
+        config.auth.connect_timeout = Duration::from_millis(1500);
+    })
+    .await;
+    // Work that is left from the startup can wake the shard in the first round.
+    for _ in 0..3 {
+        // A WebSocket would wake the shard to flush its first packet.
+        EnginePollingClient::open(&embedded.listen_address, "/socket.io/").await;
+        eventually("the silent connection times out", async || {
+            embedded.gateway.node().connection_count() == 0
+        })
+        .await;
+    }
+    embedded.shut_down().await;
+}
+
+/// Checks that a shard retries work that did not fit the control plane's queue, even after its last
+/// connection has closed and its housekeeping has stopped.
+#[tokio::test(flavor = "multi_thread")]
+async fn record_of_last_client_is_deleted_after_queue_drains() {
+    let handler = ScriptedHandler {
+        has_recoverable_rooms: true,
+        ..ScriptedHandler::default()
+    };
+    let embedded = EmbeddedNode::start(handler, |config| config.node.shards = 2).await;
+    let (mut flooding, one) = embedded.connect_named_client("flooding").await;
+    let (mut leaving, other) = embedded.connect_named_client("leaving").await;
+    assert_ne!(one, other, "clients must be on different shards");
+    assert_eq!(embedded.recovery_record_count().await, 2);
+    request_deferred_acks(&mut flooding, 1..FLOOD_JOB_COUNT).await;
+    leaving.send("41").await;
+    leaving.send("1").await;
+    leaving.wait_for_close().await;
+    drop(leaving);
+    // Let the shard fail to submit the release, and go to sleep.
+    tokio::time::sleep(EXPECT_NOTHING_DURATION).await;
+    assert_eq!(embedded.recovery_record_count().await, 2);
+    embedded.set_deferred_acks_released(true);
+    eventually("the record is deleted", async || {
+        embedded.recovery_record_count().await == 1
+    })
+    .await;
+    embedded.shut_down().await;
+}
+
 /// Checks that a shard promptly resubmits deferred work that did not fit in the control plane's
 /// full queue.
 #[tokio::test(flavor = "multi_thread")]
@@ -277,10 +339,7 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
         total_delay += start.elapsed();
     }
     // The once-a-second housekeeping would also retry, so require a much shorter delay.
-    assert!(
-        total_delay < Duration::from_millis(500),
-        "deferred work was delayed by {total_delay:?}"
-    );
+    check_latency(total_delay, Duration::from_millis(500));
     embedded.shut_down().await;
 }
 

@@ -160,11 +160,9 @@ impl ShardState {
         self.timers.next_deadline()
     }
 
-    /// Returns whether `sweep` could have work. If not, the loop sleeps until it is woken.
+    /// Returns whether `sweep_expired` could have work. If not, the loop sleeps until it is woken.
     pub(super) fn needs_expiry_sweep(&self) -> bool {
-        !self.connections.is_empty()
-            || self.sockets.has_ended_sessions()
-            || self.recovery_tracker.has_pending_record_releases()
+        !self.connections.is_empty() || self.sockets.has_ended_sessions()
     }
 
     /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and

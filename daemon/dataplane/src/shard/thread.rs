@@ -199,9 +199,8 @@ impl Shard {
             // wakeup.
             let has_deferred = !commands.is_empty();
             let resume_at = has_deferred.then(|| cooldown.active_until(now).unwrap_or(now));
-            let retry_at = self
-                .has_job_backlog()
-                .then(|| now + JOB_BACKLOG_RETRY_DELAY);
+            let has_backlog = self.state.borrow().is_waiting_for_job_queue();
+            let retry_at = has_backlog.then(|| now + JOB_BACKLOG_RETRY_DELAY);
             let flush = self.has_unflushed_output().then_some(now);
             let until = [due, barrier_deadline, resume_at, retry_at, flush]
                 .into_iter()
@@ -285,10 +284,6 @@ impl Shard {
                 self.flush().await;
             }
         }
-    }
-
-    fn has_job_backlog(&self) -> bool {
-        !self.state.borrow().job_backlog.is_empty()
     }
 
     fn has_unflushed_output(&self) -> bool {

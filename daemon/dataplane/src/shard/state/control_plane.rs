@@ -26,6 +26,11 @@ impl ShardState {
         true
     }
 
+    /// Returns whether there is work that did not fit the control plane's queue.
+    pub(in crate::shard) fn is_waiting_for_job_queue(&self) -> bool {
+        !self.job_backlog.is_empty() || self.recovery_tracker.has_pending_record_releases()
+    }
+
     /// Moves jobs from the backlog to the control plane's queue until that is full.
     pub(in crate::shard) fn drain_job_backlog(&mut self) {
         self.job_backlog
