@@ -282,6 +282,13 @@ proxy_protocol = true
     }
 
     #[test]
+    fn changing_presence_interval_needs_restart() {
+        let channel = "[channels.a]\nrooms = ['a']\npresence = true\n";
+        let change = plan_reload(channel, &format!("{channel}presence_interval = '1s'"));
+        assert_eq!(change, (vec![], vec!["channels.a".to_owned()]));
+    }
+
+    #[test]
     fn changed_secret_is_detected_despite_redaction() {
         let text = |key| format!("[acme]\neab_hmac_key = '{key}'");
         let change = plan_reload(&text("0123456789abcdef"), &text("fedcba9876543210"));

@@ -266,3 +266,11 @@ async fn new_node_does_not_learn_of_departed_peers() {
 async fn departed_peers_stay_bounded_after_many_replacements() {
     replace_peer_repeatedly(70).await;
 }
+
+/// Gossip is compressed from about ten nodes on. With names this long, six nodes are enough.
+#[tokio::test]
+async fn nodes_form_a_cluster_with_compressed_gossip() {
+    let names = ["a", "b", "c", "d", "e", "f"].map(|letter| &*letter.repeat(60).leak());
+    let cluster = ClusterBuilder::with_nodes(names).start().await;
+    cluster.wait_for_slot_owners(&names).await;
+}

@@ -494,6 +494,30 @@ mod inspect {
         ws.wait_for_close().await;
     }
 
+    /// Checks that the final packets are not repeated on the WebSocket of an upgrade, if a poll has
+    /// already delivered them.
+    #[tokio::test]
+    async fn disconnect_before_upgrade_probe_is_sent_once() {
+        const SOCKET_IO_PATH: &str = "/socket.io/";
+        let node = NodeBuilder::new().start().await;
+        let session = node.create_session("alice").await;
+        let address = node.public_address();
+        let (polling, _) = EnginePollingClient::open(address, SOCKET_IO_PATH).await;
+        let connect = format!("40{}", session.auth_payload());
+        polling.send(&[&connect]).await;
+        assert!(polling.poll().await[0].starts_with("40"));
+        let mut ws =
+            EngineWsClient::connect(address, SOCKET_IO_PATH, &polling.upgrade_query()).await;
+        let disconnect = node.api_post("users/alice/disconnect", json!({"close": true}));
+        let (packets, _) = tokio::join!(polling.poll(), disconnect);
+        assert_eq!(packets[0], "41");
+        let next = ws.recv().await;
+        assert!(
+            matches!(next, tidings_tests::IncomingMessage::Closed(_)),
+            "{next:?}"
+        );
+    }
+
     #[tokio::test]
     async fn openapi_document_lists_routes() {
         let node = NodeBuilder::new().start().await;

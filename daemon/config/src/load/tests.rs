@@ -407,6 +407,10 @@ fn reports_invalid_channels() {
              window, max_entries, max_bytes, presence, presence_interval, presence_claims, require, guests, client_events, namespace, params, snapshot, stored",
         ),
         (
+            "[channels.news]\nrooms = [\"news\"]\npresence_interval = \"1s\"",
+            "channels.news.presence_interval = \"1s\": needs presence = true",
+        ),
+        (
             "[channels.news]\nrooms = [\"news\"]\nclass = \"fast\"",
             "channels.news.class = \"fast\": must be \"live\", \"conflated\" or \
              \"recoverable\"",

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use super::sync_sled;
+use super::{RecoveryMode, UpgradeError, sync_sled, upgrade_store_format};
+use crate::StoreError;
 use crate::embedded::{kinds::TableKind, tables::TableName};
 use crate::files::{LastRunState, StorePaths};
 use crate::health::StorageHealth;
@@ -253,5 +254,31 @@ fn corrupt_old_store_is_copied_and_salvaged() {
     drop(opened.lock);
     fs::remove_file(files.possible_data_loss_marker()).unwrap();
     all.retain(|(table, _), _| *table != TableName::Persisted(TableKind::Counter));
+    assert_store_contains(&files.root, &all);
+}
+
+/// Checks that a batch of a format 1 store needs free space for its own size only, and that a
+/// migration without that space leaves the store intact.
+#[test]
+fn upgrade_from_v1_needs_space_for_one_batch() {
+    const RESERVE_BYTES: u64 = 1 << 60;
+    let all = generate_rows();
+    let dir = tempfile::tempdir().unwrap();
+    let files = StorePaths::new(&dir.path().join("old")).unwrap();
+    write_old_store(&files, 1, &all);
+    let old = sled_config(&files).open().unwrap();
+    let result = upgrade_store_format(
+        old,
+        1,
+        &files,
+        RESERVE_BYTES,
+        RecoveryMode::ProcessCrash,
+        &|| {},
+    );
+    let Err(UpgradeError::WriteNewStore(StoreError::DiskFull { needed, .. })) = result else {
+        panic!("{result:?}");
+    };
+    assert_eq!(needed - RESERVE_BYTES, 16 << 20);
+    sync_sled(&files).unwrap();
     assert_store_contains(&files.root, &all);
 }
