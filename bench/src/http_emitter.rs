@@ -3,7 +3,7 @@
 
 use std::{
     collections::VecDeque,
-    io::{self, Read, Write},
+    io::{self, Write},
     net::TcpStream,
     os::fd::{AsFd, BorrowedFd},
     time::Duration,
@@ -11,7 +11,11 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use httparse::{EMPTY_HEADER, Response, Status};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::{
+    buffer::spare_capacity,
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
 
 use crate::{clock, stats::LatencyHistogram};
 
@@ -129,15 +133,12 @@ impl HttpEmitter {
 
     /// Reads once and records all complete responses. Fails if one is not 2xx or contains an error.
     pub(crate) fn read_responses(&mut self) -> Result<()> {
-        let buffered = self.partial_response.len();
-        self.partial_response
-            .resize(buffered + READ_BUFFER_BYTES, 0);
-        let count = match self.stream.read(&mut self.partial_response[buffered..]) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+        self.partial_response.reserve(READ_BUFFER_BYTES);
+        match rustix::io::read(&self.stream, spare_capacity(&mut self.partial_response)) {
+            Err(Errno::WOULDBLOCK) => {}
             Ok(0) => bail!("the server has closed the connection for emits"),
-            other => other.context("reading an emit's answer")?,
-        };
-        self.partial_response.truncate(buffered + count);
+            other => drop(other.context("reading an emit's answer")?),
+        }
         let (now, mut used) = (clock::monotonic_nanos(), 0);
         while let Some(length) = self.complete_response_len(&self.partial_response[used..])? {
             let response = &self.partial_response[used..used + length];
@@ -198,6 +199,7 @@ fn response_preview(response: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read;
     use std::{net::TcpListener, thread};
 
     use super::*;

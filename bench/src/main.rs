@@ -19,6 +19,7 @@ mod fleet;
 mod frame;
 mod http_emitter;
 mod inflate;
+mod poller;
 mod probes;
 mod process;
 mod rooms;

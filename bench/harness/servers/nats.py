@@ -19,10 +19,10 @@ SERVER_COUNT = 3
 # subscribers get an event once it is stored, as the clients of Tidings do.
 STREAM = {
     "name": "events",
-    "subjects": ["events"],
+    "subjects": ["events.>"],
     "storage": "file",
     "num_replicas": 2,
-    "republish": {"src": "events", "dest": "stored"},
+    "republish": {"src": "events.>", "dest": "stored.>"},
 }
 
 
@@ -68,7 +68,7 @@ class _NatsServer(Server):
 
 
 class JetStream(Several):
-    """The cluster. Publishers use the first server, and the subscriber the last."""
+    """The cluster. Publishers use the first server, and subscribers the last."""
 
     name = "nats, 3 nodes, 2 replicas"
     family = "nats"

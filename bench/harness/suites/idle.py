@@ -28,7 +28,7 @@ FIGURES = (
 
 def suite(session: Session) -> None:
     """Plain and over TLS."""
-    session.measure(_scenario("without TLS", 4.0, (Tidings, Bun, Socketioxide, SocketIo)))
+    session.measure(_scenario("without TLS", 3.0, (Tidings, Bun, Socketioxide, SocketIo)))
     session.measure(_scenario("over TLS", 20.0, (Tidings,), Setup(tls=True)))
 
 

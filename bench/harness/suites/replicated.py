@@ -58,6 +58,7 @@ def _publish_to_jetstream(server: JetStream, options: load.Options) -> dict[str,
         **options,
         "publish-to": server.members[0].target,
         "receive-from": server.target,
+        "clients": kept.CLIENTS,
         "payload": load.EVENT.replace("{now}", "1" * 15).replace("{seq}", "1" * 6),
     }
     command = [

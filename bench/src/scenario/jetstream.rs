@@ -6,7 +6,7 @@
 use std::{
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpStream},
-    os::fd::AsFd,
+    os::fd::{AsFd, BorrowedFd},
     panic::resume_unwind,
     thread,
     time::{Duration, Instant},
@@ -14,13 +14,15 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
 use super::merge_reports;
-use crate::{http_emitter::RESPONSE_TIMEOUT, process::CpuSample, target::parse_seconds};
+use crate::{
+    http_emitter::RESPONSE_TIMEOUT, poller::Poller, process::CpuSample, target::parse_seconds,
+};
 
-/// Subject of all events. The stream must include it, and republish it as `DELIVERY_SUBJECT`.
+/// Events for subscriber N have the subject `events.N`. The stream must store them, and republish
+/// them as `stored.N`.
 const EVENT_SUBJECT: &str = "events";
 const DELIVERY_SUBJECT: &str = "stored";
 
@@ -32,9 +34,12 @@ pub(crate) struct JetStreamScenario {
     /// Address of the server to publish to.
     #[arg(long, value_name = "IP:PORT")]
     publish_to: SocketAddr,
-    /// Address of the server from which one subscriber receives all stored events.
+    /// Address of the server from which subscribers receive the stored events.
     #[arg(long, value_name = "IP:PORT")]
     receive_from: SocketAddr,
+    /// Number of subscribers. Each has its own connection and subject, and they get events in turn.
+    #[arg(long, default_value_t = 500)]
+    clients: u64,
     /// Process id of a server. May be repeated.
     #[arg(long, required = true)]
     pid: Vec<u32>,
@@ -61,26 +66,23 @@ struct NatsConnection {
 impl JetStreamScenario {
     /// Warms up, publishes as fast as the stream acknowledges, and returns the report.
     pub(crate) fn measure(&self) -> Result<Value> {
-        let mut subscriber = NatsConnection::open(self.receive_from, DELIVERY_SUBJECT)?;
+        let subscribe =
+            |index| NatsConnection::open(self.receive_from, &format!("{DELIVERY_SUBJECT}.{index}"));
+        let subscribers = (0..self.clients)
+            .map(subscribe)
+            .collect::<Result<Vec<_>>>()?;
         let open = |index| NatsConnection::open(self.publish_to, &format!("ack.{index}"));
         let mut publishers = (0..self.connections)
             .map(open)
             .collect::<Result<Vec<_>>>()?;
-        // Ends when no event has arrived for a while.
-        subscriber
-            .stream
-            .get_ref()
-            .set_read_timeout(Some(WARM_UP))?;
-        let receiving = thread::spawn(move || {
-            std::iter::from_fn(|| subscriber.read_message().ok()).count() as u64
-        });
+        let receiving = thread::spawn(move || count_deliveries(subscribers));
         let warm_up_emits = self.publish_for(WARM_UP, &mut publishers)?;
         let before = CpuSample::take(self.pid.clone())?;
         let emits = self.publish_for(self.seconds, &mut publishers)?;
         let cpu = before.cpu_used_until(Instant::now())?;
         let deliveries = receiving
             .join()
-            .unwrap_or_else(|panic| resume_unwind(panic));
+            .unwrap_or_else(|panic| resume_unwind(panic))?;
         let report = json!({
             "scenario": "jetstream",
             "valid": deliveries == warm_up_emits + emits,
@@ -95,30 +97,58 @@ impl JetStreamScenario {
     /// Keeps every pipeline full for `duration`, and returns the number of acknowledged events.
     fn publish_for(&self, duration: Duration, publishers: &mut [NatsConnection]) -> Result<u64> {
         let (payload, start) = (&self.payload, Instant::now());
-        let publish = |index| {
-            format!(
-                "PUB {EVENT_SUBJECT} ack.{index} {}\r\n{payload}\r\n",
-                payload.len()
-            )
+        let mut recipients = (0..self.clients).cycle();
+        let mut publish = |publisher: &mut NatsConnection, index: usize, count: u64| {
+            let length = payload.len();
+            let request =
+                |to| format!("PUB {EVENT_SUBJECT}.{to} ack.{index} {length}\r\n{payload}\r\n");
+            let requests: String = recipients
+                .by_ref()
+                .take(count as usize)
+                .map(request)
+                .collect();
+            publisher.write(&requests)
         };
-        let requests: Vec<String> = (0..publishers.len()).map(publish).collect();
-        let (mut in_flight, mut acknowledged) = (vec![0; publishers.len()], 0);
-        loop {
-            if start.elapsed() < duration {
-                for (index, publisher) in publishers.iter_mut().enumerate() {
-                    publisher.write(
-                        &requests[index].repeat((self.pipeline - in_flight[index]) as usize),
-                    )?;
-                    in_flight[index] = self.pipeline;
-                }
-            } else if in_flight.iter().all(|count| *count == 0) {
-                return Ok(acknowledged);
-            }
-            for index in wait_for_readable(publishers)? {
-                let count = publishers[index].read_acknowledgements()?;
-                in_flight[index] -= count;
+        for (index, publisher) in publishers.iter_mut().enumerate() {
+            publish(publisher, index, self.pipeline)?;
+        }
+        let poller = Poller::watch(publishers)?;
+        let (mut in_flight, mut acknowledged) = (self.pipeline * publishers.len() as u64, 0);
+        while in_flight > 0 {
+            let readable = poller.wait_for_readable(RESPONSE_TIMEOUT)?;
+            ensure!(!readable.is_empty(), "a publish was not acknowledged");
+            for index in readable {
+                let count = publishers[index].read_messages(check_acknowledgement)?;
                 acknowledged += count;
+                match start.elapsed() < duration {
+                    true => publish(&mut publishers[index], index, count)?,
+                    false => in_flight -= count,
+                }
             }
+        }
+        Ok(acknowledged)
+    }
+}
+
+fn check_acknowledgement(response: &str) -> Result<()> {
+    ensure!(
+        response.contains("\"seq\":") && !response.contains("\"error\""),
+        "a publish failed: {response}"
+    );
+    Ok(())
+}
+
+/// Counts the subscribers' messages, until none has arrived for a while.
+fn count_deliveries(mut subscribers: Vec<NatsConnection>) -> Result<u64> {
+    let poller = Poller::watch(&subscribers)?;
+    let mut count = 0;
+    loop {
+        let readable = poller.wait_for_readable(WARM_UP)?;
+        if readable.is_empty() {
+            return Ok(count);
+        }
+        for index in readable {
+            count += subscribers[index].read_messages(|_| Ok(()))?;
         }
     }
 }
@@ -139,27 +169,18 @@ impl NatsConnection {
         Ok(connection)
     }
 
-    /// Reads what has arrived, and returns the number of acknowledgements in it.
-    fn read_acknowledgements(&mut self) -> Result<u64> {
+    /// Reads what has arrived, passes each message to `check`, and returns their number.
+    fn read_messages(&mut self, check: fn(&str) -> Result<()>) -> Result<u64> {
         let mut count = 0;
         loop {
-            if let Some(response) = self.read_operation()? {
-                ensure!(
-                    response.contains("\"seq\":") && !response.contains("\"error\""),
-                    "a publish failed: {response}"
-                );
+            if let Some(message) = self.read_operation()? {
+                check(message)?;
                 count += 1;
             }
             if self.stream.buffer().is_empty() {
                 return Ok(count);
             }
         }
-    }
-
-    /// Waits for the next message.
-    fn read_message(&mut self) -> Result<()> {
-        while self.read_operation()?.is_none() {}
-        Ok(())
     }
 
     /// Handles one operation. Returns the payload if it is a message, which must be a single line.
@@ -187,18 +208,8 @@ impl NatsConnection {
     }
 }
 
-/// Returns the indexes of the connections that have input.
-fn wait_for_readable(connections: &[NatsConnection]) -> Result<Vec<usize>> {
-    let fds = connections.iter().map(|it| it.stream.get_ref().as_fd());
-    let mut fds: Vec<_> = fds
-        .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-        .collect();
-    let timeout = Timespec::try_from(RESPONSE_TIMEOUT)?;
-    ensure!(
-        poll(&mut fds, Some(&timeout))? > 0,
-        "a publish was not acknowledged"
-    );
-    Ok((0..fds.len())
-        .filter(|index| !fds[*index].revents().is_empty())
-        .collect())
+impl AsFd for NatsConnection {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.get_ref().as_fd()
+    }
 }
