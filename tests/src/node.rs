@@ -327,6 +327,12 @@ impl RunningNode {
         self.process.log()
     }
 
+    /// Waits until the node has logged `message`.
+    pub async fn wait_for_log(&self, message: &str) {
+        let what = format!("the node logs {message:?}");
+        crate::eventually(&what, async || self.log_output().contains(message)).await;
+    }
+
     /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.process.id()

@@ -208,6 +208,16 @@ impl RunningScript {
         self.send_signal(Signal::TERM);
     }
 
+    /// Stops the script with SIGSTOP.
+    pub fn suspend(&self) {
+        self.send_signal(Signal::STOP);
+    }
+
+    /// Resumes the script after [`RunningScript::suspend`].
+    pub fn resume(&self) {
+        self.send_signal(Signal::CONT);
+    }
+
     fn send_signal(&self, signal: Signal) {
         let id = self
             .child

@@ -67,6 +67,7 @@ impl IdleConnectionGuard {
         if (&mut self.evict_rx).await.is_err() {
             std::future::pending().await
         }
+        tracing::debug!("closing an idle connection, because its port is at the connection limit");
     }
 }
 

@@ -119,10 +119,7 @@ pub(super) async fn run_housekeeping(
                 }
                 if connections > 0 && allowance_saved_at.is_none_or(|at| at.elapsed() >= RECONNECT_GRACE_SAVE_INTERVAL) {
                     allowance_saved_at = Some(Instant::now());
-                    if let Err(error) = ReconnectLimitExemptions::persist_reconnect_deadline(&store, node.recovery_service.recovery_window()).await {
-                        tracing::warn!(%error, "failed to persist the reconnect allowance; after a restart, this \
-                             node's clients may be rate limited");
-                    }
+                    persist_reconnect_allowance(&node, &store).await;
                 }
             }
             _ = sweep.tick() => {
@@ -132,6 +129,18 @@ pub(super) async fn run_housekeeping(
                 }
             }
         }
+    }
+}
+
+async fn persist_reconnect_allowance(node: &Node, store: &Store) {
+    let window = node.recovery_service.recovery_window();
+    match ReconnectLimitExemptions::persist_reconnect_deadline(store, window).await {
+        Ok(()) => tracing::trace!("persisted the reconnect allowance"),
+        Err(error) => tracing::warn!(
+            %error,
+            "failed to persist the reconnect allowance; after a restart, this node's clients may \
+             be rate limited"
+        ),
     }
 }
 

@@ -146,11 +146,11 @@ async fn stall_with_healthy_disk_needs_restart() {
     let begun = Instant::now();
     store.wait_until_restart_needed().await;
     let took = begun.elapsed();
-    // Late watchdog checks extend the time.
     assert!(
-        (9..20).contains(&took.as_secs()),
+        took.as_secs() >= 9,
         "a restart was requested after {took:?}"
     );
+    check_latency(took, Duration::from_secs(20));
     assert!(
         matches!(store.health(), Health::Stalled(message) if message.contains("only a restart"))
     );

@@ -51,12 +51,11 @@ async function expectWarning(options, name) {
   await waitForWarning(pattern);
 }
 
-/** Returns whether a WebSocket to another path survives until its own handler accepts it. */
-async function foreignUpgradeSurvives(options) {
+/** Returns whether a WebSocket to another path survives until its own handler accepts it after `delayMs`. */
+async function foreignUpgradeSurvives(options, delayMs) {
   const { http, own } = await start(options);
   const foreign = new WebSocketServer({ noServer: true });
-  // This timer starts after the server's own, so it also fires later.
-  http.on("upgrade", (...upgrade) => sleep(20).then(() => foreign.handleUpgrade(...upgrade, () => {})));
+  http.on("upgrade", (...upgrade) => sleep(delayMs).then(() => foreign.handleUpgrade(...upgrade, () => {})));
   return once(new WebSocket(`${own.origin}/foreign`), "open").then(
     () => true,
     () => false,
@@ -190,11 +189,13 @@ const checks = {
   },
 
   async destroyUpgrade() {
-    assert.ok(await foreignUpgradeSurvives({ destroyUpgrade: false, destroyUpgradeTimeout: 1 }));
+    assert.ok(await foreignUpgradeSurvives({ destroyUpgrade: false, destroyUpgradeTimeout: 1 }, 20));
   },
 
   async destroyUpgradeTimeout() {
-    assert.ok(!(await foreignUpgradeSurvives({ destroyUpgradeTimeout: 1 })));
+    // The default is one second.
+    assert.ok(await foreignUpgradeSurvives({ destroyUpgradeTimeout: 60_000 }, 1500));
+    assert.ok(!(await foreignUpgradeSurvives({ destroyUpgradeTimeout: 1 }, 60_000)));
   },
 
   async httpCompression() {

@@ -20,7 +20,17 @@ const SOCKET_IO_PATH: &str = "/socket.io/";
 const MAX_FAILURE_DETECTION_TIME: Duration = Duration::from_secs(3);
 
 fn three_node_cluster_builder() -> ClusterBuilder {
-    ClusterBuilder::with_nodes(["a", "b", "c"])
+    let log_level = "info,tidings_dataplane::shard::state::input::polling=trace";
+    ClusterBuilder::with_nodes(["a", "b", "c"]).with_config_value("log.level", log_level)
+}
+
+/// Starts a long poll, and waits until it has reached the `owner` of the session.
+async fn start_poll_held_by(owner: &RunningNode, session: &EnginePollingClient) -> RawHttpClient {
+    let poll_count = || owner.log_output().matches("received a long poll").count();
+    let before = poll_count();
+    let waiting = session.start_pending_poll().await;
+    eventually("the poll reaches the owner", async || poll_count() > before).await;
+    waiting
 }
 
 /// Returns the number of sockets that this node itself owns.
@@ -193,9 +203,7 @@ mod requests {
         let session = open_proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         assert_eq!(session.post("4".repeat(3000)).await.status, 413);
 
-        let waiting = session.start_pending_poll().await;
-        // The second poll takes a different route; make sure that this one arrives first.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        let waiting = start_poll_held_by(&nodes["a"], &session).await;
         let second = session
             .with_address(nodes["c"].public_address())
             .get()
@@ -216,8 +224,7 @@ mod requests {
         let nodes = three_node_cluster_builder().start().await;
         let session = open_proxied_polling_session(&nodes["a"], &nodes["b"]).await;
         assert_eq!(local_socket_count(&nodes["a"]).await, 1);
-        let waiting = session.start_pending_poll().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        let waiting = start_poll_held_by(&nodes["a"], &session).await;
         drop(waiting);
         eventually("the owner closes the session", async || {
             local_socket_count(&nodes["a"]).await == 0
@@ -229,8 +236,7 @@ mod requests {
     async fn requests_for_session_on_dead_node_fail_fast() {
         let mut nodes = three_node_cluster_builder().start().await;
         let session = open_proxied_polling_session(&nodes["a"], &nodes["b"]).await;
-        let mut waiting = session.start_pending_poll().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        let mut waiting = start_poll_held_by(&nodes["a"], &session).await;
         nodes["a"].force_kill();
         let killed = Instant::now();
         let response = waiting
@@ -490,8 +496,7 @@ mod nodes {
         let mut nodes = three_node_cluster_builder().start().await;
         let mut proxied_by_b = open_proxied_websocket(&nodes["a"], &nodes["b"]).await;
         let session = open_proxied_polling_session(&nodes["a"], &nodes["b"]).await;
-        let mut waiting = session.start_pending_poll().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        let mut waiting = start_poll_held_by(&nodes["a"], &session).await;
         let started_at = Instant::now();
         nodes["b"].send_sigterm();
         wait_for_close_frame(&mut proxied_by_b).await;

@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::json;
-use tidings_tests::{ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient};
+use tidings_tests::{
+    ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient, check_latency,
+    eventually,
+};
 
 const EVENT_LIMIT_CONFIG_KEY: &str = "limits.events_per_minute_per_user";
 
 /// Time until all nodes know one node's count. There are three steps of at most 100 ms each: the
 /// node's report, the cluster's forwarding, and the key owner's update. Doubled for a busy machine.
-const COUNTER_SYNC_DELAY: Duration = Duration::from_millis(600);
+const MAX_COUNTER_SYNC_DELAY: Duration = Duration::from_millis(600);
 
 const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -19,10 +22,50 @@ const NODE_NAMES: [&str; 3] = ["a", "b", "c"];
 async fn start_cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
     let cluster = ClusterBuilder::with_nodes(NODE_NAMES)
         .with_config_value(key, limit)
+        .with_config_value("log.level", "info,tidings_dataplane::limits=trace")
         .start()
         .await;
     cluster.wait_for_rate_limit_owners().await;
     cluster
+}
+
+/// Waits until `node` knows that the other nodes have counted `count` for `key`, which is a letter
+/// for the kind of limit followed by a user or an address.
+async fn wait_for_remote_count(node: &RunningNode, key: &str, count: usize) {
+    let field = format!("key={key}");
+    let latest_count = || {
+        let log = node.log_output();
+        let line = log.lines().rfind(|line| line.contains(&field))?;
+        line.rsplit_once("count=")?.1.parse().ok()
+    };
+    let what = format!("the other nodes' count of {key} is {count}");
+    eventually(&what, async || latest_count().unwrap_or(0) == count).await;
+}
+
+/// Makes attempts on each node in turn, and returns which ones passed. An attempt waits until its
+/// node knows of those that passed before.
+async fn attempt_on_nodes_in_turn(
+    cluster: &RunningCluster,
+    key: &str,
+    mut attempt: impl AsyncFnMut(usize) -> bool,
+) -> Vec<bool> {
+    let (mut results, mut counts) = (Vec::new(), [0; NODE_NAMES.len()]);
+    for index in (0..NODE_NAMES.len()).cycle().take(12) {
+        // A node is told only of the keys that it counts itself.
+        if counts[index] > 0 {
+            let remote_count = counts.iter().sum::<usize>() - counts[index];
+            wait_for_remote_count(&cluster[NODE_NAMES[index]], key, remote_count).await;
+        }
+        let has_passed = attempt(index).await;
+        counts[index] += usize::from(has_passed);
+        results.push(has_passed);
+    }
+    results
+}
+
+fn assert_only_first_attempts_passed(results: &[bool], limit: usize) {
+    let expected: Vec<_> = (0..results.len()).map(|turn| turn < limit).collect();
+    assert_eq!(results, expected);
 }
 
 /// Connects one client of `user` to each node.
@@ -46,12 +89,9 @@ async fn is_event_allowed(client: &mut SioClient) -> bool {
 async fn event_limit_is_exact_across_nodes_for_slow_sender() {
     let cluster = start_cluster_with_limit(EVENT_LIMIT_CONFIG_KEY, 7).await;
     let mut clients = connect_to_each_node(&cluster, "alice").await;
-    let mut passed = 0;
-    for turn in 0..12 {
-        passed += usize::from(is_event_allowed(&mut clients[turn % 3]).await);
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
-    }
-    assert_eq!(passed, 7);
+    let send_event = async |node: usize| is_event_allowed(&mut clients[node]).await;
+    let results = attempt_on_nodes_in_turn(&cluster, "ealice", send_event).await;
+    assert_only_first_attempts_passed(&results, 7);
     let mut bob = connect_to_each_node(&cluster, "bob").await;
     assert!(
         is_event_allowed(&mut bob[2]).await,
@@ -83,24 +123,20 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
         passed += client.await.expect("client task failed");
     }
     // Three independent nodes would allow 300.
-    let bound = EVENTS_PER_MINUTE_LIMIT
-        + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
-    println!("{passed} events passed; the limit is {EVENTS_PER_MINUTE_LIMIT}, the bound {bound}");
     assert!(
-        (EVENTS_PER_MINUTE_LIMIT..=bound).contains(&passed),
-        "{passed} events passed; the bound is {bound}"
+        (EVENTS_PER_MINUTE_LIMIT..3 * EVENTS_PER_MINUTE_LIMIT).contains(&passed),
+        "{passed} events passed"
     );
+    let overshoot_per_node = (passed - EVENTS_PER_MINUTE_LIMIT) as u32 / 3;
+    check_latency(overshoot_per_node * EVENT_INTERVAL, MAX_COUNTER_SYNC_DELAY);
 }
 
 #[tokio::test]
 async fn connection_rate_limit_is_cluster_wide() {
     let cluster = start_cluster_with_limit("limits.connections_per_minute_per_ip", 6).await;
-    let mut passed = 0;
-    for turn in 0..12 {
-        passed += usize::from(is_handshake_allowed(&cluster[NODE_NAMES[turn % 3]]).await);
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
-    }
-    assert_eq!(passed, 6);
+    let connect = async |node: usize| is_handshake_allowed(&cluster[NODE_NAMES[node]]).await;
+    let results = attempt_on_nodes_in_turn(&cluster, "h", connect).await;
+    assert_only_first_attempts_passed(&results, 6);
 }
 
 async fn is_handshake_allowed(node: &RunningNode) -> bool {
@@ -115,13 +151,13 @@ async fn is_handshake_allowed(node: &RunningNode) -> bool {
 #[tokio::test]
 async fn login_rate_limit_is_cluster_wide() {
     let cluster = start_cluster_with_limit("limits.logins_per_minute_per_user", 4).await;
-    let mut statuses = Vec::new();
-    for turn in 0..9 {
-        let node = &cluster[NODE_NAMES[turn % 3]];
-        statuses.push(node.log_in("alice", "wrong").await.status);
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
-    }
-    assert_eq!(statuses, [401, 401, 401, 401, 429, 429, 429, 429, 429]);
+    let log_in = async |node: usize| {
+        let response = cluster[NODE_NAMES[node]].log_in("alice", "wrong").await;
+        assert!([401, 429].contains(&response.status), "{response:?}");
+        response.status == 401
+    };
+    let results = attempt_on_nodes_in_turn(&cluster, "ualice", log_in).await;
+    assert_only_first_attempts_passed(&results, 4);
 }
 
 mod subscriptions {
@@ -142,9 +178,9 @@ mod subscriptions {
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         for (at, topic) in ["A", "B", "C"].iter().enumerate() {
             assert_eq!(try_subscribe(&mut clients[at], topic).await, None);
-            tokio::time::sleep(COUNTER_SYNC_DELAY).await;
         }
-        for client in &mut clients {
+        for (name, client) in NODE_NAMES.into_iter().zip(&mut clients) {
+            wait_for_remote_count(&cluster[name], "salice", 2).await;
             let refused = try_subscribe(client, "D").await;
             assert_eq!(refused.as_deref(), Some("subscription_limit"));
         }
@@ -153,9 +189,10 @@ mod subscriptions {
         let [second, third] = &mut clients[..] else {
             panic!("expected two clients")
         };
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+        wait_for_remote_count(&cluster["b"], "salice", 1).await;
+        wait_for_remote_count(&cluster["c"], "salice", 1).await;
         assert_eq!(try_subscribe(second, "D").await, None);
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+        wait_for_remote_count(&cluster["c"], "salice", 2).await;
         assert!(try_subscribe(third, "E").await.is_some());
     }
 
@@ -178,7 +215,7 @@ mod subscriptions {
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
         assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
-        tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+        wait_for_remote_count(&cluster["b"], "salice", 1).await;
         cluster["a"].force_kill();
         assert!(try_subscribe(&mut clients[1], "C").await.is_some());
         tokio::time::sleep(Duration::from_secs(31)).await;
@@ -207,6 +244,6 @@ async fn persisted_counts_are_resynced_after_restart() {
     let mut alice = cluster["b"].connect_as_user("alice").await;
     // The first event is counted before the other nodes' counts are known.
     is_event_allowed(&mut alice).await;
-    tokio::time::sleep(COUNTER_SYNC_DELAY).await;
+    wait_for_remote_count(&cluster["b"], "ealice", 5).await;
     assert!(!is_event_allowed(&mut alice).await);
 }

@@ -18,18 +18,20 @@ async fn join_and_leave_fire_once_across_node_crash() {
         .start()
         .await;
     let mut clients = Vec::new();
-    for (node, user) in [("a", "ann"), ("b", "bob"), ("c", "cleo"), ("b", "ann")] {
-        let node = &cluster[node];
-        let mut client = node.connect_with_new_session(user).await;
+    let join = async |node: &str, user| {
+        let mut client = cluster[node].connect_with_new_session(user).await;
         client.subscribe("chat", json!({})).await;
-        clients.push(client);
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        client
+    };
+    for (node, user) in [("a", "ann"), ("b", "bob"), ("c", "cleo")] {
+        clients.push(join(node, user).await);
+        let ann = &mut clients[0];
+        assert_eq!(expect_presence_user(ann, "presence:join").await, user);
+        if user == "ann" {
+            ann.expect_event("presence:here").await;
+        }
     }
-    let ann = &mut clients[0];
-    assert_eq!(expect_presence_user(ann, "presence:join").await, "ann");
-    ann.expect_event("presence:here").await;
-    assert_eq!(expect_presence_user(ann, "presence:join").await, "bob");
-    assert_eq!(expect_presence_user(ann, "presence:join").await, "cleo");
+    clients.push(join("b", "ann").await);
     let cleo = &mut clients[2];
     while cleo.next_event().await.name != "presence:here" {}
     let path = "/api/v1/rooms/chat/presence";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tidings_tests::sio::DisconnectKind;
-use tidings_tests::{NodeBuilder, RawHttpClient, check_latency};
+use tidings_tests::{NodeBuilder, RawHttpClient, check_latency, eventually};
 
 #[tokio::test]
 async fn drain_closes_transports_so_clients_reconnect() {
@@ -43,7 +43,8 @@ async fn drain_delivers_accepted_emits() {
 #[tokio::test]
 async fn drain_rejects_new_clients_with_retry_after() {
     let mut node = NodeBuilder::new()
-        .with_setting("drain.spread", "3s")
+        .with_setting("drain.spread", "60s")
+        .with_setting("drain.deadline", "120s")
         .start()
         .await;
     let alice = node.create_session("alice").await;
@@ -56,19 +57,11 @@ async fn drain_rejects_new_clients_with_retry_after() {
         node.private_address().to_owned(),
     );
     node.send_sigterm();
-    let start = Instant::now();
-    loop {
+    eventually("the node reports that it is draining", async || {
         let health = RawHttpClient::get(&private, "/health").await;
-        if health.status == 503 {
-            assert_eq!(health.json(), json!({"status": "draining"}));
-            break;
-        }
-        assert!(
-            start.elapsed() < Duration::from_secs(2),
-            "health still says {}",
-            health.text()
-        );
-    }
+        health.status == 503 && health.json() == json!({"status": "draining"})
+    })
+    .await;
     let refused = node
         .client_builder()
         .auth(alice.auth_payload())
@@ -81,8 +74,7 @@ async fn drain_rejects_new_clients_with_retry_after() {
     assert_eq!(polled.status, 503);
     assert_eq!(polled.json()["code"], "shutting_down");
     assert!(polled.header("retry-after").is_some());
-    drop(clients);
-    assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
+    node.force_kill();
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{
     EnginePollingClient, EngineWsClient, MockWebhookServer, NodeBuilder, RunningNode,
-    check_latency, sio::ConnectFailure,
+    check_latency, eventually, sio::ConnectFailure,
 };
 use tokio::time::sleep;
 
@@ -300,7 +300,7 @@ async fn events_are_buffered_until_connect_hook_accepts() {
     let node = start_node_with_hook(&server, &["connect"]).await;
     let session = node.create_session("ann").await;
     let (mut ann, ()) = tokio::join!(node.connect_client(&session), async {
-        sleep(Duration::from_millis(200)).await;
+        server.wait_for_events("connect", 1).await;
         node.emit(json!({"user": "ann", "event": "meanwhile"}))
             .await;
     });
@@ -418,7 +418,10 @@ async fn disconnect_is_reported_after_crash_unless_client_recovers() {
     let ann = node.connect_client(&session).await;
     let sid = ann.sid().to_owned();
     let recovery = ann.drop_connection();
-    sleep(Duration::from_secs(1)).await;
+    eventually("the node has removed the socket", async || {
+        node.api_get("/api/v1/users/ann").await["sockets"] == json!([])
+    })
+    .await;
     let ann = node.reconnect_client(&session, &recovery).await;
     assert!(ann.is_recovered());
     let bob = node.connect_with_new_session("bob").await;

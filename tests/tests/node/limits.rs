@@ -311,6 +311,7 @@ mod connections {
         for kill in [false, true] {
             let mut node = NodeBuilder::new()
                 .with_setting(RATE_LIMIT_CONFIG_KEY, 10)
+                .with_setting("log.level", "info,tidings::gateway=trace")
                 .start()
                 .await;
             let mut office = Vec::new();
@@ -319,8 +320,9 @@ mod connections {
                 let client = node.connect_client(&session).await;
                 office.push((session, client));
             }
-            // Wait until the connections are persisted for the next run.
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            node.wait_for_log("persisted the reconnect allowance").await;
+            // Without this wait, a killed node would forget the connections and allow ten more.
+            tokio::time::sleep(Duration::from_secs(1)).await;
             match kill {
                 true => {
                     node.force_kill();

@@ -7,8 +7,9 @@ use std::{os::unix::fs::PermissionsExt, time::Duration};
 use futures_util::SinkExt;
 use serde_json::{Value, json};
 use tidings_tests::{
-    Certificate, ClientScript, EnginePollingClient, EngineWsClient, NodeBuilder, RawHttpClient,
-    RunningNode, RunningScript, cases, node::API_KEY,
+    Certificate, ClientScript, DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, EnginePollingClient,
+    EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, RunningScript, cases, eventually,
+    node::API_KEY,
 };
 use tokio::{
     net::TcpStream,
@@ -174,14 +175,24 @@ async fn servers_track_other_linked_servers() {
     let _one = start_linked_server("one", &url).await;
     let mut client = connect_client(&node).await;
     let mut two = start_linked_server("two", &url).await;
-    sleep(Duration::from_millis(300)).await;
-    client.send("421[\"other servers\"]").await;
-    expect_packet(&mut client, "431[[\"two\"]]").await;
+    wait_for_other_servers(&mut client, r#"["two"]"#).await;
     two.force_kill();
-    sleep(Duration::from_millis(300)).await;
     // The request must not wait for the dead server.
-    client.send("422[\"other servers\"]").await;
-    expect_packet(&mut client, "432[[]]").await;
+    wait_for_other_servers(&mut client, "[]").await;
+}
+
+/// Asks the client's server for the names of the other servers, until they are `expected`.
+async fn wait_for_other_servers(client: &mut EngineWsClient, expected: &str) {
+    let ask = async {
+        loop {
+            client.send(r#"421["other servers"]"#).await;
+            if expect_packet(client, "431[").await == format!("431[{expected}]") {
+                return;
+            }
+        }
+    };
+    let known = timeout(DEFAULT_TIMEOUT, ask).await;
+    known.unwrap_or_else(|_| panic!("the other servers never were {expected}"));
 }
 
 #[tokio::test]
@@ -615,21 +626,25 @@ async fn busy_server_applies_backpressure() {
         .with_setting("link.queue", "80KB")
         .start()
         .await;
-    let mut one = start_linked_server("one", &node.private_url()).await;
+    let one = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
-    one.send_line("hang 2000").await;
-    sleep(Duration::from_millis(300)).await;
+    one.suspend();
     let text = "x".repeat(1000);
     for n in 0..600 {
         client
             .send(&format!("42{n}[\"echo\",{n},\"{text}\"]"))
             .await;
     }
-    sleep(Duration::from_millis(300)).await;
-    let health = node.fetch_health_report().await;
-    let waiting = health["backends"]["linked"][0]["waitingBytes"].as_u64();
+    let waiting_bytes = async || {
+        let health = node.fetch_health_report().await;
+        let waiting = health["backends"]["linked"][0]["waitingBytes"].as_u64();
+        waiting.expect("a linked server")
+    };
     // One client may use an eighth of the queue.
-    assert!((10_000..12_000).contains(&waiting.unwrap_or(0)), "{health}");
+    eventually("the queue fills", async || waiting_bytes().await >= 10_000).await;
+    sleep(EXPECT_NOTHING_DURATION).await;
+    assert!(waiting_bytes().await < 12_000);
+    one.resume();
     expect_echo_acks(&mut client, 600).await;
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde_json::{Value, json};
-use tidings_tests::{MockWebhookServer, NodeBuilder, RunningNode};
+use tidings_tests::{MockWebhookServer, NodeBuilder, RunningNode, eventually};
 use tokio::time::sleep;
 
 async fn start_node_with_connection_hooks(server: &MockWebhookServer) -> RunningNode {
@@ -38,7 +38,10 @@ async fn user_stays_online_across_page_reload() {
             true => page.disconnect().await,
             false => drop(page.drop_connection()),
         }
-        sleep(Duration::from_millis(200)).await;
+        eventually("the node has removed the socket", async || {
+            node.api_get("/api/v1/users/ann").await["sockets"] == json!([])
+        })
+        .await;
     }
     let page = node.connect_client(&session).await;
     server.wait_for_events("disconnect", 2).await;

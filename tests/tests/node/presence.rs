@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::NodeBuilder;
-use tokio::time::sleep;
+use tidings_tests::{NodeBuilder, eventually};
 
 const CHAT_CHANNEL_TOML: &str = "[channels.chat]\nrooms = ['chat:{room}']\npresence = true\n";
 
@@ -49,13 +48,16 @@ async fn presence_reports_each_user_once_across_connections() {
     second.expect_event("presence:here").await;
     other.disconnect().await;
     second.disconnect().await;
-    sleep(Duration::from_secs(1)).await;
+    let path = "/api/v1/rooms/chat:tea/presence";
+    eventually("the node has removed bob's sockets", async || {
+        node.api_get("/api/v1/users/bob").await["sockets"] == json!([])
+    })
+    .await;
     let mut third = node.connect_client(&bob).await;
     third
         .emit_and_await_reply("subscribe:chat", room.clone())
         .await;
 
-    let path = "/api/v1/rooms/chat:tea/presence";
     let (status, response) = node.api_request("GET", path, Value::Null).await;
     assert_eq!((status, &response["count"]), (200, &json!(2)));
     let users = response["users"].as_array().expect("JSON array");

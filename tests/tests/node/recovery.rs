@@ -232,8 +232,11 @@ async fn channel_max_entries_limits_history() {
 async fn assert_gap_prevents_recovery(node: NodeBuilder) {
     let (node, session, recovery) = start_node_and_drop_subscriber(node).await;
     emit_trades(&node, 1, 50).await;
-    // Wait for the history to be trimmed, which happens several times a second.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    eventually("the history is trimmed", async || {
+        let history = node.api_get("/api/v1/rooms/trades:alice/history").await;
+        history["events"].as_array().map(Vec::len) == Some(10)
+    })
+    .await;
     let mut client = node.reconnect_client(&session, &recovery).await;
     assert!(!client.is_recovered());
     client.assert_no_event_for(EXPECT_NOTHING_DURATION).await;

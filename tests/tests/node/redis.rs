@@ -282,14 +282,18 @@ async fn silent_connections_do_not_block_new_ones() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).expect("raise open file limit");
-    let (_node, address, _ann) = start_redis_node_with_subscriber().await;
+    let address = port::free_loopback_address();
+    let node = NodeBuilder::new()
+        .with_setting("listen.redis", address.as_str())
+        .with_setting("log.level", "info,tidings::accept_limit=debug");
+    let node = node.start().await;
     let mut silent = Vec::new();
     for _ in 0..4200 {
         let socket = tokio::net::TcpSocket::new_v4().expect("create socket");
         let address = address.parse().expect("valid address");
         silent.push(tokio::spawn(socket.connect(address)));
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    node.wait_for_log("closing an idle connection").await;
     let start = Instant::now();
     let mut raw = RawRedisConnection::connect(&address).await;
     assert_eq!(
@@ -298,8 +302,5 @@ async fn silent_connections_do_not_block_new_ones() {
         "+OK\r\n"
     );
     // Without eviction, the silent connections would hold their slots for 10 s.
-    assert!(
-        start.elapsed() < Duration::from_secs(6),
-        "no connection was evicted"
-    );
+    check_latency(start.elapsed(), Duration::from_secs(6));
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    Certificate, FakeSystemd, NodeBuilder, RawHttpClient, RunningNode, eventually,
+    Certificate, DEFAULT_TIMEOUT, FakeSystemd, NodeBuilder, RawHttpClient, RunningNode, eventually,
+    eventually_within,
 };
 
 use super::acme::has_metric_line;
@@ -202,9 +203,8 @@ async fn broken_renewal_keeps_old_certificate_and_is_reported() {
     let (old, new) = (Certificate::new(), Certificate::new());
     let mut node = NodeBuilder::new().with_tls(&old).start().await;
     node.replace_file("chain.pem", &new.chain_pem);
-    // Outlast the file polling interval and the grace period for half-written files.
-    tokio::time::sleep(Duration::from_secs(12)).await;
-    eventually("the error is logged", async || {
+    // The node polls the files, and has a grace period for half-written ones.
+    eventually_within(2 * DEFAULT_TIMEOUT, "the error is logged", async || {
         node.log_output()
             .contains("failed to load the changed certificate")
     })

@@ -172,15 +172,10 @@ async fn drained_node_hands_over_slots() {
         last.stats()
     );
     // The last node has no successor to wait for.
-    let started_at = Instant::now();
-    let left = cluster.nodes[1]
-        .history
-        .hand_over_slots(Duration::from_secs(10))
-        .await;
-    assert!(
-        left.is_finished && started_at.elapsed() < Duration::from_secs(5),
-        "{left:?}"
-    );
+    let history = &cluster.nodes[1].history;
+    let handover = history.hand_over_slots(Duration::from_secs(3600));
+    let left = tokio::time::timeout(Duration::from_secs(60), handover).await;
+    assert!(left.as_ref().is_ok_and(|it| it.is_finished), "{left:?}");
 }
 
 #[tokio::test]

@@ -79,6 +79,11 @@ impl RateLimiter {
                 });
             }
         }
+        tracing::trace!(
+            key = %key.escape_ascii(),
+            count = parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>(),
+            "applied the count of other nodes"
+        );
     }
 }
 

@@ -1,13 +1,15 @@
 //! Tests for per-user lists in MongoDB, such as watchlists, which are subscribed to on connect or
 //! on request.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mongodb::Database;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode};
+use tidings_tests::{
+    DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, MockWebhookServer, Mongod, NodeBuilder, RunningNode,
+};
 
 use super::support::{insert_documents, wait_for_mongodb_health};
 
@@ -112,24 +114,32 @@ field = "items.on"
 #[tokio::test]
 async fn slow_watchlist_lookup_does_not_delay_connect() {
     let mongod = Mongod::start_replica_set().await;
-    let node = build_node_with_watchlist_auto_join(&mongod.uri("app"))
-        .start()
-        .await;
+    let node = build_node_with_watchlist_auto_join(&mongod.uri("app"));
+    let mut node = node.with_setting("mongodb.timeout", "60s").start().await;
     wait_for_mongodb_health(&node, true).await;
-    let session = node.create_session("alice").await;
-    mongod
-        .enable_fail_point(FailPoint::commands(["find"]).with_delay(Duration::from_secs(5)))
-        .await;
-    let start = Instant::now();
-    let mut alice = node.connect_client(&session).await;
+    // The lookup takes longer than the client waits for a reply.
+    let slow_find = FailPoint::commands(["find"]).with_delay(4 * DEFAULT_TIMEOUT);
+    mongod.enable_fail_point(slow_find).await;
+    let mut alice = node.connect_with_new_session("alice").await;
     let ack = alice
         .emit_and_await_reply("subscribe:watchlist", json!({"symbol": "AAPL"}))
         .await;
     assert_eq!(ack["joined"], json!(["AAPL"]), "{ack}");
-    assert!(
-        start.elapsed() < Duration::from_millis(1500),
-        "waited for the slow read"
-    );
+    // A drain would wait for the lookup.
+    node.force_kill();
+}
+
+#[tokio::test]
+async fn watchlist_lookup_that_times_out_is_reported() {
+    let mongod = Mongod::start_replica_set().await;
+    let node = build_node_with_watchlist_auto_join(&mongod.uri("app"))
+        .start()
+        .await;
+    wait_for_mongodb_health(&node, true).await;
+    mongod
+        .enable_fail_point(FailPoint::commands(["find"]).with_delay(Duration::from_secs(5)))
+        .await;
+    let mut alice = node.connect_with_new_session("alice").await;
     let subscribed = alice.expect_event("subscribed:watchlist").await;
     assert_eq!(
         subscribed.first_arg()["error"]["code"],

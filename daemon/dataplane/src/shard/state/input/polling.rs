@@ -55,6 +55,7 @@ impl ShardState {
         }
         let upgrading = connection.state_machine.is_upgrading();
         connection.pending_poll = Some(reply);
+        tracing::trace!("received a long poll");
         self.flush_connection(key);
         if upgrading {
             self.answer_poll_with_noop(key);
