@@ -121,7 +121,7 @@ class SuitesTest(unittest.TestCase):
             ("bun", 0.8), ("socket.io", 0.083), ("bun", 1.0),  # flat out
             (None, 10.0),  # acknowledgements, and the stream API
             ("tidings", 0.5), (None, 0.0),  # conflation, and nobody refused
-            (None, 4.0), (None, 20.0), (None, 1.5),  # memory
+            (None, 3.0), (None, 20.0), (None, 1.5),  # memory
             ("socket.io", 0.15), ("socketioxide", 1.0), ("socket.io", 0.25),  # connecting
         }  # fmt: skip
         self.assertEqual(targets - found, set())
