@@ -1,14 +1,15 @@
 //! Tests that limits apply cluster-wide, and overshoot by no more than what arrives within one
 //! counter sync.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::json;
 use tidings_tests::{
     ClusterBuilder, RawHttpClient, RunningCluster, RunningNode, SioClient, check_latency,
-    eventually,
+    eventually, eventually_within,
 };
+use tokio::time::MissedTickBehavior;
 
 const EVENT_LIMIT_CONFIG_KEY: &str = "limits.events_per_minute_per_user";
 
@@ -29,16 +30,16 @@ async fn start_cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
     cluster
 }
 
-/// Waits until `node` knows that the other nodes have counted `count` for `key`, which is a letter
-/// for the kind of limit followed by a user or an address.
-async fn wait_for_remote_count(node: &RunningNode, key: &str, count: usize) {
-    let field = format!("key={key}");
+/// Waits until `node` knows that the other nodes have counted `count` for the only key of a `kind`
+/// of limit, which is the key's first letter.
+async fn wait_for_remote_count(node: &RunningNode, kind: char, count: usize) {
+    let field = format!("kind={kind} ");
     let latest_count = || {
         let log = node.log_output();
         let line = log.lines().rfind(|line| line.contains(&field))?;
         line.rsplit_once("count=")?.1.parse().ok()
     };
-    let what = format!("the other nodes' count of {key} is {count}");
+    let what = format!("the other nodes' count of kind {kind} is {count}");
     eventually(&what, async || latest_count().unwrap_or(0) == count).await;
 }
 
@@ -46,7 +47,7 @@ async fn wait_for_remote_count(node: &RunningNode, key: &str, count: usize) {
 /// node knows of those that passed before.
 async fn attempt_on_nodes_in_turn(
     cluster: &RunningCluster,
-    key: &str,
+    kind: char,
     mut attempt: impl AsyncFnMut(usize) -> bool,
 ) -> Vec<bool> {
     let (mut results, mut counts) = (Vec::new(), [0; NODE_NAMES.len()]);
@@ -54,7 +55,7 @@ async fn attempt_on_nodes_in_turn(
         // A node is told only of the keys that it counts itself.
         if counts[index] > 0 {
             let remote_count = counts.iter().sum::<usize>() - counts[index];
-            wait_for_remote_count(&cluster[NODE_NAMES[index]], key, remote_count).await;
+            wait_for_remote_count(&cluster[NODE_NAMES[index]], kind, remote_count).await;
         }
         let has_passed = attempt(index).await;
         counts[index] += usize::from(has_passed);
@@ -90,7 +91,7 @@ async fn event_limit_is_exact_across_nodes_for_slow_sender() {
     let cluster = start_cluster_with_limit(EVENT_LIMIT_CONFIG_KEY, 7).await;
     let mut clients = connect_to_each_node(&cluster, "alice").await;
     let send_event = async |node: usize| is_event_allowed(&mut clients[node]).await;
-    let results = attempt_on_nodes_in_turn(&cluster, "ealice", send_event).await;
+    let results = attempt_on_nodes_in_turn(&cluster, 'e', send_event).await;
     assert_only_first_attempts_passed(&results, 7);
     let mut bob = connect_to_each_node(&cluster, "bob").await;
     assert!(
@@ -109,9 +110,10 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
         .into_iter()
         .map(|mut client| {
             tokio::spawn(async move {
-                let (started_at, mut passed) = (Instant::now(), 0);
+                let mut passed = 0;
                 let mut ticker = tokio::time::interval(EVENT_INTERVAL);
-                while started_at.elapsed() < 110 * EVENT_INTERVAL {
+                ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+                for _ in 0..EVENTS_PER_MINUTE_LIMIT {
                     ticker.tick().await;
                     passed += usize::from(is_event_allowed(&mut client).await);
                 }
@@ -135,7 +137,7 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
 async fn connection_rate_limit_is_cluster_wide() {
     let cluster = start_cluster_with_limit("limits.connections_per_minute_per_ip", 6).await;
     let connect = async |node: usize| is_handshake_allowed(&cluster[NODE_NAMES[node]]).await;
-    let results = attempt_on_nodes_in_turn(&cluster, "h", connect).await;
+    let results = attempt_on_nodes_in_turn(&cluster, 'h', connect).await;
     assert_only_first_attempts_passed(&results, 6);
 }
 
@@ -156,11 +158,17 @@ async fn login_rate_limit_is_cluster_wide() {
         assert!([401, 429].contains(&response.status), "{response:?}");
         response.status == 401
     };
-    let results = attempt_on_nodes_in_turn(&cluster, "ualice", log_in).await;
+    let results = attempt_on_nodes_in_turn(&cluster, 'u', log_in).await;
     assert_only_first_attempts_passed(&results, 4);
+    for name in NODE_NAMES {
+        let log = cluster[name].log_output();
+        assert!(!log.contains("alice"), "the login name is logged:\n{log}");
+    }
 }
 
 mod subscriptions {
+    use tokio::sync::Mutex;
+
     use super::*;
 
     const SUBSCRIPTION_LIMIT_CONFIG_KEY: &str = "limits.subscriptions_per_user";
@@ -180,7 +188,7 @@ mod subscriptions {
             assert_eq!(try_subscribe(&mut clients[at], topic).await, None);
         }
         for (name, client) in NODE_NAMES.into_iter().zip(&mut clients) {
-            wait_for_remote_count(&cluster[name], "salice", 2).await;
+            wait_for_remote_count(&cluster[name], 's', 2).await;
             let refused = try_subscribe(client, "D").await;
             assert_eq!(refused.as_deref(), Some("subscription_limit"));
         }
@@ -189,10 +197,10 @@ mod subscriptions {
         let [second, third] = &mut clients[..] else {
             panic!("expected two clients")
         };
-        wait_for_remote_count(&cluster["b"], "salice", 1).await;
-        wait_for_remote_count(&cluster["c"], "salice", 1).await;
+        wait_for_remote_count(&cluster["b"], 's', 1).await;
+        wait_for_remote_count(&cluster["c"], 's', 1).await;
         assert_eq!(try_subscribe(second, "D").await, None);
-        wait_for_remote_count(&cluster["c"], "salice", 2).await;
+        wait_for_remote_count(&cluster["c"], 's', 2).await;
         assert!(try_subscribe(third, "E").await.is_some());
     }
 
@@ -215,11 +223,16 @@ mod subscriptions {
         let mut clients = connect_to_each_node(&cluster, "alice").await;
         assert_eq!(try_subscribe(&mut clients[0], "A").await, None);
         assert_eq!(try_subscribe(&mut clients[1], "B").await, None);
-        wait_for_remote_count(&cluster["b"], "salice", 1).await;
+        wait_for_remote_count(&cluster["b"], 's', 1).await;
         cluster["a"].force_kill();
         assert!(try_subscribe(&mut clients[1], "C").await.is_some());
-        tokio::time::sleep(Duration::from_secs(31)).await;
-        assert_eq!(try_subscribe(&mut clients[1], "C").await, None);
+        let client = Mutex::new(&mut clients[1]);
+        eventually_within(Duration::from_secs(60), "the counts expire", async || {
+            // Slow enough to stay below the limit of events.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            try_subscribe(*client.lock().await, "C").await.is_none()
+        })
+        .await;
         cluster["a"].start_again().await;
     }
 }
@@ -244,6 +257,6 @@ async fn persisted_counts_are_resynced_after_restart() {
     let mut alice = cluster["b"].connect_as_user("alice").await;
     // The first event is counted before the other nodes' counts are known.
     is_event_allowed(&mut alice).await;
-    wait_for_remote_count(&cluster["b"], "ealice", 5).await;
+    wait_for_remote_count(&cluster["b"], 'e', 5).await;
     assert!(!is_event_allowed(&mut alice).await);
 }

@@ -79,9 +79,15 @@ impl RateLimiter {
                 });
             }
         }
+        // The rest of the key is not logged: it is an address or a name, or a mistyped password.
         tracing::trace!(
-            key = %key.escape_ascii(),
-            count = parts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>(),
+            kind = key
+                .first()
+                .map(|kind| tracing::field::display(kind.escape_ascii())),
+            count = parts
+                .iter()
+                .map(|(_, count)| u64::from(*count))
+                .sum::<u64>(),
             "applied the count of other nodes"
         );
     }
