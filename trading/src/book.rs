@@ -61,8 +61,8 @@ pub(crate) struct OrderBook {
     /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
     /// they are reconciled with the broker.
     unreconciled_order_ids: BTreeSet<String>,
-    /// Fills that the broker's position list may not include yet.
-    recent_fills: Vec<RecentFill>,
+    /// Fills that the broker's position list may not include yet, oldest first.
+    recent_fills: VecDeque<RecentFill>,
     pending_notifications: VecDeque<OrderNotification>,
     /// Whether new orders may be sent, that is, the account is not halted.
     pub(crate) is_sending_allowed: bool,

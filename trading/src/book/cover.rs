@@ -34,9 +34,13 @@ impl OrderBook {
         let Some(order) = self.orders.get(&notification.order_id) else {
             return;
         };
-        self.recent_fills
-            .retain(|trade| trade.filled_at + MAX_POSITION_UPDATE_LAG_MS > notification.created_at);
-        self.recent_fills.push(RecentFill {
+        let is_expired = |fill: &RecentFill| {
+            fill.filled_at + MAX_POSITION_UPDATE_LAG_MS <= notification.created_at
+        };
+        while self.recent_fills.front().is_some_and(is_expired) {
+            self.recent_fills.pop_front();
+        }
+        self.recent_fills.push_back(RecentFill {
             filled_at: notification.created_at,
             symbol: order.request.symbol.clone(),
             signed_quantity: -traded.quantity * order.request.side.sign_of_position_to_close(),
