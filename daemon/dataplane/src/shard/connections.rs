@@ -20,7 +20,7 @@ use self::{
 };
 use crate::{
     shard::{
-        keys::ConnectionKey,
+        keys::{ConnectionKey, INITIAL_TABLE_CAPACITY},
         timers::{TimerKey, Timers},
     },
     transport::{outbox::Outbox, reader::DecoderPool, websocket::WebSocket},
@@ -33,10 +33,6 @@ pub(super) use self::{
     read_pause::{PendingPost, UnreadInput},
     server_binding::ServerBinding,
 };
-
-/// Initial capacity of a shard's tables of connections and sockets. Unused entries take no physical
-/// memory, whereas the allocator may keep the buffers that a growing table leaves behind.
-pub(super) const INITIAL_TABLE_CAPACITY: usize = 16_384;
 
 /// The connections of one shard, and the transports of those that are still closing.
 ///

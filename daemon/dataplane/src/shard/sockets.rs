@@ -24,7 +24,7 @@ use crate::{
     recovery::socket_state::RecoveryState,
     shard::{
         connections::Connection,
-        keys::{SocketIndex, SocketKey},
+        keys::{INITIAL_TABLE_CAPACITY, SocketIndex, SocketKey},
     },
 };
 
@@ -54,7 +54,7 @@ pub(super) struct SocketTable {
 impl Default for SocketTable {
     fn default() -> Self {
         Self {
-            slab: Slab::with_capacity(super::connections::INITIAL_TABLE_CAPACITY),
+            slab: Slab::with_capacity(INITIAL_TABLE_CAPACITY),
             index_by_id: HashMap::new(),
             last_generation: 0,
             ended_sessions: HashMap::new(),
