@@ -1,25 +1,44 @@
 //! Allocates ports for processes that must restart on the same address.
 
 use std::net::{TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Mutex;
 
-/// Returns a loopback port that is free for TCP and UDP. It is below the ephemeral range, so the
-/// kernel does not assign it to another socket while its owner is down.
+/// Ports for tests. They are below the ephemeral range, so the kernel does not assign one to another
+/// socket while its owner is down.
+const PORTS: Range<u16> = 20_000..32_000;
+const BLOCK_SIZE: u16 = 100;
+
+/// Returns a loopback port that is free for TCP and UDP. No other test gets it, in this process or
+/// in another.
 pub fn find_free_port() -> u16 {
-    const FIRST_PORT: u32 = 20_000;
-    const PORT_COUNT: u32 = 12_000;
-    static NEXT_PORT_OFFSET: AtomicU32 = AtomicU32::new(0);
-    // Concurrent test binaries start at different offsets.
-    let start = std::process::id() % 120 * 100;
-    let port = (0..PORT_COUNT).find_map(|_| {
-        let port = FIRST_PORT
-            + start.wrapping_add(NEXT_PORT_OFFSET.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
-        let port = u16::try_from(port).expect("port is below 32,000");
-        let address = ("127.0.0.1", port);
-        let is_free = TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
-        is_free.then_some(port)
-    });
-    port.expect("no free port")
+    static UNUSED_PORTS: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED_PORTS.lock().expect("no free port");
+    loop {
+        match unused.find(|port| is_free(*port)) {
+            Some(port) => return port,
+            None => *unused = reserve_block(),
+        }
+    }
+}
+
+/// Reserves a block of ports until this process exits. The lock is an abstract Unix socket.
+fn reserve_block() -> Range<u16> {
+    let lock = |first: &u16| {
+        let address = SocketAddr::from_abstract_name(format!("tidings-test-ports-{first}"));
+        let socket = address.and_then(|address| UnixDatagram::bind_addr(&address));
+        socket.map(std::mem::forget).is_ok()
+    };
+    let first = PORTS.step_by(BLOCK_SIZE.into()).find(lock);
+    let first = first.expect("all ports are reserved");
+    first..first + BLOCK_SIZE
+}
+
+fn is_free(port: u16) -> bool {
+    let address = ("127.0.0.1", port);
+    TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
 }
 
 /// Returns `127.0.0.1:PORT` with a port from [`find_free_port`].
