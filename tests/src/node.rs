@@ -329,8 +329,18 @@ impl RunningNode {
 
     /// Waits until the node has logged `message`.
     pub async fn wait_for_log(&self, message: &str) {
-        let what = format!("the node logs {message:?}");
-        crate::eventually(&what, async || self.log_output().contains(message)).await;
+        self.wait_for_log_count(message, 1).await;
+    }
+
+    /// Waits until the node has logged `message` at least `count` times.
+    pub async fn wait_for_log_count(&self, message: &str, count: usize) {
+        let what = format!("the node logs {message:?} {count} time(s)");
+        crate::eventually(&what, async || self.count_in_log(message) >= count).await;
+    }
+
+    /// Returns how often the node has logged `message`.
+    pub fn count_in_log(&self, message: &str) -> usize {
+        self.log_output().matches(message).count()
     }
 
     /// Returns the process id.

@@ -220,7 +220,14 @@ async fn write_gossip_messages(
         let is_accepted = link.peer_hello.accepts_compressed_gossip;
         let compressed = is_accepted.then(|| gossip_compression::compress(&message));
         let (kind, message) = match compressed.flatten() {
-            Some(compressed) => (COMPRESSED_GOSSIP_STREAM_KIND, compressed.into()),
+            Some(compressed) => {
+                tracing::trace!(
+                    from = message.len(),
+                    to = compressed.len(),
+                    "compressed gossip"
+                );
+                (COMPRESSED_GOSSIP_STREAM_KIND, compressed.into())
+            }
             None => (GOSSIP_STREAM_KIND, message),
         };
         let mut stream = open_stream(&link, kind).await?;

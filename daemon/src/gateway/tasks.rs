@@ -107,8 +107,9 @@ pub(super) async fn run_housekeeping(
         tokio::select! {
             () = stop.cancelled() => return,
             _ = counters.tick() => {
-                if let Err(error) = limits.save_changed_windows(&store, now_ms()).await {
-                    tracing::warn!(%error, "failed to persist rate limit counters");
+                match limits.save_changed_windows(&store, now_ms()).await {
+                    Ok(changed) => tracing::trace!(changed, "persisted rate limit counters"),
+                    Err(error) => tracing::warn!(%error, "failed to persist rate limit counters"),
                 }
             }
             _ = load.tick() => {

@@ -26,10 +26,11 @@ fn three_node_cluster_builder() -> ClusterBuilder {
 
 /// Starts a long poll, and waits until it has reached the `owner` of the session.
 async fn start_poll_held_by(owner: &RunningNode, session: &EnginePollingClient) -> RawHttpClient {
-    let poll_count = || owner.log_output().matches("received a long poll").count();
-    let before = poll_count();
+    let polls = owner.count_in_log("received a long poll");
     let waiting = session.start_pending_poll().await;
-    eventually("the poll reaches the owner", async || poll_count() > before).await;
+    owner
+        .wait_for_log_count("received a long poll", polls + 1)
+        .await;
     waiting
 }
 

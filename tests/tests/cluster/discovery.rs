@@ -271,6 +271,12 @@ async fn departed_peers_stay_bounded_after_many_replacements() {
 #[tokio::test]
 async fn nodes_form_a_cluster_with_compressed_gossip() {
     let names = ["a", "b", "c", "d", "e", "f"].map(|letter| &*letter.repeat(60).leak());
-    let cluster = ClusterBuilder::with_nodes(names).start().await;
+    let cluster = ClusterBuilder::with_nodes(names)
+        .with_config_value("log.level", "info,tidings_cluster::net::outbound=trace")
+        .start()
+        .await;
     cluster.wait_for_slot_owners(&names).await;
+    for name in names {
+        cluster[name].wait_for_log("compressed gossip").await;
+    }
 }

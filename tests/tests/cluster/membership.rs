@@ -122,7 +122,8 @@ async fn incomplete_handover_exits_with_1_and_logs_events_at_risk() {
     emit_to_each_room_and_assert_committed(&cluster["a"]).await;
     cluster["b"].suspend();
     let status = cluster["a"].terminate_and_wait().await;
-    cluster["b"].resume();
+    // It has no peer left to hand over to, so could not stop cleanly either.
+    cluster["b"].force_kill();
     let log = cluster["a"].log_output();
     assert_eq!(status.code(), Some(1), "{log}");
     let line = log.lines().find(|it| it.contains("hand-over incomplete"));

@@ -226,6 +226,7 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     })
     .await;
     cluster["c"].resume();
+    cluster.wait_until_nodes_synced().await;
 }
 
 mod revocation {

@@ -499,7 +499,11 @@ mod inspect {
     #[tokio::test]
     async fn disconnect_before_upgrade_probe_is_sent_once() {
         const SOCKET_IO_PATH: &str = "/socket.io/";
-        let node = NodeBuilder::new().start().await;
+        let log_level = "info,tidings_dataplane::shard::state::input::polling=trace";
+        let node = NodeBuilder::new()
+            .with_setting("log.level", log_level)
+            .start()
+            .await;
         let session = node.create_session("alice").await;
         let address = node.public_address();
         let (polling, _) = EnginePollingClient::open(address, SOCKET_IO_PATH).await;
@@ -508,7 +512,11 @@ mod inspect {
         assert!(polling.poll().await[0].starts_with("40"));
         let mut ws =
             EngineWsClient::connect(address, SOCKET_IO_PATH, &polling.upgrade_query()).await;
-        let disconnect = node.api_post("users/alice/disconnect", json!({"close": true}));
+        let disconnect = async {
+            node.wait_for_log_count("received a long poll", 2).await;
+            node.api_post("users/alice/disconnect", json!({"close": true}))
+                .await
+        };
         let (packets, _) = tokio::join!(polling.poll(), disconnect);
         assert_eq!(packets[0], "41");
         let next = ws.recv().await;

@@ -321,8 +321,11 @@ mod connections {
                 office.push((session, client));
             }
             node.wait_for_log("persisted the reconnect allowance").await;
-            // Without this wait, a killed node would forget the connections and allow ten more.
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            // Otherwise, a killed node would forget the connections and allow ten more. The first
+            // save may have begun before the last connection.
+            let saves = node.count_in_log("persisted rate limit counters");
+            node.wait_for_log_count("persisted rate limit counters", saves + 2)
+                .await;
             match kill {
                 true => {
                     node.force_kill();

@@ -8,8 +8,8 @@ use futures_util::SinkExt;
 use serde_json::{Value, json};
 use tidings_tests::{
     Certificate, ClientScript, DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, EnginePollingClient,
-    EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, RunningScript, cases, eventually,
-    node::API_KEY,
+    EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, RunningScript, cases, check_latency,
+    eventually, node::API_KEY,
 };
 use tokio::{
     net::TcpStream,
@@ -177,8 +177,10 @@ async fn servers_track_other_linked_servers() {
     let mut two = start_linked_server("two", &url).await;
     wait_for_other_servers(&mut client, r#"["two"]"#).await;
     two.force_kill();
-    // The request must not wait for the dead server.
+    let killed_at = Instant::now();
     wait_for_other_servers(&mut client, "[]").await;
+    // The request must not wait for its timeout.
+    check_latency(killed_at.elapsed(), Duration::from_secs(2));
 }
 
 /// Asks the client's server for the names of the other servers, until they are `expected`.

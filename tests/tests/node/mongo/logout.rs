@@ -9,7 +9,8 @@ use tidings_tests::mongod::FailPoint;
 use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::{ConnectFailure, DisconnectKind};
 use tidings_tests::{
-    EXPECT_NOTHING_DURATION, ExpressApp, Mongod, RunningNode, SioClient, check_latency, eventually,
+    DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, ExpressApp, Mongod, RunningNode, SioClient,
+    check_latency, eventually,
 };
 
 use super::support::{
@@ -342,7 +343,7 @@ async fn connect_with_retry(node: &RunningNode, session: &SessionCreds) -> SioCl
             .await
         {
             Ok(client) => return client,
-            Err(ConnectFailure::TransportClosed(_)) if start.elapsed() < MAX_LOGOUT_DELAY => {
+            Err(ConnectFailure::TransportClosed(_)) if start.elapsed() < DEFAULT_TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(failure) => panic!("{failure:?}"),
