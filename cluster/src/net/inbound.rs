@@ -56,6 +56,9 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
     };
     let connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming).await {
         Ok(Ok(connection)) => connection,
+        Ok(Err(error)) if is_handshake_cancelled(&error) => {
+            return tracing::debug!(%from, "a node cancelled its handshake");
+        }
         // The dialer has another cluster's key, or none.
         Ok(Err(error)) => return reject(&error.to_string()),
         Err(_) => return reject("the handshake timed out"),
@@ -92,6 +95,15 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
     core.remove_link(id);
     core.update_state_machine(|node, now| node.on_inbound_link_down(id, now));
     connection.close(0_u32.into(), b"");
+}
+
+/// Returns whether the dialer gave up a handshake of its own accord, as it does when it stops.
+fn is_handshake_cancelled(error: &quinn::ConnectionError) -> bool {
+    matches!(
+        error,
+        quinn::ConnectionError::ConnectionClosed(close)
+            if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR
+    )
 }
 
 /// Reads a link until it is lost.
@@ -279,4 +291,28 @@ async fn read_stream_kind(stream: &mut RecvStream) -> io::Result<u8> {
 
 pub(super) fn invalid_data_error(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use quinn::{ConnectionClose, ConnectionError, TransportErrorCode};
+
+    use super::*;
+
+    /// RFC 9000, 10.2.3: an application's close is sent as APPLICATION_ERROR during the handshake.
+    #[test]
+    fn cancelled_handshake_is_told_from_rejected_certificate() {
+        const TLS_ALERT_UNKNOWN_CA: u8 = 48;
+        let closed_with = |error_code| {
+            ConnectionError::ConnectionClosed(ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: bytes::Bytes::new(),
+            })
+        };
+        let cancelled = closed_with(TransportErrorCode::APPLICATION_ERROR);
+        assert!(is_handshake_cancelled(&cancelled));
+        let rejected = closed_with(TransportErrorCode::crypto(TLS_ALERT_UNKNOWN_CA));
+        assert!(!is_handshake_cancelled(&rejected));
+    }
 }
