@@ -121,6 +121,7 @@ def converging(rooms: int, seconds: float) -> Scenario:
 
 
 def _rooms_in_turn(server: Several, options: Options) -> Report:
+    time.sleep(SETTLING_S)
     listener = Listener(server.target, server.path, "listener")
     listener.ask("subscribe:watchlist", {"symbols": ["S0"]})
     rate = options["rate"]
