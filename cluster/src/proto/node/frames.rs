@@ -97,7 +97,7 @@ impl Node {
                 return Some(ControlFrame::ResyncRequest);
             }
             let ack = inbound
-                .ack_to_send()
+                .ack_to_send(self.lifecycle)
                 .filter(|ack| outbound.last_sent_ack != Some(*ack));
             if let Some((_, seq)) = ack {
                 outbound.last_sent_ack = ack;
@@ -149,7 +149,7 @@ impl Node {
         {
             let reply =
                 find_inbound_link(&mut self.inbound_links, outbound).is_some_and(|inbound| {
-                    let ack = inbound.ack_to_send();
+                    let ack = inbound.ack_to_send(self.lifecycle);
                     inbound.peer_rooms.is_resync_due(now_ms)
                         || (ack.is_some() && ack != outbound.last_sent_ack)
                 });

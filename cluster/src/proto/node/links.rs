@@ -6,7 +6,7 @@ use super::Node;
 use crate::proto::interest::feed::RoomInterestFeed;
 use crate::proto::interest::view::PeerRoomInterest;
 use crate::proto::rules::Rule;
-use crate::proto::{Action, Hello, LinkId, LinkRejection, PROTOCOL_VERSION};
+use crate::proto::{Action, Hello, LinkId, LinkRejection, NodeLifecycle, PROTOCOL_VERSION};
 
 /// Time for which a rejection due to conflicting configuration is remembered. The rejecting node is
 /// dialed again sooner than this.
@@ -53,7 +53,14 @@ pub(super) struct InboundLinkState {
 
 impl InboundLinkState {
     /// Returns the acknowledgement to send for this link, if any.
-    pub(super) fn ack_to_send(&self) -> Option<(LinkId, u64)> {
+    ///
+    /// An acknowledgement promises that events are forwarded, which they are only to peers. A
+    /// joining node has no events yet, so it need not delay the sender's subscriptions. It waits
+    /// a limited time for the sender to become a peer before it becomes ready.
+    pub(super) fn ack_to_send(&self, local_lifecycle: NodeLifecycle) -> Option<(LinkId, u64)> {
+        if self.peer_slot.is_none() && local_lifecycle != NodeLifecycle::Joining {
+            return None;
+        }
         Some((self.link_id, self.peer_rooms.seq_to_acknowledge()?))
     }
 }

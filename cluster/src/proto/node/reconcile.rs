@@ -10,6 +10,9 @@ use crate::proto::{Action, LinkId, LinkRejection, NodeLifecycle};
 
 /// Time for which new nodes that have met only each other wait for the remaining seeds.
 const NEW_CLUSTER_SEED_WAIT_MS: u64 = 8000;
+/// Time for which a joining node waits for nodes that are not yet known to be alive. The failure
+/// detector needs two heartbeats of a node, which can take three gossip rounds.
+const UNCONFIRMED_NODE_WAIT_MS: u64 = 2000;
 
 impl Node {
     /// Recomputes routing, the ack watermark, readiness, counter owners, dials and wakeups.
@@ -194,6 +197,7 @@ impl Node {
         }
         if self.outbound_links.iter().any(|it| it.peer_slot.is_some()) {
             return now_ms >= self.last_peer_appeared_at_ms + CLUSTER_JOIN_SETTLE_TIME_MS
+                && !self.is_waiting_for_unconfirmed_node(now_ms)
                 && !self.may_still_find_running_cluster(now_ms);
         }
         let is_alone = self.settings.may_start_alone
@@ -201,6 +205,24 @@ impl Node {
             && self.outbound_links.is_empty()
             && self.dialer.are_all_targets_failing(now_ms, SEED_TIMEOUT_MS);
         !self.settings.has_seeds || is_alone
+    }
+
+    /// Returns whether a node that may have clients is about to become a peer. Emits are forwarded
+    /// only to peers, so its clients would miss them.
+    ///
+    /// Gossip reports a newly discovered node and a crashed one alike, so the wait is bounded. It
+    /// starts when the latest peer appeared, so that a flapping link cannot extend it.
+    fn is_waiting_for_unconfirmed_node(&self, now_ms: u64) -> bool {
+        let is_peer = |name: &str| self.members.peers().any(|(_, peer)| *peer.name == *name);
+        let is_gossiped = self.members.known_nodes().iter().any(|it| {
+            it.lifecycle == NodeLifecycle::Ready
+                && it.name != self.settings.name
+                && !is_peer(&it.name)
+        });
+        let is_linked = self.outbound_links.iter().any(|it| it.peer_slot.is_none());
+        let mut peers = self.members.peers();
+        (is_gossiped || is_linked)
+            && peers.any(|(_, peer)| now_ms < peer.joined_at_ms + UNCONFIRMED_NODE_WAIT_MS)
     }
 
     /// Returns whether a new node has met only other joining nodes while more seeds may still

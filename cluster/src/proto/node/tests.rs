@@ -3,7 +3,7 @@ use proptest::{collection, prop_assert, prop_assert_eq};
 
 use super::*;
 use crate::proto::fixtures::{live_member, test_address, test_hello, test_settings};
-use crate::proto::{ControlFrame, LinkId, LinkRejection, RoomInterestChange};
+use crate::proto::{ControlFrame, GossipMember, LinkId, LinkRejection, RoomInterestChange};
 
 /// Returns node `a` with a ready peer `b`, and no links.
 fn node_with_peer_b() -> Node {
@@ -131,6 +131,63 @@ fn unreachable_joining_peer_times_out() {
     tick_until(&mut node, 1, 4900);
     assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
     tick_until(&mut node, 4901, 5100);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+}
+
+/// Returns a ready node that the failure detector does not consider alive.
+fn unconfirmed_member(name: &str, generation: u64, port: u16) -> GossipMember {
+    GossipMember {
+        is_alive: false,
+        ..live_member(name, generation, port, NodeLifecycle::Ready)
+    }
+}
+
+#[test]
+fn joining_node_waits_for_discovered_node_to_be_confirmed() {
+    let b = live_member("b", 10, 2, NodeLifecycle::Ready);
+    let mut gossiped = node_linked_with_b();
+    gossiped.on_gossip(vec![b.clone(), unconfirmed_member("c", 10, 3)], 0, 0);
+    let mut linked = node_linked_with_b();
+    linked.request_dial(test_address(3), 0);
+    linked.on_outbound_link_up(LinkId(3), test_address(3), test_hello("c", 10, 3), 0);
+    for mut node in [gossiped, linked] {
+        tick_until(&mut node, 1, 1200);
+        assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
+        let c = live_member("c", 10, 3, NodeLifecycle::Ready);
+        node.on_gossip(vec![b.clone(), c], 1200, 0);
+        tick_until(&mut node, 1201, 10_000);
+        assert_eq!(
+            node.lifecycle(),
+            NodeLifecycle::Joining,
+            "c has not sent its rooms"
+        );
+    }
+}
+
+#[test]
+fn crashing_node_delays_readiness_by_two_seconds() {
+    let mut node = node_linked_with_b();
+    let b = live_member("b", 10, 2, NodeLifecycle::Ready);
+    node.on_gossip(vec![b, unconfirmed_member("c", 10, 3)], 0, 0);
+    tick_until(&mut node, 1, 1000);
+    node.on_outbound_link_up(LinkId(3), test_address(3), test_hello("c", 11, 3), 1000);
+    node.on_outbound_link_down(LinkId(3), 1000, 0);
+    tick_until(&mut node, 1001, 1900);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Joining);
+    tick_until(&mut node, 1901, 2100);
+    assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
+}
+
+#[test]
+fn earlier_generations_do_not_delay_readiness() {
+    let mut node = node_linked_with_b();
+    let known = vec![
+        unconfirmed_member("a", 0, 1),
+        unconfirmed_member("b", 9, 2),
+        live_member("b", 10, 2, NodeLifecycle::Ready),
+    ];
+    node.on_gossip(known, 0, 0);
+    tick_until(&mut node, 1, 600);
     assert_eq!(node.lifecycle(), NodeLifecycle::Ready);
 }
 
@@ -412,6 +469,37 @@ fn acks_are_sent_before_snapshots() {
     node.on_control_frame(LinkId(3), snapshot_frame(4, &[7]), 0)
         .unwrap();
     assert_eq!(drain_link_frames(&mut node, LinkId(1)), [ack_frame(4)]);
+}
+
+/// Links `node` both ways with `b`, which gossip has not reported, and returns whether `node`
+/// acknowledges its rooms.
+fn acknowledges_unconfirmed_node(node: &mut Node) -> bool {
+    node.on_outbound_link_up(LinkId(1), test_address(2), test_hello("b", 10, 2), 0);
+    node.on_inbound_hello(LinkId(2), test_hello("b", 10, 2), 0)
+        .unwrap();
+    node.on_control_frame(LinkId(2), snapshot_frame(4, &[7]), 0)
+        .unwrap();
+    drain_link_frames(node, LinkId(1)).contains(&ack_frame(4))
+}
+
+#[test]
+fn ready_node_acknowledges_rooms_only_once_it_forwards_their_events() {
+    let mut node = Node::new(test_settings("a", 1, false), 0);
+    node.tick(0, 0);
+    assert!(!acknowledges_unconfirmed_node(&mut node));
+    assert_eq!(node.interested_peer_mask(&[RoomKey(7)]), 0);
+    _ = node.take_actions();
+    node.on_gossip(vec![live_member("b", 10, 2, NodeLifecycle::Joining)], 0, 0);
+    let wakeup = Action::WakeLinkWriter(LinkId(1));
+    assert!(node.take_actions().contains(&wakeup));
+    assert_eq!(drain_link_frames(&mut node, LinkId(1)), [ack_frame(4)]);
+    assert_eq!(node.interested_peer_mask(&[RoomKey(7)]), 1);
+}
+
+#[test]
+fn joining_node_acknowledges_rooms_immediately() {
+    let mut node = Node::new(test_settings("a", 1, true), 0);
+    assert!(acknowledges_unconfirmed_node(&mut node));
 }
 
 #[test]
