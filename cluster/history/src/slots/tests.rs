@@ -9,6 +9,7 @@ mod epochs;
 mod failover;
 mod multi_room;
 mod read_room;
+mod roster;
 
 use bytes::Bytes;
 

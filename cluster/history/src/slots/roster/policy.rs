@@ -103,9 +103,13 @@ impl RosterChangePlanner {
             Some(_) => self.promotion_candidates(context).next().is_some(),
             None => can_bootstrap_roster(context),
         };
-        let is_removal_near = !self.absent_voters.is_empty() || !self.leaving_nodes.is_empty();
-        is_local_node_proposer(context)
-            && (has_candidate || (is_removal_near && can_shrink_roster(context)))
+        let is_removal_near = (!self.absent_voters.is_empty() || !self.leaving_nodes.is_empty())
+            && can_shrink_roster(context);
+        match is_local_node_proposer(context) {
+            true => has_candidate || is_removal_near,
+            // Each node prunes its own provisional roster.
+            false => is_removal_near && context.membership.agreed_roster.is_none(),
+        }
     }
 
     /// The voters after the next change, if one is due.

@@ -1,0 +1,37 @@
+//! Tests of roster changes.
+
+use super::cluster::{TestCluster, test_slot_settings};
+use crate::slots::*;
+
+/// Each node prunes its own provisional roster, so it must not be idle while that is pending, even
+/// if another node is the proposer.
+#[test]
+fn every_node_stays_active_until_it_has_pruned_a_replaced_voter() {
+    let mut cluster = TestCluster::new(3, &test_slot_settings());
+    let (supporting, dead) = ([NodeId(1), NodeId(2)], NodeId(4));
+    // Node 3 lacks agreed rosters, which keeps the roster provisional.
+    let view = ClusterView {
+        roster_by_node: supporting.map(|id| (id, RosterId::default())).into(),
+        ..ClusterView::with_all_nodes_ready(cluster.nodes.keys().copied())
+    };
+    let now = cluster.now();
+    for id in supporting {
+        let node = cluster.node(id);
+        let mut membership = node.membership().clone();
+        membership.voters.insert(dead);
+        node.load_membership(membership);
+        node.update_cluster_view(view.clone(), now);
+    }
+    cluster.run_for(1000);
+    for id in supporting {
+        let node = cluster.node(id);
+        assert!(node.membership().voters.contains(&dead));
+        assert!(!node.is_idle(), "{id:?}");
+    }
+    cluster.run_for(2000);
+    for id in supporting {
+        let node = cluster.node(id);
+        assert!(!node.membership().voters.contains(&dead));
+        assert!(node.is_idle(), "{id:?}");
+    }
+}
