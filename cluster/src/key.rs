@@ -156,10 +156,15 @@ impl ClusterKey {
     }
 }
 
-/// Decodes base64 with line breaks, which may be written as `\n`.
+/// Decodes base64 with line breaks, which may be written as `\n` with any number of backslashes.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let mut text = text.replace("\\n", "").replace("\\r", "");
-    text.retain(|c| !c.is_whitespace() && c != '\\');
+    let mut is_escaped = false;
+    let mut text = text.to_owned();
+    text.retain(|c| {
+        let is_line_break = is_escaped && matches!(c, 'n' | 'r');
+        is_escaped = c == '\\';
+        !(is_escaped || is_line_break || c.is_whitespace())
+    });
     BASE64_STANDARD.decode(text).ok()
 }
 
@@ -233,10 +238,24 @@ mod tests {
         key.signing_authority().key.serialize_der()
     }
 
+    const LINE_BREAKS: [&str; 9] = [
+        "\r\n", " ", "", "\n    ", "\\\n", r"\n", r"\r\n", r"\\n", r"\\r\\n",
+    ];
+
+    #[test]
+    fn line_may_start_with_the_letter_of_an_escape() {
+        let lines = ["AAAA", "rrrr", "nnnn", "rnrn"];
+        let expected = BASE64_STANDARD.decode(lines.concat()).unwrap();
+        for line_break in LINE_BREAKS {
+            let decoded = decode_base64(&lines.join(line_break));
+            assert_eq!(decoded.as_ref(), Some(&expected), "{line_break:?}");
+        }
+    }
+
     #[test]
     fn mangled_line_breaks_leave_the_key_unchanged() {
         let text = ClusterKey::generate().unwrap();
-        for line_break in ["\r\n", " ", "", "\\n", "\\r\\n", "\\\\n", "\n    "] {
+        for line_break in LINE_BREAKS {
             let mangled = text.replace('\n', line_break);
             assert_eq!(
                 signing_key_der(&mangled),
