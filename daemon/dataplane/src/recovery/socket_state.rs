@@ -25,6 +25,10 @@ use crate::{
     protocol::{frame::Frame, reason::Reason},
 };
 
+/// Number of retries of a record write that nobody waits for. Each attempt times out after 3 s, so
+/// together they outlast the ten seconds that the cluster may need to relay around a failed link.
+const MAX_RECORD_WRITE_RETRIES: u8 = 3;
+
 /// How an admitted socket starts with respect to recovery.
 #[derive(Debug)]
 pub(crate) enum RecoveryStartMode {
@@ -108,8 +112,8 @@ pub(crate) enum RecordWriteOutcome {
         /// The record's position in the log.
         write_receipt: Option<RecordWriteReceipt>,
     },
-    /// The feeds have started, but the write failed. A client that already has a `pid` must
-    /// reconnect; a new one can continue without recovery.
+    /// The feeds have started, but the write failed. A new client can continue without recovery.
+    /// One that already has a `pid` must reconnect, unless the write is retried.
     NotCommitted {
         /// The newly started feeds.
         room_subscriptions: Vec<(String, RoomLogSubscription)>,
@@ -207,6 +211,8 @@ pub(crate) struct RecoveryState {
     pub(crate) record_write_waiters: Vec<oneshot::Sender<()>>,
     is_record_io_in_flight: bool,
     needs_record_rewrite: bool,
+    /// Retries since the last committed write.
+    record_write_retries: u8,
 }
 
 /// Returns the slot of a client's record, from its user id or else its `pid`.
@@ -450,13 +456,51 @@ impl RecoveryState {
         (std::mem::take(&mut self.needs_record_rewrite), left)
     }
 
+    /// Counts a retry of a failed write. Returns `false` if the retries are used up, or if an
+    /// acknowledgement or a request waits for the write and would be delayed further.
+    pub(crate) fn try_retry_record_write(&mut self) -> bool {
+        let may_retry = self.record_write_retries < MAX_RECORD_WRITE_RETRIES
+            && self.frames_awaiting_commit.is_empty()
+            && self.record_write_waiters.is_empty();
+        self.record_write_retries += u8::from(may_retry);
+        may_retry
+    }
+
     /// Records the position of a committed write.
     pub(crate) fn on_record_committed(&mut self, written: RecordWriteReceipt) {
+        self.record_write_retries = 0;
         if let Some(record) = &mut self.recovery_record {
             record.taken_over.get_or_insert(written.log_position);
             record.last_write_position = Some(written.log_position);
             record.is_quorum_committed = written.quorum_committed;
         }
         self.copy_record_position_to_cursor();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count_retries(state: &mut RecoveryState) -> usize {
+        (0..100).filter(|_| state.try_retry_record_write()).count()
+    }
+
+    #[test]
+    fn retries_are_limited_until_a_write_is_committed() {
+        let mut state = RecoveryState::default();
+        assert_eq!(count_retries(&mut state), 3);
+        state.on_record_committed(RecordWriteReceipt {
+            log_position: Position::default(),
+            quorum_committed: true,
+        });
+        assert_eq!(count_retries(&mut state), 3);
+    }
+
+    #[test]
+    fn awaited_write_is_not_retried() {
+        let mut state = RecoveryState::default();
+        state.record_write_waiters.push(oneshot::channel().0);
+        assert_eq!(count_retries(&mut state), 0);
     }
 }

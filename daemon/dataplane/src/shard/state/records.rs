@@ -121,7 +121,8 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
-        let is_new = socket.pre_connect_buffer.is_some() && !socket.is_recovered;
+        let is_connecting = socket.pre_connect_buffer.is_some();
+        let is_new = is_connecting && !socket.is_recovered;
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
         };
@@ -144,7 +145,12 @@ impl ShardState {
                 }
                 self.register_room_feeds(key, room_subscriptions);
             }
-            RecordWriteOutcome::NotCommitted { .. } => {
+            RecordWriteOutcome::NotCommitted { room_subscriptions } => {
+                // A rewrite after a change of owner is no reason to disconnect an idle client.
+                let changes_feeds = !room_subscriptions.is_empty() || !left.is_empty();
+                if !is_connecting && !changes_feeds && recovery.try_retry_record_write() {
+                    return self.write_recovery_record(key);
+                }
                 return self.close_connection(connection, Reason::Unavailable);
             }
             RecordWriteOutcome::OwnershipLost => return self.on_recovery_record_lost(key),
