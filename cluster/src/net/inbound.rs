@@ -59,6 +59,9 @@ async fn handle_connection(core: Arc<ClusterCore>, incoming: Incoming) {
         Ok(Err(error)) if is_handshake_cancelled(&error) => {
             return tracing::debug!(%from, "a node cancelled its handshake");
         }
+        Ok(Err(error)) if is_stray_packet(&error) => {
+            return tracing::debug!(%from, "ignored a late or damaged handshake packet");
+        }
         // The dialer has another cluster's key, or none.
         Ok(Err(error)) => return reject(&error.to_string()),
         Err(_) => return reject("the handshake timed out"),
@@ -103,6 +106,18 @@ fn is_handshake_cancelled(error: &quinn::ConnectionError) -> bool {
         error,
         quinn::ConnectionError::ConnectionClosed(close)
             if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR
+    )
+}
+
+/// Returns whether a handshake failed because its first packet could not be decrypted. That says
+/// nothing about the sender's key: a late packet of a closed connection fails in this way, and a new
+/// relay resends such packets.
+fn is_stray_packet(error: &quinn::ConnectionError) -> bool {
+    matches!(
+        error,
+        quinn::ConnectionError::TransportError(error)
+            if error.code == quinn::TransportErrorCode::PROTOCOL_VIOLATION
+                && error.reason == "authentication failed"
     )
 }
 
@@ -298,6 +313,42 @@ mod tests {
     use quinn::{ConnectionClose, ConnectionError, TransportErrorCode};
 
     use super::*;
+    use crate::{
+        identity::{CLUSTER_SERVER_NAME, TlsIdentity},
+        key::ClusterKey,
+        net::endpoint::open_quic_endpoint,
+    };
+
+    fn open_endpoint_with_new_key() -> quinn::Endpoint {
+        let key = ClusterKey::parse(&ClusterKey::generate().unwrap()).unwrap();
+        let identity = TlsIdentity::new(key, "a").unwrap();
+        let address = ([127, 0, 0, 1], 0).into();
+        open_quic_endpoint(address, &identity).unwrap().0
+    }
+
+    /// RFC 9001, 5.2: the keys of an Initial packet derive from the first destination connection
+    /// id. The client's later Initial packets carry the server's id, so they cannot start a
+    /// connection.
+    #[tokio::test]
+    async fn stray_packet_is_told_from_wrong_key() {
+        let (client, server) = (open_endpoint_with_new_key(), open_endpoint_with_new_key());
+        let address = server.local_addr().unwrap();
+        let next_error = async || server.accept().await.unwrap().await.unwrap_err();
+
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let _captured = client.connect(socket.local_addr().unwrap(), CLUSTER_SERVER_NAME);
+        let mut packet = [0; 1500];
+        let len = socket.recv(&mut packet).await.unwrap();
+        const DESTINATION_ID_OFFSET: usize = 6;
+        packet[DESTINATION_ID_OFFSET] ^= 1;
+        socket.send_to(&packet[..len], address).await.unwrap();
+        let error = next_error().await;
+        assert!(is_stray_packet(&error), "{error}");
+
+        let _connecting = client.connect(address, CLUSTER_SERVER_NAME);
+        let error = next_error().await;
+        assert!(!is_stray_packet(&error), "{error}");
+    }
 
     /// RFC 9000, 10.2.3: an application's close is sent as APPLICATION_ERROR during the handshake.
     #[test]

@@ -146,7 +146,8 @@ impl ShardState {
                 self.register_room_feeds(key, room_subscriptions);
             }
             RecordWriteOutcome::NotCommitted { room_subscriptions } => {
-                // A rewrite after a change of owner is no reason to disconnect an idle client.
+                // A write that nobody waits for, such as the rewrite after a change of owner, is no
+                // reason to disconnect the client.
                 let changes_feeds = !room_subscriptions.is_empty() || !left.is_empty();
                 if !is_connecting && !changes_feeds && recovery.try_retry_record_write() {
                     return self.write_recovery_record(key);
