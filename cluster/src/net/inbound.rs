@@ -326,21 +326,23 @@ mod tests {
         open_quic_endpoint(address, &identity).unwrap().0
     }
 
-    /// RFC 9001, 5.2: the keys of an Initial packet derive from the first destination connection
-    /// id. The client's later Initial packets carry the server's id, so they cannot start a
-    /// connection.
+    /// RFC 9001, 5.3: a packet ends with its authentication tag. With a damaged tag it fails to
+    /// decrypt, as does a late packet whose keys derive from another connection id (5.2).
     #[tokio::test]
     async fn stray_packet_is_told_from_wrong_key() {
         let (client, server) = (open_endpoint_with_new_key(), open_endpoint_with_new_key());
         let address = server.local_addr().unwrap();
-        let next_error = async || server.accept().await.unwrap().await.unwrap_err();
+        let next_error = async || {
+            let handshake = async { server.accept().await.unwrap().await };
+            let result = tokio::time::timeout(Duration::from_secs(15), handshake).await;
+            result.unwrap().unwrap_err()
+        };
 
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let _captured = client.connect(socket.local_addr().unwrap(), CLUSTER_SERVER_NAME);
         let mut packet = [0; 1500];
         let len = socket.recv(&mut packet).await.unwrap();
-        const DESTINATION_ID_OFFSET: usize = 6;
-        packet[DESTINATION_ID_OFFSET] ^= 1;
+        packet[len - 1] ^= 1;
         socket.send_to(&packet[..len], address).await.unwrap();
         let error = next_error().await;
         assert!(is_stray_packet(&error), "{error}");
