@@ -2,11 +2,11 @@
 //!
 //! ```no_run
 //! # async fn f() {
-//! use tidings_tests::{Mongod, Node};
+//! use tidings_tests::{Mongod, NodeBuilder};
 //!
-//! let mut mongod = Mongod::replica_set().await;
-//! let node = Node::new().config("mongodb.uri", mongod.uri("app")).start().await;
-//! mongod.kill9();
+//! let mut mongod = Mongod::start_replica_set().await;
+//! let node = NodeBuilder::new().with_setting("mongodb.uri", mongod.uri("app")).start().await;
+//! mongod.force_kill();
 //! # }
 //! ```
 //!
@@ -101,7 +101,8 @@ impl Mongod {
             doc! { "_id": 2, "host": three.address(), "arbiterOnly": true },
         ];
         initiate_replica_set(&one.connect_to_admin_db().await, members).await;
-        one.wait_until_primary().await;
+        two.wait_for_initial_sync().await;
+        one.step_up_to_primary().await;
         [one, two, three]
     }
 
@@ -117,7 +118,11 @@ impl Mongod {
         let hosts = members.iter().zip(0..);
         let hosts = hosts.map(|(member, id)| doc! { "_id": id, "host": member.address() });
         initiate_replica_set(&members[0].connect_to_admin_db().await, hosts.collect()).await;
-        members[0].wait_until_primary().await;
+        for member in &members {
+            member.wait_for_initial_sync().await;
+        }
+        // Left alone, the set waits ten seconds and then elects any member.
+        members[0].step_up_to_primary().await;
         members
     }
 
@@ -287,6 +292,17 @@ impl Mongod {
     async fn wait_until_primary(&self) {
         let admin = self.connect_to_admin_db().await;
         eventually("the server is primary", async || is_primary(&admin).await).await;
+    }
+
+    /// Waits until this member has copied the set's data, and is a secondary or the primary.
+    async fn wait_for_initial_sync(&self) {
+        let admin = self.connect_to_admin_db().await;
+        eventually_within(START_TIMEOUT, "the member has synced", async || {
+            let hello = admin.run_command(doc! { "hello": 1 }).await;
+            let is_secondary = hello.is_ok_and(|it| it.get_bool("secondary").unwrap_or(false));
+            is_secondary || is_primary(&admin).await
+        })
+        .await;
     }
 
     /// Connects directly to this server's `admin` database, whatever its replica set state.
