@@ -3,11 +3,11 @@
 //!
 //! ```no_run
 //! # async fn f() {
-//! use tidings_tests::Cluster;
+//! use tidings_tests::ClusterBuilder;
 //!
-//! let mut cluster = Cluster::of(["a", "b", "c"]).start().await;
-//! let mut alice = cluster["b"].connect_as("alice").await;
-//! cluster["c"].kill9();
+//! let mut cluster = ClusterBuilder::with_nodes(["a", "b", "c"]).start().await;
+//! let mut alice = cluster["b"].connect_as_user("alice").await;
+//! cluster["c"].force_kill();
 //! # }
 //! ```
 
@@ -246,8 +246,8 @@ impl RunningCluster {
         }
     }
 
-    /// Sleeps until the nodes can be expected to agree on which node owns each rate-limit counter.
-    /// Ownership settles within a few gossip rounds of a membership change.
+    /// Sleeps through the second in which the owners of rate-limit counters send no sums after a
+    /// membership change (`REBALANCE_GRACE_MS`). The nodes must already be synced.
     pub async fn wait_for_rate_limit_owners(&self) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

@@ -2,10 +2,10 @@
 //!
 //! ```no_run
 //! # async fn f() {
-//! use tidings_tests::Node;
+//! use tidings_tests::NodeBuilder;
 //!
-//! let node = Node::new().config("limits.connections_per_minute_per_ip", 3).start().await;
-//! let alice = node.session("alice").await;
+//! let node = NodeBuilder::new().with_setting("limits.connections_per_minute_per_ip", 3).start().await;
+//! let alice = node.create_session("alice").await;
 //! # }
 //! ```
 
