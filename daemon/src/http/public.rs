@@ -79,7 +79,15 @@ pub(crate) async fn handle_request(
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (state, headers) = (&ctx.listener_state, request.headers());
-    let engine = match route_for_path(state, request.uri().path()) {
+    let path = request.uri().path();
+    let mut route = route_for_path(state, path);
+    if matches!(route, Route::NotFound) {
+        // The path may belong to a server that is just linking.
+        let servers = &state.node.local_node.linked_servers;
+        Box::pin(servers.wait_for_link_handshakes()).await;
+        route = route_for_path(state, path);
+    }
+    let engine = match route {
         Route::Health(probe) => return super::health::respond_to_probe(&state.node, probe),
         Route::NodeStarting => {
             let message = "this node has not joined its cluster yet";

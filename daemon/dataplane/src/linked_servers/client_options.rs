@@ -158,7 +158,8 @@ impl LinkedServers {
         })
     }
 
-    async fn wait_for_link_handshakes(&self) {
+    /// Waits up to a second for the servers that are just linking to be registered.
+    pub async fn wait_for_link_handshakes(&self) {
         let mut count = self.client_options.link_handshake_count.subscribe();
         let finished = async { drop(count.wait_for(|count| *count == 0).await) };
         let _ = tokio::time::timeout(LINK_HANDSHAKE_WAIT, finished).await;
