@@ -41,7 +41,8 @@ impl LatencyProbeOptions {
         Ok(fleet)
     }
 
-    /// Sends probes until `stop` is set, then waits up to `grace` for the pending acknowledgements.
+    /// Sends probes until `stop` is set and each client has sent one. Then waits up to `grace` for
+    /// the pending acknowledgements.
     pub(crate) fn send_probes_until_stopped(
         &self,
         fleet: &mut ClientFleet,
@@ -53,7 +54,10 @@ impl LatencyProbeOptions {
         let spread =
             (0..self.probes as u64).map(|index| start + interval * index / self.probes as u64);
         let mut due: Vec<u64> = spread.collect();
-        while !stop.load(Ordering::Relaxed) && fleet.disconnect_summary().is_none() {
+        let is_done = |due: &[u64]| {
+            stop.load(Ordering::Relaxed) && due.iter().all(|due| *due >= start + interval)
+        };
+        while !is_done(&due) && fleet.disconnect_summary().is_none() {
             let mut wait = STOP_POLL_INTERVAL;
             for (index, due) in due.iter_mut().enumerate() {
                 let Some(last_ack_at) = fleet

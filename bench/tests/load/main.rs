@@ -8,7 +8,7 @@ mod fake;
 mod tls;
 mod wire;
 
-use std::{net::SocketAddr, process::Command};
+use std::{net::SocketAddr, process::Command, time::Instant};
 
 use fake::{FakeServer, Fault};
 use serde_json::Value;
@@ -43,7 +43,7 @@ fn run_load_generator(
     let mut load_generator = Command::new(env!("CARGO_BIN_EXE_tidings-load"));
     // Connect one client at a time, so that the fault hits the first client.
     let concurrency = if more.contains(&"--retry") { 20 } else { 1 };
-    load_generator.args([command, "--path=/live/", "--clients=20", "--grace=0.5"]);
+    load_generator.args([command, "--path=/live/", "--clients=20"]);
     load_generator.arg(format!("--concurrency={concurrency}"));
     load_generator.args([
         r#"--auth={"userId":"u{n}"}"#,
@@ -71,8 +71,18 @@ fn run_load_generator(
     }
 }
 
+/// Runs `command` against a new fake server. The wait for missing events is short only if the fault
+/// withholds some, so that a slow machine cannot fail a complete run.
+fn run_with_fault(fault: Fault, command: &str, more: &[&str]) -> Result<Value, (Value, String)> {
+    let grace: &[&str] = match fault {
+        Fault::None | Fault::RejectProbes => &[],
+        _ => &["--grace=0.5"],
+    };
+    run_load_generator(FakeServer::start(fault), command, &[more, grace].concat())
+}
+
 fn run_emit_scenario(fault: Fault, more: &[&[&str]]) -> Result<Value, (Value, String)> {
-    run_load_generator(FakeServer::start(fault), "emit", &more.concat())
+    run_with_fault(fault, "emit", &more.concat())
 }
 
 #[test]
@@ -173,12 +183,13 @@ fn skipped_events_fail_run_without_conflated_flag() {
 
 #[test]
 fn run_fails_unless_probes_are_acked() {
-    let probes = &["--probes=4", "--probe-interval-ms=3"][..];
+    let probes = &["--probes=4", "--probe-interval-ms=50"][..];
+    let started_at = Instant::now();
     let report = run_emit_scenario(Fault::None, &[SINGLE_ROOM_ARGS, probes]).unwrap();
-    assert!(
-        matches!(report["probes"]["acks"].as_u64(), Some(4..=64)),
-        "{report}"
-    );
+    // Each probe is sent at least once, and at most once in each interval.
+    let intervals = started_at.elapsed().as_millis() / 50 + 1;
+    let acks = u128::from(report["probes"]["acks"].as_u64().unwrap());
+    assert!((4..=4 * intervals).contains(&acks), "{report}");
     assert!(report["ack_us"]["p50"].as_f64() > Some(0.0), "{report}");
     let (report, _) =
         run_emit_scenario(Fault::RejectProbes, &[SINGLE_ROOM_ARGS, probes]).unwrap_err();
@@ -195,8 +206,7 @@ fn rejected_client_fails_run_unless_retry_is_set() {
         error.contains("after 0 were ready") && error.contains("no room"),
         "{error}"
     );
-    let connect =
-        |fault, more: &[&str]| run_load_generator(FakeServer::start(fault), "connect", more);
+    let connect = |fault, more: &[&str]| run_with_fault(fault, "connect", more);
     let report = connect(Fault::None, &["--retry"]).unwrap();
     assert_eq!(
         (&report["ready"], &report["refused"]),
@@ -227,7 +237,7 @@ fn idle_scenario_measures_memory_and_verifies_flood() {
         "--flood-settle=0.02",
         "--undelivered=20",
     ];
-    let idle = |fault| run_load_generator(FakeServer::start(fault), "idle", &options);
+    let idle = |fault| run_with_fault(fault, "idle", &options);
     let report = idle(Fault::None).unwrap();
     assert!(report["empty_kib"].as_f64() > Some(100.0), "{report}");
     assert!(
