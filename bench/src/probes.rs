@@ -54,6 +54,7 @@ impl LatencyProbeOptions {
         let spread =
             (0..self.probes as u64).map(|index| start + interval * index / self.probes as u64);
         let mut due: Vec<u64> = spread.collect();
+        // A client's due time leaves the first interval once it has sent a probe.
         let is_done = |due: &[u64]| {
             stop.load(Ordering::Relaxed) && due.iter().all(|due| *due >= start + interval)
         };

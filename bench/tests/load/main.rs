@@ -71,8 +71,8 @@ fn run_load_generator(
     }
 }
 
-/// Runs `command` against a new fake server. The wait for missing events is short only if the fault
-/// withholds some, so that a slow machine cannot fail a complete run.
+/// Runs `command` against a new fake server. A server that sends everything gets the default
+/// wait for missing events, so that a slow machine cannot fail the run. Others get a short one.
 fn run_with_fault(fault: Fault, command: &str, more: &[&str]) -> Result<Value, (Value, String)> {
     let grace: &[&str] = match fault {
         Fault::None | Fault::RejectProbes => &[],
