@@ -197,7 +197,7 @@ impl ServerLink {
         let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .unwrap_or(Err(CloseReason::TimedOut(HANDSHAKE_TIMEOUT)));
-        let (mut ready, rest) = match handshake {
+        let (mut ready, mut rest) = match handshake {
             Ok(handshake) => handshake,
             Err(reason) => {
                 drop(handshake_guard);
@@ -215,7 +215,10 @@ impl ServerLink {
             id = &*ready.id,
             "linked server connected"
         );
-        let accepts_clients = ready.accepts_clients;
+        if ready.accepts_clients {
+            // Last, so that a `judge` in the same batch applies to the first client.
+            rest.push(LinkedServerRequest::StartAcceptingClients {});
+        }
         let options = std::mem::take(&mut ready.options);
         let idle_timeout =
             Duration::from_millis(ready.idle_timeout_ms).clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
@@ -223,10 +226,6 @@ impl ServerLink {
             .linked_servers
             .register(server_info_from_ready(ready));
         local_node.linked_servers.configure(&server, &options);
-        if accepts_clients {
-            commands::start_accepting_clients(&local_node, &server);
-        }
-        drop(handshake_guard);
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
         // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(wait_for_close_reason(
@@ -266,6 +265,7 @@ impl ServerLink {
             if handler.execute_batch(rest).await.is_break() {
                 return CloseReason::ServerLeft;
             }
+            drop(handshake_guard);
             loop {
                 let Some(Ok(message)) = incoming.next().await else {
                     return CloseReason::ConnectionEnded;

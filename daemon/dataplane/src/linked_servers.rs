@@ -8,6 +8,7 @@
 //! | `message` | messages between shards and linked servers |
 //! | `queue` | PURE: unsent and unacknowledged messages of one server |
 //! | `selector` | PURE: chooses a server for a client |
+//! | `linking` | delays clients whose server may be just linking |
 //! | `options` | PURE: the options that a server requests, and the operator's caps |
 //! | `client_options` | chooses the options for a new connection |
 //! | `replay` | PURE: rebuilds a lost server's messages for its successor |
@@ -18,6 +19,7 @@
 //! | `retained_data` | PURE: `socket.data` of disconnected clients that may recover |
 
 mod client_options;
+mod linking;
 pub mod message;
 pub mod options;
 mod queue;
@@ -39,7 +41,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::{
     connection_options::ConnectionOptions,
@@ -53,6 +55,7 @@ use options::OptionCaps;
 use queue::MessageQueue;
 use reports::PendingReports;
 use retained_data::RetainedSocketData;
+pub use selector::SERVER_ID_HEADER;
 use selector::ServerSelector;
 use subscriptions::RoomSubscriptions;
 use verdict::{ConnectVerdict, PendingConnectVerdicts};
@@ -140,6 +143,8 @@ pub struct LinkedServers {
     known_url_paths: RwLock<BTreeSet<Arc<str>>>,
     retained_socket_data: Mutex<RetainedSocketData>,
     client_options: ClientOptions,
+    /// Number of links that were sent `hello` and whose first batch has not been executed.
+    link_handshake_count: watch::Sender<usize>,
     pub(crate) subscriptions: RoomSubscriptions,
     /// Whether a server with `ServerInfo::delivers_events` has ever linked.
     has_delivering_server: AtomicBool,
@@ -319,6 +324,7 @@ impl LinkedServers {
             known_url_paths: RwLock::default(),
             retained_socket_data: Mutex::default(),
             client_options: ClientOptions::new(default_options, settings.option_caps),
+            link_handshake_count: watch::Sender::new(0),
             subscriptions: RoomSubscriptions::default(),
             has_delivering_server: AtomicBool::new(false),
             next_server_id: AtomicU64::new(1),

@@ -11,14 +11,14 @@ use crate::{
 };
 
 /// Returns the options for a new connection.
-pub(super) async fn for_handshake(
+pub(super) fn for_handshake(
     ctx: &PublicConnectionContext,
     handshake: &Handshake,
 ) -> Arc<ConnectionOptions> {
     let node = &ctx.listener_state.node;
     let servers = &node.linked_servers;
     match node.client_handler.has_linked_namespaces() {
-        true => servers.options_for_new_client(handshake).await,
+        true => servers.options_for_new_client(handshake),
         false => servers.default_options().clone(),
     }
 }

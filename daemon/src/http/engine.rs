@@ -128,6 +128,12 @@ impl EngineIoQuery {
     }
 }
 
+/// Returns whether a request would open a new Engine.IO connection.
+pub(super) fn is_handshake<B>(request: &Request<B>) -> bool {
+    let query = EngineIoQuery::parse(request.uri().query());
+    query.transport.is_some() && query.sid.is_none()
+}
+
 /// Handles a request to an Engine.IO path.
 pub(crate) async fn handle_request(
     ctx: &PublicConnectionContext,
@@ -234,7 +240,7 @@ async fn dispatch_request(
     }
     validate_handshake(client, &query, transport, Transport::Polling, &request)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, &request));
-    let options = client_options::for_handshake(ctx, &handshake).await;
+    let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
     let rate_limit_class = check_connection_limits(ctx, client)?;
     let (reply_tx, response) = oneshot::channel();
@@ -376,7 +382,7 @@ async fn accept_websocket<B>(
     }
     validate_handshake(client, &query, transport, actual_transport, request)?;
     let handshake = Arc::new(build_handshake(ctx, client, &query, request));
-    let options = client_options::for_handshake(ctx, &handshake).await;
+    let options = client_options::for_handshake(ctx, &handshake);
     check_transport_allowed(&options.transport, transport)?;
     let mut response =
         upgrade::build_handshake_response(request.headers()).ok_or(Rejection::BadRequest)?;

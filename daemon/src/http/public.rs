@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     handler::BoxFuture,
+    linked_servers::SERVER_ID_HEADER,
     node::{Node, NodePhase},
     rejection_log::{self, Cause},
 };
@@ -79,15 +80,8 @@ pub(crate) async fn handle_request(
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (state, headers) = (&ctx.listener_state, request.headers());
-    let path = request.uri().path();
-    let mut route = route_for_path(state, path);
-    if matches!(route, Route::NotFound) {
-        // The path may belong to a server that is just linking.
-        let servers = &state.node.local_node.linked_servers;
-        Box::pin(servers.wait_for_link_handshakes()).await;
-        route = route_for_path(state, path);
-    }
-    let engine = match route {
+    wait_for_linking_server(state, &request).await;
+    let engine = match route_for_path(state, request.uri().path()) {
         Route::Health(probe) => return super::health::respond_to_probe(&state.node, probe),
         Route::NodeStarting => {
             let message = "this node has not joined its cluster yet";
@@ -137,6 +131,7 @@ pub(crate) async fn handle_websocket_handshake(
     let Route::EngineIo { is_raw_engine_io } = route_for_path(state, request.uri().path()) else {
         return None;
     };
+    wait_for_linking_server(state, request).await;
     let (client, verdict) = check_origin(state, peer, headers);
     if !verdict.is_allowed() {
         return Some((engine::forbidden_response(request), None));
@@ -145,6 +140,21 @@ pub(crate) async fn handle_websocket_handshake(
         engine::handle_websocket_request(ctx, &client, is_raw_engine_io, request).await;
     verdict.add_cors_headers(response.headers_mut());
     Some((response, purpose))
+}
+
+/// Delays a handshake if its server may be just linking. The route, the admission check and the
+/// options all depend on that server.
+async fn wait_for_linking_server<B>(state: &PublicListenerState, request: &Request<B>) {
+    let servers = &state.node.linked_servers;
+    if servers.is_any_server_linking()
+        && state.node.client_handler.has_linked_namespaces()
+        && engine::is_handshake(request)
+    {
+        let server_id = request.headers().get(SERVER_ID_HEADER);
+        let server_id = server_id.and_then(|id| id.to_str().ok());
+        // Boxed because this future is large and rarely needed.
+        Box::pin(servers.wait_for_linking_server(server_id, request.uri().path())).await;
+    }
 }
 
 /// The handler that a path belongs to.

@@ -1,24 +1,17 @@
 //! Tests for linked Socket.IO servers, using the installed npm package.
 
+mod handshake;
 mod options;
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
-use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tidings_tests::{
     Certificate, ClientScript, DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, EnginePollingClient,
     EngineWsClient, NodeBuilder, RawHttpClient, RunningNode, RunningScript, cases, check_latency,
     eventually, node::API_KEY,
 };
-use tokio::{
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
-};
-use tokio_tungstenite::{
-    WebSocketStream,
-    tungstenite::{Message, client::IntoClientRequest},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Node config that hands the main namespace and the dynamic `/room-*` namespaces to linked
 /// Socket.IO servers. `/news` is served by the node alone.
@@ -107,55 +100,6 @@ async fn stop_client_and_read_counts(client: &mut RunningScript) -> (u64, u64, u
     let numbers: Vec<u64> = line.split(' ').filter_map(|it| it.parse().ok()).collect();
     assert_eq!(numbers[3], 1, "the socket id changed: {line}");
     (numbers[0], numbers[1], numbers[2])
-}
-
-/// Opens a link without the package, and reads the node's `hello`.
-async fn open_raw_link(node: &RunningNode) -> WebSocketStream<TcpStream> {
-    let url = format!("ws://{}/api/v1/link", node.private_address());
-    let mut request = url.into_client_request().expect("valid URL");
-    let key = format!("Bearer {API_KEY}").parse();
-    let key = key.expect("valid header value");
-    request.headers_mut().insert("authorization", key);
-    let stream = TcpStream::connect(node.private_address()).await;
-    let stream = stream.expect("the node listens");
-    let linked = tokio_tungstenite::client_async(request, stream).await;
-    let (mut link, _) = linked.expect("link handshake");
-    let hello = timeout(DEFAULT_TIMEOUT, link.next()).await;
-    assert!(matches!(hello, Ok(Some(Ok(_)))), "{hello:?}");
-    link
-}
-
-/// Sends `[{ ready: { protocol: 1, id: "a", [field]: value } }]` as MessagePack.
-async fn send_ready_message(link: &mut WebSocketStream<TcpStream>, field: &str, value: &str) {
-    let mut ready = b"\x91\x81\xa5ready\x83\xa8protocol\x01\xa2id\xa1a".to_vec();
-    for text in [field, value] {
-        ready.extend([0xd9, u8::try_from(text.len()).expect("a short string")]);
-        ready.extend(text.bytes());
-    }
-    let sent = link.send(Message::binary(ready)).await;
-    sent.expect("write to socket");
-}
-
-/// A server counts as linked once it has sent `ready`, so its first client may overtake that
-/// message.
-#[tokio::test]
-async fn client_waits_for_the_path_of_a_server_that_is_linking() {
-    let node = build_node_with_linked_namespaces().start().await;
-    // The node waits only a second, so repeat an attempt in which this test was held up.
-    eventually("an early client is accepted", async || {
-        let path = format!("/app-{}", fastrand::u64(..));
-        let mut link = open_raw_link(&node).await;
-        let target = format!("{path}/?EIO=4&transport=polling");
-        let (response, ()) =
-            tokio::join!(RawHttpClient::get(node.public_address(), &target), async {
-                sleep(EXPECT_NOTHING_DURATION).await;
-                send_ready_message(&mut link, "path", &path).await;
-            });
-        response.status == 200
-    })
-    .await;
-    let unknown = RawHttpClient::get(node.public_address(), "/other/?EIO=4&transport=polling");
-    assert_eq!(unknown.await.status, 404);
 }
 
 #[tokio::test]
@@ -753,39 +697,4 @@ async fn joins_and_disconnects_via_api_reach_linked_server() {
     node.api_request("POST", &path, json!({})).await;
     one.wait_for_line("disconnect ann server namespace disconnect")
         .await;
-}
-
-#[tokio::test]
-async fn server_name_cannot_inject_log_lines() {
-    const LOG_INJECTING_SERVER_NAME: &str =
-        "x\n2026-01-01T00:00:00Z  INFO tidings::audit: an admin acted\u{2028}y";
-    for format in ["text", "json"] {
-        let node = build_node_with_linked_namespaces()
-            .with_setting("log.format", format)
-            .start()
-            .await;
-        let mut link = open_raw_link(&node).await;
-        send_ready_message(&mut link, "name", LOG_INJECTING_SERVER_NAME).await;
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while !node.log_output().contains("linked server connected") && Instant::now() < deadline {
-            sleep(Duration::from_millis(20)).await;
-        }
-        let log = node.log_output();
-        assert!(log.contains("an admin acted"), "{log}");
-        assert!(!log.contains(['\u{2028}', '\r']), "{log}");
-        assert!(
-            !log.lines().any(|line| line.starts_with("2026-01-01T00")),
-            "{log}"
-        );
-        if format == "json" {
-            let name = |line: &str| {
-                let line: Value = serde_json::from_str(line).expect("each line is JSON");
-                line["fields"]["backend"].as_str().map(str::to_owned)
-            };
-            assert_eq!(
-                log.lines().find_map(name).as_deref(),
-                Some(LOG_INJECTING_SERVER_NAME)
-            );
-        }
-    }
 }

@@ -400,7 +400,7 @@ impl<H: LinkThread> RequestHandler<H> {
 }
 
 /// Starts assigning clients to a server, and warns if the configuration gives it none.
-pub(super) fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
+fn start_accepting_clients(node: &LocalNode, server: &LinkedServer) {
     node.linked_servers.mark_accepting_clients(server);
     if !node.client_handler.has_linked_namespaces() {
         tracing::warn!(

@@ -9,8 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::watch;
-
 use super::{
     LinkedServer, LinkedServers,
     options::{OptionCaps, OptionLimits, RequestedOptions},
@@ -28,9 +26,6 @@ const MAX_REMEMBERED_APPLICATIONS: usize = 64;
 /// Time for which a lost server's options apply to clients that find no server.
 const REMEMBERED_OPTIONS_TTL: Duration = Duration::from_secs(10 * 60);
 
-/// Maximum time that a client waits for a server that is just linking.
-const LINK_HANDSHAKE_WAIT: Duration = Duration::from_secs(1);
-
 /// The node-wide state for choosing options.
 pub(super) struct ClientOptions {
     /// The node's own settings.
@@ -40,17 +35,6 @@ pub(super) struct ClientOptions {
     has_overrides: AtomicBool,
     /// Stand-ins for the last lost server of each application, most recent first.
     remembered_servers: Mutex<VecDeque<Arc<LinkedServer>>>,
-    /// Number of links between `hello` and `ready`.
-    link_handshake_count: watch::Sender<usize>,
-}
-
-/// Marks a link's handshake as in progress until it is dropped.
-pub(crate) struct LinkHandshakeGuard<'a>(&'a watch::Sender<usize>);
-
-impl Drop for LinkHandshakeGuard<'_> {
-    fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
-    }
 }
 
 impl ClientOptions {
@@ -60,7 +44,6 @@ impl ClientOptions {
             defaults,
             has_overrides: AtomicBool::new(false),
             remembered_servers: Mutex::default(),
-            link_handshake_count: watch::Sender::new(0),
         }
     }
 
@@ -117,32 +100,23 @@ impl LinkedServers {
         *write(&server.client_options) = options;
     }
 
-    /// Makes clients without a server wait until the guard is dropped. A server forwards clients as
-    /// soon as it has sent `ready`, and their requests may overtake that message.
-    pub(crate) fn begin_link_handshake(&self) -> LinkHandshakeGuard<'_> {
-        let count = &self.client_options.link_handshake_count;
-        count.send_modify(|count| *count += 1);
-        LinkHandshakeGuard(count)
-    }
-
     /// Returns the options for a client that is connecting.
-    pub async fn options_for_new_client(&self, handshake: &Handshake) -> Arc<ConnectionOptions> {
+    pub fn options_for_new_client(&self, handshake: &Handshake) -> Arc<ConnectionOptions> {
         self.select_options(ServerSelector::from_handshake(handshake))
-            .await
     }
 
-    async fn select_options(&self, selector: ServerSelector<'_>) -> Arc<ConnectionOptions> {
+    fn select_options(&self, selector: ServerSelector<'_>) -> Arc<ConnectionOptions> {
         let state = &self.client_options;
-        let is_linking = *state.link_handshake_count.borrow() > 0;
-        if is_linking && self.select_server(selector).is_none() {
-            // Boxed because this future is large and rarely needed.
-            Box::pin(self.wait_for_link_handshakes()).await;
-        }
         if !self.has_option_overrides() {
             return state.defaults.clone();
         }
         let remembered = || selector.choose_server(&state.remembered_servers()).cloned();
-        let server = self.select_server(selector).or_else(remembered);
+        // A server may forward the clients of its own port before it accepts clients.
+        let named = || selector.named_server(&self.connected_servers()).cloned();
+        let server = self
+            .select_server(selector)
+            .or_else(named)
+            .or_else(remembered);
         let options = server.and_then(|server| server.client_options());
         options.unwrap_or_else(|| state.defaults.clone())
     }
@@ -157,35 +131,14 @@ impl LinkedServers {
             longest.max(time(&options))
         })
     }
-
-    /// Waits up to a second for the servers that are just linking to be registered.
-    pub async fn wait_for_link_handshakes(&self) {
-        let mut count = self.client_options.link_handshake_count.subscribe();
-        let finished = async { drop(count.wait_for(|count| *count == 0).await) };
-        let _ = tokio::time::timeout(LINK_HANDSHAKE_WAIT, finished).await;
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
     use serde_json::json;
 
     use super::*;
-    use crate::linked_servers::{
-        LinkSettings, ServerInfo,
-        options::tests::{TEST_CAPS, test_defaults},
-    };
-
-    fn test_registry() -> LinkedServers {
-        let settings = LinkSettings {
-            wait_for_server_timeout: Duration::from_secs(10),
-            max_queue_bytes: 1000,
-            max_events_per_second: 0,
-            option_caps: TEST_CAPS,
-        };
-        LinkedServers::new(settings, Arc::new(test_defaults()))
-    }
+    use crate::linked_servers::{ServerInfo, options::tests::test_registry};
 
     fn link_server(servers: &LinkedServers, max_payload: u64) -> Arc<LinkedServer> {
         let server = servers.register(ServerInfo::default());
@@ -195,31 +148,20 @@ mod tests {
         server
     }
 
-    async fn max_payload_of_new_client(servers: &LinkedServers) -> usize {
+    fn max_payload_of_new_client(servers: &LinkedServers) -> usize {
         let options = servers.select_options(ServerSelector::default());
-        options.await.transport.max_payload_bytes
+        options.transport.max_payload_bytes
     }
 
-    #[tokio::test]
-    async fn client_waits_for_a_server_that_is_linking() {
-        let servers = test_registry();
-        let guard = servers.begin_link_handshake();
-        let mut client = Box::pin(max_payload_of_new_client(&servers));
-        assert_eq!((&mut client).now_or_never(), None);
-        link_server(&servers, 3000);
-        drop(guard);
-        assert_eq!(client.await, 3000);
-    }
-
-    #[tokio::test]
-    async fn last_options_apply_until_the_next_server_links() {
+    #[test]
+    fn last_options_apply_until_the_next_server_links() {
         let servers = test_registry();
         servers.mark_lost(&link_server(&servers, 3000));
         servers.mark_lost(&link_server(&servers, 4000));
         // A process that only emits has no say.
         servers.mark_lost(&servers.register(ServerInfo::default()));
-        assert_eq!(max_payload_of_new_client(&servers).await, 4000);
+        assert_eq!(max_payload_of_new_client(&servers), 4000);
         link_server(&servers, 1000);
-        assert_eq!(max_payload_of_new_client(&servers).await, 1000);
+        assert_eq!(max_payload_of_new_client(&servers), 1000);
     }
 }

@@ -176,7 +176,10 @@ pub(crate) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::connection_options::AllowedTransports;
+    use crate::{
+        connection_options::AllowedTransports,
+        linked_servers::{LinkSettings, LinkedServers},
+    };
 
     pub(crate) const TEST_CAPS: OptionCaps = OptionCaps {
         max_payload_bytes: 5000,
@@ -215,6 +218,16 @@ pub(crate) mod tests {
         let requested: RequestedOptions = serde_json::from_value(requested).unwrap();
         let defaults = test_defaults();
         requested.resolve(&defaults, &OptionLimits::new(caps, &defaults))
+    }
+
+    pub(crate) fn test_registry() -> LinkedServers {
+        let settings = LinkSettings {
+            wait_for_server_timeout: Duration::from_secs(10),
+            max_queue_bytes: 1000,
+            max_events_per_second: 0,
+            option_caps: TEST_CAPS,
+        };
+        LinkedServers::new(settings, test_defaults().into())
     }
 
     #[test]

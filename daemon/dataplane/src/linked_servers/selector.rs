@@ -6,7 +6,7 @@ use super::{LinkedServer, ServerInfo};
 use crate::handler::Handshake;
 
 /// Header with the id of the server whose own port received the request.
-const SERVER_ID_HEADER: &str = "tidings-server";
+pub const SERVER_ID_HEADER: &str = "tidings-server";
 
 /// Header with the application name of the linked server whose own port received the request.
 const APPLICATION_NAME_HEADER: &str = "tidings-application";
@@ -80,6 +80,16 @@ impl<'a> ServerSelector<'a> {
         }
     }
 
+    /// Returns the server whose port the client connected to, if it is among `servers`.
+    pub(super) fn named_server<'b>(
+        &self,
+        servers: &'b [Arc<LinkedServer>],
+    ) -> Option<&'b Arc<LinkedServer>> {
+        let id = self.server_id?;
+        let named = servers.iter().filter(|it| *it.info.id == *id);
+        named.min_by_key(|it| it.client_count())
+    }
+
     /// Returns the best match among `servers`; ties go to the one with the fewest clients.
     pub(super) fn choose_server<'b>(
         &self,
@@ -89,9 +99,7 @@ impl<'a> ServerSelector<'a> {
             let candidates = servers.iter().filter(|it| is_candidate(it));
             candidates.min_by_key(|it| it.client_count())
         };
-        let named = self
-            .server_id
-            .and_then(|id| fewest(&|it| *it.info.id == *id));
+        let named = self.named_server(servers);
         if named.is_some() {
             return named;
         }
