@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use percent_encoding::percent_decode_str;
+
 use super::{LinkedServer, ServerInfo};
 use crate::handler::Handshake;
 
@@ -52,6 +54,8 @@ pub(crate) struct ServerSelector<'a> {
     server_id: Option<&'a str>,
     /// Application that the server must belong to.
     application_name: Option<&'a str>,
+    /// Whether `application_name` is from a header, in which it may be percent-encoded.
+    is_name_from_header: bool,
     /// URL path of the client's request.
     url_path: Option<&'a str>,
 }
@@ -65,6 +69,7 @@ impl<'a> ServerSelector<'a> {
             server_id,
             application_name: server_id
                 .map(|_| header_value(handshake, APPLICATION_NAME_HEADER).unwrap_or_default()),
+            is_name_from_header: true,
             url_path: url.and_then(|url| url.split('?').next()),
         }
     }
@@ -76,6 +81,7 @@ impl<'a> ServerSelector<'a> {
         let application = known.then_some(&*previous.info.application_name);
         Self {
             application_name: application.or(self.application_name),
+            is_name_from_header: self.is_name_from_header && !known,
             ..self
         }
     }
@@ -104,7 +110,10 @@ impl<'a> ServerSelector<'a> {
             return named;
         }
         if let Some(application) = self.application_name {
-            return fewest(&|it| *it.info.application_name == *application);
+            let of_application = |name: &str| fewest(&|it| *it.info.application_name == *name);
+            let decoded = percent_decode_str(application).decode_utf8().ok();
+            let decoded = decoded.filter(|_| self.is_name_from_header);
+            return of_application(application).or_else(|| of_application(&decoded?));
         }
         let path = self.url_path.map(trim_trailing_slash);
         let serves_path = |it: &LinkedServer| {
@@ -156,11 +165,15 @@ mod tests {
         let by = |server, application| ServerSelector {
             server_id: Some(server),
             application_name: Some(application),
+            is_name_from_header: true,
             url_path: Some("/socket.io/"),
         };
         let cases = [
             (by("support", "support/io"), Some("support")),
             (by("gone", "support/io"), Some("support 2")),
+            // As `identify` in `packaging/socket.io/src/proxy.ts` sends it.
+            (by("gone", "support%2Fio"), Some("support 2")),
+            (by("gone", "%FF"), None),
             (by("gone", "chat"), None),
         ];
         for (selector, expected) in cases {
@@ -170,6 +183,11 @@ mod tests {
                 "{selector:?}"
             );
         }
+        let lost = test_server("lost", "support%2Fio", "");
+        assert_eq!(
+            chosen_server_id(&servers, by("lost", "").for_failover_from(&lost)),
+            None
+        );
         let successor = by("game", "").for_failover_from(&servers[1]);
         assert_eq!(
             chosen_server_id(&servers[1..], successor),
