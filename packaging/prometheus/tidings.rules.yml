@@ -85,8 +85,8 @@ groups:
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}"
-          action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
+          summary: "The certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}"
+          action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
       - alert: TidingsNoCertificate
         expr: tidings_tls_certificate_expires_seconds == 0
         for: 15m
@@ -161,8 +161,8 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} clients of {{ $labels.instance }} are waiting, but no Socket.IO server is linked"
-          action: "Start the application, or check its log to see why it is not linked; see docs/moving.md."
+          summary: "{{ $value }} clients of {{ $labels.instance }} wait, and no Socket.IO server is linked"
+          action: "Start the application, or see in its log why it is not linked; docs/moving.md."
       - alert: TidingsHookDown
         expr: tidings_hook_up == 0
         for: 1m

@@ -64,8 +64,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "2 clients of a are waiting, but no Socket.IO server is linked"
-              action: "Start the application, or check its log to see why it is not linked; see docs/moving.md."
+              summary: "2 clients of a wait, and no Socket.IO server is linked"
+              action: "Start the application, or see in its log why it is not linked; docs/moving.md."
   - name: a hook that does not answer
     interval: 1m
     input_series:
@@ -261,8 +261,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "The certificate of a expires in 4d 22h 30m 0s"
-              action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
+              summary: "The certificate of a ends in 4d 22h 30m 0s"
+              action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
   - name: an expired certificate
     interval: 1m
     input_series:
@@ -275,7 +275,7 @@ tests:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
               summary: "The certificate of a has expired"
-              action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
+              action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
   - name: a new one-day certificate
     interval: 1m
     input_series:
