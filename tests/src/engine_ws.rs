@@ -12,10 +12,15 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::handshake::client::Request;
 use tokio_tungstenite::tungstenite::http::{HeaderName, HeaderValue};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::DEFAULT_TIMEOUT;
 use crate::raw_http::AsyncStream;
+
+/// Size of the read buffer. It is zeroed before each read, so the default of 128 KiB slows down
+/// tests with thousands of clients.
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// An Engine.IO connection over WebSocket.
 pub struct EngineWsClient {
@@ -86,9 +91,10 @@ impl EngineWsClient {
         headers: &[(String, String)],
     ) -> Result<EngineWsClient, UpgradeError> {
         let request = build_upgrade_request(host, path, query, headers);
+        let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
         match timeout(
             DEFAULT_TIMEOUT,
-            tokio_tungstenite::client_async(request, stream),
+            tokio_tungstenite::client_async_with_config(request, stream, Some(config)),
         )
         .await
         {

@@ -1,11 +1,47 @@
 //! Tests that no client is rejected when thousands connect at once, as after a restart.
+//!
+//! A client may wait behind all the others, for a time that depends on the machine. The clients
+//! therefore have no timeouts; the test fails if none of them makes progress.
 
+use std::collections::HashSet;
+
+use futures_util::{SinkExt, StreamExt};
 use serde_json::json;
-use tidings_tests::{NodeBuilder, SioClient};
-use tokio::task::JoinSet;
+use tidings_tests::{DEFAULT_TIMEOUT, NodeBuilder};
+use tokio::{net::TcpStream, sync::mpsc, task::JoinSet, time::timeout};
+use tokio_tungstenite::{
+    client_async_with_config,
+    tungstenite::{self, protocol::WebSocketConfig},
+};
 
 /// Number of clients, chosen to exceed the control plane's queue capacity.
 const CLIENT_COUNT: usize = 5000;
+
+/// Connects client `number`, and reports each packet except pings until the connection ends.
+async fn run_client(
+    address: &str,
+    number: usize,
+    packet_tx: &mpsc::UnboundedSender<(usize, String)>,
+) -> tungstenite::Result<()> {
+    let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
+    // The default buffers of all clients would take 640 MB.
+    let config = WebSocketConfig::default().read_buffer_size(1024);
+    let stream = TcpStream::connect(address).await?;
+    let (mut socket, _) = client_async_with_config(url, stream, Some(config)).await?;
+    while let Some(message) = socket.next().await {
+        let packet = message?.to_string();
+        if packet == "2" {
+            socket.send("3".into()).await?;
+            continue;
+        }
+        if packet.starts_with('0') {
+            let auth = json!({ "userId": format!("u{number}") });
+            socket.send(format!("40{auth}").into()).await?;
+        }
+        let _ = packet_tx.send((number, packet));
+    }
+    Ok(())
+}
 
 /// Checks that thousands of simultaneous connects all succeed, although each has to wait for the
 /// client's recovery state to be persisted.
@@ -14,29 +50,40 @@ async fn all_simultaneous_connects_are_accepted() {
     let node = NodeBuilder::new()
         .with_setting("auth.mode", "none")
         // Connect speed depends on the machine and is not under test.
-        .with_setting("auth.connect_timeout", "60s")
+        .with_setting("auth.connect_timeout", "1h")
         .start()
         .await;
-    let mut connecting = JoinSet::new();
+    let (packet_tx, mut packet_rx) = mpsc::unbounded_channel();
+    let mut clients = JoinSet::new();
     for number in 0..CLIENT_COUNT {
-        let connector = node
-            .client_builder()
-            .auth(json!({"userId": format!("u{number}")}));
-        connecting.spawn(async move { connector.connect().await });
+        let (address, packet_tx) = (node.public_address().to_owned(), packet_tx.clone());
+        clients.spawn(async move { run_client(&address, number, &packet_tx).await });
     }
-    let mut clients: Vec<SioClient> = Vec::new();
-    while let Some(result) = connecting.join_next().await {
-        clients.push(result.expect("no panic").unwrap_or_else(|failure| {
-            panic!(
-                "connect failed after {} clients: {failure:?}",
-                clients.len()
-            )
-        }));
-    }
-    assert!(clients.iter().all(|client| client.recovery_id().is_some()));
+    // Waits until every client has received a packet that starts with `start` and contains `part`.
+    let mut expect_at_all_clients = async |start: &str, part: &str| {
+        let mut waiting: HashSet<usize> = (0..CLIENT_COUNT).collect();
+        while !waiting.is_empty() {
+            let received = tokio::select! {
+                received = timeout(DEFAULT_TIMEOUT, packet_rx.recv()) => received,
+                result = clients.join_next() => panic!("a client was disconnected: {result:?}"),
+            };
+            let Ok(Some((number, packet))) = received else {
+                panic!(
+                    "no progress, and {} clients still wait for {part}",
+                    waiting.len()
+                );
+            };
+            if !packet.starts_with('0') {
+                assert!(
+                    packet.starts_with(start) && packet.contains(part),
+                    "expected {part}, got {packet}"
+                );
+                assert!(waiting.remove(&number), "received twice: {packet}");
+            }
+        }
+    };
+    expect_at_all_clients("40", r#""pid":"#).await;
     node.emit(json!({"broadcast": true, "event": "welcome"}))
         .await;
-    for client in &mut clients {
-        client.expect_event("welcome").await;
-    }
+    expect_at_all_clients("42", r#"["welcome""#).await;
 }
