@@ -1,5 +1,7 @@
 //! Tests of a link's first messages, and of clients that overtake them.
 
+use std::time::{Duration, Instant};
+
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
 use tidings_tests::{
@@ -16,6 +18,9 @@ use tokio_tungstenite::{
 };
 
 use super::build_node_with_linked_namespaces;
+
+/// Maximum time that a node delays a client for a server that is linking.
+const LINK_HANDSHAKE_WAIT: Duration = Duration::from_secs(1);
 
 type RawLink = WebSocketStream<TcpStream>;
 
@@ -101,7 +106,6 @@ async fn check_early_clients(
     for transport in ["polling", "websocket"] {
         for is_known_path in [false, true] {
             let case = format!("{expected:?} with {transport}, known path: {is_known_path}");
-            // The node waits only a second, so repeat an attempt in which this test was held up.
             eventually(&case, async || {
                 let _other_application = link_server(&node, "/other").await;
                 let path = format!("/app-{}", fastrand::u64(..));
@@ -119,10 +123,16 @@ async fn check_early_clients(
                     serve(&mut link, &path).await;
                     std::future::pending().await
                 };
-                tokio::select! {
-                    result = connect(&node, &path, transport) => result == expected,
+                let started_at = Instant::now();
+                let result = tokio::select! {
+                    result = connect(&node, &path, transport) => result,
                     never = server => never,
+                };
+                // Repeat only an attempt that was held up for longer than the node waits.
+                if started_at.elapsed() < LINK_HANDSHAKE_WAIT {
+                    assert_eq!(result, expected, "{case}");
                 }
+                result == expected
             })
             .await;
         }
