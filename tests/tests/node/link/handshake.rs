@@ -161,7 +161,7 @@ async fn early_client_gets_the_rejection_of_its_own_server() {
     check_early_clients(serve, Err(418)).await;
 }
 
-/// The package forwards the clients of its own port also before it has sent `take`.
+/// The npm package proxies clients from its own port even before it has sent `take`.
 #[tokio::test]
 async fn early_proxied_client_gets_the_options_of_the_server_that_it_names() {
     let node = build_node_with_linked_namespaces().start().await;
@@ -181,13 +181,18 @@ async fn early_proxied_client_gets_the_options_of_the_server_that_it_names() {
                     &headers,
                     b"",
                 );
+                let started_at = Instant::now();
                 let (response, ()) = tokio::join!(client, async {
                     sleep(EXPECT_NOTHING_DURATION).await;
                     let mut ready = ready_message(&id, 12_345);
                     ready["ready"]["takes"] = takes.into();
                     send_messages(&mut link, json!([ready])).await;
                 });
-                String::from_utf8_lossy(&response.body).contains(r#""pingInterval":12345"#)
+                let body = String::from_utf8_lossy(&response.body);
+                let has_options = body.contains(r#""pingInterval":12345"#);
+                let was_held_up = started_at.elapsed() >= LINK_HANDSHAKE_WAIT;
+                assert!(has_options || was_held_up, "takes: {takes}: {body}");
+                has_options
             },
         )
         .await;
