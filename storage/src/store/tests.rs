@@ -115,12 +115,12 @@ async fn cancelled_write_is_still_applied() {
 #[tokio::test]
 async fn stalled_thread_fails_calls_until_it_resumes() {
     let (_dir, store) = open_temp_store();
+    let started = Instant::now();
     let release = block_storage_thread(&store).await;
     let queued = tokio::spawn({
         let store = store.clone();
         async move { store.get_metadata("k").await }
     });
-    let started = Instant::now();
     assert_eq!(queued.await.unwrap(), Err(StoreError::Stalled));
     let waited = started.elapsed();
     assert!(
@@ -142,8 +142,8 @@ async fn stalled_thread_fails_calls_until_it_resumes() {
 #[tokio::test]
 async fn stall_with_healthy_disk_needs_restart() {
     let (_dir, store) = open_temp_store();
-    let release = block_storage_thread(&store).await;
     let begun = Instant::now();
+    let release = block_storage_thread(&store).await;
     store.wait_until_restart_needed().await;
     let took = begun.elapsed();
     assert!(

@@ -444,25 +444,18 @@ mod websockets {
             slow.push(open_proxied_websocket(&nodes["a"], &nodes["b"]).await);
         }
         let filler = "x".repeat(100_000);
-        let emitting = async {
-            for n in 0..EMIT_COUNT {
-                let emit = json!({"broadcast": true, "event": "e", "args": [n, filler]});
-                nodes["a"].emit(emit).await;
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let reading = async {
-            for n in 0..EMIT_COUNT {
-                let packet = reader.recv_text_skipping_pings().await;
-                let expected_prefix = format!(r#"42["e",{n},"#);
-                assert!(
-                    packet.starts_with(&expected_prefix),
-                    "expected {expected_prefix}, got {}",
-                    &packet[..20]
-                );
-            }
-        };
-        tokio::join!(emitting, reading);
+        // Each emit waits for the reader, whose own outbox would overflow if the proxy fell behind.
+        for n in 0..EMIT_COUNT {
+            let emit = json!({"broadcast": true, "event": "e", "args": [n, filler]});
+            nodes["a"].emit(emit).await;
+            let packet = reader.recv_text_skipping_pings().await;
+            let expected_prefix = format!(r#"42["e",{n},"#);
+            assert!(
+                packet.starts_with(&expected_prefix),
+                "expected {expected_prefix}, got {}",
+                &packet[..20]
+            );
+        }
         eventually("the slow readers are disconnected", async || {
             local_socket_count(&nodes["a"]).await == 1
         })

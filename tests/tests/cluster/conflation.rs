@@ -28,9 +28,12 @@ async fn subscribe_to_prices(client: &mut SioClient) {
     client.subscribe("prices", json!({"item": "x"})).await;
 }
 
-/// Collects values until the client stays silent.
-async fn collect_values_until_silent(client: &mut SioClient) -> Vec<Value> {
+/// Collects values until `awaited` has arrived, and then until the client stays silent.
+async fn collect_values_until_silent(client: &mut SioClient, awaited: u64) -> Vec<Value> {
     let mut received_values = Vec::new();
+    while received_values.last() != Some(&json!(awaited)) {
+        received_values.push(client.next_event().await.args[0].clone());
+    }
     while let Ok(event) =
         tokio::time::timeout(3 * EXPECT_NOTHING_DURATION, client.next_event()).await
     {
@@ -48,7 +51,7 @@ mod first_subscriber {
         emit_price(&cluster, "a", 1).await;
         let mut bob = cluster["b"].connect_as_user("bob").await;
         subscribe_to_prices(&mut bob).await;
-        assert_eq!(collect_values_until_silent(&mut bob).await, [1]);
+        assert_eq!(collect_values_until_silent(&mut bob, 1).await, [1]);
     }
 
     /// Uses a value that is nested more deeply than clients are allowed to send.
@@ -80,7 +83,7 @@ mod first_subscriber {
         for (node, user) in [("a", "alice"), ("b", "bob")] {
             let mut client = cluster[node].connect_as_user(user).await;
             subscribe_to_prices(&mut client).await;
-            let values = collect_values_until_silent(&mut client).await;
+            let values = collect_values_until_silent(&mut client, 2).await;
             assert_eq!(values.last(), Some(&json!(2)), "{node}: {values:?}");
             assert!(
                 values.is_sorted_by_key(|value| value.as_u64()),
@@ -102,7 +105,7 @@ mod later_subscriber {
         assert_eq!(bob.expect_event("price").await.args[0], 1);
         let mut carol = cluster["b"].connect_as_user("carol").await;
         subscribe_to_prices(&mut carol).await;
-        assert_eq!(collect_values_until_silent(&mut carol).await, [1]);
+        assert_eq!(collect_values_until_silent(&mut carol, 1).await, [1]);
     }
 }
 

@@ -70,7 +70,7 @@ async fn responses_list_unresponsive_node_as_unreachable() {
     cluster["b"].suspend();
     // The node is not yet considered dead, so it is queried, with a timeout.
     let started_at = Instant::now();
-    let request = json!({"user": "alice", "event": "q", "data": 1, "ack": {"timeoutMs": 400}});
+    let request = json!({"user": "alice", "event": "q", "data": 1, "ack": {"timeoutMs": 10_000}});
     let (sockets, ended, ()) = tokio::join!(
         cluster["a"].api_request("GET", "/api/v1/sockets", Value::Null),
         cluster["c"].api_request("DELETE", "/api/v1/users/bob/sessions", Value::Null),

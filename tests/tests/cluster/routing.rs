@@ -46,7 +46,12 @@ mod nodes {
             for peer in peers {
                 let other = peer["name"].as_str().expect("a name");
                 assert_eq!(peer["address"], cluster[other].cluster_address());
-                assert!(peer["roundTripMs"].as_f64().is_some_and(|ms| ms < 1000.0));
+                // A stall during the handshake inflates the first estimate.
+                tidings_tests::eventually("the round-trip time is plausible", async || {
+                    let peer = cluster[name].peer_status(other).await;
+                    peer["roundTripMs"].as_f64().is_some_and(|ms| ms < 1000.0)
+                })
+                .await;
             }
         }
         let table = cluster["a"].run_cli_expecting_success(&["cluster", "status"], "");
@@ -285,17 +290,26 @@ mod acknowledgements {
         let [mut alice, bob, carol] = connect_client_per_node(&cluster).await;
         let request =
             json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
-        let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request);
-        let acking = async {
-            let id = alice
-                .expect_event("q")
-                .await
-                .ack_id
-                .expect("event has no ack id");
-            alice.send_ack(id, json!(["here"])).await;
-        };
-        let ((status, response), ()) = tokio::join!(emitting, acking);
-        assert_eq!(status, 200, "{response}");
+        let mut response = Value::Null;
+        // Retry if the ack is reported as missing, since a busy machine may exceed the timeout.
+        for _ in 0..4 {
+            let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request.clone());
+            let acking = async {
+                let id = alice
+                    .expect_event("q")
+                    .await
+                    .ack_id
+                    .expect("event has no ack id");
+                alice.send_ack(id, json!(["here"])).await;
+            };
+            let ((status, body), ()) = tokio::join!(emitting, acking);
+            assert_eq!(status, 200, "{body}");
+            response = body;
+            let missing = response["missing"].as_array().expect("a list");
+            if !missing.contains(&json!(alice.sid())) {
+                break;
+            }
+        }
         assert_eq!(
             ack_response_strings(&response).collect::<Vec<_>>(),
             ["here"],

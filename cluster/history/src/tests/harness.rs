@@ -37,6 +37,8 @@ pub(super) struct MemoryStore {
     contents: Mutex<StoreContents>,
     pub(super) should_fail_writes: AtomicBool,
     pub(super) write_delay_us: AtomicU64,
+    /// Writes wait while a test holds this lock.
+    pub(super) write_gate: tokio::sync::Mutex<()>,
     pub(super) row_write_count: AtomicU64,
 }
 
@@ -45,6 +47,7 @@ impl MemoryStore {
         &self,
         write: impl FnOnce(&mut StoreContents) + Send,
     ) -> Result<(), HistoryStoreError> {
+        drop(self.write_gate.lock().await);
         let delay = self.write_delay_us.load(Relaxed);
         if delay > 0 {
             tokio::time::sleep(Duration::from_micros(delay)).await;

@@ -178,6 +178,8 @@ async fn writes_are_batched_while_disk_is_busy() {
     let node = host.start(None);
     node.emit("a:u1", "0").await;
     let before = host.disk.row_write_count.load(Relaxed);
+    // Keep the disk busy for as long as submitting takes.
+    let busy_disk = host.disk.write_gate.lock().await;
     let mut submitted = Vec::new();
     for id in 0..500 {
         let id = bytes_from_str(&format!("id{id}"));
@@ -187,6 +189,7 @@ async fn writes_are_batched_while_disk_is_busy() {
                 .await,
         );
     }
+    drop(busy_disk);
     let mut last = None;
     for response in submitted {
         let receipt = response.await.unwrap().unwrap();
