@@ -71,12 +71,18 @@ fn run_load_generator(
     }
 }
 
-/// Runs `command` against a new fake server. A server that sends everything gets the default
-/// wait for missing events, so that a slow machine cannot fail the run. Others get a short one.
+/// Runs `command` against a new fake server. Only a run that waits for something that never
+/// arrives gets a short grace period. Others keep the default, so that a slow machine cannot change
+/// their result.
 fn run_with_fault(fault: Fault, command: &str, more: &[&str]) -> Result<Value, (Value, String)> {
     let grace: &[&str] = match fault {
-        Fault::None | Fault::RejectProbes => &[],
-        _ => &["--grace=0.5"],
+        // A conflated run ends when events stop arriving, however many are missing.
+        _ if more.contains(&"--conflated") => &[],
+        Fault::DropEvent
+        | Fault::StopDelivering
+        | Fault::DeliverOnlyNewest
+        | Fault::IgnoreProbes => &["--grace=0.5"],
+        _ => &[],
     };
     run_load_generator(FakeServer::start(fault), command, &[more, grace].concat())
 }

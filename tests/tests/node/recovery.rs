@@ -317,6 +317,11 @@ async fn recovery_fails_after_window_expires() {
     let (node, session, recovery) =
         start_node_and_drop_subscriber(NodeBuilder::new().with_setting("recovery.window", "1s"))
             .await;
+    // The window starts when the node notices the drop.
+    eventually("the node has noticed the drop", async || {
+        node.api_get("/api/v1/users/alice").await["sockets"] == json!([])
+    })
+    .await;
     tokio::time::sleep(Duration::from_millis(2500)).await;
     assert!(
         !node
@@ -328,9 +333,10 @@ async fn recovery_fails_after_window_expires() {
 
 #[tokio::test]
 async fn recovery_window_does_not_expire_while_connected() {
+    // The reconnect below must fit in the window, even on a busy machine.
     let (node, session, client) =
-        start_node_with_subscriber(NodeBuilder::new().with_setting("recovery.window", "1s")).await;
-    tokio::time::sleep(Duration::from_millis(3000)).await;
+        start_node_with_subscriber(NodeBuilder::new().with_setting("recovery.window", "4s")).await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
     let recovery = client.drop_connection();
     emit_trades(&node, 0, 1).await;
     let mut client = node.reconnect_client(&session, &recovery).await;

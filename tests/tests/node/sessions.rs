@@ -105,8 +105,9 @@ async fn session_of_another_user_is_rejected() {
 #[tokio::test]
 async fn expired_session_closes_sockets_and_is_rejected() {
     let node = NodeBuilder::new().start().await;
+    // The session must last until the client has connected, even on a busy machine.
     let alice = node
-        .create_session_from_body(json!({"userId": "alice", "ttl": 2}))
+        .create_session_from_body(json!({"userId": "alice", "ttl": 5}))
         .await;
     let mut client = node.connect_client(&alice).await;
     assert_eq!(

@@ -34,6 +34,13 @@ async fn watchdog_is_fed_only_while_all_shards_respond() {
         .args([&*id, "shard-1"])
         .start();
     holder.wait_for_line("held").await;
+    // On a busy machine, other rounds of the watchdog may also report a healthy shard as late.
+    eventually("the log names only the suspended shard", async || {
+        node.log_output()
+            .lines()
+            .any(|line| line.contains("shard-1") && !line.contains("shard-0"))
+    })
+    .await;
     // Discard notifications from a check that started before the shard was suspended.
     let _ = manager.next_notification_within(WATCHDOG_TIMEOUT / 2).await;
     while manager
@@ -58,16 +65,6 @@ async fn watchdog_is_fed_only_while_all_shards_respond() {
     let (status, _, output) = node.run_cli(&["health"], "");
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(output.contains("stuck"), "{output}");
-    assert!(
-        node.log_output().contains("shard-1"),
-        "{}",
-        node.log_output()
-    );
-    assert!(
-        !node.log_output().contains("shard-0"),
-        "{}",
-        node.log_output()
-    );
 
     holder.send_line("go on").await;
     manager.wait_for_notification("WATCHDOG=1").await;

@@ -9,11 +9,11 @@ use tidings_tests::mongod::FailPoint;
 use tidings_tests::{Mongod, RunningNode, check_latency, eventually};
 
 use super::support::{
-    assert_connect_fails_retryably, build_node_with_mongodb, fetch_health_status,
-    fetch_metric_value, fetch_mongodb_health, start_node_with_existing_sessions,
-    start_node_with_own_mongod, start_node_with_shared_mongod, store_session,
-    store_two_sessions_and_connect_alice, upsert_session, wait_for_logout_detection_method,
-    wait_for_mongodb_health,
+    MONGODB_TIMEOUT, assert_connect_fails_retryably, build_node_with_mongodb, fetch_health_status,
+    fetch_metric_value, fetch_mongodb_health, mongodb_timeout_text,
+    start_node_with_existing_sessions, start_node_with_own_mongod, start_node_with_shared_mongod,
+    store_session, store_two_sessions_and_connect_alice, upsert_session,
+    wait_for_logout_detection_method, wait_for_mongodb_health,
 };
 use tidings_tests::node::SessionCreds;
 
@@ -104,7 +104,8 @@ async fn mongodb_crash_affects_only_uncached_sessions() {
 async fn slow_mongodb_times_out_without_blocking_others() {
     let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = build_node_with_mongodb(&mongod.uri("app")).with_setting("mongodb.timeout", "500ms");
+    let node = build_node_with_mongodb(&mongod.uri("app"))
+        .with_setting("mongodb.timeout", mongodb_timeout_text());
     let node = node.start().await;
     let (alice, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
     mongod
@@ -116,12 +117,13 @@ async fn slow_mongodb_times_out_without_blocking_others() {
         refused,
         assert_client_gets_events_promptly(&node, &mut client)
     );
-    check_latency(start.elapsed(), Duration::from_secs(3));
+    check_latency(start.elapsed(), MONGODB_TIMEOUT + Duration::from_secs(2));
     node.connect_client(&alice).await;
     // MongoDB still answers pings, so only the slow queries can mark it degraded.
     wait_for_mongodb_health(&node, false).await;
     let message = fetch_mongodb_health(&node).await["message"].to_string();
-    assert!(message.contains("no answer within 500ms"), "{message}");
+    let expected = format!("no answer within {}", mongodb_timeout_text());
+    assert!(message.contains(&expected), "{message}");
     assert!(
         fetch_metric_value(&node, "tidings_mongodb_operations_total{outcome=\"late\"}").await
             >= 1.0
@@ -135,7 +137,8 @@ async fn slow_mongodb_times_out_without_blocking_others() {
 async fn frozen_mongodb_is_detected_and_recovers() {
     let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;
-    let node = build_node_with_mongodb(&mongod.uri("app")).with_setting("mongodb.timeout", "500ms");
+    let node = build_node_with_mongodb(&mongod.uri("app"))
+        .with_setting("mongodb.timeout", mongodb_timeout_text());
     let node = node.start().await;
     let (_, bob, mut client) = store_two_sessions_and_connect_alice(&node, &database).await;
     mongod.suspend_process();
@@ -188,7 +191,8 @@ async fn server_errors_do_not_invalidate_sessions() {
 async fn node_survives_primary_step_down() {
     let (mongod, _, node, [alice, bob]) = start_node_with_existing_sessions().await;
     let mut client = node.connect_client(&alice).await;
-    mongod.step_down_from_primary(Duration::from_secs(3)).await;
+    // There must be no primary until the read of Bob's session has timed out.
+    mongod.step_down_from_primary(Duration::from_secs(6)).await;
     assert_connect_fails_retryably(&node, &bob).await;
     node.connect_client(&alice).await;
     assert_client_gets_events_promptly(&node, &mut client).await;

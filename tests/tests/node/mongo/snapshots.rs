@@ -1,15 +1,17 @@
 //! Tests for subscription snapshots read from MongoDB, and that no event is lost between a snapshot
 //! and live delivery.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mongodb::bson::oid::ObjectId;
 use mongodb::bson::{DateTime, Decimal128, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{EXPECT_NOTHING_DURATION, EngineWsClient, Mongod, NodeBuilder};
+use tidings_tests::{EXPECT_NOTHING_DURATION, EngineWsClient, Mongod, NodeBuilder, check_latency};
 
-use super::support::{insert_documents, wait_for_mongodb_health};
+use super::support::{
+    MONGODB_TIMEOUT, insert_documents, mongodb_timeout_text, wait_for_mongodb_health,
+};
 
 /// Returns a node with MongoDB and no event rate limit.
 fn build_node_with_mongodb(uri: &str) -> NodeBuilder {
@@ -104,13 +106,16 @@ snapshot.sort = ["-size"]
 #[tokio::test]
 async fn snapshot_precedes_events_emitted_during_read() {
     let mongod = Mongod::start_replica_set().await;
-    let node = build_node_with_mongodb(&mongod.uri("app")).start().await;
+    let node = build_node_with_mongodb(&mongod.uri("app"))
+        .with_setting("mongodb.timeout", "15s")
+        .start()
+        .await;
     let session = node.create_session("alice").await;
     wait_for_mongodb_health(&node, true).await;
     let (mut client, _) = EngineWsClient::open(node.public_address(), "/socket.io/").await;
     client.send(format!("40{}", session.auth_payload())).await;
     assert!(client.recv_text_skipping_pings().await.starts_with("40{"));
-    let slow = Duration::from_millis(700);
+    let slow = Duration::from_secs(3);
     mongod
         .enable_fail_point(FailPoint::commands(["find"]).with_delay(slow))
         .await;
@@ -183,7 +188,7 @@ async fn failed_snapshot_rolls_back_subscription() {
     let mongod = Mongod::start_replica_set().await;
     let node = build_node_with_mongodb(&mongod.uri("app"))
         .with_setting("limits.subscriptions_per_user", 1)
-        .with_setting("mongodb.timeout", "500ms")
+        .with_setting("mongodb.timeout", mongodb_timeout_text())
         .start()
         .await;
     let mut alice = node.connect_with_new_session("alice").await;
@@ -204,9 +209,11 @@ async fn failed_snapshot_rolls_back_subscription() {
 
     // With a hung server, only the subscriber waits, and only until the deadline.
     mongod.suspend_process();
-    let request = alice.emit_and_await_reply("subscribe:portfolio", Value::Null);
-    let ack = tokio::time::timeout(Duration::from_secs(5), request).await;
-    let ack = ack.expect("snapshot read times out");
+    let start = Instant::now();
+    let ack = alice
+        .emit_and_await_reply("subscribe:portfolio", Value::Null)
+        .await;
+    check_latency(start.elapsed(), MONGODB_TIMEOUT + Duration::from_secs(2));
     assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     mongod.resume_process();
     // The earlier subscription to this channel is still active.

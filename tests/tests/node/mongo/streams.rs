@@ -12,7 +12,8 @@ use tidings_tests::{
 };
 
 use super::support::{
-    fetch_health_status, fetch_mongodb_health, insert_documents, wait_for_mongodb_health,
+    fetch_health_status, fetch_mongodb_health, insert_documents, mongodb_timeout_text,
+    wait_for_mongodb_health,
 };
 
 const CHANGE_STREAMS_TOML: &str = r#"
@@ -35,7 +36,7 @@ room = "portfolio:{owner.id}"
 fn build_node_with_change_streams(uri: &str) -> NodeBuilder {
     NodeBuilder::new()
         .with_setting("mongodb.uri", uri)
-        .with_setting("mongodb.timeout", "1s")
+        .with_setting("mongodb.timeout", mongodb_timeout_text())
         .toml_tables(CHANGE_STREAMS_TOML)
 }
 

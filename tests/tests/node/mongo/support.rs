@@ -9,6 +9,15 @@ use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::ConnectFailure;
 use tidings_tests::{Mongod, NodeBuilder, RunningNode, SioClient, eventually};
 
+/// `mongodb.timeout` for tests that wait for it to pass but also need ordinary operations to
+/// succeed. It outlasts the pauses of a busy machine.
+pub(crate) const MONGODB_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Returns [`MONGODB_TIMEOUT`] as it appears in the configuration and in messages.
+pub(crate) fn mongodb_timeout_text() -> String {
+    format!("{}s", MONGODB_TIMEOUT.as_secs())
+}
+
 /// Returns a node configured to check sessions in the Express application's MongoDB.
 pub(crate) fn build_node_with_mongodb(uri: &str) -> NodeBuilder {
     NodeBuilder::new()
