@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tidings_tests::sio::DisconnectKind;
 use tidings_tests::{
     DEFAULT_TIMEOUT, EXPECT_NOTHING_DURATION, EnginePollingClient, EngineWsClient, NodeBuilder,
-    RawHttpClient, RunningNode,
+    RawHttpClient, RunningNode, eventually,
 };
 
 const SOCKET_IO_PATH: &str = "/socket.io/";
@@ -224,11 +224,15 @@ async fn ping_is_sent_ahead_of_queued_events() {
         .await;
     let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
     polling.send(&["40"]).await;
-    let joined = polling.poll().await;
-    assert!(joined.iter().any(|it| it.starts_with("40{")), "{joined:?}");
-    if joined.iter().any(|it| it == "2") {
-        polling.send(&["3"]).await;
-    }
+    // On a busy machine, pings can precede the reply to the CONNECT.
+    eventually("the client is connected", async || {
+        let packets = polling.poll().await;
+        if packets.iter().any(|it| it == "2") {
+            polling.send(&["3"]).await;
+        }
+        packets.iter().any(|it| it.starts_with("40{"))
+    })
+    .await;
     let emit = |n| json!({"broadcast": true, "event": "e", "args": [n]});
     let burst: Vec<Value> = (0..100).map(emit).collect();
     node.api_post("emit/batch", json!(burst)).await;
@@ -369,13 +373,16 @@ async fn keep_alive_outlasts_first_request_timeout() {
 async fn idle_connections_are_evicted_to_admit_active_clients() {
     const SILENT_CONNECTION_COUNT: usize = 4_500;
     let node = start_node_without_auth().await;
+    let start = Instant::now();
     let mut silent = Vec::new();
     for _ in 0..SILENT_CONNECTION_COUNT {
         let connected = tokio::net::TcpStream::connect(node.private_address()).await;
         silent.push(connected.expect("TCP connect"));
     }
+    // The first silent connections time out after 15 s, which would make room without eviction.
+    let until_first_timeout = Duration::from_secs(14).saturating_sub(start.elapsed());
     let health = tokio::time::timeout(
-        Duration::from_secs(5),
+        until_first_timeout.max(Duration::from_secs(5)),
         RawHttpClient::get(node.private_address(), "/health"),
     );
     assert_eq!(health.await.expect("receive response").status, 200);
@@ -402,7 +409,7 @@ async fn ack_ids_differ_across_restarts() {
             client.send(format!("43{ack_id}[\"this\"]")).await;
             ack_id.to_owned()
         };
-        let send_request = json!({"broadcast": true, "event": "ask", "ack": {"timeoutMs": 5000}});
+        let send_request = json!({"broadcast": true, "event": "ask", "ack": {"timeoutMs": 15000}});
         let (response, ack_id) = tokio::join!(
             node.api_request("POST", "/api/v1/emit", send_request),
             send_ack

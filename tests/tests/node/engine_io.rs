@@ -486,10 +486,21 @@ mod heartbeat {
     #[tokio::test]
     async fn missing_pong_ends_polling_session() {
         let server = start_server_with_short_timers().await;
-        let (polling, _) = EnginePollingClient::open(server.address(), ENGINE_IO_PATH).await;
-        assert_eq!(polling.poll().await, ["2"]);
-        tokio::time::sleep(PING_TIMEOUT + Duration::from_millis(60)).await;
-        assert_eq!(polling.get().await.status, 400);
+        // A stall of either process can move a poll to the other side of the timeout. In that case
+        // retry with a new session.
+        eventually("a session ends at its ping timeout", async || {
+            let start = Instant::now();
+            let (polling, _) = EnginePollingClient::open(server.address(), ENGINE_IO_PATH).await;
+            let ping = polling.get().await;
+            if (ping.status, ping.text()) != (200, "2") {
+                let was_held_up = start.elapsed() + TIMER_TOLERANCE >= PING_INTERVAL + PING_TIMEOUT;
+                assert!(was_held_up, "expected a ping, got {ping:?}");
+                return false;
+            }
+            tokio::time::sleep(PING_TIMEOUT + Duration::from_millis(60)).await;
+            polling.get().await.status == 400
+        })
+        .await;
     }
 
     #[tokio::test]
@@ -509,13 +520,21 @@ mod heartbeat {
     #[tokio::test]
     async fn pongs_keep_session_alive() {
         let server = start_server_with_short_timers().await;
-        let (mut ws, _) = EngineWsClient::open(server.address(), ENGINE_IO_PATH).await;
-        let start = Instant::now();
-        while start.elapsed() < Duration::from_millis(1500) {
-            assert_eq!(ws.recv_text().await, "2");
-            ws.send("3").await;
-        }
-        ws.send_and_assert_reply("4alive", "4alive").await;
+        // A stall of either process makes a pong late, which rightly ends the session, so retry.
+        // If pongs are ignored, no session gets a second ping.
+        eventually("a session survives five pings", async || {
+            let (mut ws, _) = EngineWsClient::open(server.address(), ENGINE_IO_PATH).await;
+            for _ in 0..5 {
+                match ws.recv().await {
+                    IncomingMessage::Closed(_) => return false,
+                    ping => assert_eq!(ping, IncomingMessage::Text("2".to_owned())),
+                }
+                ws.send("3").await;
+            }
+            ws.send("4alive").await;
+            ws.recv().await == IncomingMessage::Text("4alive".to_owned())
+        })
+        .await;
     }
 }
 

@@ -262,7 +262,21 @@ async fn slow_connect_handler_does_not_trigger_connect_timeout() {
     let embedded =
         EmbeddedNode::start(slow, |config| config.auth.connect_timeout = connect_timeout).await;
     let (mut silent, _) = embedded.open_engine_connection().await;
-    let (mut client, closed) = tokio::join!(embedded.connect_client(), silent.wait_for_close());
+    let connect = async {
+        for _ in 0..10 {
+            match SioClientBuilder::new(&embedded.listen_address)
+                .connect()
+                .await
+            {
+                Ok(client) => return client,
+                // On a busy machine the CONNECT itself can be late. Retry only in that case.
+                Err(_) if embedded.handler.connect_payloads().is_empty() => {}
+                Err(failure) => panic!("connect failed: {failure:?}"),
+            }
+        }
+        panic!("no CONNECT reached the handler")
+    };
+    let (mut client, closed) = tokio::join!(connect, silent.wait_for_close());
     assert_eq!(closed, Some((1008, "connect_timeout".to_owned())));
     assert_eq!(client.emit_and_await_reply("echo", json!("in")).await, "in");
     embedded.shut_down().await;

@@ -344,17 +344,29 @@ async fn recovered_client_joins_rooms_before_hook_emits() {
 
 #[tokio::test]
 async fn logout_during_connect_hook_closes_connection() {
+    const HOOK_DELAY: Duration = Duration::from_secs(1);
     let server = MockWebhookServer::start(|_| Value::Null).await;
-    server.set_response_delay(Duration::from_secs(1));
+    server.set_response_delay(HOOK_DELAY);
     let node = start_node_with_hook(&server, &["connect"]).await;
-    let session = node.create_session("ann").await;
-    let ann = node.client_builder().auth(session.auth_payload());
-    let (first, ()) = tokio::join!(ann.connect(), async {
-        server.wait_for_events("connect", 1).await;
-        node.delete_session(&session).await;
-    });
-    assert!(matches!(first, Err(ConnectFailure::TransportClosed(_))));
-    ann.expect_connect_error().await;
+    eventually("a logout precedes the hook's response", async || {
+        let session = node.create_session("ann").await;
+        let ann = node.client_builder().auth(session.auth_payload());
+        let earlier_count = server.received_events().len();
+        let start = Instant::now();
+        let (first, logged_out_after) = tokio::join!(ann.connect(), async {
+            server.wait_for_events("connect", earlier_count + 1).await;
+            node.delete_session(&session).await;
+            start.elapsed()
+        });
+        if !matches!(first, Err(ConnectFailure::TransportClosed(_))) {
+            // Repeat only an attempt that was held up for longer than the hook takes.
+            assert!(logged_out_after >= HOOK_DELAY, "{:?}", first.err());
+            return false;
+        }
+        ann.expect_connect_error().await;
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -578,9 +590,6 @@ async fn hook_failure_during_upgrade_closes_websocket() {
     let node = start_node_with_hook(&server, &["connect"]).await;
     let session = node.create_session("ann").await;
     let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
-    polling
-        .send(&[&format!("40{}", session.auth_payload())])
-        .await;
     let mut ws = EngineWsClient::connect(
         node.public_address(),
         SOCKET_IO_PATH,
@@ -590,6 +599,11 @@ async fn hook_failure_during_upgrade_closes_websocket() {
     ws.send("2probe").await;
     assert_eq!(ws.recv_text().await, "3probe");
     assert_eq!(polling.poll().await, ["6"]);
+    // Send the CONNECT only now, so that the hook cannot fail before the probe.
+    polling
+        .send(&[&format!("40{}", session.auth_payload())])
+        .await;
+    server.wait_for_events("connect", 1).await;
     // A browser client has stopped polling by now and would not notice the polling session ending.
     ws.assert_silent_for(Duration::from_millis(1500)).await;
     ws.send("5").await;

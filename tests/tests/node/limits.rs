@@ -463,7 +463,8 @@ mod subscriptions {
         );
         two.disconnect().await;
         let mut freed = false;
-        for _ in 0..50 {
+        // Back off instead of trying more often, because each attempt counts as an event.
+        for attempt in 1..=40 {
             freed = one
                 .emit_and_await_reply("subscribe:watchlist", watch("C"))
                 .await["ok"]
@@ -471,7 +472,7 @@ mod subscriptions {
             if freed {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20 * attempt)).await;
         }
         assert!(freed, "a socket that left still holds its room");
     }

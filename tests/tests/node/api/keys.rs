@@ -1,5 +1,9 @@
 //! Tests for API key scopes, revocation and brute-force protection.
 
+use std::time::Instant;
+
+use tidings_tests::check_latency;
+
 use super::*;
 
 #[tokio::test]
@@ -38,11 +42,10 @@ async fn revoking_key_rejects_requests_and_ends_open_streams() {
     let mut alice = node.connect_with_new_session("alice").await;
     let mut http = open_emit_stream(&node, &key, &mut alice).await;
     node.run_cli_expecting_success(&["key", "revoke", &id], "");
-    let response =
-        tokio::time::timeout(Duration::from_secs(10), http.read_response_with_timeout()).await;
-    let response = response
-        .expect("the stream ends")
-        .expect("stream ends cleanly");
+    let revoked_at = Instant::now();
+    let response = http.read_response_with_timeout().await;
+    let response = response.expect("stream ends cleanly");
+    check_latency(revoked_at.elapsed(), Duration::from_secs(10));
     assert_stream_ended_with_error(&response, "unauthorized");
     let response = node
         .request_with_api_key(&key, "GET", "/api/v1/emit", "")

@@ -1,5 +1,6 @@
 //! Tests for the streaming emit route, which takes one emit per line.
 
+use tidings_tests::DEFAULT_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -31,7 +32,7 @@ async fn stream_responds_to_each_line_immediately() {
         received.clear();
         while !received.contains(&expected) {
             let mut bytes = vec![0; 4096];
-            let read = tokio::time::timeout(Duration::from_secs(5), stream.read(&mut bytes));
+            let read = tokio::time::timeout(DEFAULT_TIMEOUT, stream.read(&mut bytes));
             let len = read
                 .await
                 .expect("response before timeout")
