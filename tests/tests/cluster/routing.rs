@@ -289,27 +289,18 @@ mod acknowledgements {
         let cluster = start_three_nodes().await;
         let [mut alice, bob, carol] = connect_client_per_node(&cluster).await;
         let request =
-            json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
-        let mut response = Value::Null;
-        // Retry if the ack is reported as missing, since a busy machine may exceed the timeout.
-        for _ in 0..4 {
-            let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request.clone());
-            let acking = async {
-                let id = alice
-                    .expect_event("q")
-                    .await
-                    .ack_id
-                    .expect("event has no ack id");
-                alice.send_ack(id, json!(["here"])).await;
-            };
-            let ((status, body), ()) = tokio::join!(emitting, acking);
-            assert_eq!(status, 200, "{body}");
-            response = body;
-            let missing = response["missing"].as_array().expect("a list");
-            if !missing.contains(&json!(alice.sid())) {
-                break;
-            }
-        }
+            json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 4000}});
+        let emitting = cluster["c"].api_request("POST", "/api/v1/emit", request);
+        let acking = async {
+            let id = alice
+                .expect_event("q")
+                .await
+                .ack_id
+                .expect("event has no ack id");
+            alice.send_ack(id, json!(["here"])).await;
+        };
+        let ((status, response), ()) = tokio::join!(emitting, acking);
+        assert_eq!(status, 200, "{response}");
         assert_eq!(
             ack_response_strings(&response).collect::<Vec<_>>(),
             ["here"],

@@ -165,31 +165,21 @@ mod acknowledgements {
         let node = NodeBuilder::new().start().await;
         let mut alice = node.connect_with_new_session("alice").await;
         let bob = node.connect_with_new_session("bob").await;
-        // On a busy machine Alice's ack can miss the timeout. In that case retry with a longer one.
-        let mut timeout_ms = 600;
-        let response = loop {
-            let emit = json!({
-                "users": ["alice", "bob"], "event": "ask", "args": ["q"],
-                "ack": {"timeoutMs": timeout_ms}
-            });
-            let send_ack = async {
-                let event = alice.expect_event("ask").await;
-                alice
-                    .send_ack(
-                        event.ack_id.expect("event has an ack id"),
-                        json!([{"yes": 1}]),
-                    )
-                    .await;
-            };
-            let ((status, response), ()) =
-                tokio::join!(node.api_request("POST", "/api/v1/emit", emit), send_ack);
-            assert_eq!(status, 200, "{response}");
-            if response["responses"] != json!([]) {
-                break response;
-            }
-            timeout_ms *= 4;
-            assert!(timeout_ms < 10_000, "no ack was collected: {response}");
+        let emit = json!({
+            "users": ["alice", "bob"], "event": "ask", "args": ["q"], "ack": {"timeoutMs": 4000}
+        });
+        let send_ack = async {
+            let event = alice.expect_event("ask").await;
+            alice
+                .send_ack(
+                    event.ack_id.expect("event has an ack id"),
+                    json!([{"yes": 1}]),
+                )
+                .await;
         };
+        let ((status, response), ()) =
+            tokio::join!(node.api_request("POST", "/api/v1/emit", emit), send_ack);
+        assert_eq!(status, 200, "{response}");
         let responses = response["responses"].as_array().expect("JSON array");
         assert_eq!(responses.len(), 1, "{response}");
         assert!(

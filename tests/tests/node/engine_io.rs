@@ -520,19 +520,27 @@ mod heartbeat {
     #[tokio::test]
     async fn pongs_keep_session_alive() {
         let server = start_server_with_short_timers().await;
-        // A stall of either process makes a pong late, which rightly ends the session, so retry.
-        // If pongs are ignored, no session gets a second ping.
         eventually("a session survives five pings", async || {
+            let mut previous_pong_at = Instant::now();
             let (mut ws, _) = EngineWsClient::open(server.address(), ENGINE_IO_PATH).await;
             for _ in 0..5 {
-                match ws.recv().await {
-                    IncomingMessage::Closed(_) => return false,
-                    ping => assert_eq!(ping, IncomingMessage::Text("2".to_owned())),
+                let ping = ws.recv().await;
+                let pong_at = Instant::now();
+                if ping == IncomingMessage::Text("2".to_owned()) {
+                    ws.send("3").await;
                 }
-                ws.send("3").await;
+                // Repeat only an attempt whose pong was late, which rightly ends the session.
+                if previous_pong_at.elapsed() >= PING_INTERVAL + PING_TIMEOUT / 2 {
+                    return false;
+                }
+                assert_eq!(ping, IncomingMessage::Text("2".to_owned()));
+                previous_pong_at = pong_at;
             }
             ws.send("4alive").await;
-            ws.recv().await == IncomingMessage::Text("4alive".to_owned())
+            while ws.recv_text().await != "4alive" {
+                ws.send("3").await;
+            }
+            true
         })
         .await;
     }
