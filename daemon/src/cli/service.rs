@@ -12,8 +12,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use clap::ArgMatches;
+use clap::{ArgMatches, CommandFactory};
 
+use super::args::Cli;
 use crate::config;
 
 const SYSTEMD_UNIT_NAME: &str = "tidings.service";
@@ -114,12 +115,17 @@ fn build_command_as_data_dir_owner(program: &Path, args: &[OsString], owner: &Me
 /// Returns whether the command should run as the service: it operates on a node without selecting
 /// one, and any file it names belongs to the service. `user` is the service's uid.
 fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
-    let (mut leaf, mut name) = (matches, "");
-    while let Some((next, next_matches)) = leaf.subcommand() {
-        (leaf, name) = (next_matches, next);
+    let (mut command, mut leaf) = (&Cli::command(), matches);
+    while let Some((name, next_matches)) = leaf.subcommand()
+        && let Some(subcommand) = command.find_subcommand(name)
+    {
+        (command, leaf) = (subcommand, next_matches);
     }
-    let path = |id| leaf.try_get_one::<PathBuf>(id).ok();
-    let has_no_target = path("config") == Some(None) && path("data_dir").flatten().is_none();
+    let name = command.get_name();
+    // Only in debug builds does `try_get_one` distinguish an unknown option from an omitted one.
+    let operates_on_node = command.get_arguments().any(|arg| arg.get_id() == "config");
+    let path = |id| leaf.try_get_one::<PathBuf>(id).ok().flatten();
+    let has_no_target = operates_on_node && path("config").is_none() && path("data_dir").is_none();
     // Stay root for other users' files: the service may be unable to read them or write next to
     // them.
     let is_owned_by_service = |file: &PathBuf| {
@@ -132,7 +138,7 @@ fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
         file.is_absolute() && user.is_some() && owner.map(|owner| owner.uid()) == user
     };
     // `serve` starts a separate node.
-    has_no_target && name != "serve" && path("file").flatten().is_none_or(is_owned_by_service)
+    has_no_target && name != "serve" && path("file").is_none_or(is_owned_by_service)
 }
 
 /// Returns the unit's lines that set `INHERITED_UNIT_PROPERTIES`, or `None` if it runs as root.
@@ -153,10 +159,7 @@ fn inherited_unit_properties(unit: &str) -> Option<Vec<&str>> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
-    use crate::cli::args::Cli;
 
     const SERVICE_UID: u32 = 12_345;
 
