@@ -171,11 +171,16 @@ pub fn print_welcome(
         .map(|(name, password)| format!("    {name}   {password}\n"))
         .collect();
     let orders = match plan {
-        None => {
+        // The demo looks for the trader beside itself, so both need the same profile.
+        None => format!(
             "To place orders from the page, stop the demo and build the trader:\n    cargo build \
-             --release -p tidings-trader"
-                .to_owned()
-        }
+             -p tidings-trader{}",
+            if cfg!(debug_assertions) {
+                ""
+            } else {
+                " --release"
+            }
+        ),
         Some(plan) => format!(
             "Orders are executed by tidings-trader. Kill it while an order is open to watch it \
              recover:\n    kill -9 $(cat {})",

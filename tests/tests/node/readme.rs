@@ -26,9 +26,9 @@ const SESSION_ID_PLACEHOLDER: &str = "m4VbAKZW…";
 /// Stub for `cargo` that uses the prebuilt binaries.
 const CARGO_STUB: &str = r#"
 case "$*" in
-    "install --locked --path daemon") ;;
+    "install --locked --debug --path daemon") ;;
     "build --release -p tidings-trader") mkdir -p target/release && ln -s "$TRADER" target/release ;;
-    "run --release -- "*) shift 3 && exec "$TIDINGS" "$@" ;;
+    "run -- "*) shift 2 && exec "$TIDINGS" "$@" ;;
     *) echo "cargo $*: not known here" >&2 && exit 99 ;;
 esac
 "#;
