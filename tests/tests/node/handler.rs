@@ -217,7 +217,9 @@ async fn request_deferred_acks(client: &mut EngineWsClient, ids: Range<usize>) {
     for id in ids {
         client.send(format!("42{id}[\"later\"]")).await;
     }
-    client.send_and_assert_reply("420[\"echo\"]", "430[]").await;
+    // Not an ack: that waits for any rewrite of the client's recovery record, which these jobs
+    // would block. A node rewrites records when it opens their slots, so also just after its start.
+    client.ping_and_await_pong().await;
 }
 
 /// Waits for the acks with these ids, in any order.
