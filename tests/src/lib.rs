@@ -71,7 +71,7 @@ pub use pebble::PebbleAcmeServer;
 pub use quirky_ca::{AcmeResponse, QuirkyAcmeProxy};
 pub use raw_http::RawHttpClient;
 pub use relay::DelayingUdpRelay;
-pub use script::{ClientScript, RunningScript};
+pub use script::{BackgroundScript, ClientScript, RunningScript};
 pub use sio::{RecoveryToken, SioClient, SioEvent};
 pub use tls::{Certificate, TlsClient};
 pub use tools::tool_path;

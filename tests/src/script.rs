@@ -10,6 +10,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::eventually_within;
 use crate::node::{API_KEY, RunningNode, SessionCreds};
 
 const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -96,6 +97,14 @@ impl ClientScript {
         stdout
     }
 
+    /// Runs the script while the test goes on; see [`BackgroundScript`].
+    pub fn spawn(self) -> BackgroundScript {
+        BackgroundScript {
+            run_timeout: self.run_timeout,
+            task: tokio::spawn(self.run()),
+        }
+    }
+
     /// Starts the script for interactive use; see [`RunningScript`].
     pub fn start(mut self) -> RunningScript {
         let mut child = self
@@ -140,6 +149,33 @@ impl ClientScript {
             name: file.to_owned(),
             run_timeout: DEFAULT_SCRIPT_TIMEOUT,
         }
+    }
+}
+
+/// A script that runs without input, and that a test observes through a node.
+pub struct BackgroundScript {
+    /// Runs the script, and panics with its output if it fails.
+    task: JoinHandle<String>,
+    run_timeout: Duration,
+}
+
+impl BackgroundScript {
+    /// Waits for `condition` as long as the script runs. On a busy machine, an interpreter can take
+    /// longer to start than `eventually` waits.
+    pub async fn wait_until<R>(&self, what: &str, mut condition: impl FnMut() -> R)
+    where
+        R: Future<Output = bool>,
+    {
+        eventually_within(self.run_timeout, what, || {
+            assert!(!self.task.is_finished(), "the script ended before: {what}");
+            condition()
+        })
+        .await;
+    }
+
+    /// Waits for the script to exit successfully, and returns its stdout.
+    pub async fn finish(self) -> String {
+        self.task.await.expect("the script succeeds")
     }
 }
 

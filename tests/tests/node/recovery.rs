@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::sio::RecoveryToken;
 use tidings_tests::{
-    ClientScript, EXPECT_NOTHING_DURATION, NodeBuilder, RunningNode, SessionCreds, SioClient,
-    cases, eventually,
+    BackgroundScript, ClientScript, EXPECT_NOTHING_DURATION, NodeBuilder, RunningNode,
+    SessionCreds, SioClient, cases, eventually,
 };
 
 async fn connect_and_subscribe_to_trades(node: &RunningNode, session: &SessionCreds) -> SioClient {
@@ -413,12 +413,13 @@ mod not_offered {
 
 /// Waits until the JavaScript client has joined `quote:READY`. That is its second subscription,
 /// which proves that its first one was acknowledged.
-async fn wait_until_subscribed(node: &RunningNode) {
-    eventually("the client is subscribed", async || {
-        let room = node.api_get("/api/v1/rooms/quote:READY").await;
-        room["count"] == 1
-    })
-    .await;
+async fn wait_until_subscribed(node: &RunningNode, script: &BackgroundScript) {
+    script
+        .wait_until("the client is subscribed", async || {
+            let room = node.api_get("/api/v1/rooms/quote:READY").await;
+            room["count"] == 1
+        })
+        .await;
 }
 
 /// Restarts the node while trades flow. The JavaScript client must see each trade exactly once.
@@ -429,10 +430,10 @@ async fn assert_javascript_client_recovers(transports: &str) {
         .arg(node.public_url())
         .args(["--transports", transports, "--last", "60", "--drops", "3"])
         .with_session(&node, &session);
-    let script = tokio::spawn(script.run());
+    let script = script.spawn();
     for round in 0..3 {
         // Wait for the client to reconnect, so that it sees each restart as a separate drop.
-        wait_until_subscribed(&node).await;
+        wait_until_subscribed(&node, &script).await;
         emit_trades(&node, round * 20, 15).await;
         if round == 1 {
             node.force_kill();
@@ -442,9 +443,9 @@ async fn assert_javascript_client_recovers(transports: &str) {
         }
         emit_trades(&node, round * 20 + 15, 5).await;
     }
-    wait_until_subscribed(&node).await;
+    wait_until_subscribed(&node, &script).await;
     emit_trades(&node, 60, 1).await;
-    script.await.expect("the script saw each trade once");
+    script.finish().await;
 }
 
 cases! {

@@ -1,14 +1,15 @@
 //! Tests that real clients reconnect by themselves after a node restart.
 
 use serde_json::{Value, json};
-use tidings_tests::{ClientScript, NodeBuilder, RunningNode};
+use tidings_tests::{BackgroundScript, ClientScript, NodeBuilder, RunningNode};
 
-async fn wait_until_user_connected(node: &RunningNode, user: &str) {
-    tidings_tests::eventually("the client is connected", async || {
-        let details = node.api_get(&format!("/api/v1/users/{user}")).await;
-        details["count"] == 1
-    })
-    .await;
+async fn wait_until_user_connected(node: &RunningNode, user: &str, script: &BackgroundScript) {
+    script
+        .wait_until("the client is connected", async || {
+            let details = node.api_get(&format!("/api/v1/users/{user}")).await;
+            details["count"] == 1
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -43,13 +44,13 @@ async fn javascript_clients_reconnect_after_restart() {
         let script = script
             .with_session(&node, &session)
             .args(["--transports", transports]);
-        let script = tokio::spawn(script.run());
-        wait_until_user_connected(&node, &user).await;
+        let script = script.spawn();
+        wait_until_user_connected(&node, &user, &script).await;
         node.restart().await;
-        wait_until_user_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user, &script).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
-        script.await.expect("client reconnects");
+        script.finish().await;
     }
 }
 
@@ -63,12 +64,12 @@ async fn python_clients_reconnect_after_restart() {
         let script = script
             .with_session(&node, &session)
             .args(["--client", client, "--restart"]);
-        let script = tokio::spawn(script.run());
-        wait_until_user_connected(&node, &user).await;
+        let script = script.spawn();
+        wait_until_user_connected(&node, &user, &script).await;
         node.restart().await;
-        wait_until_user_connected(&node, &user).await;
+        wait_until_user_connected(&node, &user, &script).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
-        script.await.expect("client reconnects");
+        script.finish().await;
     }
 }
