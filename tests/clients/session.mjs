@@ -2,7 +2,7 @@
 //   TIDINGS_SESSION='{"sessionID":…,"userId":…}' TIDINGS_API=http://… TIDINGS_API_KEY=… \
 //     node session.mjs URL --transports websocket | polling | polling,websocket
 import assert from "node:assert/strict";
-import { check, collect, once, runChecks, sleep, until } from "./lib/check.mjs";
+import { check, collect, latencyLimit, once, runChecks, sleep, until } from "./lib/check.mjs";
 import { api, auth, client, emit } from "./lib/session.mjs";
 
 const user = auth.userId;
@@ -91,7 +91,7 @@ for (const [name, wrong, code] of [
 check("is disconnected for good by a logout", async (cleanup) => {
   const session = await api("POST", "/api/v1/sessions", { userId: "js-logout" });
   const socket = await connected(cleanup, { auth: session });
-  const gone = once(socket, "disconnect", 2000);
+  const gone = once(socket, "disconnect", latencyLimit(2000));
   await api("DELETE", `/api/v1/sessions/${encodeURIComponent(session.sessionID)}`);
   assert.equal((await gone)[0], "io server disconnect");
   assert.equal(socket.active, false);

@@ -97,7 +97,8 @@ async def is_disconnected_by_a_logout(target):
     session = await api("POST", "/api/v1/sessions", {"userId": "py-logout"})
     client = await connected(target, auth=session)
     await api("DELETE", f"/api/v1/sessions/{session['sessionID']}")
-    await until("it is disconnected", lambda: client.of("disconnect"), deadline=2)
+    deadline = 2 if "TIDINGS_ENFORCE_LATENCY" in os.environ else 30
+    await until("it is disconnected", lambda: client.of("disconnect"), deadline=deadline)
     await asyncio.sleep(0.6)
     assert not client.inner.connected
 

@@ -119,11 +119,11 @@ check("gives the answers that there are when time is over", async (cleanup) => {
   await control("join", { rooms: sockets.map(({ id }) => id), join: [room] }, nodes[0]);
   sockets.slice(1).forEach((socket, n) => socket.on(event, (...args) => args.pop()(n)));
   const began = Date.now();
-  const ask = { rooms: [room], event, args: [], timeout: 2000 };
+  const ask = { rooms: [room], event, args: [], timeout: 4000 };
   const answer = await control("ask", ask, nodes[1]);
   const took = Date.now() - began;
   assert.deepEqual([answer.err, answer.responses.toSorted()], ["operation has timed out", [0, 1]]);
-  assert.ok(took >= 2000, `${took} ms`);
+  assert.ok(took >= 4000, `${took} ms`);
 });
 
 check("does not wait for acknowledgements where nobody is", async () => {

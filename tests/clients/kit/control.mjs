@@ -111,7 +111,7 @@ check("that does not answer leaves the others' answers", async (cleanup) => {
   const [room, event] = [unique("room"), unique("question")];
   await control("join", { rooms: [one.id, two.id], join: [room] });
   one.on(event, (...args) => args.pop()("here"));
-  const answer = await control("ask", { rooms: [room], event, args: [], timeout: 2000 });
+  const answer = await control("ask", { rooms: [room], event, args: [], timeout: 4000 });
   assert.deepEqual(answer, { err: "operation has timed out", responses: ["here"] });
 });
 

@@ -57,6 +57,9 @@ function indent(error) {
 
 export const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
+/** Returns `ms` under bench/latency, which enforces limits on wall-clock time, and else a check's deadline. */
+export const latencyLimit = (ms) => (process.env.TIDINGS_ENFORCE_LATENCY ? ms : DEADLINE_MS);
+
 /** Asks `probe` until it gives something truthy, and gives that. */
 export async function until(what, probe, deadlineMs = 10_000) {
   const began = Date.now();

@@ -39,9 +39,9 @@ const serve = (socket) => {
   });
   socket.on("say", (room, text) => socket.to(room).emit("said", socket.name, text));
   socket.on("count", (n) => io.to(`counts:${socket.name}`).emit("counted", n));
-  socket.on("ask back", async (answer) => answer(await socket.timeout(2000).emitWithAck("question", 6)));
-  socket.on("ask all", async (answer) => answer((await io.timeout(2000).emitWithAck("question", 7)).sort()));
-  socket.on("ask most", (answer) => io.timeout(1000).emit("question", 8, (error, all) => answer(!!error, all.sort())));
+  socket.on("ask back", async (answer) => answer(await socket.timeout(10_000).emitWithAck("question", 6)));
+  socket.on("ask all", async (answer) => answer((await io.timeout(10_000).emitWithAck("question", 7)).sort()));
+  socket.on("ask most", (answer) => io.timeout(4000).emit("question", 8, (error, all) => answer(!!error, all.sort())));
   socket.on("everybody", async (answer) => {
     const sockets = await io.fetchSockets();
     answer(sockets.map((it) => it.data.visits ?? 0).length, sockets.map((it) => it.id).sort());

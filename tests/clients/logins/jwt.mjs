@@ -5,7 +5,7 @@ import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { EncryptJWT } from "jose";
-import { check, collect, once, runChecks, until } from "../lib/check.mjs";
+import { check, collect, latencyLimit, once, runChecks, until } from "../lib/check.mjs";
 import { docExample, prepareNode, spawnChild, startCluster, startNode, subscribe } from "./node.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "./tokens.mjs";
 
@@ -229,7 +229,7 @@ check("a logout closes the user's sockets on all nodes, and outlasts a restart",
   const old = hs256(ANN);
   const sockets = await Promise.all(nodes.map((node) => node.connect(old)));
   const bystander = await nodes[1].connect(hs256({ sub: "bob" }));
-  const disconnects = sockets.map((socket) => once(socket, "disconnect", 2000));
+  const disconnects = sockets.map((socket) => once(socket, "disconnect", latencyLimit(2000)));
   await nodes[0].api("DELETE", "/users/ann/sessions");
   const next = hs256(ANN);
   for (const [reason] of await Promise.all(disconnects)) assert.equal(reason, "io server disconnect");
