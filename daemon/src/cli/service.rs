@@ -122,8 +122,11 @@ fn should_run_as_service_user(matches: &ArgMatches, user: Option<u32>) -> bool {
         (command, leaf) = (subcommand, next_matches);
     }
     let name = command.get_name();
-    // Only in debug builds does `try_get_one` distinguish an unknown option from an omitted one.
     let operates_on_node = command.get_arguments().any(|arg| arg.get_id() == "config");
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "unknown and omitted options both give `None`"
+    )]
     let path = |id| leaf.try_get_one::<PathBuf>(id).ok().flatten();
     let has_no_target = operates_on_node && path("config").is_none() && path("data_dir").is_none();
     // Stay root for other users' files: the service may be unable to read them or write next to
