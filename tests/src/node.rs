@@ -669,7 +669,7 @@ pub fn tidings_binary_path() -> PathBuf {
         .find(|path| path.is_file());
     let path = found.unwrap_or_else(|| {
         panic!(
-            "no `tidings` beside {}: run `cargo build -p tidings` first",
+            "no `tidings` beside {}: build it first, as CONTRIBUTING.md describes",
             test.display()
         )
     });
@@ -696,7 +696,7 @@ fn assert_binary_is_up_to_date(binary: &Path) {
         if let Some(newest) = newest_mtime(&workspace.join(dir)) {
             assert!(
                 newest <= built,
-                "{} is older than {dir}: run `cargo build -p tidings` first",
+                "{} is older than {dir}: build it first, as CONTRIBUTING.md describes",
                 binary.display()
             );
         }
