@@ -119,7 +119,7 @@ async fn demo_runs_without_trader_binary() {
     assert!(copied.expect("run cp").success());
     let demo = RunningDemo::start_from_binary(&program).await;
     let log = demo.process.log();
-    assert!(log.contains("cargo build -p tidings-trader"), "{log}");
+    assert!(log.contains("cargo build -p tidings-trader\n"), "{log}");
     let address = format!("127.0.0.1:{}", demo.page_port);
     let login = br#"{"username": "alice", "password": "alice-demo"}"#;
     let headers = [("Content-Type", "application/json")];

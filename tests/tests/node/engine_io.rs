@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use tidings_tests::conformance::uses_reference_server;
 use tidings_tests::{
     ConformanceServer, DEFAULT_TIMEOUT, EnginePollingClient, EngineWsClient, IncomingMessage,
-    RawHttpClient, ServerProfile, eventually,
+    RawHttpClient, ServerProfile, check_latency, eventually,
 };
 
 const ENGINE_IO_PATH: &str = "/engine.io/";
@@ -486,8 +486,7 @@ mod heartbeat {
     #[tokio::test]
     async fn missing_pong_ends_polling_session() {
         let server = start_server_with_short_timers().await;
-        // A stall of either process can move a poll to the other side of the timeout. In that case
-        // retry with a new session.
+        // Repeat only an attempt that was held up until the session had already timed out.
         eventually("a session ends at its ping timeout", async || {
             let start = Instant::now();
             let (polling, _) = EnginePollingClient::open(server.address(), ENGINE_IO_PATH).await;
@@ -498,7 +497,15 @@ mod heartbeat {
                 return false;
             }
             tokio::time::sleep(PING_TIMEOUT + Duration::from_millis(60)).await;
-            polling.get().await.status == 400
+            let overdue_at = Instant::now();
+            let mut response = polling.get().await;
+            if response.status == 200 {
+                // The server's timer was late, and this poll waited for it.
+                response = polling.get().await;
+            }
+            assert_eq!(response.status, 400);
+            check_latency(overdue_at.elapsed(), Duration::from_millis(100));
+            true
         })
         .await;
     }
