@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use futures_util::{SinkExt, StreamExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use tidings_tests::{DEFAULT_TIMEOUT, NodeBuilder};
 use tokio::{net::TcpStream, sync::mpsc, task::JoinSet, time::timeout};
 use tokio_tungstenite::{
@@ -17,10 +17,55 @@ use tokio_tungstenite::{
 /// Number of clients, chosen to exceed the control plane's queue capacity.
 const CLIENT_COUNT: usize = 5000;
 
+/// Clients that all connect at once.
+pub(crate) struct ConnectStorm {
+    clients: JoinSet<tungstenite::Result<()>>,
+    /// Each client's packets, with its number.
+    packet_rx: mpsc::UnboundedReceiver<(usize, String)>,
+}
+
+impl ConnectStorm {
+    /// Starts `count` clients. `auth` returns the CONNECT payload for a client's number.
+    pub(crate) fn start(address: &str, count: usize, auth: impl Fn(usize) -> Value) -> Self {
+        let (packet_tx, packet_rx) = mpsc::unbounded_channel();
+        let mut clients = JoinSet::new();
+        for number in 0..count {
+            let (address, auth, packet_tx) = (address.to_owned(), auth(number), packet_tx.clone());
+            clients.spawn(async move { run_client(&address, number, &auth, &packet_tx).await });
+        }
+        Self { clients, packet_rx }
+    }
+
+    /// Waits until every client has received a packet that starts with `start` and contains `part`.
+    pub(crate) async fn expect_at_all_clients(&mut self, start: &str, part: &str) {
+        let mut waiting: HashSet<usize> = (0..self.clients.len()).collect();
+        while !waiting.is_empty() {
+            let received = tokio::select! {
+                received = timeout(DEFAULT_TIMEOUT, self.packet_rx.recv()) => received,
+                result = self.clients.join_next() => panic!("a client was disconnected: {result:?}"),
+            };
+            let Ok(Some((number, packet))) = received else {
+                panic!(
+                    "no progress, and {} clients still wait for {part}",
+                    waiting.len()
+                );
+            };
+            if !packet.starts_with('0') {
+                assert!(
+                    packet.starts_with(start) && packet.contains(part),
+                    "expected {part}, got {packet}"
+                );
+                assert!(waiting.remove(&number), "received twice: {packet}");
+            }
+        }
+    }
+}
+
 /// Connects client `number`, and reports each packet except pings until the connection ends.
 async fn run_client(
     address: &str,
     number: usize,
+    auth: &Value,
     packet_tx: &mpsc::UnboundedSender<(usize, String)>,
 ) -> tungstenite::Result<()> {
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
@@ -35,7 +80,6 @@ async fn run_client(
             continue;
         }
         if packet.starts_with('0') {
-            let auth = json!({ "userId": format!("u{number}") });
             socket.send(format!("40{auth}").into()).await?;
         }
         let _ = packet_tx.send((number, packet));
@@ -53,37 +97,10 @@ async fn all_simultaneous_connects_are_accepted() {
         .with_setting("auth.connect_timeout", "1h")
         .start()
         .await;
-    let (packet_tx, mut packet_rx) = mpsc::unbounded_channel();
-    let mut clients = JoinSet::new();
-    for number in 0..CLIENT_COUNT {
-        let (address, packet_tx) = (node.public_address().to_owned(), packet_tx.clone());
-        clients.spawn(async move { run_client(&address, number, &packet_tx).await });
-    }
-    // Waits until every client has received a packet that starts with `start` and contains `part`.
-    let mut expect_at_all_clients = async |start: &str, part: &str| {
-        let mut waiting: HashSet<usize> = (0..CLIENT_COUNT).collect();
-        while !waiting.is_empty() {
-            let received = tokio::select! {
-                received = timeout(DEFAULT_TIMEOUT, packet_rx.recv()) => received,
-                result = clients.join_next() => panic!("a client was disconnected: {result:?}"),
-            };
-            let Ok(Some((number, packet))) = received else {
-                panic!(
-                    "no progress, and {} clients still wait for {part}",
-                    waiting.len()
-                );
-            };
-            if !packet.starts_with('0') {
-                assert!(
-                    packet.starts_with(start) && packet.contains(part),
-                    "expected {part}, got {packet}"
-                );
-                assert!(waiting.remove(&number), "received twice: {packet}");
-            }
-        }
-    };
-    expect_at_all_clients("40", r#""pid":"#).await;
+    let auth = |number| json!({ "userId": format!("u{number}") });
+    let mut storm = ConnectStorm::start(node.public_address(), CLIENT_COUNT, auth);
+    storm.expect_at_all_clients("40", r#""pid":"#).await;
     node.emit(json!({"broadcast": true, "event": "welcome"}))
         .await;
-    expect_at_all_clients("42", r#"["welcome""#).await;
+    storm.expect_at_all_clients("42", r#"["welcome""#).await;
 }

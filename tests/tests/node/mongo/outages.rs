@@ -15,6 +15,7 @@ use super::support::{
     store_session, store_two_sessions_and_connect_alice, upsert_session,
     wait_for_logout_detection_method, wait_for_mongodb_health,
 };
+use crate::connect_storm::ConnectStorm;
 use tidings_tests::node::SessionCreds;
 
 /// Asserts that a connected client still receives events promptly.
@@ -247,8 +248,10 @@ async fn malformed_session_is_reported_until_fixed() {
 async fn thousand_simultaneous_users_all_connect() {
     let mongo = Mongod::new_database_on_shared_server().await;
     let database = mongo.database();
-    // Allow for a debug build that shares the machine with other tests.
-    let node = build_node_with_mongodb(mongo.uri()).with_setting("mongodb.timeout", "10s");
+    // Connect speed depends on the machine and is not under test.
+    let node = build_node_with_mongodb(mongo.uri())
+        .with_setting("mongodb.timeout", "1m")
+        .with_setting("auth.connect_timeout", "1h");
     let node = node.start().await;
     wait_for_logout_detection_method(&node, "changeStream").await;
     let end = mongodb::bson::DateTime::from_millis(i64::MAX / 1000);
@@ -259,27 +262,9 @@ async fn thousand_simultaneous_users_all_connect() {
     let sessions = database.collection::<Document>("sessions");
     let result = sessions.insert_many((0..1000).map(session)).await;
     result.expect("sessions can be stored");
-    let creds = (0..1000).map(|n| SessionCreds {
-        session_id: format!("s{n}"),
-        user_id: format!("u{n}"),
-    });
-    let connect = creds.map(|creds| {
-        let node = &node;
-        async move {
-            node.client_builder()
-                .auth(creds.auth_payload())
-                .connect()
-                .await
-        }
-    });
-    let clients = futures_util::future::join_all(connect).await;
-    let refused: Vec<_> = clients.iter().filter_map(|it| it.as_ref().err()).collect();
-    assert!(
-        refused.is_empty(),
-        "{}: {:?}",
-        refused.len(),
-        refused.first()
-    );
+    let auth = |n| json!({ "sessionID": format!("s{n}"), "userId": format!("u{n}") });
+    let mut storm = ConnectStorm::start(node.public_address(), 1000, auth);
+    storm.expect_at_all_clients("40", r#""sid":"#).await;
     assert_eq!(fetch_health_status(&node).await, "ok");
     let busy = "tidings_mongodb_operations_total{outcome=\"busy\"}";
     assert_eq!(fetch_metric_value(&node, busy).await, 0.0);
