@@ -3,7 +3,8 @@
     python kit.py URL --client asyncio|threads --transports websocket|polling|polling,websocket
 
 One list of checks serves both clients: the checks are written for asyncio, and the threaded
-client is called through a thin wrapper that runs its blocking calls in a thread.
+client is called through a thin wrapper that runs its blocking calls in a thread and fixes the
+order in which its message threads run.
 """
 
 import argparse
@@ -62,6 +63,26 @@ class Target:
         return await self.control("emit", rooms=[room], event=event, args=list(args), **more)
 
 
+def handle_messages_in_order(eio):
+    """Makes the threaded client finish each message before it reads the next.
+
+    The client starts a thread per message (python-engineio 4.15, `Client._receive_packet`). The
+    scheduler can therefore reorder events, parse an attachment before its header, or let the end
+    of the connection overtake a DISCONNECT packet, whatever order the server sent them in.
+    """
+    start = eio.start_background_task
+
+    def start_and_wait(target, *args, **kwargs):
+        thread = start(target, *args, **kwargs)
+        if target == eio.handlers["message"]:
+            # The handler of a DISCONNECT packet changes the state, and then waits for this thread.
+            while thread.is_alive() and eio.state == "connected":
+                thread.join(0.01)
+        return thread
+
+    eio.start_background_task = start_and_wait
+
+
 class Client:
     """A client of either kind behind awaitable calls; it records what comes."""
 
@@ -70,6 +91,8 @@ class Client:
         self.threads = target.client == "threads"
         make = socketio.Client if self.threads else socketio.AsyncClient
         self.inner = make(reconnection_delay=0.4, randomization_factor=0)
+        if self.threads:
+            handle_messages_in_order(self.inner.eio)
         self.loop = asyncio.get_running_loop()
         self.events = []
 
