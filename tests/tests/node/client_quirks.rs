@@ -213,6 +213,49 @@ async fn poll_during_client_close_gets_noop_packet() {
     assert_eq!(polling.get().await.status, 400);
 }
 
+/// Sends a CONNECT without credentials, and waits until the node has closed the connection.
+async fn connect_and_wait_for_close(polling: &EnginePollingClient) {
+    polling.send(&["40"]).await;
+    eventually("the connection is closed", async || {
+        polling.post("6").await.status == 400
+    })
+    .await;
+}
+
+/// A poll over a slow network can arrive after the node has closed a rejected client's connection.
+/// Without the error, socket.io-client reports `xhr poll error` and retries.
+#[tokio::test]
+async fn late_poll_gets_connect_error() {
+    let node = NodeBuilder::new().start().await;
+    let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
+    connect_and_wait_for_close(&polling).await;
+    let packets = polling.poll().await;
+    assert!(
+        matches!(&packets[..], [error] if is_missing_credentials_error(error)),
+        "{packets:?}"
+    );
+    assert_eq!(polling.poll().await, ["1"]);
+    assert_eq!(polling.get().await.status, 400);
+}
+
+#[tokio::test]
+async fn late_upgrade_gets_connect_error() {
+    let node = NodeBuilder::new().start().await;
+    let address = node.public_address();
+    let (polling, _) = EnginePollingClient::open(address, SOCKET_IO_PATH).await;
+    let mut ws = EngineWsClient::connect(address, SOCKET_IO_PATH, &polling.upgrade_query()).await;
+    ws.send_and_assert_reply("2probe", "3probe").await;
+    connect_and_wait_for_close(&polling).await;
+    ws.send("5").await;
+    let packet = ws.recv_text().await;
+    assert!(is_missing_credentials_error(&packet), "{packet}");
+    ws.wait_for_close().await;
+}
+
+fn is_missing_credentials_error(packet: &str) -> bool {
+    packet.starts_with("44{") && packet.contains(r#""code":"missing_credentials""#)
+}
+
 /// Checks that a ping overtakes queued events. The Python client gets 16 packets per poll, so a
 /// ping queued behind a hundred events would time out before it arrived.
 #[tokio::test]

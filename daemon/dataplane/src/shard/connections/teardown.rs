@@ -39,9 +39,9 @@ impl ConnectionTable {
                 true => {
                     // No poll is pending during an upgrade, so send the final packets on the
                     // WebSocket. Without them the client would reconnect.
-                    let last = match reason == Reason::ForcedClose {
-                        true => connection.outbox.clone(),
-                        false => Outbox::default(),
+                    let last = match reason {
+                        Reason::ForcedClose | Reason::ConnectTimeout => connection.outbox.clone(),
+                        _ => Outbox::default(),
                     };
                     self.closing_websockets
                         .close_after_upgrade(websocket, outbox, last, close_code);
@@ -72,10 +72,11 @@ impl ConnectionTable {
     ) {
         /// The full window of the handshake limit.
         const RATE_LIMIT_WINDOW: std::time::Duration = std::time::Duration::from_secs(60);
+        let keeps_responses = should_keep_final_responses(reason, &connection.outbox);
         let mut responses = VecDeque::new();
         // Send packets and the close in separate responses. Clients process a close before the
         // packets next to it, and would miss the reason.
-        while should_keep_final_responses(reason) && !connection.outbox.is_empty() {
+        while keeps_responses && !connection.outbox.is_empty() {
             let last = connection.take_poll_response_body(max_payload_bytes);
             responses.push_back(PollResponse::Packets(last, None));
         }
@@ -104,7 +105,7 @@ impl ConnectionTable {
             let fallback = || PollResponse::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
             let _ = poll.send(responses.pop_front().unwrap_or_else(fallback));
         }
-        if (poll_crossed_close || should_keep_final_responses(reason)) && !responses.is_empty() {
+        if (poll_crossed_close || keeps_responses) && !responses.is_empty() {
             let expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
             self.final_poll_responses_by_sid.insert(
                 connection.sid,
@@ -140,14 +141,16 @@ impl ConnectionTable {
 }
 
 /// Returns whether a client that is between polls should still receive its final packets.
-fn should_keep_final_responses(reason: Reason) -> bool {
-    matches!(
-        reason,
+fn should_keep_final_responses(reason: Reason, outbox: &Outbox) -> bool {
+    match reason {
         Reason::ForcedClose
-            | Reason::RateLimited
-            | Reason::Replaced
-            | Reason::ShuttingDown
-            | Reason::Unavailable
-            | Reason::LoginExpired
-    )
+        | Reason::RateLimited
+        | Reason::Replaced
+        | Reason::ShuttingDown
+        | Reason::Unavailable
+        | Reason::LoginExpired => true,
+        // A rejected client that missed its CONNECT_ERROR would retry with the same credentials.
+        Reason::ConnectTimeout => !outbox.is_empty(),
+        _ => false,
+    }
 }
