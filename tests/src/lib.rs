@@ -19,6 +19,7 @@
 //! | [`raw_http`] | a byte-level HTTP/1.1 client |
 //! | [`engine_ws`], [`engine_polling`] | packet-level Engine.IO clients for both transports |
 //! | [`sio`] | a small Socket.IO client that answers pings automatically |
+//! | [`connect_storm`] | thousands of clients that connect at once |
 //! | [`script`] | JavaScript and Python clients |
 //! | [`tls`] | a throwaway CA and server certificate |
 //! | [`tools`] | paths of third-party programs |
@@ -29,6 +30,7 @@
 pub mod balancer;
 pub mod cluster;
 pub mod conformance;
+pub mod connect_storm;
 pub mod engine_polling;
 pub mod engine_ws;
 pub mod express;
@@ -57,6 +59,7 @@ pub mod traffic;
 pub use balancer::LoadBalancer;
 pub use cluster::{ClusterBuilder, RunningCluster};
 pub use conformance::{ConformanceServer, ServerProfile};
+pub use connect_storm::ConnectStorm;
 pub use engine_polling::EnginePollingClient;
 pub use engine_ws::{EngineWsClient, IncomingMessage};
 pub use express::ExpressApp;

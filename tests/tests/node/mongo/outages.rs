@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 use tidings_tests::mongod::FailPoint;
-use tidings_tests::{Mongod, RunningNode, check_latency, eventually};
+use tidings_tests::{ConnectStorm, Mongod, RunningNode, check_latency, eventually};
 
 use super::support::{
     MONGODB_TIMEOUT, assert_connect_fails_retryably, build_node_with_mongodb, fetch_health_status,
@@ -15,7 +15,6 @@ use super::support::{
     store_session, store_two_sessions_and_connect_alice, upsert_session,
     wait_for_logout_detection_method, wait_for_mongodb_health,
 };
-use crate::connect_storm::ConnectStorm;
 use tidings_tests::node::SessionCreds;
 
 /// Asserts that a connected client still receives events promptly.
