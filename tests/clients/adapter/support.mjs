@@ -24,8 +24,12 @@ export function loadPackage() {
 let applicationCount = 0;
 export const newApplication = () => `test-${(applicationCount += 1)}`;
 
+/** All servers share one event loop, which a busy machine can delay by more than the default of 5 s. */
+const REQUESTS_TIMEOUT_MS = 30_000;
+
 /** Starts a server. Its `linked` resolves once it has a link. */
-export async function startServer(cleanup, way, { tidings, application, requestsTimeout, from = loadPackage(), ...options }) {
+export async function startServer(cleanup, way, settings) {
+  const { tidings, application, requestsTimeout = REQUESTS_TIMEOUT_MS, from = loadPackage(), ...options } = settings;
   const http = createServer();
   const io =
     way === "server"

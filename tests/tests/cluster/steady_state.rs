@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{
-    BackgroundTraffic, ClientScript, ClusterBuilder, LoadBalancer, RawHttpClient, RunningCluster,
-    eventually,
+    BackgroundScript, BackgroundTraffic, ClientScript, ClusterBuilder, LoadBalancer, RawHttpClient,
+    RunningCluster, eventually,
 };
 use tokio::sync::watch;
 
@@ -139,9 +139,9 @@ async fn all_clients_reconnect_during_rolling_restart() {
     let script = ClientScript::javascript("rolling.mjs")
         .arg(balancer.url())
         .args(["--clients", &CLIENT_COUNT.to_string()])
-        .run_timeout(Duration::from_secs(90));
-    let script = tokio::spawn(script.run());
-    wait_for_connection_count(&cluster, CLIENT_COUNT).await;
+        .run_timeout(Duration::from_secs(90))
+        .spawn();
+    wait_for_connection_count(&script, &cluster, CLIENT_COUNT).await;
     for (name, other) in [("a", "b"), ("b", "c"), ("c", "a")] {
         let (stop, stopped) = watch::channel(false);
         let ticks = tokio::spawn(emit_ticks_until_stopped(
@@ -150,7 +150,7 @@ async fn all_clients_reconnect_during_rolling_restart() {
         ));
         cluster[name].restart().await;
         cluster.wait_until_nodes_synced().await;
-        wait_for_connection_count(&cluster, CLIENT_COUNT).await;
+        wait_for_connection_count(&script, &cluster, CLIENT_COUNT).await;
         let _ = stop.send(true);
         assert!(ticks.await.expect("an emit failed") > 10);
     }
@@ -166,7 +166,7 @@ async fn all_clients_reconnect_during_rolling_restart() {
         }
     };
     let printed = tokio::select! {
-        printed = script => printed.expect("the client script failed"),
+        printed = script.finish() => printed,
         () = ends => unreachable!("the loop never ends"),
     };
     let summary: Value = serde_json::from_str(printed.trim()).expect("a line of JSON");
@@ -175,16 +175,21 @@ async fn all_clients_reconnect_during_rolling_restart() {
     assert!(summary["ticks"].as_u64() > Some(CLIENT_COUNT), "{summary}");
 }
 
-async fn wait_for_connection_count(cluster: &RunningCluster, clients: u64) {
-    eventually("all clients are connected", async || {
-        let mut connected = 0;
-        for name in cluster.node_names() {
-            let status = cluster[name].cluster_status().await;
-            connected += status["node"]["connections"].as_u64().expect("a number");
-        }
-        connected == clients
-    })
-    .await;
+async fn wait_for_connection_count(
+    script: &BackgroundScript,
+    cluster: &RunningCluster,
+    clients: u64,
+) {
+    script
+        .wait_until("all clients are connected", async || {
+            let mut connected = 0;
+            for name in cluster.node_names() {
+                let status = cluster[name].cluster_status().await;
+                connected += status["node"]["connections"].as_u64().expect("a number");
+            }
+            connected == clients
+        })
+        .await;
 }
 
 /// Emits until `stopped` is set, and returns the number of emits.

@@ -575,7 +575,7 @@ async fn rate_limit_applies_backpressure() {
     let node = build_node_with_linked_namespaces()
         .with_setting("limits.events_per_second_per_socket", 20)
         .with_setting("engine.ping_interval", "500ms")
-        .with_setting("engine.ping_timeout", "500ms");
+        .with_setting("engine.ping_timeout", "2s");
     let node = node.start().await;
     let _server = start_linked_server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
@@ -596,7 +596,7 @@ async fn rate_limit_applies_backpressure() {
         .0;
     polling.send(&["40"]).await;
     while !polling.poll().await.iter().any(|it| it.starts_with("40{")) {}
-    let events: Vec<_> = (0..60).map(|n| format!("42{n}[\"echo\",{n}]")).collect();
+    let events: Vec<_> = (0..100).map(|n| format!("42{n}[\"echo\",{n}]")).collect();
     let events: Vec<_> = events.iter().map(String::as_str).collect();
     let acks = async {
         let mut acks = Vec::new();
@@ -612,9 +612,9 @@ async fn rate_limit_applies_backpressure() {
         started_at.elapsed()
     };
     let (acks, took) = tokio::join!(acks, posted);
-    let expected: Vec<_> = (0..60).map(|n| format!("43{n}[{n}]")).collect();
+    let expected: Vec<_> = (0..100).map(|n| format!("43{n}[{n}]")).collect();
     assert_eq!(acks, expected);
-    let min_duration = Duration::from_millis(1500);
+    let min_duration = Duration::from_millis(3500);
     assert!(took >= min_duration, "POST completed after only {took:?}");
 }
 

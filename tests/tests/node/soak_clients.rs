@@ -15,7 +15,7 @@ async fn real_clients_miss_no_trades_across_restarts() {
         .with_setting("drain.spread", "500ms")
         .start()
         .await;
-    let script = ClientScript::javascript("soak.mjs")
+    let mut script = ClientScript::javascript("soak.mjs")
         .arg(node.public_url())
         .args([
             "--clients",
@@ -25,11 +25,10 @@ async fn real_clients_miss_no_trades_across_restarts() {
         ])
         .env("TIDINGS_API", &node.private_url())
         .env("TIDINGS_API_KEY", API_KEY)
-        .run_timeout(2 * SOAK_DURATION + Duration::from_secs(60));
-    let script = tokio::spawn(script.run());
-    // Wait until all clients have subscribed. An earlier restart would cause a fresh connect
-    // instead of a recovery.
-    tokio::time::sleep(Duration::from_secs(10)).await;
+        .run_timeout(2 * SOAK_DURATION + Duration::from_secs(60))
+        .start();
+    // An earlier restart would cause a fresh connect instead of a recovery.
+    script.wait_for_line("SUBSCRIBED").await;
     let end = Instant::now() + SOAK_DURATION.saturating_sub(Duration::from_secs(15));
     let mut round = 0;
     while Instant::now() < end {
@@ -42,6 +41,7 @@ async fn real_clients_miss_no_trades_across_restarts() {
         round += 1;
         tokio::time::sleep(Duration::from_secs(4)).await;
     }
-    let printed = script.await.expect("no client missed a trade");
-    assert!(printed.contains("recoveries"), "{printed}");
+    let summary = script.wait_for_line("40 clients,").await;
+    assert!(summary.contains("recoveries"), "{summary}");
+    script.wait_for_success().await;
 }
