@@ -239,6 +239,17 @@ async fn late_poll_gets_connect_error() {
 }
 
 #[tokio::test]
+async fn large_connect_errors_are_not_kept_for_late_polls() {
+    let node = NodeBuilder::new().start().await;
+    let (polling, _) = EnginePollingClient::open(node.public_address(), SOCKET_IO_PATH).await;
+    polling
+        .send(&[&format!("40/{},", "x".repeat(20_000))])
+        .await;
+    connect_and_wait_for_close(&polling).await;
+    assert_eq!(polling.get().await.status, 400);
+}
+
+#[tokio::test]
 async fn late_upgrade_gets_connect_error() {
     let node = NodeBuilder::new().start().await;
     let address = node.public_address();

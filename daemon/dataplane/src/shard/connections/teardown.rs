@@ -15,6 +15,10 @@ use crate::{
 /// Time for which a closed polling connection's next final response can still be fetched.
 const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);
 
+/// Most output to keep for a client that joined no namespace. Final responses count against no
+/// memory limit, and anyone can cause errors, which repeat the namespace's name.
+const MAX_KEPT_CONNECT_ERROR_BYTES: usize = 16 * 1024;
+
 /// The responses that a closed polling connection can still fetch, one per poll.
 pub(super) struct FinalPollResponses {
     responses: VecDeque<PollResponse>,
@@ -150,7 +154,9 @@ fn should_keep_final_responses(reason: Reason, outbox: &Outbox) -> bool {
         | Reason::Unavailable
         | Reason::LoginExpired => true,
         // A rejected client that missed its CONNECT_ERROR would retry with the same credentials.
-        Reason::ConnectTimeout => !outbox.is_empty(),
+        Reason::ConnectTimeout => {
+            (1..=MAX_KEPT_CONNECT_ERROR_BYTES).contains(&outbox.queued_bytes())
+        }
         _ => false,
     }
 }

@@ -25,17 +25,15 @@ const MAX_POST_PACKETS_PER_TURN: usize = 1000;
 impl ShardState {
     /// Handles a long poll, which is answered once there are packets to send.
     pub fn handle_long_poll(&mut self, sid: &str, reply: oneshot::Sender<PollResponse>) {
+        // The poll may arrive before an overdue timer has closed its connection.
+        if let Some(key) = self.connections.find_by_sid(sid) {
+            self.handle_connection_timers(key, Instant::now());
+        }
         let Some(key) = self.connections.find_by_sid(sid) else {
             let response = self.connections.take_final_poll_response(sid);
             let _ = reply.send(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)));
             return;
         };
-        // The poll may arrive before an overdue timer has fired.
-        self.handle_connection_timers(key, Instant::now());
-        if !self.connections.contains(key) {
-            let _ = reply.send(PollResponse::Rejected(Rejection::UnknownSid));
-            return;
-        }
         self.register_long_poll(key, reply);
     }
 
