@@ -1,4 +1,4 @@
-"""Drives a server of profile `kit` as a black box, with the unmodified python-socketio:
+"""Drives a server of profile `kit` as a black box, with python-socketio:
 
     python kit.py URL --client asyncio|threads --transports websocket|polling|polling,websocket
 

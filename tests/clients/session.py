@@ -1,4 +1,4 @@
-"""A trading dashboard's use of a node, with the unmodified python-socketio:
+"""A trading dashboard's use of a node, with python-socketio:
 
     TIDINGS_SESSION='{"sessionID":…,"userId":…}' TIDINGS_API=http://… TIDINGS_API_KEY=… \
         python session.py URL --client asyncio|threads --transports websocket [--restart]

@@ -24,7 +24,7 @@ export function loadPackage() {
 let applicationCount = 0;
 export const newApplication = () => `test-${(applicationCount += 1)}`;
 
-/** All servers share one event loop, which a busy machine can delay by more than the default of 5 s. */
+/** For the adapter. All checks share one event loop, which a busy machine can delay by more than the default 5 s. */
 const REQUESTS_TIMEOUT_MS = 30_000;
 
 /** Starts a server. Its `linked` resolves once it has a link. */

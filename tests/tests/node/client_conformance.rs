@@ -1,5 +1,5 @@
-//! Black-box tests that run the unmodified JavaScript and Python clients against the `kit`
-//! conformance profile.
+//! Black-box tests that run the JavaScript and Python clients against the `kit` conformance
+//! profile.
 //!
 //! To run them against the reference implementation, use
 //!

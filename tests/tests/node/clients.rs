@@ -1,5 +1,4 @@
-//! Runs the unmodified JavaScript and Python clients over each transport, with session
-//! authentication.
+//! Runs the JavaScript and Python clients over each transport, with session authentication.
 
 use tidings_tests::{ClientScript, NodeBuilder, cases};
 
