@@ -1,8 +1,6 @@
 //! HTTP-level tests for the admin page: login, session permissions, CSRF protection and audit
 //! logging. `admin_page` tests the page itself in a browser.
 
-use std::time::{Duration, Instant};
-
 use serde_json::{Value, json};
 use tidings_tests::raw_http::Response;
 use tidings_tests::{
@@ -315,19 +313,22 @@ async fn failed_logins_lock_out_without_revealing_names() {
         outcomes[0], outcomes[1],
         "responses reveal whether a name exists"
     );
-    // The lockout also applies to the correct password, which works once it expires.
-    let start = Instant::now();
-    let locked = post_admin_login(&node, "root", ADMIN_PASSWORD, &[]).await;
-    if locked.status == 429 {
-        let wait = locked.header("retry-after");
-        let wait: u64 = wait.and_then(|it| it.parse().ok()).expect("seconds");
-        assert!((1..=8).contains(&wait), "{wait} s");
-    } else {
-        assert!(
-            start.elapsed() > Duration::from_millis(100),
-            "the correct password bypassed the lockout"
-        );
-    }
+    // The lockout also applies to the correct password, which works once it expires. The first
+    // lockout may be over by now, so fail until one has several seconds left.
+    let seconds_left = async |password| {
+        let response = post_admin_login(&node, "root", password, &[]).await;
+        let wait = response.header("retry-after");
+        let wait = wait.map(|it| it.parse::<u64>().expect("seconds"));
+        assert_eq!(response.status == 429, wait.is_some());
+        wait
+    };
+    eventually("the lockout has grown", async || {
+        seconds_left("a wrong password").await >= Some(3)
+    })
+    .await;
+    let wait = seconds_left(ADMIN_PASSWORD).await;
+    let wait = wait.expect("the correct password bypassed the lockout");
+    assert!((1..=8).contains(&wait), "{wait} s");
     eventually("the lockout expires", async || {
         post_admin_login(&node, "root", ADMIN_PASSWORD, &[])
             .await
