@@ -203,15 +203,13 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     let node = &cluster["a"];
     cluster["c"].suspend();
     let started_at = Instant::now();
-    assert_eq!(session_lookup_status(node, &unknown).await, 503);
+    // Both at once: a lookup takes a second, and the peer is considered dead soon after that.
+    let client = node.client_builder().auth(unknown.auth_payload());
+    let (status, connected) = tokio::join!(session_lookup_status(node, &unknown), client.connect());
+    assert_eq!(status, 503);
     check_latency(started_at.elapsed(), Duration::from_millis(1_900));
     // The transport closes. Clients would treat a CONNECT_ERROR as final.
-    match node
-        .client_builder()
-        .auth(unknown.auth_payload())
-        .connect()
-        .await
-    {
+    match connected {
         Err(ConnectFailure::TransportClosed(_)) => {}
         Err(other) => panic!("expected the transport to close, got {other:?}"),
         Ok(_) => panic!("expected the transport to close, but the client connected"),

@@ -97,7 +97,7 @@ async fn user_is_notified_of_fill_after_cancel() {
     let order = json!({"id": "late", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 2, "limitPrice": 90});
     place_order(&trader, order).await;
     wait_for_order_state(&trader, "late", "working").await;
-    inject_exchange_delay(&exchange, "late_fill", 2_000).await;
+    inject_exchange_delay(&exchange, "late_fill", 5_000).await;
     trader.run_cli_expecting_success("order cancel late");
     wait_for_order_state(&trader, "late", "canceled").await;
     expect_fills(&mut ann, "late", 2.0).await;

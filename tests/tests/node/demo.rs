@@ -1,9 +1,7 @@
 //! End-to-end tests of `tidings demo` and its page in headless Chromium, including a restart.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command as StdCommand, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +10,7 @@ use tempfile::TempDir;
 use tidings_tests::node::tidings_binary_path;
 use tidings_tests::process::Process;
 use tidings_tests::sio::SioClientBuilder;
-use tidings_tests::{ClientScript, RawHttpClient};
+use tidings_tests::{ClientScript, RawHttpClient, port};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -68,7 +66,9 @@ impl RunningDemo {
     async fn wait_for_public_port(&mut self) -> u16 {
         let path = self.temp_dir.path().join("tidings-demo/listening.json");
         self.process
-            .wait_for_log_match("listening.json", Duration::from_secs(30), |_| {
+            .wait_for_log_match("listening.json", Duration::from_secs(30), |log| {
+                // The welcome text is printed after the file is written.
+                log.find("Ctrl-C stops the demo")?;
                 let file: Value = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
                 file["public"].as_str()?.rsplit_once(':')?.1.parse().ok()
             })
@@ -86,22 +86,14 @@ fn spawn_demo_process(program: &Path, home: &TempDir, port: u16) -> Process {
     Process::spawn("tidings demo", command, &home.path().join("log"))
 }
 
-/// Finds two adjacent free ports below the ephemeral range, so that they are still free when the
-/// demo restarts.
+/// Reserves two adjacent ports, and returns the first.
 fn find_free_port_pair() -> u16 {
-    static STARTED_DEMO_COUNT: AtomicU16 = AtomicU16::new(0);
-    let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("offset fits in u16");
-    // Start each demo at a different offset, since another test may be about to bind the ports that
-    // it found.
-    let first = first + 100 * STARTED_DEMO_COUNT.fetch_add(1, Relaxed);
-    (first..32_000)
-        .step_by(2)
-        .find(|&port| {
-            [port, port + 1]
-                .iter()
-                .all(|&p| TcpListener::bind(("127.0.0.1", p)).is_ok())
-        })
-        .expect("two adjacent ports are free")
+    loop {
+        let (first, second) = (port::find_free_port(), port::find_free_port());
+        if second == first + 1 {
+            return first;
+        }
+    }
 }
 
 fn tests_dir() -> PathBuf {

@@ -70,13 +70,15 @@ pub(crate) async fn wait_for_order_state(trader: &RunningTrader, order: &str, st
 
 #[tokio::test]
 async fn order_is_filled_and_user_is_notified() {
-    let (_node, _exchange, trader, mut ann) = start_node_exchange_and_trader().await;
-    ann.subscribe("portfolio", Value::Null).await;
+    let (node, _exchange, trader, mut ann) = start_node_exchange_and_trader().await;
+    // A second client, because the trader's initial portfolio can arrive before the fills.
+    let mut viewer = node.connect_with_new_session("ann").await;
+    viewer.subscribe("portfolio", Value::Null).await;
     let output = trader.place_order("one", "buy 2 AAPL");
     assert!(output.starts_with("one  buy 2 AAPL market: "), "{output}");
     expect_fills(&mut ann, "one", 2.0).await;
     loop {
-        let portfolio = ann.expect_event("portfolio:updated").await.args[0].clone();
+        let portfolio = viewer.expect_event("portfolio:updated").await.args[0].clone();
         if portfolio["positions"][0]["quantity"] == 2.0 {
             break;
         }

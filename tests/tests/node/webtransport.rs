@@ -237,7 +237,8 @@ async fn session_without_handshake_times_out() {
     let certificate = Certificate::new();
     let (node, [_, _, quic]) = build_quic_node_and_browser_args(&certificate);
     let node = node
-        .with_setting("engine.upgrade_timeout", "1s")
+        // The timeout also covers the QUIC handshake and the session's request.
+        .with_setting("engine.upgrade_timeout", "4s")
         .start()
         .await;
     let raw_client = RawQuicClient::new(&certificate, &quic);

@@ -203,11 +203,7 @@ async fn lost_change_history_is_reported() {
         fetch_change_stream_health(&node, "executed").await["lost"] == 1
     })
     .await;
-    assert!(
-        node.log_output().contains("changes were missed"),
-        "{}",
-        node.log_output()
-    );
+    node.wait_for_log("changes were missed").await;
     mongod.clear_fail_point().await;
     let mut alice = connect_and_subscribe_alice(&node).await;
     // The stream restarts from the present, so keep inserting until a change gets through.
@@ -224,8 +220,11 @@ async fn lost_change_history_is_reported() {
     assert!(view["lostAt"].is_string(), "{view}");
     assert_eq!(fetch_health_status(&node).await, "degraded");
     let rows = database.collection::<Document>("tidings_leases");
-    let row = rows.find_one(doc! { "_id": "stream:executed", "lost": 1 });
-    assert!(row.await.expect("MongoDB reads").is_some());
+    eventually("the loss is recorded in the lease", async || {
+        let row = rows.find_one(doc! { "_id": "stream:executed", "lost": 1 });
+        row.await.expect("MongoDB reads").is_some()
+    })
+    .await;
 }
 
 /// Checks that updating a 9 MB document does not block the change stream. A change event with both
