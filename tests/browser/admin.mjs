@@ -158,10 +158,16 @@ async function main(page) {
   });
 
   await step('a login in another tab disturbs nobody', async () => {
+    // Hold one request back, so that it reaches the node with the cookie that the login has revoked.
+    const cookie = (await page.context().cookies(url)).map((it) => `${it.name}=${it.value}`).join('; ');
+    const held = await new Promise((resolve) => page.route('**/overview', resolve, { times: 1 }));
     await page.evaluate(async ([username, password]) => {
       const headers = { 'Content-Type': 'application/json' };
       await fetch('login', { method: 'POST', headers, body: JSON.stringify({ username, password }) });
     }, [name, password]);
+    const response = await held.fetch({ headers: { ...held.request().headers(), cookie } });
+    if (response.status() !== 401) throw new Error(`the revoked cookie got ${response.status()}`);
+    await held.fulfill({ response });
     await find(page, 'bob');
     await page.locator('#user .pill', { hasText: '1 socket on all nodes' }).waitFor();
     await find(page, 'alice');

@@ -15,7 +15,8 @@ export class Refused extends Error {
 export async function ask(method, path, body, deadlineMs = DEADLINE_MS) {
   const by = signedIn;
   const response = await send(method, path, body, deadlineMs);
-  if (response.status !== 403 || !by || !(await isOther(by))) return answerOf(response);
+  // A login in another tab invalidates the proof (403), and the cookie of a request in flight (401).
+  if (![401, 403].includes(response.status) || !by || !(await isOther(by))) return answerOf(response);
   return answerOf(await send(method, path, body, deadlineMs));
 }
 
