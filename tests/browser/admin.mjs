@@ -45,6 +45,12 @@ async function main(page) {
     if (await page.evaluate(() => document.cookie)) throw new Error('scripts see the cookie');
   });
 
+  // First, because real figures replace the mocked ones after 10 s.
+  await step('latency is shown where it is measured', async () => {
+    await page.locator('#latency').getByText('99 % within').waitFor();
+    await page.locator('#latency').getByText('5.00 ms').first().waitFor();
+  });
+
   await step('figures are there and move', async () => {
     const figure = (id) => page.locator(`#figure-${id}`);
     await figure('sockets').filter({ hasText: /[1-9]/ }).waitFor();
@@ -60,11 +66,6 @@ async function main(page) {
     await page.locator('#limits').getByText('limits.events_per_minute_per_user').waitFor();
     await page.locator('#health').getByText('Disk free').waitFor();
     await page.locator('#health').getByText('of 64.0 MiB').waitFor();
-  });
-
-  await step('latency is shown where it is measured', async () => {
-    await page.locator('#latency').getByText('99 % within').waitFor();
-    await page.locator('#latency').getByText('5.00 ms').first().waitFor();
   });
   await pictures(page, 'overview');
 

@@ -112,10 +112,17 @@ async function main(page) {
     await page.locator('#trades li').first().waitFor();
     const before = await tradeIds(page);
     restarting = true;
+    // The state can be too brief to poll for, so the page records the price that it shows then.
+    await page.evaluate(() => {
+      const pill = document.getElementById('connection');
+      new MutationObserver(() => {
+        if (pill.dataset.state !== 'reconnecting') return;
+        window.offline = { price: document.querySelector('#quotes [data-symbol="AAPL"] .price')?.textContent };
+      }).observe(pill, { attributeFilter: ['data-state'] });
+    });
     console.log('RESTART-NOW');
-    await state(page, ['reconnecting']);
-    if (!(await priceOf(page, 'AAPL').textContent()).match(/\d/))
-      throw new Error('prices vanished');
+    const offline = await page.waitForFunction(() => window.offline);
+    if (!/\d/.test((await offline.jsonValue()).price)) throw new Error('prices vanished');
     const [now] = await Promise.all([
       state(page, ['recovered', 'refreshed'], RESTART_MS),
       said('done'),

@@ -43,11 +43,12 @@ check("cut off by the server comes back", async (cleanup) => {
   const socket = await connected(cleanup);
   const { id } = socket;
   const gone = once(socket, "disconnect");
+  const back = once(socket, "connect");
   await control("kick", { rooms: [id], mode: "engine" });
   assert.equal((await gone)[0], "transport close");
   assert.equal(await until("the server saw it", () => goneReason(id)), "forced close");
   assert.equal(socket.active, true);
-  await once(socket, "connect");
+  await back;
   assert.equal(await socket.emitWithAck("echo", 1), 1);
 });
 
@@ -57,10 +58,11 @@ check(
     const socket = await connected(cleanup);
     const { id } = socket;
     const gone = once(socket, "disconnect");
+    const back = once(socket, "connect");
     socket.io.engine.transport.ws.close();
     assert.equal((await gone)[0], "transport close");
     assert.equal(await until("the server saw it", () => goneReason(id)), "transport close");
-    await once(socket, "connect");
+    await back;
   },
   { when: settled === "websocket" },
 );

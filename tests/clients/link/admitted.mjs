@@ -25,7 +25,7 @@ io.engine.use((request, response, next) => {
   asked.push(request);
   const { who } = request._query;
   response.setHeader("x-app", "yes");
-  request.session = { who, at: asked.length };
+  request.session = { who, at: asked.filter(({ _query }) => !_query.sid).length };
   if (who === "stranger") response.writeHead(401).end("log in first");
   else if (who === "broken") setTimeout(next, 1, new Error("the store is gone"));
   else setTimeout(next, 1);
@@ -81,7 +81,7 @@ for (const transports of [["polling"], ["websocket"]]) {
   const [session] = await once(ann, "you");
   assert.deepEqual(session, { who: "ann", at: 1 });
   const [socket] = await io.fetchSockets();
-  assert.equal(io.sockets.sockets.get(socket.id).request, asked[0]);
+  assert.equal(io.sockets.sockets.get(socket.id).request, asked.find((request) => !request._query.sid));
   assert.equal(asked.filter((request) => !request._query.sid).length, 1);
   ann.close();
   await once(io.sockets.sockets.get(socket.id), "disconnect");

@@ -31,6 +31,8 @@ const serve = async (id, fields = {}, verdict) => {
   await once(link, "message");
   say("ready", { protocol: 2, id, ...fields });
   if (verdict) say("judge");
+  say("sync", { q: 1 });
+  await new Promise((done) => link.on("message", (bytes) => decode(bytes).some(({ synced }) => synced) && done()));
   return { opened, say, link };
 };
 
@@ -46,7 +48,6 @@ const soon = (ms) => new Promise((done) => setTimeout(done, ms));
 const game = await serve("game", { path: "/game/io/", survive: false });
 const support = await serve("support", { path: "/support/io", application: "support" });
 const worker = await serve("worker", { takes: false });
-await soon(200);
 
 // By the path, or by whoever passes clients on.
 assert.equal(await reached({ path: "/support/io" }), "support");
@@ -64,7 +65,6 @@ const judge = ({ url }) => {
   return { ...answer, headers: [["x-judged", "yes"]] };
 };
 const strict = await serve("strict", { path: "/strict" }, judge);
-await soon(200);
 const refused = await fetch(`${publicly}/strict/?EIO=4&transport=polling`);
 assert.deepEqual([refused.status, refused.headers.get("x-judged"), await refused.text()], [401, "yes", "log in"]);
 const [error] = await once(client({ path: "/strict" }), "connect_error");
