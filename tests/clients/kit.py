@@ -138,6 +138,30 @@ class Client:
     async def close(self):
         await self.call(self.inner.disconnect)
 
+    async def close_after_flush(self):
+        """Closes the client, but only once it has sent its DISCONNECT packets.
+
+        The client's write loop ends without sending its queue if `disconnect()` is called during
+        an earlier write (python-engineio 4.15, `_write_loop` of both clients). A polling server
+        then sees nothing but a ping timeout.
+        """
+        eio = self.inner.eio
+        disconnect = eio.disconnect
+
+        def flush_first():
+            eio.queue.join()
+            disconnect()
+
+        async def flush_first_async():
+            await eio.queue.join()
+            await disconnect()
+
+        eio.disconnect = flush_first if self.threads else flush_first_async
+        try:
+            await self.close()
+        finally:
+            eio.disconnect = disconnect
+
 
 async def until(what, probe, deadline=10):
     """Asks `probe` until it gives something true, and gives that."""
@@ -306,14 +330,14 @@ async def comes_back_once_cut_off(target, cleanup):
 async def that_leaves_is_seen_to(target, cleanup):
     client = await connected(target, cleanup)
     sid = client.sid()
-    await client.close()
+    await client.close_after_flush()
 
     async def reason():
         gone = await target.control("gone")
         return next((entry["reason"] for entry in gone if entry["id"] == sid), None)
 
     seen = await until("the server saw it", reason)
-    assert seen in ("client namespace disconnect", "transport close"), seen
+    assert seen == "client namespace disconnect", seen
 
 
 @check
