@@ -11,6 +11,7 @@ linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
 mongo    those that find their sessions in MongoDB
 nats     NATS JetStream
+replicas the baseline for replicated events
 stored   Tidings on a store that a suite fills
 trader   the executor
 """
@@ -35,6 +36,7 @@ from .mongo import SharedSocketIo, SharedTidings
 from .nats import JetStream
 from .peers import Bun, Floor, JoinedFloor, SocketIo, Socketioxide
 from .redis import Redis
+from .replicas import ReplicatedFloor
 from .stored import StoredTidings
 from .tidings import CalmTidings, ConflatedTidings, OneShard, Tidings, TwoShards
 from .trader import Executor
@@ -44,6 +46,6 @@ SERVERS: tuple[type[Server], ...] = (
     SocketIo, Socketioxide, Bun, Floor, JoinedFloor, Redis, TidingsPair, *LARGER, SocketIoPair,
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
     StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
-    AdaptedSocketIoPair, Executor, JetStream,
+    AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))

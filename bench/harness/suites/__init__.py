@@ -51,7 +51,7 @@ SUITES = {
     "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),
     "kept": Suite("events kept across nodes, beside Socket.IO with Redis streams", kept.suite),
-    "replicated": Suite("replicated events beside NATS JetStream", replicated.suite),
+    "replicated": Suite("replicated events beside NATS JetStream and a bare loop", replicated.suite),
     "gossip": Suite("traffic and CPU of 32 idle nodes", gossip.suite),
     "link": Suite("a Socket.IO server linked to Tidings, beside itself alone", link.suite),
     "adapter": Suite("Socket.IO with the adapter for Tidings, beside that for Redis", adapter.suite),

@@ -4,10 +4,13 @@ from .. import load
 from ..figures import at
 from ..model import Bar, Figure, Scenario, entries
 from ..servers.base import Server
+from ..servers.peers import Floor
 from ..servers.tidings import Tidings
 from ..session import Session
 
 USERS = 2_000
+# Batched presence sends 13 MB in all.
+BATCHED_BYTES_PER_USER = 6_500
 SENT = Figure("MB sent", at("wire_bytes", scale=1e-6), 1, drawn=True)
 CPU = Figure("CPU s", at("cpu_us", scale=1e-6), drawn=True)
 
@@ -27,12 +30,19 @@ class BatchingTidings(Tidings):
     )
 
 
+class GreetingFloor(Floor):
+    """The baseline: it sends each user about as many bytes as batched presence, in one write."""
+
+    name = "floor, with a greeting"
+    arguments = ("--greeting", str(BATCHED_BYTES_PER_USER))
+
+
 def suite(session: Session) -> None:
     """Measures from the first connect to the last event."""
     scenario = Scenario(
         f"{USERS:,} users join one presence room at once",
         _join,
-        entries(PresenceTidings, BatchingTidings),
+        entries(PresenceTidings, BatchingTidings, GreetingFloor),
         (SENT, CPU, Figure("s until the last event", at("seconds"))),
         (_bar("bytes", SENT), _bar("CPU", CPU)),
         {"clients": USERS, "concurrency": USERS},

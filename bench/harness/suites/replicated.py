@@ -1,4 +1,4 @@
-"""Replicated events on three nodes, beside NATS JetStream with as many copies."""
+"""Replicated events on three nodes, beside NATS JetStream and a baseline with as many copies."""
 
 import json
 import subprocess
@@ -9,6 +9,7 @@ from ..model import Bar, Figure, Scenario, entries
 from ..paths import TARGET
 from ..servers.cluster import Several, TidingsKeepingTrio
 from ..servers.nats import JetStream
+from ..servers.replicas import ReplicatedFloor
 from ..session import Session
 from . import kept
 
@@ -29,7 +30,7 @@ def _scenario(callers: str, connections: int, pipeline: int, seconds: float) -> 
     return Scenario(
         f"replicated events on three nodes, {callers}",
         _publish,
-        entries(TidingsKeepingTrio, JetStream),
+        entries(TidingsKeepingTrio, JetStream, ReplicatedFloor),
         (RATE, kept.CPU_PER_EMIT, SERVER_CORES, LOAD_CORES),
         (Bar(title, kept.APART, 1 / 1.5, JetStream.name, entry=TidingsKeepingTrio.name),),
         {"connections": connections, "pipeline": pipeline, "seconds": seconds},

@@ -7,13 +7,17 @@
 //! `--join N` coalesces the frames of N emits into one write per socket, and flushes the rest of a
 //! burst after 2 ms without an emit. This is the baseline for servers that coalesce frames.
 //!
+//! `--greeting N` sends each client an event with N bytes of data, in one write with the
+//! acknowledgement of its subscription. This is the baseline for joining a presence room.
+//!
 //! Prints `{"port": …, "version": …}` once it listens. Exits on any error: it is only for
 //! benchmarks.
+
+mod common;
 
 use std::{
     env,
     io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
@@ -21,11 +25,10 @@ use mio::{
     Events, Interest, Poll, Token,
     net::{TcpListener, TcpStream},
 };
-use socket2::{Domain, Socket, Type};
 
-const LISTENER: Token = Token(usize::MAX);
+use crate::common::{LISTENER, event, frame, listen, upgrade_response};
+
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-const BACKLOG: i32 = 4096;
 /// Maximum time that coalesced frames wait for the next emit.
 const COALESCE_LINGER: Duration = Duration::from_millis(2);
 
@@ -49,27 +52,18 @@ struct BaselineServer {
     pending: (Vec<u8>, usize),
     /// Number of emits per write.
     join: usize,
+    /// The frames that answer a subscription.
+    subscribed: Vec<u8>,
 }
 
 fn main() -> io::Result<()> {
-    let join = match env::args().nth(2) {
-        Some(emits) => emits.parse().map_err(io::Error::other)?,
-        None => 1,
-    };
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
-    socket.listen(BACKLOG)?;
-    let mut listener = TcpListener::from_std(socket.into());
+    let join = option("--join")?.unwrap_or(1);
+    let mut subscribed = frame(r#"430[{"ok":true}]"#);
+    if let Some(bytes) = option("--greeting")? {
+        subscribed.extend(frame(&format!(r#"42["greeting","{}"]"#, "x".repeat(bytes))));
+    }
     let poll = Poll::new()?;
-    poll.registry()
-        .register(&mut listener, LISTENER, Interest::READABLE)?;
-    let port = listener.local_addr()?.port();
-    let version = env!("CARGO_PKG_VERSION");
-    writeln!(
-        io::stdout(),
-        "{{\"port\": {port}, \"version\": \"{version}\"}}"
-    )?;
+    let listener = listen(&poll)?;
     let floor = BaselineServer {
         poll,
         listener,
@@ -77,8 +71,17 @@ fn main() -> io::Result<()> {
         buffer: vec![0; READ_BUFFER_BYTES],
         pending: (Vec::new(), 0),
         join,
+        subscribed,
     };
     floor.serve()
+}
+
+/// Returns the number that follows `name` on the command line.
+fn option(name: &str) -> io::Result<Option<usize>> {
+    let value = env::args().skip_while(|argument| argument != name).nth(1);
+    value
+        .map(|value| value.parse().map_err(io::Error::other))
+        .transpose()
 }
 
 impl BaselineServer {
@@ -132,14 +135,13 @@ impl BaselineServer {
                 *frames += 1;
                 match frames {
                     1 => stream.write_all(&frame(r#"40{"sid":"floor"}"#)),
-                    2 => stream.write_all(&frame(r#"430[{"ok":true}]"#)),
+                    2 => stream.write_all(&self.subscribed),
                     _ => Ok(()),
                 }
             }
             Peer::Http if input.starts_with(b"GET ") => {
                 *peer = Peer::WebSocket { frames: 0 };
-                stream.write_all(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")?;
-                stream.write_all(&frame(r#"0{"sid":"floor"}"#))
+                stream.write_all(&upgrade_response())
             }
             Peer::Http => {
                 // Several emits may have arrived at once.
@@ -177,23 +179,4 @@ impl BaselineServer {
         *emits = 0;
         Ok(())
     }
-}
-
-/// Builds the event packet from an emit's `data`, which the load generator puts last in the body.
-fn event(request: &str) -> String {
-    let data = request
-        .split_once("\"data\":")
-        .map_or("null}", |(_, data)| data.trim_end());
-    format!("42[\"quote\",{}]", data.strip_suffix('}').unwrap_or(data))
-}
-
-/// Encodes an unmasked text frame.
-fn frame(payload: &str) -> Vec<u8> {
-    let length = payload.len() as u16;
-    let mut frame = match length {
-        0..126 => vec![0x81, length as u8],
-        _ => vec![0x81, 126, (length >> 8) as u8, length as u8],
-    };
-    frame.extend_from_slice(payload.as_bytes());
-    frame
 }
