@@ -53,14 +53,14 @@ struct BaselineServer {
     /// Number of emits per write.
     join: usize,
     /// The frames that answer a subscription.
-    subscribed: Vec<u8>,
+    subscription_response: Vec<u8>,
 }
 
 fn main() -> io::Result<()> {
-    let join = option("--join")?.unwrap_or(1);
-    let mut subscribed = frame(r#"430[{"ok":true}]"#);
-    if let Some(bytes) = option("--greeting")? {
-        subscribed.extend(frame(&format!(r#"42["greeting","{}"]"#, "x".repeat(bytes))));
+    let join = numeric_option("--join")?.unwrap_or(1);
+    let mut subscription_response = frame(r#"430[{"ok":true}]"#);
+    if let Some(bytes) = numeric_option("--greeting")? {
+        subscription_response.extend(frame(&format!(r#"42["greeting","{}"]"#, "x".repeat(bytes))));
     }
     let poll = Poll::new()?;
     let listener = listen(&poll)?;
@@ -71,13 +71,13 @@ fn main() -> io::Result<()> {
         buffer: vec![0; READ_BUFFER_BYTES],
         pending: (Vec::new(), 0),
         join,
-        subscribed,
+        subscription_response,
     };
     floor.serve()
 }
 
 /// Returns the number that follows `name` on the command line.
-fn option(name: &str) -> io::Result<Option<usize>> {
+fn numeric_option(name: &str) -> io::Result<Option<usize>> {
     let value = env::args().skip_while(|argument| argument != name).nth(1);
     value
         .map(|value| value.parse().map_err(io::Error::other))
@@ -135,7 +135,7 @@ impl BaselineServer {
                 *frames += 1;
                 match frames {
                     1 => stream.write_all(&frame(r#"40{"sid":"floor"}"#)),
-                    2 => stream.write_all(&self.subscribed),
+                    2 => stream.write_all(&self.subscription_response),
                     _ => Ok(()),
                 }
             }

@@ -2,13 +2,13 @@
 //! and the same two copies as a cluster does.
 //!
 //! An emit enters at the first node and goes to its room's owner. The owner and a follower write it
-//! to their logs. Then the first node responds and the last delivers, without waiting for the owner
-//! if they are the follower. Each iteration of the loop makes one write to the log, and one to each
-//! socket that has output.
+//! to their logs. Then the first node responds and the last delivers. If one of those is the
+//! follower, it does not wait for the owner's commit. Each iteration of the loop makes one write to
+//! the log, and one to each socket that has output.
 //!
-//! It does less than Tidings: it uses plain TCP instead of QUIC, and has no JSON parser, cursors,
-//! indexes, expiry, fsync or failover. A streaming caller's responses are not ordered, so one slow
-//! emit does not hold up the others.
+//! The baseline does less than Tidings: it uses plain TCP instead of QUIC, and has no JSON parser,
+//! cursors, indexes, expiry, fsync or failover. A streaming caller's responses are not ordered, so
+//! one slow emit does not hold up the others.
 //!
 //! `tidings-floor-replicated LOG [HOST:PORT…]` takes the addresses of the nodes that started before
 //! it. Exits on invalid input or a failed write: it is only for benchmarks.
@@ -200,7 +200,8 @@ impl Node {
                     user: user_number(request)?,
                     packet: &event(request),
                 };
-                self.send(replicas(emit.user).0, APPEND, emit)?;
+                let (owner, _) = replicas(emit.user);
+                self.send(owner, APPEND, emit)?;
                 Ok(Some(request.len()))
             }
             Role::Node => {
