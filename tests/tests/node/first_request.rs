@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tidings_tests::{DEFAULT_TIMEOUT, EnginePollingClient, NodeBuilder, RunningNode};
+use tidings_tests::{DEFAULT_TIMEOUT, EnginePollingClient, NodeBuilder, RunningNode, eventually};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -149,24 +149,12 @@ async fn upgrade_reaches_session_on_another_shard() {
         .with_setting("node.shards", 2)
         .start()
         .await;
-    let (first, mut one) = open_upgraded_session(&node).await;
-    let (second, mut other) = open_upgraded_session(&node).await;
-    // A session id starts with its node and shard.
-    assert_ne!(
-        first.sid()[..8],
-        second.sid()[..8],
-        "sessions must be on different shards"
-    );
-    node.emit(json!({"broadcast": true, "event": "e"})).await;
-    for stream in [&mut one, &mut other] {
-        read_until_substrings_arrive(stream, &["42[\"e\""]).await;
-    }
-}
-
-/// Opens a polling session and upgrades it to a WebSocket.
-async fn open_upgraded_session(node: &RunningNode) -> (EnginePollingClient, TcpStream) {
     let (session, _) = EnginePollingClient::open(node.public_address(), "/socket.io/").await;
-    let mut stream = connect_tcp(node).await;
+    // The handshake's TCP connection counts as load until the shard has seen it close.
+    wait_for_shard_gauges(&node, "streams", [0, 0]).await;
+    wait_for_shard_gauges(&node, "connections", [1, 0]).await;
+    let mut stream = connect_tcp(&node).await;
+    wait_for_shard_gauges(&node, "streams", [0, 1]).await;
     let query = format!("transport=websocket&sid={}", session.sid());
     let request = UPGRADE_REQUEST_HEAD.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
@@ -181,7 +169,20 @@ async fn open_upgraded_session(node: &RunningNode) -> (EnginePollingClient, TcpS
     let packets = [encode_text_frame("5"), encode_text_frame("40")].concat();
     stream.write_all(&packets).await.expect("write to socket");
     read_until_substrings_arrive(&mut stream, &["40{\"sid\":"]).await;
-    (session, stream)
+    node.emit(json!({"broadcast": true, "event": "e"})).await;
+    read_until_substrings_arrive(&mut stream, &["42[\"e\""]).await;
+}
+
+/// Waits until the gauge `tidings_{name}` has the expected value for each shard.
+async fn wait_for_shard_gauges(node: &RunningNode, name: &str, expected: [u64; 2]) {
+    let sample = |shard| format!("tidings_{name}{{shard=\"{shard}\"}} {}", expected[shard]);
+    let samples = [0, 1].map(sample);
+    eventually(&format!("the metrics have {samples:?}"), async || {
+        let page = node.fetch_metrics_page().await;
+        let has_line = |sample: &String| page.lines().any(|line| line == sample);
+        samples.iter().all(has_line)
+    })
+    .await;
 }
 
 /// An ack must be sent before the close frame or not at all. Browsers treat a frame after the close
