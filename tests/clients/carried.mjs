@@ -7,8 +7,10 @@ import { parseArgs } from "node:util";
 import { setTimeout as sleep } from "node:timers/promises";
 import { io } from "socket.io-client";
 import { emit } from "./lib/api.mjs";
+import { latencyLimit } from "./lib/check.mjs";
 
 const CLIENTS = 12;
+const ACK_TIMEOUT_MS = latencyLimit(8000);
 
 const { values: options, positionals } = parseArgs({
   allowPositionals: true,
@@ -52,16 +54,17 @@ async function open(number) {
 }
 
 // Also what no node has a use for is answered, and comes whole or not at all.
-async function ask({ number, socket }) {
+async function ask(client) {
+  const { number, socket } = client;
   for (let turn = 0; Date.now() < end; turn += 1) {
-    const asked = Date.now();
+    const { returns } = client;
     const topic = `${number}.${turn % 10}`;
     const answers = await Promise.all([
-      socket.timeout(8000).emitWithAck("subscribe:news", { topic }),
-      socket.timeout(8000).emitWithAck("odd", Buffer.alloc(turn % 5 ? 10 : 200_000, 1), {}),
+      socket.timeout(ACK_TIMEOUT_MS).emitWithAck("subscribe:news", { topic }),
+      socket.timeout(ACK_TIMEOUT_MS).emitWithAck("odd", Buffer.alloc(turn % 5 ? 10 : 200_000, 1), {}),
     ]).catch(() => null);
-    // What was asked of a node that died has no answer; the client must be back by now.
-    if (!answers && Date.now() - asked > 9000) fail(`client ${number}: no answer`);
+    // Only a disconnect may lose an acknowledgement.
+    if (!answers && client.returns === returns) fail(`client ${number}: no answer`);
     if (answers && !answers[0].ok) fail(JSON.stringify(answers));
     await sleep(20);
   }
@@ -81,7 +84,7 @@ console.log("all are connected");
 await Promise.all([tick(), ...clients.map(ask)]);
 for (const client of clients) {
   const answer = await client.socket
-    .timeout(5000)
+    .timeout(latencyLimit(5000))
     .emitWithAck("subscribe:news", { topic: "last" })
     .catch((error) => fail(`client ${client.number} is not back: ${error}`));
   if (!answer.ok) fail(JSON.stringify(answer));

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { check, once, sleep, until } from "../lib/check.mjs";
+import { check, latencyLimit, once, sleep, until } from "../lib/check.mjs";
 import { client, connected, control, goneReason, settled, token } from "../lib/kit.mjs";
 
 check("that leaves by itself is seen to", async (cleanup) => {
@@ -76,10 +76,11 @@ check("that falls silent is dropped for it", async (cleanup) => {
     if (type !== "pong") send.call(this, type, ...rest);
   };
   const began = Date.now();
-  const reason = await until("the server gave up", () => goneReason(id));
+  // With the default heartbeat it would take 45 s.
+  const reason = await until("the server gave up", () => goneReason(id), 30_000);
   assert.equal(reason, "ping timeout");
   // A ping is due within 1 s of the connection, its answer 4 s later.
-  assert.ok(Date.now() - began < 10_000);
+  assert.ok(Date.now() - began < latencyLimit(10_000));
 });
 
 check("may be in two namespaces and leave one", async (cleanup) => {

@@ -521,7 +521,7 @@ mod heartbeat {
             took + TIMER_TOLERANCE >= PING_INTERVAL + PING_TIMEOUT,
             "closed after {took:?}"
         );
-        assert!(took < DEFAULT_TIMEOUT / 2, "closed only after {took:?}");
+        check_latency(took, 2 * (PING_INTERVAL + PING_TIMEOUT));
     }
 
     #[tokio::test]

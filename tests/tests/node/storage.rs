@@ -8,8 +8,8 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
 use tidings_tests::sio::DisconnectKind;
 use tidings_tests::{
-    ClientScript, NodeBuilder, RawHttpClient, RunningNode, RunningScript, SessionCreds, SioClient,
-    eventually,
+    ClientScript, DEFAULT_TIMEOUT, NodeBuilder, RawHttpClient, RunningNode, RunningScript,
+    SessionCreds, SioClient, check_latency, eventually,
 };
 
 /// Maximum time from a storage hang or failure until the node exits.
@@ -101,9 +101,8 @@ async fn node_exits_when_storage_hangs_on_healthy_disk() {
         panic!("got DISCONNECT, after which clients do not reconnect")
     };
     assert!(frame.is_none_or(|(code, _)| code == 1013));
-    let status = node
-        .wait_for_exit(EXIT_TIMEOUT - stalled_at.elapsed())
-        .await;
+    let status = node.wait_for_exit(EXIT_TIMEOUT).await;
+    check_latency(stalled_at.elapsed(), EXIT_TIMEOUT);
     assert_eq!(status.code(), Some(1), "{}", node.log_output());
     node.start_again().await;
     node.connect_client(&alice).await;
@@ -115,7 +114,10 @@ async fn hung_storage_does_not_delay_shutdown() {
     let _holder = suspend_thread(&node, STORE_THREAD_NAME).await;
     wait_until_health_reports_stuck(&node).await;
     node.send_sigterm();
-    let status = node.wait_for_exit(Duration::from_secs(3)).await;
+    let signalled_at = Instant::now();
+    // Shorter than `drain.deadline`, at which the node would exit anyway.
+    let status = node.wait_for_exit(DEFAULT_TIMEOUT).await;
+    check_latency(signalled_at.elapsed(), Duration::from_secs(3));
     assert_eq!(status.code(), Some(1), "{}", node.log_output());
 }
 
@@ -244,9 +246,8 @@ async fn node_exits_when_storage_fails() {
         node.api_request("POST", path, json!({ "filler": filler }))
             .await;
     }
-    let status = node
-        .wait_for_exit(EXIT_TIMEOUT - limited_at.elapsed())
-        .await;
+    let status = node.wait_for_exit(EXIT_TIMEOUT).await;
+    check_latency(limited_at.elapsed(), EXIT_TIMEOUT);
     assert_eq!(status.code(), Some(1), "{}", node.log_output());
     // The exit is delayed, so that a node that fails on every start does not spin in a restart
     // loop.
