@@ -148,13 +148,17 @@ class Client:
         eio = self.inner.eio
         disconnect = eio.disconnect
 
-        def flush_first():
-            eio.queue.join()
-            disconnect()
+        # The client itself passes `abort` when the server has closed the connection.
+        def flush_first(abort=False, **options):
+            if not abort:
+                with eio.queue.all_tasks_done:
+                    eio.queue.all_tasks_done.wait_for(lambda: not eio.queue.unfinished_tasks, 30)
+            disconnect(abort=abort, **options)
 
-        async def flush_first_async():
-            await eio.queue.join()
-            await disconnect()
+        async def flush_first_async(abort=False, **options):
+            if not abort:
+                await asyncio.wait_for(eio.queue.join(), 30)
+            await disconnect(abort=abort, **options)
 
         eio.disconnect = flush_first if self.threads else flush_first_async
         try:
