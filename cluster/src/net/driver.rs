@@ -72,7 +72,7 @@ fn execute_action(core: &Arc<ClusterCore>, action: Action) {
             let has_left = core.departed_nodes().has_announced_shutdown(&name);
             match has_left {
                 true => tracing::info!(peer = %name, "a peer has left"),
-                false => tracing::info!(peer = %name, "a peer is down"),
+                false => tracing::warn!(peer = %name, "a peer is down"),
             }
             core.peer_lost_notify.notify_one();
             core.set_link_for_peer_slot(peer_slot, None);

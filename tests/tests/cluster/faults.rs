@@ -54,6 +54,11 @@ async fn peers_keep_delivering_without_waiting_for_killed_node() {
     check_latency(slowest, Duration::from_secs(1));
     cluster.wait_for_peer_liveness("b", "c", false).await;
     check_latency(killed_at.elapsed(), MAX_FAILURE_DETECTION_TIME);
+    let message = "a peer is down peer=c";
+    cluster["a"].wait_for_log(message).await;
+    let log = cluster["a"].log_output();
+    let is_warning = |line: &str| line.contains(message) && line.contains("WARN");
+    assert!(log.lines().any(is_warning), "{log}");
     let started_at = Instant::now();
     let (status, rooms) = cluster["a"]
         .api_request("GET", "/api/v1/rooms", Value::Null)
