@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{AdminUiMode, AllowedOrigin, AuthMode, Config, DeliveryClass};
+use super::{AdminUiMode, AllowedOrigin, AuthMode, Channel, Config, DeliveryClass};
 
 impl Config {
     /// Returns warnings about valid but risky settings, for the startup log and `tidings check`.
@@ -58,7 +58,24 @@ impl Config {
         warnings.extend(super::hooks::unreachable_event_warnings(self));
         warnings.extend(super::logins::login_warnings(self));
         warnings.extend(super::room_access::room_access_warnings(self));
+        warnings.extend(self.presence_interval_warnings());
         warnings
+    }
+
+    /// Returns a warning for each channel whose `presence_interval` another channel overrides. A
+    /// room of several channels is batched at the shortest interval that any of them sets.
+    fn presence_interval_warnings(&self) -> impl Iterator<Item = String> {
+        let with_presence = self.channels.iter().filter(|(_, it)| it.presence);
+        with_presence.filter_map(|(name, channel)| {
+            let (other_name, _) = self
+                .channels
+                .iter()
+                .find(|(_, other)| overrides_presence_interval(other, channel))?;
+            Some(format!(
+                "channels.{name}: rooms that it shares with channels.{other_name} send \
+                 presence:update at that channel's presence_interval; give both the same value"
+            ))
+        })
     }
 
     /// Returns whether the public listener uses TLS.
@@ -75,6 +92,15 @@ impl Config {
     fn has_channel_with_delivery_class(&self, class: DeliveryClass) -> bool {
         self.channels.values().any(|channel| channel.class == class)
     }
+}
+
+fn overrides_presence_interval(batched: &Channel, channel: &Channel) -> bool {
+    let (interval, own) = (batched.presence_interval, channel.presence_interval);
+    let is_shared = |room| batched.rooms.iter().any(|other| other.overlaps(room));
+    !interval.is_zero()
+        && (own.is_zero() || interval < own)
+        && batched.namespace == channel.namespace
+        && channel.rooms.iter().any(is_shared)
 }
 
 pub(super) fn is_loopback(address: SocketAddr) -> bool {
@@ -140,6 +166,30 @@ mod tests {
         assert_eq!(public.warnings(), [""; 0]);
         public.auth.mode = AuthMode::None;
         assert!(public.warnings()[0].contains("anyone can connect as any user"));
+    }
+
+    #[test]
+    fn warns_about_overridden_presence_interval() {
+        for (other, overridden) in [
+            ("rooms = ['r:{id}']", Some("b")),
+            ("rooms = ['r:1']\npresence_interval = '2s'", Some("b")),
+            ("rooms = ['r:1']\npresence_interval = '500ms'", Some("a")),
+            ("rooms = ['r:1']\npresence_interval = '1s'", None),
+            ("rooms = ['s:{id}']", None),
+            ("rooms = ['r:1']\nnamespace = '/other'", None),
+        ] {
+            let text = format!(
+                "listen.public = '127.0.0.1:8080'
+                 namespaces = [{{ name = '/' }}, {{ name = '/other' }}]
+                 [channels.a]\nrooms = ['r:{{id}}']\npresence = true\npresence_interval = '1s'
+                 [channels.b]\npresence = true\n{other}"
+            );
+            let config = Config::from_toml_and_env(&text, &Default::default()).unwrap();
+            let warnings = config.warnings();
+            let keys = warnings.iter().filter_map(|it| it.split(':').next());
+            let expected = overridden.map(|name| format!("channels.{name}"));
+            assert_eq!(Vec::from_iter(keys), Vec::from_iter(expected), "{other}");
+        }
     }
 
     #[test]
