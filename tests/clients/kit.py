@@ -147,17 +147,21 @@ class Client:
         """
         eio = self.inner.eio
         disconnect = eio.disconnect
+        timeout = 30
 
         # The client itself passes `abort` when the server has closed the connection.
         def flush_first(abort=False, **options):
             if not abort:
-                with eio.queue.all_tasks_done:
-                    eio.queue.all_tasks_done.wait_for(lambda: not eio.queue.unfinished_tasks, 30)
+                # `Queue.join` has no timeout.
+                done = eio.queue.all_tasks_done
+                with done:
+                    if not done.wait_for(lambda: not eio.queue.unfinished_tasks, timeout):
+                        raise TimeoutError("the client did not send its queued packets")
             disconnect(abort=abort, **options)
 
         async def flush_first_async(abort=False, **options):
             if not abort:
-                await asyncio.wait_for(eio.queue.join(), 30)
+                await asyncio.wait_for(eio.queue.join(), timeout)
             await disconnect(abort=abort, **options)
 
         eio.disconnect = flush_first if self.threads else flush_first_async
