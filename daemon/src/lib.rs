@@ -11,6 +11,7 @@
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
+//! | `memory` | common | counters of the memory in use, by purpose |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
 //! | `claims` | common | PURE: the JSON object that describes a logged-in user |
 //! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |

@@ -11,6 +11,7 @@ pub mod json_object;
 pub mod locks;
 pub mod log_line;
 pub mod log_throttle;
+pub mod memory;
 pub mod passwords;
 pub mod pem;
 pub mod prometheus;
