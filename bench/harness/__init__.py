@@ -5,6 +5,8 @@ suites    what is measured: scenarios, and what Tidings promises of them
 session   runs a scenario: every round fresh processes, another server first
 servers   how each server under test is built, started and stopped
 load      runs of tidings-load, and how each kind of load is put on a server
+memory    the loads of the memory suite
+cgroup    memory caps
 model     figure, bar, entry, scenario
 figures   what reports of tidings-load hold
 result    medians, spread, ratios, verdicts

@@ -13,7 +13,7 @@ from . import install, machine, report
 from .paths import BENCH
 from .servers import FAMILIES, SERVERS
 from .session import Session, say
-from .suites import SUITES
+from .suites import SUITES, memory
 from .supplies import Supplies
 
 BAR_MISSED = 1
@@ -48,7 +48,15 @@ def _measure(options: argparse.Namespace) -> int:
     with tempfile.TemporaryDirectory(prefix="tidings-bench-") as folder:
         families = frozenset(options.only or FAMILIES)
         supplies = Supplies(Path(folder))
-        session = Session(options.rounds, options.seconds, families, supplies, options.quick)
+        session = Session(
+            options.rounds,
+            options.seconds,
+            families,
+            supplies,
+            options.quick,
+            rows=tuple(options.row or ()),
+            node_counts=(options.nodes,) if options.nodes else (),
+        )
         SUITES[options.suite].measure(session)
     return _finish(session, options, load)
 
@@ -61,7 +69,7 @@ def _arguments() -> argparse.Namespace:
         epilog="\n".join(f"  {name:16} {suite.about}" for name, suite in SUITES.items()),
     )
     parser.add_argument("suite", choices=SUITES, metavar="SUITE", help="what to measure; see below")
-    parser.add_argument("--rounds", type=int, default=5, help="times each is run (default 5)")
+    parser.add_argument("--rounds", type=int, help="times each is run (default 5; `memory`: 1)")
     parser.add_argument(
         "--seconds", type=float, default=10, help="length of a measurement (default 10; at least 5)"
     )
@@ -69,11 +77,21 @@ def _arguments() -> argparse.Namespace:
         "--only", action="append", choices=FAMILIES, help="this server only; may be given again"
     )
     parser.add_argument(
-        "--quick", action="store_true", help="smaller stores, for a look at `store` and `join`"
+        "--quick", action="store_true", help="a tenth of the load in `store`, `join` and `memory`"
+    )
+    parser.add_argument(
+        "--row", action="append", choices=memory.ROWS, help="this row of `memory` only; repeatable"
+    )
+    parser.add_argument(
+        "--nodes", type=int, choices=memory.NODE_COUNTS, help="`memory` on this many nodes only"
     )
     parser.add_argument("--no-build", action="store_true", help="use what was built before")
     parser.add_argument("--out", type=Path, default=BENCH / "results", help="folder for the report")
     options = parser.parse_args()
+    if (options.row or options.nodes) and options.suite != "memory":
+        parser.error("--row and --nodes apply only to the memory suite")
+    if options.rounds is None:
+        options.rounds = SUITES[options.suite].default_rounds
     if options.rounds < 1 or options.seconds <= 0:
         parser.error("--rounds and --seconds must be positive")
     return options

@@ -24,6 +24,9 @@ class Session:
     supplies: Supplies
     # Sizes are a tenth, where a suite has sizes: for a look.
     quick: bool = False
+    # The parts of the `memory` suite to run; all if empty.
+    rows: tuple[str, ...] = ()
+    node_counts: tuple[int, ...] = ()
     results: list[Result] = field(default_factory=list)
     # What was measured, by name of the server.
     versions: dict[str, str] = field(default_factory=dict)

@@ -9,6 +9,7 @@ peers    Socket.IO, socketioxide, Bun, the floor
 redis    what makes servers of Socket.IO one
 linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
+memory   nodes with default settings and an optional memory cap
 mongo    those that find their sessions in MongoDB
 nats     NATS JetStream
 replicas the baseline for replicated events

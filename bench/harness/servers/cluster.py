@@ -35,7 +35,7 @@ seeds = {json.dumps(seeds)}
 """
 
 
-class _Node(Tidings):
+class ClusterNode(Tidings):
     """One of several; told by its maker where the others are."""
 
     def join(self, folder: Path, key: Path, name: str, seeds: list[str], more: str) -> None:
@@ -144,7 +144,7 @@ class TidingsPair(Several):
     def add(self) -> None:
         """Starts a further node."""
         seeds = [known.cluster for known in self.members[:1]]
-        node = self.begin(_Node)
+        node = self.begin(ClusterNode)
         number = len(self.members)
         folder = self.folder / f"node-{number}"
         folder.mkdir()

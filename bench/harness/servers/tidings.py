@@ -4,6 +4,7 @@ import http.client
 import json
 import shutil
 import subprocess
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from pathlib import Path
@@ -27,6 +28,8 @@ class Tidings(Server):
     name = family = "tidings"
     emit_headers = (f"Authorization: Bearer {KEY}",)
     shards: int | None = None
+    # A command prefix that ends by executing the daemon.
+    launcher: Sequence[str] = ()
     watchlist = 'class = "live"'
     # Rooms that anybody may enter; limits would refuse this many from one address.
     config = """
@@ -64,7 +67,7 @@ rooms = ["quote:{symbol}"]
         listening = data / "listening.json"
         listening.unlink(missing_ok=True)
         self._spawn(
-            [TIDINGS, "serve", "--config", config],
+            [*self.launcher, TIDINGS, "serve", "--config", config],
             folder,
             {**self._environment(), "TIDINGS_NODE__DATA_DIR": str(data)},
             stdout=subprocess.DEVNULL,

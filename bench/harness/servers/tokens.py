@@ -20,12 +20,12 @@ class TokenTidings(Tidings):
 
     def logins(self) -> Path:
         path = self.supplies.folder / "tokens.ndjson"
-        tokens = (_sign(f"user-{number}") for number in range(self.setup.sessions))
+        tokens = (sign_token(f"user-{number}") for number in range(self.setup.sessions))
         path.write_text("".join(json.dumps({"token": token}) + "\n" for token in tokens))
         return path
 
 
-def _sign(user: str) -> str:
+def sign_token(user: str) -> str:
     now = int(time.time())
     parts = ({"alg": "HS256", "typ": "JWT"}, {"sub": user, "iat": now, "exp": now + LIFETIME_S})
     signed = ".".join(_encode(json.dumps(part).encode()) for part in parts)

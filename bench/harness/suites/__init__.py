@@ -17,6 +17,7 @@ from . import (
     join,
     kept,
     link,
+    memory,
     presence,
     quotes,
     replicated,
@@ -35,6 +36,7 @@ class Suite:
 
     about: str
     measure: Callable[[Session], None]
+    default_rounds: int = 5
 
 
 SUITES = {
@@ -47,6 +49,7 @@ SUITES = {
     "connect": Suite("authenticated connects, in turn and all at once", connect.suite),
     "shared": Suite("connects with sessions that Express keeps in MongoDB", shared.suite),
     "idle": Suite("memory of silent connections", idle.suite),
+    "memory": Suite("memory under bursts, churn and overload", memory.suite, default_rounds=1),
     "compression": Suite("bytes, CPU and memory with permessage-deflate", compression.suite),
     "growth": Suite("cost as clients, rooms, subscriptions and shards grow", growth.suite),
     "cluster": Suite("several nodes beside Socket.IO with Redis; more nodes, rooms", cluster.suite),

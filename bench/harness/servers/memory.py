@@ -1,0 +1,181 @@
+"""Nodes for the `memory` suite: default settings, and the allocator of the systemd unit."""
+
+import json
+import re
+import subprocess
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+from .. import machine
+from ..cgroup import CapError, memory_cap
+from ..paths import ROOT, TIDINGS
+from .base import StartError
+from .cluster import SLOTS, ClusterNode, Several, member_config
+from .tidings import KEY
+from .tokens import SECRET
+
+MIB = 2**20
+CHANNELS = """
+[channels.feed]
+rooms = ["shared", "own:{user}"]
+class = "recoverable"
+[channels.job]
+rooms = ["job:{id}"]
+class = "recoverable"
+"""
+ENVIRONMENT = {
+    "TIDINGS_API_KEY": KEY,
+    "TIDINGS_AUTH__JWT__SECRET": SECRET,
+    "TIDINGS_LISTEN__PUBLIC": "127.0.0.1:0",
+    "TIDINGS_LISTEN__PRIVATE": "127.0.0.1:0",
+    "TIDINGS_LIMITS__CONNECTIONS_PER_MINUTE_PER_IP": "0",
+}
+
+
+class MemoryNode(ClusterNode):
+    """One node of a `Deployment`."""
+
+    watchlist = ""
+    patience_s = 120
+    data: Path
+
+    def serve(self) -> None:
+        """Starts the process. After a restart, it has the same data and cluster address."""
+        folder = Path(self._folder.name)
+        self.data = folder / "data"
+        self.launch(folder, self.data)
+        self.cluster = json.loads((self.data / "listening.json").read_text()).get("cluster")
+        if self.cluster:
+            self.environment = self.environment | {"TIDINGS_CLUSTER__LISTEN": self.cluster}
+
+    def is_running(self) -> bool:
+        return self.running.poll() is None
+
+    def is_healthy(self) -> bool:
+        return bool(json.loads(self.call("GET", "/health")[1])["status"] == "ok")
+
+    def describe_exit(self) -> str:
+        """Returns the exit status and the end of the log."""
+        return str(self._failure())
+
+    def resident_bytes(self) -> int:
+        return machine.memory_kib(self.pid, "VmRSS") * 1024
+
+    def peak_bytes(self) -> int:
+        """Returns the peak of resident memory, or 0 if the process has exited."""
+        try:
+            return machine.memory_kib(self.pid, "VmHWM") * 1024
+        except (OSError, ValueError):
+            return 0
+
+    def reset_peak(self) -> int:
+        """Lowers the peak to the current resident size, and returns it."""
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+        return self.peak_bytes()
+
+    def series(self, name: str) -> dict[str, float]:
+        """Returns a metric's values by their labels."""
+        text = self.call("GET", "/metrics")[1].decode()
+        samples = re.findall(rf"^{name}(?:\{{(.*)\}})? (\S+)$", text, re.MULTILINE)
+        return {labels: float(value) for labels, value in samples}
+
+    def metric(self, name: str) -> float | None:
+        """Returns the sum of a metric's values, or None if the node does not have it."""
+        values = self.series(name).values()
+        return sum(values) if values else None
+
+    def _environment(self) -> dict[str, str]:
+        return super()._environment() | _allocator_variables() | {"TIDINGS_AUTH__MODE": "session"}
+
+
+class Deployment(Several):
+    """A single node or a cluster. `deployment` sets the class attributes."""
+
+    family = "tidings"
+    members: list[MemoryNode]
+    count: int
+    settings: Mapping[str, str]
+    tls: bool
+    cap_bytes: int | None
+
+    def gather(self) -> None:
+        self.setup = replace(self.setup, tls=self.tls)
+        key = self.folder / "cluster.key"
+        subprocess.run([TIDINGS, "cluster", "key", key], check=True, stdout=subprocess.DEVNULL)
+        for number in range(1, self.count + 1):
+            config = CHANNELS
+            if self.count > 1:
+                seeds = [node.cluster for node in self.members]
+                config += member_config(f"node-{number}", key, seeds) + f"size = {self.count}\n"
+            environment = {**ENVIRONMENT, **self.settings}
+            launcher = self._create_cap()
+            node = self.begin(MemoryNode, config=config, environment=environment, launcher=launcher)
+            node.serve()
+        self._settle()
+
+    def address_for(self, user: int) -> str:
+        """Spreads clients evenly over the nodes."""
+        return self.members[user % self.count].target
+
+    def restart(self) -> None:
+        """Kills and restarts all nodes together, so that none hands its history to the others."""
+        self._kill()
+        with ThreadPoolExecutor(self.count) as pool:
+            list(pool.map(MemoryNode.serve, self.members))
+        self._settle()
+
+    def memory_kib(self) -> dict[str, int]:
+        return {"peak": max(node.peak_bytes() for node in self.members) // 1024}
+
+    def __exit__(self, *_: object) -> None:
+        # Draining would only hand over data that is about to be deleted.
+        self._kill()
+        super().__exit__()
+
+    def _kill(self) -> None:
+        processes = [node.process for node in self.members if node.process]
+        for process in processes:
+            process.kill()
+        for process in processes:
+            process.wait()
+
+    def _create_cap(self) -> list[str]:
+        if self.cap_bytes is None:
+            return []
+        try:
+            return self._stack.enter_context(memory_cap(self.cap_bytes))
+        except CapError as error:
+            raise StartError(str(error)) from error
+
+    def _settle(self) -> None:
+        self.members[0]._wait(lambda: self._is_settled() or None)
+
+    def _is_settled(self) -> bool:
+        if not all(node.is_healthy() for node in self.members):
+            return False
+        if self.count == 1:
+            return True
+        owned = [node.copied_slots() for node in self.members]
+        return all(owned) and sum(owned) == SLOTS
+
+
+def deployment(
+    count: int,
+    variant: str = "",
+    settings: Mapping[str, str] | None = None,
+    tls: bool = False,
+    cap_bytes: int | None = None,
+) -> type[Deployment]:
+    """Returns a server of `count` nodes, each with these environment variables and its own cap."""
+    nodes = "1 node" if count == 1 else f"{count} nodes"
+    name = f"{nodes}, {variant}" if variant else nodes
+    values = dict(name=name, count=count, settings=settings or {}, tls=tls, cap_bytes=cap_bytes)
+    return type("ConfiguredDeployment", (Deployment,), values)
+
+
+def _allocator_variables() -> dict[str, str]:
+    lines = (ROOT / "systemd/tidings.service").read_text().splitlines()
+    variables = " ".join(line for line in lines if line.startswith("Environment="))
+    return dict(re.findall(r"(\w*MALLOC_\w+)=(\S+)", variables))
