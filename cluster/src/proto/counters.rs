@@ -24,7 +24,7 @@ use owned::OwnedCounters;
 pub(crate) use parts::AmountWithTtl;
 use parts::ExpiringAmount;
 pub(crate) use parts::MAX_AMOUNTS_PER_COUNTER;
-use table::ExpiringMap;
+use table::CounterTable;
 
 /// Maximum length of a counter key. Counters with longer keys are not shared with other nodes.
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
@@ -46,7 +46,7 @@ pub(crate) struct ClusterCounters {
     node_name: Arc<str>,
     /// Nodes among which the counter keys are distributed, each with the hash of its name.
     owner_nodes: Vec<(u64, Arc<str>)>,
-    local_counts: ExpiringMap<LocalCount>,
+    local_counts: CounterTable<LocalCount>,
     /// Keys of `local_counts` to report to their owners at the next exchange.
     changed_keys: VecDeque<Bytes>,
     owned_counters: OwnedCounters,
@@ -85,7 +85,7 @@ impl ClusterCounters {
     pub(crate) fn new(node_name: Arc<str>, enabled_rules: EnabledRules) -> Self {
         Self {
             owner_nodes: vec![(stable_hash(node_name.as_bytes()), node_name.clone())],
-            local_counts: ExpiringMap::new(MAX_COUNTER_KEYS),
+            local_counts: CounterTable::new(MAX_COUNTER_KEYS),
             changed_keys: VecDeque::new(),
             owned_counters: OwnedCounters::new(MAX_COUNTER_KEYS),
             outboxes_by_peer: BTreeMap::new(),
@@ -330,7 +330,7 @@ fn owner_of_key(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
 
 /// Queues the matching keys for the next exchange, each with a request for the other nodes' counts.
 fn queue_count_reports(
-    local: &mut ExpiringMap<LocalCount>,
+    local: &mut CounterTable<LocalCount>,
     changed: &mut VecDeque<Bytes>,
     filter: impl Fn(&LocalCount) -> bool,
 ) {

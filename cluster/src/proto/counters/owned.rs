@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::parts::{self, AmountWithTtl, ExpiringAmount};
-use super::table::ExpiringMap;
+use super::table::CounterTable;
 use crate::hash::stable_hash;
 
 #[derive(Debug)]
 pub(super) struct OwnedCounters {
-    counters_by_key: ExpiringMap<OwnedCounter>,
+    counters_by_key: CounterTable<OwnedCounter>,
     /// Keys whose counts must be sent to at least one contributing node.
     changed_keys: VecDeque<Bytes>,
 }
@@ -39,7 +39,7 @@ struct NodeContribution {
 impl OwnedCounters {
     pub(super) fn new(max_keys: usize) -> Self {
         Self {
-            counters_by_key: ExpiringMap::new(max_keys),
+            counters_by_key: CounterTable::new(max_keys),
             changed_keys: VecDeque::new(),
         }
     }

@@ -5,14 +5,14 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 
 #[derive(Debug)]
-pub(super) struct ExpiringMap<V> {
+pub(super) struct CounterTable<V> {
     max_len: usize,
     entries: HashMap<Bytes, (u64, V)>,
     /// The keys of `entries`, ordered by expiry.
     keys_by_expiry: BTreeSet<(u64, Bytes)>,
 }
 
-impl<V> ExpiringMap<V> {
+impl<V> CounterTable<V> {
     pub(super) fn new(max_len: usize) -> Self {
         Self {
             max_len,
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn evicts_earliest_expiry_first() {
-        let mut table = ExpiringMap::new(2);
+        let mut table = CounterTable::new(2);
         table.upsert_with_expiry(key("a"), 30, || 1);
         table.upsert_with_expiry(key("b"), 20, || 2);
         table.upsert_with_expiry(key("b"), 40, || 9);
