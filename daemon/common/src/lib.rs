@@ -4,6 +4,7 @@ pub mod claims;
 pub mod clock;
 pub mod cookies;
 pub mod dial;
+pub mod expiring_map;
 pub mod histogram;
 pub mod http_client;
 pub mod id;
