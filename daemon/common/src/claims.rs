@@ -30,6 +30,11 @@ impl Claims {
         self.0.is_none()
     }
 
+    /// Returns the length of the JSON text.
+    pub fn byte_len(&self) -> usize {
+        self.0.as_deref().map_or(0, str::len)
+    }
+
     /// Returns the object, unless there is none.
     pub fn as_json(&self) -> Option<&RawValue> {
         serde_json::from_str(self.0.as_deref()?).ok()

@@ -16,7 +16,6 @@
 //! | `subscriptions` | the rooms in which servers hold members themselves |
 //! | `reports` | pending requests about those members |
 //! | `reserved_rooms` | PURE: room names with a special meaning |
-//! | `retained_data` | PURE: `socket.data` of disconnected clients that may recover |
 
 mod client_options;
 mod linking;
@@ -26,7 +25,6 @@ mod queue;
 pub(crate) mod replay;
 mod reports;
 pub(crate) mod reserved_rooms;
-mod retained_data;
 pub(crate) mod selector;
 pub(crate) mod subscriptions;
 pub mod verdict;
@@ -41,6 +39,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::{
@@ -54,7 +53,6 @@ use message::{ClientNumber, ConnectionInfo, MessageToServer, Packet, RoomEvent};
 use options::OptionCaps;
 use queue::MessageQueue;
 use reports::PendingReports;
-use retained_data::RetainedSocketData;
 pub use selector::SERVER_ID_HEADER;
 use selector::ServerSelector;
 use subscriptions::RoomSubscriptions;
@@ -75,6 +73,13 @@ pub struct LinkSettings {
 
 /// Maximum number of distinct server paths that are remembered.
 const MAX_KNOWN_URL_PATHS: usize = 64;
+
+/// Limits on the `socket.data` of disconnected clients. The oldest is evicted first.
+const RETAINED_SOCKET_DATA_LIMITS: MapLimits = MapLimits {
+    ttl: Duration::MAX,
+    max_bytes: 16 << 20,
+    max_entries: None,
+};
 
 /// Queue length above which failover delays giving a server more clients.
 const BUSY_SERVER_QUEUE_THRESHOLD: usize = 1000;
@@ -141,7 +146,8 @@ pub struct LinkedServers {
     placeholder_server: Arc<LinkedServer>,
     /// URL paths of all servers that have linked so far.
     known_url_paths: RwLock<BTreeSet<Arc<str>>>,
-    retained_socket_data: Mutex<RetainedSocketData>,
+    /// `socket.data` of disconnected clients that may recover, by socket id.
+    retained_socket_data: SharedExpiringMap<Arc<str>, Option<Bytes>>,
     client_options: ClientOptions,
     /// Number of links that were sent `hello` and whose first batch has not been executed.
     link_handshake_count: watch::Sender<usize>,
@@ -322,7 +328,7 @@ impl LinkedServers {
             lost_servers: Mutex::new(vec![placeholder_server.clone()]),
             placeholder_server,
             known_url_paths: RwLock::default(),
-            retained_socket_data: Mutex::default(),
+            retained_socket_data: SharedExpiringMap::new(RETAINED_SOCKET_DATA_LIMITS),
             client_options: ClientOptions::new(default_options, settings.option_caps),
             link_handshake_count: watch::Sender::new(0),
             subscriptions: RoomSubscriptions::default(),
@@ -493,13 +499,15 @@ impl LinkedServers {
 
     /// Stores the `socket.data` of a disconnected client in case it recovers.
     pub(crate) fn retain_socket_data(&self, id: Arc<str>, data: Option<Bytes>) {
-        lock(&self.retained_socket_data).insert(id, data);
+        let bytes = id.len() + data.as_ref().map_or(0, Bytes::len);
+        let mut retained = self.retained_socket_data.lock();
+        retained.insert(id, data, bytes, Instant::now());
     }
 
     /// Takes the stored `socket.data` of a recovered client. The outer `None` means that there is
     /// no entry.
     pub(crate) fn take_retained_socket_data(&self, id: &str) -> Option<Option<Bytes>> {
-        lock(&self.retained_socket_data).remove(id)
+        self.retained_socket_data.lock().remove(id)
     }
 
     fn lost_servers(&self) -> MutexGuard<'_, Vec<Arc<LinkedServer>>> {

@@ -4,9 +4,8 @@
 //! the number of concurrent requests is limited. A reconnect storm thus stays at the node.
 
 use std::{
-    collections::{HashMap, VecDeque},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -19,6 +18,7 @@ use hyper::{
     Request, Response, StatusCode,
     header::{ACCEPT, AUTHORIZATION, COOKIE, USER_AGENT},
 };
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tidings_storage::Store;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::sync::{Semaphore, TryAcquireError};
@@ -30,7 +30,6 @@ use crate::{
     config::ForwardAuthSettings,
     handler::BoxFuture,
     http_client::{PoolConfig, PooledClient, format_error_chain, with_timeout},
-    locks::lock,
     login::{ExternalLogin, Recheck},
     random,
     rejection_log::{Cause, log_rejection},
@@ -39,6 +38,12 @@ use crate::{
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
+
+/// Maximum memory of the recent checks. The oldest are evicted first, and repeated when needed.
+const MAX_CACHE_BYTES: usize = 32 << 20;
+
+/// Estimated memory of a finished check, besides its credentials, user and claims.
+const CHECK_OVERHEAD_BYTES: usize = 320;
 
 /// Maximum number of clients that wait for a response; further ones must retry. Each occupies a job
 /// of the control plane, which other work needs too.
@@ -89,7 +94,7 @@ pub(super) struct ForwardAuth {
     http_client: PooledClient,
     /// Knows when users have logged out.
     store: Store,
-    checks: Mutex<RecentChecks>,
+    checks: RecentChecks,
     requests: Semaphore,
     waiting_clients: Semaphore,
     waiting_rechecks: Semaphore,
@@ -97,13 +102,8 @@ pub(super) struct ForwardAuth {
     outcome_counts: [AtomicU64; 3],
 }
 
-/// The checks that are in flight or have recently ended.
-#[derive(Default)]
-struct RecentChecks {
-    by_credentials: HashMap<Arc<ForwardedCredentials>, (Instant, Check)>,
-    /// The keys with their start times, oldest first.
-    started: VecDeque<(Instant, Arc<ForwardedCredentials>)>,
-}
+/// The checks that are in flight or have recently succeeded.
+struct RecentChecks(SharedExpiringMap<Arc<ForwardedCredentials>, Check>);
 
 impl ForwardAuth {
     pub(super) fn new(settings: &ForwardAuthSettings, store: Store) -> Result<Arc<Self>, String> {
@@ -116,7 +116,7 @@ impl ForwardAuth {
             settings: settings.clone(),
             http_client: http_client.map_err(|error| error.to_string())?,
             store,
-            checks: Mutex::default(),
+            checks: RecentChecks::new(settings.timeout.max(settings.cache)),
             requests: Semaphore::new(settings.concurrency.min(MAX_WAITING_CLIENTS)),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
             waiting_rechecks: Semaphore::new(MAX_WAITING_RECHECKS),
@@ -193,23 +193,24 @@ impl ForwardAuth {
     }
 
     fn join_or_start_check(self: &Arc<Self>, credentials: ForwardedCredentials) -> Check {
-        let mut checks = lock(&self.checks);
-        checks.remove_older_than(self.settings.timeout + self.settings.cache);
-        if let Some((_, check)) = checks.by_credentials.get(&credentials)
+        let (mut checks, now) = (self.checks.0.lock(), Instant::now());
+        if let Some(check) = checks.get_mut(&credentials, now)
             && check.peek().is_none_or(|result| self.is_reusable(result))
         {
             return check.clone();
         }
-        let (this, credentials, now) = (self.clone(), Arc::new(credentials), Instant::now());
+        let (this, credentials) = (self.clone(), Arc::new(credentials));
         let sent = credentials.clone();
-        let check: BoxFuture<_> = Box::pin(async move { this.check(&sent).await });
+        let check: BoxFuture<_> = Box::pin(async move {
+            let result = this.check(&sent).await;
+            this.checks.record_result(sent, &result);
+            result
+        });
         let check = check.shared();
         // The request goes on, and its result is recorded, if its first client disconnects.
         tokio::spawn(check.clone());
-        checks.started.push_back((now, credentials.clone()));
-        checks
-            .by_credentials
-            .insert(credentials, (now, check.clone()));
+        let bytes = CHECK_OVERHEAD_BYTES + credentials.byte_len();
+        checks.insert(credentials, check.clone(), bytes, now);
         check
     }
 
@@ -271,22 +272,33 @@ impl ForwardAuth {
     }
 }
 
+impl ForwardedCredentials {
+    fn byte_len(&self) -> usize {
+        self.cookie.as_deref().map_or(0, str::len)
+            + self.authorization.as_deref().map_or(0, str::len)
+    }
+}
+
 impl RecentChecks {
-    fn remove_older_than(&mut self, max_age: Duration) {
-        while self
-            .started
-            .front()
-            .is_some_and(|(at, _)| at.elapsed() > max_age)
-            && let Some((started_at, key)) = self.started.pop_front()
-        {
-            // A later check may have replaced this one.
-            if self
-                .by_credentials
-                .get(&key)
-                .is_some_and(|(at, _)| *at == started_at)
-            {
-                self.by_credentials.remove(&key);
-            }
+    fn new(ttl: Duration) -> Self {
+        Self(SharedExpiringMap::disposable(MapLimits {
+            ttl,
+            max_bytes: MAX_CACHE_BYTES,
+            max_entries: None,
+        }))
+    }
+
+    /// Forgets a check that failed. Stores one that succeeded again, now that its size is known.
+    fn record_result(
+        &self,
+        credentials: Arc<ForwardedCredentials>,
+        result: &Result<Confirmation, ForwardError>,
+    ) {
+        let mut checks = self.0.lock();
+        if let (Some(check), Ok(login)) = (checks.remove(&credentials), result) {
+            let login_bytes = login.user.len() + login.claims.byte_len();
+            let bytes = CHECK_OVERHEAD_BYTES + credentials.byte_len() + login_bytes;
+            checks.insert(credentials, check, bytes, login.received_at);
         }
     }
 }
@@ -347,4 +359,44 @@ fn parse_expiry_ms(claims: &ClaimSet<'_>, name: &str) -> Option<u64> {
         log_rejection(Cause::InvalidLoginExpiry, || format!("the field {name:?}"));
     }
     expiry_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of 1,000 checks with this result stay cached.
+    fn count_cached_checks(result: &Result<Confirmation, ForwardError>) -> usize {
+        let checks = RecentChecks::new(Duration::MAX);
+        for number in 0..1000 {
+            let credentials = Arc::new(ForwardedCredentials {
+                cookie: Some(format!("id={number}")),
+                authorization: None,
+            });
+            let check = std::future::ready(result.clone()).boxed().shared();
+            checks
+                .0
+                .lock()
+                .insert(credentials.clone(), check, 0, Instant::now());
+            checks.record_result(credentials, result);
+        }
+        checks.0.lock().entry_count()
+    }
+
+    #[test]
+    fn claims_count_against_the_cache_limit() {
+        let count = count_cached_checks(&Ok(Confirmation {
+            user: "ann".into(),
+            claims: Claims::from_json(Some("x".repeat(MAX_RESPONSE_BYTES).into())),
+            requested_at_ms: 0,
+            received_at: Instant::now(),
+            expires_at_ms: None,
+        }));
+        assert!((1..MAX_CACHE_BYTES / MAX_RESPONSE_BYTES).contains(&count));
+    }
+
+    #[test]
+    fn rejections_are_not_cached() {
+        assert_eq!(count_cached_checks(&Err(ForwardError::Rejected(""))), 0);
+    }
 }

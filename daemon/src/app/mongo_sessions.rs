@@ -18,7 +18,6 @@ mod singleflight;
 mod watch;
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -26,6 +25,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tidings_mongo::{MongoSessionError, MongoSessions, SessionChange, session::StoredSession};
 use tidings_storage::{CachedMongoSession, Session, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -59,8 +59,8 @@ struct SessionCacheShared {
     /// Time since which the change stream has been open, in Unix milliseconds; 0 if it is not.
     change_stream_opened_at_ms: AtomicU64,
     watch_mode: Mutex<LogoutDetectionMode>,
-    /// Ids of recently ended sessions, which the shards refuse to admit, with the time each ended.
-    recently_ended_sessions: Mutex<HashMap<String, Instant>>,
+    /// Ids of recently ended sessions, which the shards refuse to admit.
+    recently_ended_sessions: SharedExpiringMap<Arc<str>, ()>,
     refresh_queue: SessionRefreshQueue,
     /// Channel of updates for the shards. The watcher takes the receiver.
     ///
@@ -109,7 +109,12 @@ impl MongoSessionCache {
             metrics: SessionCacheMetrics::default(),
             change_stream_opened_at_ms: AtomicU64::new(0),
             watch_mode: Mutex::default(),
-            recently_ended_sessions: Mutex::default(),
+            recently_ended_sessions: SharedExpiringMap::new(MapLimits {
+                ttl: ENDED_SESSION_TTL,
+                // After an eviction, the shards would refuse a session that is valid again.
+                max_bytes: usize::MAX,
+                max_entries: None,
+            }),
         }))
     }
 
@@ -270,7 +275,7 @@ impl SessionCacheShared {
             self.send_update_to_shards(SessionUpdate::Ended(sid.to_owned(), user));
         }
         if let Some(row) = &row
-            && lock(&self.recently_ended_sessions).remove(sid).is_some()
+            && self.recently_ended_sessions.lock().remove(sid).is_some()
         {
             self.send_update_to_shards(SessionUpdate::ValidAgain(sid.to_owned(), row.expires_ms));
         }
@@ -292,10 +297,10 @@ impl SessionCacheShared {
     /// Remembers the sessions that ended without passing to another user.
     fn record_ended_sessions(&self, sids: &NewUserByEndedSession) {
         let now = Instant::now();
-        let mut recently_ended = lock(&self.recently_ended_sessions);
-        recently_ended.retain(|_, at| now < *at + ENDED_SESSION_TTL);
-        let gone = sids.iter().filter(|(_, user)| user.is_none());
-        recently_ended.extend(gone.map(|(sid, _)| (sid.clone(), now)));
+        let mut recently_ended = self.recently_ended_sessions.lock();
+        for (sid, _) in sids.iter().filter(|(_, user)| user.is_none()) {
+            recently_ended.insert(sid.as_str().into(), (), sid.len(), now);
+        }
     }
 }
 

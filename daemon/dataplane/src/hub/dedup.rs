@@ -4,17 +4,17 @@
 //! whose commit failed, and database changes, which two nodes may emit during a stream's failover.
 //! Recoverable rooms deduplicate by id in their own log.
 
-use std::{
-    borrow::Cow,
-    collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
-    time::Instant,
-};
+use std::{borrow::Cow, sync::Arc, time::Instant};
+
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 
 use crate::event::{IDEMPOTENCY_WINDOW, is_database_change_emit_id};
 
 /// Maximum number of keys remembered; the oldest are evicted first.
 const MAX_DEDUP_KEYS: usize = 100_000;
+
+/// Maximum memory of the keys. Only very long keys reach it before `MAX_DEDUP_KEYS`.
+const MAX_DEDUP_BYTES: usize = 64 << 20;
 
 /// Prefix of the dedup key of an emit that targets both recoverable and other rooms. Peers receive
 /// this key in place of the emit's id.
@@ -44,14 +44,17 @@ pub(crate) enum EmitOrigin {
 }
 
 /// The dedup keys seen within `IDEMPOTENCY_WINDOW`.
-#[derive(Debug, Default)]
-pub(crate) struct EmitDeduplicator(Mutex<SeenKeys>);
+#[derive(Debug)]
+pub(crate) struct EmitDeduplicator(SharedExpiringMap<Arc<str>, EmitOrigin>);
 
-#[derive(Debug, Default)]
-struct SeenKeys {
-    origin_by_key: HashMap<Arc<str>, EmitOrigin>,
-    /// Each key with the time at which it was first seen, oldest first.
-    expiry_queue: VecDeque<(Instant, Arc<str>)>,
+impl Default for EmitDeduplicator {
+    fn default() -> Self {
+        Self(SharedExpiringMap::new(MapLimits {
+            ttl: IDEMPOTENCY_WINDOW,
+            max_bytes: MAX_DEDUP_BYTES,
+            max_entries: Some(MAX_DEDUP_KEYS),
+        }))
+    }
 }
 
 impl EmitDeduplicator {
@@ -62,26 +65,15 @@ impl EmitDeduplicator {
         origin: EmitOrigin,
         now: Instant,
     ) -> Option<EmitOrigin> {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some((at, _)) = seen.expiry_queue.front() {
-            let old = now.saturating_duration_since(*at) >= IDEMPOTENCY_WINDOW;
-            if !old && seen.expiry_queue.len() < MAX_DEDUP_KEYS {
-                break;
-            }
-            if let Some((_, key)) = seen.expiry_queue.pop_front() {
-                seen.origin_by_key.remove(&key);
-            }
-        }
-        if let Some(first) = seen.origin_by_key.get_mut(key) {
+        let mut seen = self.0.lock();
+        if let Some(first) = seen.get_mut(key, now) {
             let before = *first;
             if origin == EmitOrigin::Local {
                 *first = origin;
             }
             return Some(before);
         }
-        let key: Arc<str> = key.into();
-        seen.origin_by_key.insert(key.clone(), origin);
-        seen.expiry_queue.push_back((now, key));
+        seen.insert(key.into(), origin, key.len(), now);
         None
     }
 }
@@ -129,12 +121,9 @@ mod tests {
         for nth in 0..=MAX_DEDUP_KEYS {
             dedup.check_and_record(&nth.to_string(), EmitOrigin::Local, now);
         }
-        let seen = dedup.0.lock().unwrap();
-        assert_eq!(
-            (seen.origin_by_key.len(), seen.expiry_queue.len()),
-            (MAX_DEDUP_KEYS, MAX_DEDUP_KEYS)
-        );
-        assert!(!seen.origin_by_key.contains_key("0"));
+        let mut seen = dedup.0.lock();
+        assert_eq!(seen.entry_count(), MAX_DEDUP_KEYS);
+        assert!(seen.get_mut("0", now).is_none());
     }
 
     #[test]
@@ -146,6 +135,18 @@ mod tests {
         assert_eq!(
             dedup_key("change:a", false, false).as_deref(),
             Some("change:a")
+        );
+    }
+
+    #[test]
+    fn keys_survive_memory_pressure() {
+        let (dedup, now) = (EmitDeduplicator::default(), Instant::now());
+        dedup.check_and_record("a", EmitOrigin::Local, now);
+        tidings_common::expiring_map::clear_disposable_maps();
+        assert!(
+            dedup
+                .check_and_record("a", EmitOrigin::Local, now)
+                .is_some()
         );
     }
 }

@@ -5,11 +5,12 @@
 //! share a request (singleflight), and misses are cached briefly.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tidings_storage::{ReplicatedRecord, Revocation, Session, Store, StoreError};
 use tokio::{sync::watch, task::JoinSet};
 
@@ -26,11 +27,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// `TooManyLookups`.
 const MAX_LOOKUPS_IN_FLIGHT: usize = 1024;
 
-/// How long a miss is cached. A session that is created meanwhile is pushed to this node anyway.
-const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(2);
-
-/// Maximum number of cached misses.
-const NEGATIVE_CACHE_CAPACITY: usize = 4096;
+/// Limits on cached misses. A session that is created meanwhile is pushed to this node anyway.
+const NEGATIVE_CACHE_LIMITS: MapLimits = MapLimits {
+    ttl: Duration::from_secs(2),
+    max_bytes: 2 << 20,
+    max_entries: Some(4096),
+};
 
 /// A lookup could not determine whether a session exists. Safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,44 +57,21 @@ pub enum SessionLookupError {
 type LookupResult = Result<Option<Session>, SessionLookupError>;
 
 /// State for session lookups.
-#[derive(Default)]
 pub(super) struct SessionLookups {
     store: OnceLock<Store>,
     /// Lookups in flight, by session id.
     in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Option<LookupResult>>>>,
-    negative_cache: Mutex<NegativeCache>,
+    /// Ids of sessions that no node had.
+    negative_cache: SharedExpiringMap<Arc<str>, ()>,
 }
 
-/// Ids of sessions that no node had, with the time of the lookup.
-#[derive(Default)]
-struct NegativeCache {
-    miss_time_by_session_id: HashMap<Arc<str>, Instant>,
-    /// The entries of `missed_at`, oldest first.
-    expiry_queue: VecDeque<(Instant, Arc<str>)>,
-}
-
-impl NegativeCache {
-    fn contains(&self, id: &str, now: Instant) -> bool {
-        let missed_at = self.miss_time_by_session_id.get(id);
-        missed_at.is_some_and(|missed_at| now < *missed_at + NEGATIVE_CACHE_TTL)
-    }
-
-    fn add(&mut self, id: Arc<str>, now: Instant) {
-        while let Some((missed_at, first)) = self.expiry_queue.front()
-            && (self.expiry_queue.len() >= NEGATIVE_CACHE_CAPACITY
-                || now >= *missed_at + NEGATIVE_CACHE_TTL)
-        {
-            if self.miss_time_by_session_id.get(first) == Some(missed_at) {
-                self.miss_time_by_session_id.remove(first);
-            }
-            self.expiry_queue.pop_front();
+impl Default for SessionLookups {
+    fn default() -> Self {
+        Self {
+            store: OnceLock::new(),
+            in_flight: Mutex::default(),
+            negative_cache: SharedExpiringMap::disposable(NEGATIVE_CACHE_LIMITS),
         }
-        self.miss_time_by_session_id.insert(id.clone(), now);
-        self.expiry_queue.push_back((now, id));
-    }
-
-    fn remove(&mut self, id: &str) {
-        self.miss_time_by_session_id.remove(id);
     }
 }
 
@@ -156,7 +135,8 @@ impl ClusterRelay {
         };
         let is_accepted = store.merge_peer_session(session.clone()).await?;
         if is_accepted {
-            lock(&self.session_lookups.negative_cache).remove(&session.id);
+            let misses = &self.session_lookups.negative_cache;
+            misses.lock().remove(session.id.as_str());
             // This also clears a recent end of a session with the same id.
             let hub = &local.hub;
             hub.renew_session(&session.user, &session.id, session.expires_ms)
@@ -178,7 +158,8 @@ impl ClusterRelay {
 
     /// Looks up a session on peers, through the negative cache and any lookup in flight.
     async fn look_up_session_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
-        if lock(&self.session_lookups.negative_cache).contains(id, Instant::now()) {
+        let misses = &self.session_lookups.negative_cache;
+        if misses.lock().get_mut(id, Instant::now()).is_some() {
             return Ok(None);
         }
         let mut lookup = self.join_or_start_session_lookup(id)?;
@@ -208,7 +189,8 @@ impl ClusterRelay {
             let result = relay.query_peers_for_session(&id).await;
             // Cache the miss before removing the lookup, so that no new one starts in between.
             if result == Ok(None) {
-                lock(&relay.session_lookups.negative_cache).add(id.clone(), Instant::now());
+                let mut misses = relay.session_lookups.negative_cache.lock();
+                misses.insert(id.clone(), (), id.len(), Instant::now());
             }
             lock(&relay.session_lookups.in_flight).remove(&id);
             let _ = tx.send(Some(result));
@@ -253,39 +235,5 @@ impl ClusterRelay {
             true => Err(SessionLookupError::NodeIsolated),
             false => Err(SessionLookupError::UnresponsivePeers(unresponsive)),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn negative_cache_expires_and_is_bounded() {
-        let (mut misses, now) = (NegativeCache::default(), Instant::now());
-        misses.add("a".into(), now);
-        assert!(misses.contains("a", now) && !misses.contains("b", now));
-        assert!(!misses.contains("a", now + NEGATIVE_CACHE_TTL));
-        misses.remove("a");
-        assert!(!misses.contains("a", now));
-        for number in 0..2 * NEGATIVE_CACHE_CAPACITY {
-            misses.add(number.to_string().into(), now);
-        }
-        assert_eq!(
-            (
-                misses.miss_time_by_session_id.len(),
-                misses.expiry_queue.len()
-            ),
-            (NEGATIVE_CACHE_CAPACITY, NEGATIVE_CACHE_CAPACITY)
-        );
-        assert!(misses.contains(&(2 * NEGATIVE_CACHE_CAPACITY - 1).to_string(), now));
-        misses.add("b".into(), now + NEGATIVE_CACHE_TTL);
-        assert_eq!(
-            (
-                misses.miss_time_by_session_id.len(),
-                misses.expiry_queue.len()
-            ),
-            (1, 1)
-        );
     }
 }

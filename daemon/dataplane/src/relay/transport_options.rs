@@ -1,31 +1,43 @@
 //! Looks up the options of a connection that another node holds.
 
-use std::{collections::HashMap, sync::Mutex};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 
 use super::{
     ClusterRelay,
     rpc::{PeerRequest, REQUEST_TIMEOUT, encode_json},
 };
-use crate::{connection_options::TransportOptions, ids::NodeBootHash, locks::lock};
+use crate::{connection_options::TransportOptions, ids::NodeBootHash};
 
-/// Number of cached connections at which the cache is emptied.
-const MAX_CACHED_CONNECTIONS: usize = 16 << 10;
+/// The TTL only serves to forget closed connections.
+const CACHE_LIMITS: MapLimits = MapLimits {
+    ttl: Duration::from_secs(600),
+    max_bytes: 8 << 20,
+    max_entries: None,
+};
 
 /// Peers' responses by `sid`. They never go stale, because a connection keeps its options.
-#[derive(Debug, Default)]
-pub(super) struct TransportOptionsCache(Mutex<HashMap<Box<str>, Option<TransportOptions>>>);
+#[derive(Debug)]
+pub(super) struct TransportOptionsCache(SharedExpiringMap<Arc<str>, Option<TransportOptions>>);
+
+impl Default for TransportOptionsCache {
+    fn default() -> Self {
+        Self(SharedExpiringMap::disposable(CACHE_LIMITS))
+    }
+}
 
 impl TransportOptionsCache {
     fn get(&self, sid: &str) -> Option<Option<TransportOptions>> {
-        lock(&self.0).get(sid).copied()
+        self.0.lock().get_mut(sid, Instant::now()).copied()
     }
 
     fn insert(&self, sid: &str, options: Option<TransportOptions>) {
-        let mut cache = lock(&self.0);
-        if cache.len() >= MAX_CACHED_CONNECTIONS {
-            cache.clear();
-        }
-        cache.insert(sid.into(), options);
+        let mut cache = self.0.lock();
+        cache.insert(sid.into(), options, sid.len(), Instant::now());
     }
 }
 

@@ -249,7 +249,7 @@ impl MongoSessionCache {
                             self.notify_shards_of_session_changes(hub, before.0, before.1)
                                 .await;
                         }
-                        lock(&self.0.recently_ended_sessions).remove(&sid);
+                        self.0.recently_ended_sessions.lock().remove(sid.as_str());
                         moved.insert(sid, expires_ms);
                         continue;
                     }

@@ -5,11 +5,13 @@
 //! Failures are not cached, so their retries run again.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use bytes::Bytes;
+use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tokio::{sync::watch, time::Instant};
 
 use super::response::JsonResponse;
@@ -28,21 +30,12 @@ const MAX_CACHE_BYTES: usize = 64 << 20;
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdempotencyCache(Arc<Mutex<CacheState>>);
 
-#[derive(Debug, Default)]
-struct CacheState {
-    entries: HashMap<Arc<str>, Entry>,
-    /// Completed keys with their completion times, oldest first.
-    keys_by_completion_time: VecDeque<(Instant, Arc<str>)>,
-    /// Total size of the completed entries.
-    total_bytes: usize,
-}
-
 #[derive(Debug)]
-enum Entry {
-    /// The first request with this idempotency key is still in flight.
-    InFlight(watch::Receiver<Option<JsonResponse>>),
-    /// The first request with this key succeeded with this response.
-    Completed(JsonResponse),
+struct CacheState {
+    /// Keys whose first request is still in flight. Only their guards remove them.
+    in_flight: HashMap<Arc<str>, watch::Receiver<Option<JsonResponse>>>,
+    /// Responses of the requests that succeeded.
+    responses: SharedExpiringMap<Arc<str>, JsonResponse>,
 }
 
 /// Result of claiming an idempotency key.
@@ -62,7 +55,6 @@ pub(super) struct IdempotencyKeyGuard {
     cache: IdempotencyCache,
     idempotency_key: Arc<str>,
     response_tx: watch::Sender<Option<JsonResponse>>,
-    is_completed: bool,
 }
 
 /// Waits for the response of an in-flight request with the same key.
@@ -73,74 +65,54 @@ impl IdempotencyCache {
     /// Looks up an idempotency key, and claims it for the caller if it is new.
     pub(super) fn claim_key(&self, id: &str, now: Instant) -> KeyClaimOutcome {
         let mut state = lock(&self.0);
-        state.evict(now);
-        match state.entries.get(id) {
-            Some(Entry::Completed(response)) => KeyClaimOutcome::Cached(response.clone()),
-            Some(Entry::InFlight(first)) => {
-                KeyClaimOutcome::InFlight(ResponseWaiter(first.clone()))
-            }
-            None => {
-                let (response_tx, first) = watch::channel(None);
-                let idempotency_key: Arc<str> = id.into();
-                state
-                    .entries
-                    .insert(idempotency_key.clone(), Entry::InFlight(first));
-                KeyClaimOutcome::Claimed(IdempotencyKeyGuard {
-                    cache: self.clone(),
-                    idempotency_key,
-                    response_tx,
-                    is_completed: false,
-                })
-            }
+        if let Some(response) = state.responses.lock().get_mut(id, now.into_std()) {
+            return KeyClaimOutcome::Cached(response.clone());
         }
+        if let Some(first) = state.in_flight.get(id) {
+            return KeyClaimOutcome::InFlight(ResponseWaiter(first.clone()));
+        }
+        let (response_tx, first) = watch::channel(None);
+        let idempotency_key: Arc<str> = id.into();
+        state.in_flight.insert(idempotency_key.clone(), first);
+        KeyClaimOutcome::Claimed(IdempotencyKeyGuard {
+            cache: self.clone(),
+            idempotency_key,
+            response_tx,
+        })
     }
 }
 
-impl CacheState {
-    /// Evicts entries that have expired or exceed the size limits.
-    fn evict(&mut self, now: Instant) {
-        while let Some((at, _)) = self.keys_by_completion_time.front() {
-            let old = now.saturating_duration_since(*at) >= RESPONSE_TTL;
-            if !old
-                && self.keys_by_completion_time.len() <= MAX_ENTRIES
-                && self.total_bytes <= MAX_CACHE_BYTES
-            {
-                break;
-            }
-            let Some((_, id)) = self.keys_by_completion_time.pop_front() else {
-                break;
-            };
-            if let Some(Entry::Completed(response)) = self.entries.remove(&id) {
-                self.total_bytes -= entry_bytes(&id, &response);
-            }
+impl Default for CacheState {
+    fn default() -> Self {
+        Self {
+            in_flight: HashMap::new(),
+            responses: SharedExpiringMap::new(MapLimits {
+                ttl: RESPONSE_TTL,
+                max_bytes: MAX_CACHE_BYTES,
+                max_entries: Some(MAX_ENTRIES),
+            }),
         }
     }
 }
 
 impl IdempotencyKeyGuard {
     /// Caches the response and passes it to any waiting duplicates.
-    pub(super) fn complete(mut self, response: JsonResponse, now: Instant) {
-        let mut state = lock(&self.cache.0);
-        state.total_bytes += entry_bytes(&self.idempotency_key, &response);
-        state
-            .keys_by_completion_time
-            .push_back((now, self.idempotency_key.clone()));
-        state.entries.insert(
-            self.idempotency_key.clone(),
-            Entry::Completed(response.clone()),
-        );
-        state.evict(now);
-        drop(state);
-        self.is_completed = true;
+    pub(super) fn complete(self, response: JsonResponse, now: Instant) {
+        // The copy has no spare capacity, which would not be counted.
+        let cached = JsonResponse::new(response.status, Bytes::copy_from_slice(&response.body));
+        let key = self.idempotency_key.clone();
+        let bytes = key.len() + cached.body.len();
+        lock(&self.cache.0)
+            .responses
+            .lock()
+            .insert(key, cached, bytes, now.into_std());
         self.response_tx.send_replace(Some(response));
     }
 }
 
 impl Drop for IdempotencyKeyGuard {
     fn drop(&mut self) {
-        if !self.is_completed {
-            lock(&self.cache.0).entries.remove(&self.idempotency_key);
-        }
+        lock(&self.cache.0).in_flight.remove(&self.idempotency_key);
     }
 }
 
@@ -150,12 +122,6 @@ impl ResponseWaiter {
         let result = self.0.wait_for(Option::is_some).await;
         result.ok().and_then(|response| response.clone())
     }
-}
-
-/// Estimates the memory used by one entry, including table overhead.
-fn entry_bytes(id: &str, response: &JsonResponse) -> usize {
-    const ENTRY_OVERHEAD_BYTES: usize = 200;
-    id.len() + response.body.len() + ENTRY_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -190,7 +156,6 @@ mod tests {
         }
         claim_unused_key(&cache, "b", late);
         claim_unused_key(&cache, "a", start + RESPONSE_TTL);
-        assert_eq!(lock(&cache.0).total_bytes, 0);
     }
 
     #[tokio::test]
@@ -217,12 +182,13 @@ mod tests {
         drop(guard);
         assert_eq!(waiter.wait().await, None);
         claim_unused_key(&cache, "a", now);
-        assert!(lock(&cache.0).entries.is_empty());
+        assert!(lock(&cache.0).in_flight.is_empty());
     }
 
     #[test]
     fn oldest_entries_are_evicted_at_size_and_count_limits() {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
+        let _guard = claim_unused_key(&cache, "in flight", now);
         let large = "x".repeat(MAX_CACHE_BYTES / 4);
         for id in ["a", "b", "c", "d"] {
             claim_unused_key(&cache, id, now).complete(accepted_response(&large), now);
@@ -233,11 +199,8 @@ mod tests {
             claim_unused_key(&cache, &nth.to_string(), now).complete(accepted_response(""), now);
         }
         assert!(!is_cached(&cache, "d", now) && !is_cached(&cache, "0", now));
-        let state = lock(&cache.0);
-        assert_eq!(
-            (state.entries.len(), state.keys_by_completion_time.len()),
-            (MAX_ENTRIES, MAX_ENTRIES)
-        );
-        assert!(state.total_bytes <= MAX_CACHE_BYTES);
+        assert_eq!(lock(&cache.0).responses.lock().entry_count(), MAX_ENTRIES);
+        let claim = cache.claim_key("in flight", now + RESPONSE_TTL);
+        assert!(matches!(claim, KeyClaimOutcome::InFlight(_)));
     }
 }
