@@ -12,6 +12,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use tidings_common::{
+    expiring_map::shrink_if_sparse,
+    memory::{MemoryCharge, MemoryUse},
+};
 
 use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 
@@ -21,6 +25,12 @@ const DUPLICATE_DETECTION_WINDOW: Duration =
 
 /// Maximum number of copies tracked; the oldest emits are evicted first.
 const MAX_TRACKED_LOG_ENTRIES: usize = 64 << 10;
+
+/// Estimated memory of a tracked emit, besides its id and its copies.
+const EMIT_OVERHEAD_BYTES: usize = 448;
+
+/// Estimated memory of a tracked copy, besides the name of its room.
+const COPY_OVERHEAD_BYTES: usize = 96;
 
 /// Assigns numbers to the recent emits that were copied to many rooms, so that a shard can deliver
 /// each to a socket only once.
@@ -40,6 +50,7 @@ struct TrackedEmit {
     emit_number: u64,
     /// Log position of each copy seen so far, by room.
     position_by_room: HashMap<Arc<str>, Position>,
+    charge: MemoryCharge,
 }
 
 impl MultiRoomEmitTracker {
@@ -59,6 +70,8 @@ impl MultiRoomEmitTracker {
                 Some(_) => return known.emit_number,
                 None => {
                     known.position_by_room.insert(room.clone(), position);
+                    let bytes = known.charge.bytes() + COPY_OVERHEAD_BYTES + room.len();
+                    known.charge.set(bytes);
                     self.tracked_log_entry_count += 1;
                     return known.emit_number;
                 }
@@ -66,13 +79,17 @@ impl MultiRoomEmitTracker {
         }
         self.last_emit_number += 1;
         self.tracked_log_entry_count += 1;
+        // The id may be a slice of the whole event.
+        let id = Bytes::copy_from_slice(id);
+        let bytes = EMIT_OVERHEAD_BYTES + id.len() + COPY_OVERHEAD_BYTES + room.len();
         let known = TrackedEmit {
             emit_number: self.last_emit_number,
             position_by_room: HashMap::from([(room.clone(), position)]),
+            charge: MemoryUse::Caches.charge(bytes),
         };
         self.emits_by_id.insert(id.clone(), known);
         self.expiry_queue
-            .push_back((self.last_emit_number, id.clone(), now));
+            .push_back((self.last_emit_number, id, now));
         self.last_emit_number
     }
 
@@ -81,6 +98,26 @@ impl MultiRoomEmitTracker {
         self.expiry_queue
             .front()
             .map_or(self.last_emit_number, |(number, ..)| *number)
+    }
+
+    /// Returns whether no emit is tracked, so that `sweep` has no work.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "the shard does not call it yet")
+    )]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.expiry_queue.is_empty()
+    }
+
+    /// Removes expired emits and frees their memory. Call periodically.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "the shard does not call it yet")
+    )]
+    pub(crate) fn sweep(&mut self, now: Instant) {
+        self.remove_expired(now);
+        shrink_if_sparse(&mut self.emits_by_id);
+        self.expiry_queue.shrink_to(4 * self.expiry_queue.len());
     }
 
     fn remove_expired(&mut self, now: Instant) {
@@ -232,5 +269,17 @@ mod tests {
             ),
             (1, 1)
         );
+    }
+
+    #[test]
+    fn sweep_frees_an_idle_tracker() {
+        let mut fixture = Fixture::new();
+        fixture.deliver_unless_duplicate(&mut ReceivedEmitBitset::default(), "x", "a", 1);
+        let Fixture { mut tracker, now } = fixture;
+        tracker.sweep(now);
+        assert!(tracker.emits_by_id[&b"x"[..]].charge.bytes() > EMIT_OVERHEAD_BYTES);
+        tracker.sweep(now + 2 * DUPLICATE_DETECTION_WINDOW);
+        assert!(tracker.is_empty());
+        assert_eq!(tracker.emits_by_id.capacity(), 0);
     }
 }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use tidings_common::expiring_map::shrink_if_sparse;
 use tidings_storage::{Store, StoreError};
 
 use crate::{clock::now_ms, locks::lock};
@@ -133,11 +134,18 @@ impl ReconnectLimitExemptions {
         redeemed
     }
 
-    /// Removes expired allowances.
+    /// Removes expired allowances and the counts of past minutes.
     pub fn remove_expired(&self) {
         let now = now_ms();
-        lock(&self.exemption_expiries_by_ip)
-            .retain(|_, times| times.back().is_some_and(|until| *until > now));
+        let mut expiries = lock(&self.exemption_expiries_by_ip);
+        expiries.retain(|_, times| times.back().is_some_and(|until| *until > now));
+        shrink_if_sparse(&mut expiries);
+        drop(expiries);
+        let mut recoveries = lock(&self.recoveries_this_minute);
+        if recoveries.0 < now / 60_000 {
+            recoveries.1 = HashMap::new();
+        }
+        drop(recoveries);
         if self.orphaned_client_deadline_ms.load(Relaxed) <= now {
             *lock(&self.orphaned_client_attempts_by_ip) = HashMap::new();
         }
@@ -185,5 +193,16 @@ mod tests {
             assert_eq!(next.try_use_exemption(CLIENT_IP), expects, "{window:?}");
         }
         store.close().await.unwrap();
+    }
+
+    #[test]
+    fn sweep_frees_expired_allowances_and_counts() {
+        let allowance = ReconnectLimitExemptions::default();
+        allowance.grant_exemption(CLIENT_IP, Duration::ZERO);
+        allowance.try_exempt_recovery(&"ann".into());
+        lock(&allowance.recoveries_this_minute).0 -= 1;
+        allowance.remove_expired();
+        assert_eq!(lock(&allowance.recoveries_this_minute).1.capacity(), 0);
+        assert_eq!(lock(&allowance.exemption_expiries_by_ip).capacity(), 0);
     }
 }
