@@ -55,7 +55,12 @@ pub(crate) mod trees;
 pub(crate) mod users;
 pub(crate) mod writer;
 
-/// A value that contains its own key.
-pub(crate) trait HasKey: Clone {
+/// A session of either kind, as its cache sees it.
+pub(crate) trait CacheableSession: Clone {
     fn key(&self) -> &str;
+
+    fn expires_at_ms(&self) -> u64;
+
+    /// Returns the total length of the session's strings.
+    fn heap_bytes(&self) -> usize;
 }

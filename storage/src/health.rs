@@ -2,7 +2,7 @@
 //! disk space. `Store::health` reads it at any time without blocking.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::error::StoreError;
@@ -77,6 +77,8 @@ pub(crate) struct StorageHealth {
     /// Number of calls applied since startup.
     storage_call_count: AtomicU64,
     flush_count: AtomicU64,
+    /// Estimated memory of the in-memory tables.
+    table_bytes: AtomicUsize,
     /// Reason for the store's failure. Set at most once.
     failure_reason: OnceLock<String>,
 }
@@ -90,6 +92,7 @@ impl StorageHealth {
             min_free_bytes,
             storage_call_count: AtomicU64::new(0),
             flush_count: AtomicU64::new(0),
+            table_bytes: AtomicUsize::new(0),
             failure_reason: OnceLock::new(),
         }
     }
@@ -103,6 +106,14 @@ impl StorageHealth {
     /// Records a heartbeat of the sled writer; only that thread may call this.
     pub(crate) fn record_writer_heartbeat(&self) {
         self.sled_writer_heartbeat.increment();
+    }
+
+    pub(crate) fn table_bytes(&self) -> usize {
+        self.table_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_table_bytes(&self, bytes: usize) {
+        self.table_bytes.store(bytes, Relaxed);
     }
 
     /// Returns the sled writer's heartbeat count.

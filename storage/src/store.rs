@@ -66,7 +66,7 @@ struct StoreInner {
     session_cache: Arc<SessionCache<Session>>,
     /// MongoDB sessions that can be read without a call to the storage thread.
     mongo_session_cache: Arc<SessionCache<CachedMongoSession>>,
-    revoked_users: RevokedUsers,
+    revoked_users: Arc<RevokedUsers>,
     /// Signals a stalled or failed store, so that no call waits forever.
     watchdog: WatchdogHandle,
     /// The storage thread's handle, joined by `Store::close`.
@@ -122,7 +122,7 @@ impl Store {
             sessions::iter_by_descending_expiry(&opened.tables),
         ));
         let revoked_users = crate::embedded::revocations::iter_revoked_users(&opened.tables);
-        let revoked_users = RevokedUsers::new(revoked_users);
+        let revoked_users = Arc::new(RevokedUsers::new(revoked_users));
         let (call_sender, queue) = channel();
         let disk = DiskProbe::new(
             opened.paths.root.clone(),
@@ -224,6 +224,23 @@ impl Store {
             in_flight_calls: in_flight.iter().sum(),
             free_disk_bytes: self.shared.health.free_and_required_bytes().0,
         }
+    }
+
+    /// Returns the estimated memory of the session caches, without a call to the storage thread.
+    pub fn cache_bytes(&self) -> usize {
+        self.shared.session_cache.memory_bytes() + self.shared.mongo_session_cache.memory_bytes()
+    }
+
+    /// Returns the estimated memory of all tables except the history, without a call to the storage
+    /// thread.
+    pub fn table_bytes(&self) -> usize {
+        self.shared.health.table_bytes() + self.shared.revoked_users.memory_bytes()
+    }
+
+    /// Empties the session caches. Sessions are then read from their tables again.
+    pub fn clear_caches(&self) {
+        self.shared.session_cache.clear();
+        self.shared.mongo_session_cache.clear();
     }
 
     /// Flushes, records a clean shutdown, stops the thread and releases the lock.

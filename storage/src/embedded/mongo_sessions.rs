@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{
-    HasKey,
+    CacheableSession,
     expiry::{self, ExpiringRow},
     kinds::{DecodeRow, TableKind},
     trees::StoreTables,
@@ -44,9 +44,17 @@ impl fmt::Debug for CachedMongoSession {
     }
 }
 
-impl HasKey for CachedMongoSession {
+impl CacheableSession for CachedMongoSession {
     fn key(&self) -> &str {
         &self.document_id
+    }
+
+    fn expires_at_ms(&self) -> u64 {
+        self.expires_ms
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.document_id.len() + self.session_id.len() + self.user.len()
     }
 }
 

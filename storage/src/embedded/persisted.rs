@@ -110,8 +110,10 @@ impl PersistedTables {
             on_progress();
             Table::new(kind.index_key_extractors(), rows)
         });
+        let tables: Vec<_> = tables.collect();
+        health.set_table_bytes(tables.iter().map(Table::memory_bytes).sum());
         Ok(Self {
-            tables: tables.collect(),
+            tables,
             digests,
             chunk_index: all,
             awaited_dirty_chunks,
@@ -156,6 +158,8 @@ impl PersistedTables {
             old.inspect(|old| self.digests.remove_row(kind, key, old));
             value.inspect(|new| self.digests.add_row(kind, key, new));
             table.put(key, value);
+            let bytes = self.tables.iter().map(Table::memory_bytes).sum();
+            self.health.set_table_bytes(bytes);
         }
         let chunk = self.chunk_index.chunk_containing(kind, key);
         // A durable call also waits for an earlier deferred write to the same chunk.

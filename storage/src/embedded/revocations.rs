@@ -171,12 +171,23 @@ pub(crate) fn exists_for_session(trees: &StoreTables, id: &str) -> bool {
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
-/// Returns each user whose sessions were all revoked, with the time of that.
-pub(crate) fn iter_revoked_users(trees: &StoreTables) -> impl Iterator<Item = (String, u64)> {
+/// Returns the user-wide revocations.
+pub(crate) fn iter_revoked_users(trees: &StoreTables) -> impl Iterator<Item = Revocation> {
     let table = trees.table(TableKind::Revocation);
     let rows = table.rows_after_key(Some(&[USER_KEY_PREFIX]));
     rows.filter_map(|(key, row)| decode(key, row).ok())
-        .map(|(revocation, _)| (revocation.user, revocation.revoked_ms))
+        .map(|(revocation, _)| revocation)
+}
+
+/// Returns the users of the user-wide revocations among the first `limit` expired rows.
+pub(crate) fn iter_expired_users(
+    trees: &StoreTables,
+    now_ms: u64,
+    limit: usize,
+) -> impl Iterator<Item = &str> {
+    let rows = trees.table(TableKind::Revocation).expired_rows(now_ms);
+    rows.take(limit)
+        .filter_map(|(key, _)| std::str::from_utf8(key.strip_prefix(&[USER_KEY_PREFIX])?).ok())
 }
 
 /// Scans `limit` rows after the key `after`, and returns those received at or after `since_ms`.

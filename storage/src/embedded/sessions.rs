@@ -5,7 +5,7 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    HasKey,
+    CacheableSession,
     expiry::{self, ExpiringRow},
     kinds::{DecodeRow, TableKind},
     revocations::{self, Revocation},
@@ -88,9 +88,17 @@ impl Session {
     }
 }
 
-impl HasKey for Session {
+impl CacheableSession for Session {
     fn key(&self) -> &str {
         &self.id
+    }
+
+    fn expires_at_ms(&self) -> u64 {
+        self.expires_ms
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.id.len() + self.user.len() + self.claims.as_deref().map_or(0, str::len)
     }
 }
 

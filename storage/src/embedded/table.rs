@@ -9,6 +9,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
 
+/// Reference counts and allocator rounding of a row, and its share of the index of chunks.
+const ROW_OVERHEAD_BYTES: usize = 40;
+
+/// Memory of an index entry in a B-tree whose nodes are a little over half full.
+const INDEX_ENTRY_BYTES: usize = 44;
+
 /// Functions that extract the secondary index keys from a value.
 #[derive(Clone, Copy)]
 pub(crate) struct IndexKeyExtractors {
@@ -93,6 +99,8 @@ pub(crate) struct Table {
     /// Hasher of owners for `by_owner`. Randomly seeded, so that clients cannot force hash
     /// collisions between owners.
     owner_hasher: RandomState,
+    /// Total length of the rows.
+    row_bytes: usize,
 }
 
 impl Table {
@@ -101,6 +109,7 @@ impl Table {
     pub(crate) fn new(key_extractors: IndexKeyExtractors, rows: Vec<Row>) -> Self {
         let mut table = Self {
             key_extractors,
+            row_bytes: rows.iter().map(|row| row.0.len()).sum(),
             by_key: rows.into_iter().map(IndexEntry::new).collect(),
             by_expiry: BTreeSet::new(),
             by_owner: BTreeSet::new(),
@@ -122,6 +131,12 @@ impl Table {
         table.by_expiry = by_expiry.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         table.by_owner = by_owner;
         table
+    }
+
+    /// Returns the estimated memory of the rows and their indexes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let index_entries = self.by_key.len() + self.by_expiry.len() + self.by_owner.len();
+        self.row_bytes + self.by_key.len() * ROW_OVERHEAD_BYTES + index_entries * INDEX_ENTRY_BYTES
     }
 
     /// Returns the value for `key`.
@@ -217,12 +232,14 @@ impl Table {
             None => self.by_key.take(&new),
         };
         if let Some(old) = &old {
+            self.row_bytes -= old.row.0.len();
             self.expiry_index_entry(&old.row)
                 .map(|it| self.by_expiry.remove(&it));
             self.owner_index_entry(&old.row)
                 .map(|it| self.by_owner.remove(&it));
         }
         if value.is_some() {
+            self.row_bytes += new.row.0.len();
             self.by_expiry.extend(self.expiry_index_entry(&new.row));
             self.by_owner.extend(self.owner_index_entry(&new.row));
         }
@@ -266,6 +283,8 @@ mod tests {
             .map(|(key, value)| (&key[..], &value[..]))
             .collect();
         assert_eq!(table.rows_after_key(None).collect::<Vec<_>>(), all);
+        let lengths = all.iter().map(|(key, value)| 2 + key.len() + value.len());
+        assert_eq!(table.row_bytes, lengths.sum::<usize>());
         if let Some((key, _)) = all.get(2) {
             assert_eq!(
                 table.rows_after_key(Some(key)).collect::<Vec<_>>(),
@@ -320,5 +339,17 @@ mod tests {
             let rows = map.iter().map(|(key, value)| Row::new(key, value));
             assert_indexes_match(&Table::new(TEST_KEY_EXTRACTORS, rows.collect()), &map);
         }
+    }
+
+    #[test]
+    fn memory_estimate_covers_the_allocations() {
+        let build = || {
+            let mut table = Table::new(TEST_KEY_EXTRACTORS, Vec::new());
+            for number in 0..10_000_u32 {
+                table.put(&number.to_be_bytes(), Some(&[number as u8; 100]));
+            }
+            table
+        };
+        tidings_test_support::assert_memory_bound_with_base(build().memory_bytes(), 0, &[], build);
     }
 }

@@ -14,6 +14,7 @@ use crate::{
         log::{self, HistoryLogBatch, HistoryLogDump},
         meta,
         opaque::{self, ConnectionRecord, CounterRow, KeyValue, RowChange},
+        revocations,
         trees::StoreTables,
         users::{self, User},
     },
@@ -386,12 +387,18 @@ impl Store {
     }
 
     /// Removes up to `limit` expired rows: sessions that expired more than an hour before `now_ms`,
-    /// and other expiring rows that expired before it.
+    /// and other expiring rows that expired before it. Also evicts expired cached sessions.
     ///
     /// Not durable: a row that reappears after a crash is swept again.
     pub fn sweep_expired_rows(&self, now_ms: u64, limit: usize) -> StoreFuture<'_, SweepStats> {
         let effect = StorageCallKind::Remove { is_durable: false };
+        self.shared.session_cache.remove_expired(now_ms);
+        self.shared.mongo_session_cache.remove_expired(now_ms);
+        let revoked_users = self.shared.revoked_users.clone();
         self.run_write_call(Ok(()), effect, move |ctx| {
+            for user in revocations::iter_expired_users(ctx.tables, now_ms, limit) {
+                revoked_users.remove_if_expired(user, now_ms);
+            }
             Ok(expiry::sweep_expired_rows(ctx.tables, now_ms, limit))
         })
     }

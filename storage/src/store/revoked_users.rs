@@ -6,12 +6,24 @@ use std::sync::{PoisonError, RwLock};
 
 use crate::embedded::revocations::Revocation;
 
+/// Estimated memory of one user, with an id of typical length.
+const ENTRY_BYTES: usize = 128;
+
 /// A copy of the user-wide revocations.
-pub(super) struct RevokedUsers(RwLock<HashMap<String, u64>>);
+pub(super) struct RevokedUsers(RwLock<HashMap<String, Logout>>);
+
+/// The latest times among a user's revocations.
+#[derive(Default)]
+struct Logout {
+    revoked_ms: u64,
+    expires_ms: u64,
+}
 
 impl RevokedUsers {
-    pub(super) fn new(stored: impl Iterator<Item = (String, u64)>) -> Self {
-        Self(RwLock::new(stored.collect()))
+    pub(super) fn new(stored: impl Iterator<Item = Revocation>) -> Self {
+        let users = Self(RwLock::default());
+        stored.for_each(|revocation| users.record(&revocation));
+        users
     }
 
     /// Records a revocation, if it is user-wide. Called before the row is written, so that access
@@ -19,13 +31,28 @@ impl RevokedUsers {
     pub(super) fn record(&self, revocation: &Revocation) {
         if revocation.session_id.is_none() {
             let mut users = self.0.write().unwrap_or_else(PoisonError::into_inner);
-            let revoked_ms = users.entry(revocation.user.clone()).or_default();
-            *revoked_ms = revocation.revoked_ms.max(*revoked_ms);
+            let logout = users.entry(revocation.user.clone()).or_default();
+            logout.revoked_ms = logout.revoked_ms.max(revocation.revoked_ms);
+            logout.expires_ms = logout.expires_ms.max(revocation.expires_ms);
+        }
+    }
+
+    /// Forgets a user whose row has expired, unless a later revocation is about to be written.
+    pub(super) fn remove_if_expired(&self, user: &str, now_ms: u64) {
+        let mut users = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if users.get(user).is_some_and(|it| it.expires_ms <= now_ms) {
+            users.remove(user);
+            let capacity = 2 * users.len();
+            users.shrink_to(capacity);
         }
     }
 
     pub(super) fn revoked_at_ms(&self, user: &str) -> Option<u64> {
         let users = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        users.get(user).copied()
+        users.get(user).map(|logout| logout.revoked_ms)
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).len() * ENTRY_BYTES
     }
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     codec::check_key_length,
     embedded::{
-        HasKey,
+        CacheableSession,
         kinds::{DecodeRow, TableKind},
         mongo_sessions::{self, CachedMongoSession},
         removals::{self, Removal, RemovalSubject},
@@ -171,7 +171,7 @@ impl Store {
         cache: &Arc<SessionCache<T>>,
     ) -> StoreFuture<'_, Option<T>>
     where
-        T: DecodeRow + HasKey + Send + 'static,
+        T: DecodeRow + CacheableSession + Send + 'static,
     {
         let (key, cache) = (key.to_owned(), cache.clone());
         self.run_read_call(move |ctx| {

@@ -259,3 +259,44 @@ async fn calls_after_close_fail_with_closed() {
     let again = open_store_in(&dir);
     assert_eq!(again.get_metadata("before").await, Ok(Some(vec![1])));
 }
+
+#[tokio::test]
+async fn session_memory_is_counted_until_cleared_or_swept() {
+    let (_dir, store) = open_temp_store();
+    let empty_bytes = store.table_bytes();
+    let session = store
+        .put_session(Session::for_test("s", "ann"))
+        .await
+        .unwrap();
+    assert!(store.cache_bytes() > 0 && store.table_bytes() > empty_bytes);
+    store.clear_caches();
+    assert_eq!(store.cache_bytes(), 0);
+    assert!(store.get_session("s").await.unwrap().is_some());
+    for (now_ms, is_cached) in [(session.expires_ms - 1, true), (session.expires_ms, false)] {
+        store.sweep_expired_rows(now_ms, 9).await.unwrap();
+        assert_eq!(store.cached_session("s").is_some(), is_cached);
+    }
+    store.sweep_expired_rows(u64::MAX, 9).await.unwrap();
+    assert_eq!((store.cache_bytes(), store.table_bytes()), (0, empty_bytes));
+}
+
+#[tokio::test]
+async fn revoked_user_is_forgotten_with_the_last_revocation() {
+    let (_dir, store) = open_temp_store();
+    let logout = |user: &str, revoked_ms| crate::Revocation {
+        session_id: None,
+        user: user.into(),
+        revoked_ms,
+        expires_ms: revoked_ms + 100,
+    };
+    for user in ["ann", "bob"] {
+        store.revoke_sessions(logout(user, 1), 1).await.unwrap();
+    }
+    // Its row has not been written yet.
+    store.shared.revoked_users.record(&logout("bob", 50));
+    store.sweep_expired_rows(100, 9).await.unwrap();
+    assert_eq!(store.user_revoked_at_ms("ann"), Some(1));
+    store.sweep_expired_rows(101, 9).await.unwrap();
+    assert_eq!(store.user_revoked_at_ms("ann"), None);
+    assert_eq!(store.user_revoked_at_ms("bob"), Some(50));
+}
