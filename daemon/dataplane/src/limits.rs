@@ -155,6 +155,12 @@ impl RateLimiter {
         **self.0.rules.load()
     }
 
+    /// Returns the estimated memory of all counts. Locks each stripe once, and visits no entries.
+    pub fn memory_bytes(&self) -> usize {
+        let window_bytes = self.0.window_tables().map(|table| table.memory_bytes());
+        window_bytes.iter().sum::<usize>() + self.0.subscriptions.memory_bytes()
+    }
+
     /// Returns the number of rejections by `limit` on this node.
     pub fn rejection_count(&self, limit: LimitKind) -> u64 {
         self.0.rejection_counts[limit as usize].load(Relaxed)

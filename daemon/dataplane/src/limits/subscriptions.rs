@@ -16,6 +16,10 @@ pub(super) const LOCK_STRIPE_COUNT: usize = 16;
 /// Lifetime of a count on peers, and so the time for which a dead node's subscriptions still count.
 /// `mark_stripe_for_resend` resends it three times within this period.
 const REMOTE_COUNT_TTL_MS: u32 = 30_000;
+/// Estimated memory of a typical user, besides the rooms.
+const USER_BYTES: usize = 256;
+/// Estimated memory of one room of one user.
+const SUBSCRIPTION_BYTES: usize = 80;
 
 /// The user has reached the subscription limit. The attempt was not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +42,8 @@ struct SubscriptionStripe {
     /// Subscriptions by user name. In a cluster, a user without rooms stays until the next sync
     /// with peers.
     users: HashMap<Box<str>, UserSubscriptions>,
+    /// Sum of the numbers of rooms of `users`.
+    subscription_count: usize,
     /// Users whose count must be synced; `None` without a cluster.
     unsynced_users: Option<HashSet<Box<str>>>,
 }
@@ -92,6 +98,7 @@ impl SubscriptionCounts {
                 stripe.users.insert(user.into(), fresh);
             }
         }
+        stripe.subscription_count += 1;
         stripe.mark_unsynced(user);
         self.sync_needed.notify_one();
         Ok(true)
@@ -111,6 +118,7 @@ impl SubscriptionCounts {
             return;
         }
         entry.socket_count_by_room.remove(room);
+        stripe.subscription_count -= 1;
         // In a cluster, keep the entry until the next sync, so that the peers' counts are not lost.
         if entry.socket_count_by_room.is_empty() && stripe.unsynced_users.is_none() {
             stripe.users.remove(user);
@@ -125,6 +133,13 @@ impl SubscriptionCounts {
             .users
             .get(user)
             .map_or(0, |user| user.socket_count_by_room.len())
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let stripes = self.lock_stripes.stripes.iter().map(lock);
+        stripes
+            .map(|it| it.users.len() * USER_BYTES + it.subscription_count * SUBSCRIPTION_BYTES)
+            .sum()
     }
 
     /// Starts tracking changes for peers, beginning with all current users.
@@ -143,6 +158,7 @@ impl SubscriptionCounts {
         let SubscriptionStripe {
             users,
             unsynced_users,
+            ..
         } = &mut *guard;
         if let Some(unsynced) = unsynced_users {
             unsynced.extend(users.keys().cloned());
@@ -156,6 +172,7 @@ impl SubscriptionCounts {
             let SubscriptionStripe {
                 users,
                 unsynced_users,
+                ..
             } = &mut *guard;
             for user in unsynced_users
                 .as_mut()

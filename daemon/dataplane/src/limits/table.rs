@@ -21,6 +21,8 @@ const LOCK_STRIPE_COUNT: usize = 16;
 const KEYS_PER_STRIPE: usize = MAX_KEYS / LOCK_STRIPE_COUNT;
 /// Number of keys that a full stripe samples to choose one for eviction.
 const EVICTION_SAMPLE_SIZE: usize = 8;
+/// Estimated memory that a typical key and its window own outside the hash table.
+const ENTRY_HEAP_BYTES: usize = 96;
 
 /// A table key, with a borrowed form for lookups and a byte form for storage.
 pub(super) trait TableKey: Borrow<Self::Borrowed> + Clone + Debug + Eq + Hash {
@@ -127,6 +129,9 @@ impl<K: TableKey> SlidingWindowTable<K> {
 pub(super) trait ErasedWindowTable {
     fn key_prefix(&self) -> u8;
 
+    /// Returns the estimated memory of the table, without visiting its entries.
+    fn memory_bytes(&self) -> usize;
+
     /// Appends each changed window to `rows`, then sweeps the idle keys of one stripe.
     fn take_changed_windows(&self, now_ms: u64, rows: &mut Vec<CounterRow>);
 
@@ -149,6 +154,14 @@ pub(super) trait ErasedWindowTable {
 impl<K: TableKey> ErasedWindowTable for SlidingWindowTable<K> {
     fn key_prefix(&self) -> u8 {
         self.key_prefix
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let stripes = self.lock_stripes.stripes.iter().map(lock);
+        let slot_bytes = size_of::<(K, WindowEntry)>();
+        stripes
+            .map(|it| it.windows.capacity() * slot_bytes + it.windows.len() * ENTRY_HEAP_BYTES)
+            .sum()
     }
 
     fn take_changed_windows(&self, now_ms: u64, rows: &mut Vec<CounterRow>) {

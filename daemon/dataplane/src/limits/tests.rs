@@ -425,3 +425,20 @@ proptest! {
         prop_assert_eq!(limits.0.subscriptions.user_count(), 0);
     }
 }
+
+#[test]
+fn memory_estimate_follows_the_counts() {
+    let limits = RateLimiter::new(test_limit_rules());
+    limits
+        .try_add_subscription("ann", "a", START_TIME_MS)
+        .unwrap();
+    assert!(limits.memory_bytes() > 0);
+    limits.remove_subscription("ann", "a");
+    assert_eq!(limits.memory_bytes(), 0);
+    for user in 0..1000 {
+        limits
+            .try_count_event(&user.to_string(), START_TIME_MS)
+            .unwrap();
+    }
+    assert!((100_000..300_000).contains(&limits.memory_bytes()));
+}
