@@ -30,6 +30,9 @@ pub(super) const MAX_REQUEST_BYTES: usize = 256 << 20;
 /// Maximum response size, large enough to list the sockets of a large node.
 pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
+/// Size of a frame after which the decoder gives up the buffer that has grown for it.
+const MAX_RETAINED_BUFFER_BYTES: usize = 256 << 10;
+
 /// A frame's length exceeds `MAX_FRAME_BYTES`.
 #[derive(Debug, thiserror::Error)]
 #[error("a frame of {0} bytes exceeds the size limit")]
@@ -58,7 +61,11 @@ impl FrameDecoder {
             return Ok(None);
         }
         self.0.advance(4);
-        Ok(Some(self.0.split_to(len).freeze()))
+        let frame = self.0.split_to(len).freeze();
+        if len > MAX_RETAINED_BUFFER_BYTES {
+            self.0 = BytesMut::from(&self.0[..]);
+        }
+        Ok(Some(frame))
     }
 }
 
@@ -116,5 +123,14 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         assert_eq!(&encode_length_prefixed(b"ab")[..], b"\0\0\0\x02ab");
+    }
+
+    #[test]
+    fn buffer_is_released_after_a_large_frame() {
+        let mut decoder = FrameDecoder::default();
+        decoder.push(&encode_length_prefixed(&vec![0; 1 << 20]));
+        decoder.push(&encode_length_prefixed(b"next"));
+        assert!(decoder.next_frame().unwrap().unwrap().is_unique());
+        assert_eq!(decoder.next_frame().unwrap().unwrap(), "next");
     }
 }

@@ -4,11 +4,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `wire` | PURE: the MessagePack encoding |
+//! | `read_buffer` | frees the read buffer after a large message |
 //! | `subscriptions` | the rooms that a server has subscribed to |
 //! | `commands` | executes a server's requests in order |
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
+mod read_buffer;
 mod streams;
 mod subscriptions;
 mod wire;
@@ -24,6 +26,7 @@ use futures_util::{
     future::Either,
     stream::{FuturesUnordered, SplitStream},
 };
+use tidings_common::memory::MemoryUse;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -55,6 +58,7 @@ use crate::{
     utf8::truncate_utf8,
 };
 use commands::RequestHandler;
+use read_buffer::ReadBufferShrinker;
 pub use streams::StreamConnection;
 pub use wire::{HelloMessage, PublicEndpoint};
 use wire::{LinkedServerRequest, PROTOCOL_VERSION, ReadyMessage};
@@ -243,7 +247,11 @@ impl ServerLink {
                 let sent = tokio::select! {
                     messages = server.next_message_batch() => {
                         let mut sent = Ok(());
-                        for message in wire::encode_batches(&messages, MAX_BATCH_BYTES) {
+                        let batches = wire::encode_batches(&messages, MAX_BATCH_BYTES);
+                        drop(messages);
+                        let bytes = batches.iter().map(Bytes::len).sum();
+                        let _charge = MemoryUse::BackendQueues.charge(bytes);
+                        for message in batches {
                             sent = sent.and(out.send(Message::Binary(message)).await);
                         }
                         sent
@@ -266,11 +274,13 @@ impl ServerLink {
                 return CloseReason::ServerLeft;
             }
             drop(handshake_guard);
+            let mut buffer_shrinker = ReadBufferShrinker::default();
             loop {
                 let Some(Ok(message)) = incoming.next().await else {
                     return CloseReason::ConnectionEnded;
                 };
                 *lock(&last_received_at) = Instant::now();
+                buffer_shrinker.on_message(&message);
                 let Message::Binary(bytes) = message else {
                     continue;
                 };

@@ -127,7 +127,11 @@ impl<'a> EmitPart<'a> {
             emit_id: self.emit_id.to_owned(),
             packet: Packet {
                 text: socket::encode_event_text(self.namespace, None, attachments.len(), &data),
-                attachments: attachments.clone(),
+                // Those of a peer's emit are slices, which would keep its read buffer alive.
+                attachments: attachments
+                    .iter()
+                    .map(|it| Bytes::copy_from_slice(it))
+                    .collect(),
             },
         }
     }
@@ -218,11 +222,49 @@ impl DeliveredCopies {
             {
                 self.rooms_by_emit_id.remove(&oldest);
             }
-            self.emit_ids.push_back(emit_id.clone());
+            // The id may be a slice of the whole event.
+            let emit_id = Bytes::copy_from_slice(emit_id);
+            self.rooms_by_emit_id.insert(emit_id.clone(), Vec::new());
+            self.emit_ids.push_back(emit_id);
         }
         let rooms = self.rooms_by_emit_id.entry(emit_id.clone()).or_default();
         let earlier_rooms = rooms.clone();
         rooms.push(room.clone());
         earlier_rooms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_event_does_not_hold_the_read_buffer() {
+        let buffer = Bytes::from(vec![7; 1000]);
+        let event = Event {
+            name: "a".into(),
+            args: Vec::new(),
+            attachments: vec![buffer.slice(..1)],
+        };
+        let part = EmitPart {
+            namespace: "/",
+            rooms: &[],
+            excluded_rooms: &[],
+            event: &event,
+            volatile: false,
+            emit_id: "",
+        };
+        let queued = part.to_room_event();
+        assert_eq!(queued.packet.attachments, event.attachments);
+        drop(event);
+        assert!(buffer.is_unique());
+    }
+
+    #[test]
+    fn recorded_emit_id_does_not_hold_its_event() {
+        let (event, mut copies) = (Bytes::from(vec![7; 1000]), DeliveredCopies::default());
+        assert!(copies.record(&event.slice(..8), &"a".into()).is_empty());
+        assert_eq!(copies.record(&event.slice(..8), &"b".into()).len(), 1);
+        assert!(event.is_unique());
     }
 }
