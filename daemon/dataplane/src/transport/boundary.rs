@@ -17,6 +17,10 @@ pub(crate) struct MessageBoundaryTracker {
     payload_remaining: u64,
     /// Whether the last data frame was a non-final fragment.
     is_in_fragmented_message: bool,
+    /// Payload bytes received of the latest message.
+    message_bytes: usize,
+    /// The highest value of `message_bytes` so far.
+    peak_message_bytes: usize,
 }
 
 impl MessageBoundaryTracker {
@@ -43,6 +47,10 @@ impl MessageBoundaryTracker {
         if self.payload_remaining > 0 {
             let skipped = self.payload_remaining.min(bytes.len() as u64);
             self.payload_remaining -= skipped;
+            if self.is_data_frame() {
+                self.message_bytes += skipped as usize;
+                self.peak_message_bytes = self.peak_message_bytes.max(self.message_bytes);
+            }
             return skipped as usize;
         }
         self.header[usize::from(self.header_bytes_read)] = bytes[0];
@@ -56,6 +64,15 @@ impl MessageBoundaryTracker {
     /// Returns whether the stream is between two messages.
     pub(crate) fn is_between_messages(&self) -> bool {
         self.header_bytes_read == 0 && self.payload_remaining == 0 && !self.is_in_fragmented_message
+    }
+
+    /// Returns the most bytes that have arrived of any one message, whatever length it declared.
+    pub(crate) fn peak_message_bytes(&self) -> usize {
+        self.peak_message_bytes
+    }
+
+    fn is_data_frame(&self) -> bool {
+        self.header[0] & 0x0f < 0x8
     }
 
     fn header_len(&self) -> usize {
@@ -83,9 +100,12 @@ impl MessageBoundaryTracker {
             127 => long(8),
             short => u64::from(short),
         };
-        let (is_final, opcode) = (self.header[0] & 0x80 != 0, self.header[0] & 0x0f);
+        let is_final = self.header[0] & 0x80 != 0;
         // Control frames may be interleaved with the fragments of a message.
-        if opcode < 0x8 {
+        if self.is_data_frame() {
+            if !self.is_in_fragmented_message {
+                self.message_bytes = 0;
+            }
             self.is_in_fragmented_message = !is_final;
         }
         self.header_bytes_read = 0;

@@ -13,6 +13,7 @@ use std::{
     io::{self, Read, Write},
 };
 
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio_tungstenite::tungstenite::{
     self, Message,
     protocol::{Role, WebSocketConfig, WebSocketContext},
@@ -89,6 +90,8 @@ struct DecoderContext {
     boundary_tracker: MessageBoundaryTracker,
     /// The messages that tungstenite has read but not yet returned. Only with permessage-deflate.
     pending_kinds: VecDeque<MessageKind>,
+    /// Counts tungstenite's buffer while a connection holds the context.
+    charge: MemoryCharge,
 }
 
 /// Pool of decoder contexts for the connections of one shard.
@@ -169,6 +172,7 @@ impl DecoderPool {
                 tungstenite_context: WebSocketContext::new(Role::Server, Some(self.config)),
                 boundary_tracker: MessageBoundaryTracker::default(),
                 pending_kinds: VecDeque::new(),
+                charge: MemoryUse::RequestBodies.charge(0),
             })
         };
         self.spare_context.take().unwrap_or_else(fresh)
@@ -180,6 +184,16 @@ impl DecoderPool {
 pub(crate) struct MessageDecoder(Option<Box<DecoderContext>>);
 
 impl MessageDecoder {
+    /// Returns the size of the buffer that is held for a partial message, or 0. An earlier message
+    /// may have grown the buffer, but a declared length does not count.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "the shard does not call it yet")
+    )]
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |context| context.charge.bytes())
+    }
+
     /// Decodes `bytes` into `out`, and queues any pong or close reply in `outbox`. Returns `false`
     /// if the stream closed or is invalid. Compressed messages are invalid unless `allows_deflate`.
     pub(crate) fn decode(
@@ -195,9 +209,13 @@ impl MessageDecoder {
             // Drop the context, which cannot be reused.
             return false;
         }
+        // Tungstenite's buffer never shrinks.
+        let buffer_bytes = context.boundary_tracker.peak_message_bytes();
         if !context.boundary_tracker.is_between_messages() {
+            context.charge.set(buffer_bytes);
             self.0 = Some(context);
-        } else if out.iter().all(|it| it.len() <= MAX_POOLED_BUFFER_BYTES) {
+        } else if buffer_bytes <= MAX_POOLED_BUFFER_BYTES {
+            context.charge.set(0);
             pool.spare_context = Some(context);
         }
         true
@@ -543,5 +561,27 @@ mod tests {
                 prop_assert_eq!(describe_messages(out), expected);
             }
         }
+    }
+
+    #[test]
+    fn partial_message_counts_only_bytes_that_have_arrived() {
+        let (mut pool, mut decoder) = (DecoderPool::new(1000), MessageDecoder::default());
+        let mut decode = |bytes: &[u8]| {
+            decoder.decode(
+                &mut pool,
+                bytes,
+                false,
+                &mut Outbox::default(),
+                &mut Vec::new(),
+            );
+            decoder.buffered_bytes()
+        };
+        let first = masked_client_frame(0x02, &[0; 500]);
+        assert_eq!(decode(&first[..18]), 10);
+        assert_eq!(decode(&first[18..]), 500);
+        assert_eq!(decode(&masked_client_frame(0x89, b"ping")), 500);
+        assert_eq!(decode(&masked_client_frame(0x00, &[0; 100])), 600);
+        assert_eq!(decode(&masked_client_frame(0x80, &[])), 0);
+        assert_eq!(decode(&first), 600, "the grown buffer is held again");
     }
 }

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 
 use crate::{
     connection_options::ConnectionTimeouts,
@@ -99,6 +100,8 @@ struct PartialBinaryPacket {
     is_ack: bool,
     packet: IncomingPacket,
     expected_attachment_count: usize,
+    /// Counts the parts that have arrived, once the packet has to wait.
+    charge: MemoryCharge,
 }
 
 /// Maximum CONNECT packets per connection. A normal client joins a few namespaces once or twice
@@ -158,6 +161,17 @@ impl ConnectionStateMachine {
         self.connect_deadline = self
             .connect_deadline
             .map(|by| by.min(now + RECOVERY_CONNECT_TIMEOUT));
+    }
+
+    /// Returns the size of the binary packet that is waiting for attachments, or 0.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "the shard does not call it yet")
+    )]
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.partial_packet
+            .as_ref()
+            .map_or(0, |it| it.charge.bytes())
     }
 
     /// Returns the current transport.
@@ -420,6 +434,7 @@ impl ConnectionStateMachine {
                     is_ack: matches!(packet.kind, PacketKind::Ack | PacketKind::BinaryAck),
                     packet: incoming,
                     expected_attachment_count: packet.attachment_count,
+                    charge: MemoryUse::RequestBodies.charge(0),
                 };
                 self.dispatch_packet_if_complete(packet, out);
             }
@@ -433,13 +448,22 @@ impl ConnectionStateMachine {
         let Some(mut pending) = self.partial_packet.take() else {
             return self.close_with_reason(Reason::ParseError, out);
         };
-        pending.packet.attachments.push(bytes);
+        // A slice would keep the whole read buffer alive for as long as the event is queued.
+        let attachment = Bytes::copy_from_slice(&bytes);
+        pending.packet.attachments.push(attachment);
         self.dispatch_packet_if_complete(*pending, out);
     }
 
-    fn dispatch_packet_if_complete(&mut self, packet: PartialBinaryPacket, out: &mut Vec<Action>) {
+    fn dispatch_packet_if_complete(
+        &mut self,
+        mut packet: PartialBinaryPacket,
+        out: &mut Vec<Action>,
+    ) {
         let (incoming, expected) = (&packet.packet, packet.expected_attachment_count);
         if incoming.attachments.len() < expected {
+            let text_bytes = incoming.namespace.len() + incoming.json_payload.len();
+            let attachment_bytes: usize = incoming.attachments.iter().map(Bytes::len).sum();
+            packet.charge.set(text_bytes + attachment_bytes);
             self.partial_packet = Some(Box::new(packet));
             return;
         }
@@ -505,5 +529,24 @@ mod tests {
         assert_eq!(due - start, Duration::from_secs(100));
         let is_over = matches!(actions[..], [Action::Close(Reason::PingTimeout)]);
         assert!(is_over, "{actions:?}");
+    }
+
+    #[test]
+    fn attachments_are_copied_and_counted_until_the_packet_is_complete() {
+        let mut machine = ConnectionStateMachine::new(
+            Transport::WebSocket,
+            false,
+            &TEST_TIMEOUTS,
+            Instant::now(),
+        );
+        let (read_buffer, mut actions) = (Bytes::from(vec![0; 10_000]), Vec::new());
+        let text = r#"52-["a",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#;
+        machine.on_text_message(text, &mut actions);
+        machine.on_binary_message(read_buffer.slice(..1000), &mut actions);
+        assert!((1000..1100).contains(&machine.buffered_bytes()));
+        machine.on_binary_message(read_buffer.slice(..1), &mut actions);
+        assert!(matches!(actions[..], [Action::HandleEvent(_)]));
+        assert_eq!(machine.buffered_bytes(), 0);
+        assert!(read_buffer.is_unique());
     }
 }
