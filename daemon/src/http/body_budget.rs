@@ -3,9 +3,12 @@
 //! Each body is limited in size, but many at once could still exhaust memory. When the budget is
 //! used up, requests wait without being read, which applies backpressure to their senders.
 
-use std::{sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Total size of the large bodies held at once. Processing them takes a few times as much memory.
@@ -15,7 +18,7 @@ const TOTAL_BUDGET_BYTES: usize = 128 << 20;
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
 /// Bodies up to this size bypass the budget, so small requests never wait.
-const MAX_BUDGET_EXEMPT_BODY_BYTES: usize = 64 << 10;
+pub(crate) const MAX_BUDGET_EXEMPT_BODY_BYTES: usize = 64 << 10;
 
 /// Maximum time to wait for budget. Equal to the timeout for reading a body.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +33,12 @@ pub(crate) struct BodyMemoryBudget {
 
 /// A body's share of the budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct BodyMemoryPermit(Option<OwnedSemaphorePermit>);
+pub(crate) struct BodyMemoryPermit {
+    /// `None` for a small body.
+    reservation: Option<OwnedSemaphorePermit>,
+    /// Counts the bytes that have arrived. A declared length takes no memory.
+    charge: MemoryCharge,
+}
 
 /// Error returned when no budget became available in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +47,13 @@ pub(crate) struct BudgetExhausted;
 impl BodyMemoryBudget {
     /// Creates a budget for bodies of up to `limit` bytes each.
     pub(crate) fn new(limit: usize) -> Self {
-        let total_permits = TOTAL_BUDGET_BYTES.max(limit).div_ceil(BYTES_PER_PERMIT);
+        Self::with_max_total(limit, TOTAL_BUDGET_BYTES)
+    }
+
+    /// Like `new`, but lowers the total to `max_total_bytes`. One body always fits.
+    pub(crate) fn with_max_total(limit: usize, max_total_bytes: usize) -> Self {
+        let total_bytes = TOTAL_BUDGET_BYTES.min(max_total_bytes).max(limit);
+        let total_permits = total_bytes.div_ceil(BYTES_PER_PERMIT);
         Self {
             permits: Arc::new(Semaphore::new(total_permits)),
             total_permits,
@@ -59,28 +73,54 @@ impl BodyMemoryBudget {
             .upper()
             .and_then(|len| usize::try_from(len).ok());
         let len = declared.map_or(limit, |len| len.min(limit));
-        if len <= MAX_BUDGET_EXEMPT_BODY_BYTES {
-            return Ok(BodyMemoryPermit(None));
-        }
+        let reservation = match len {
+            ..=MAX_BUDGET_EXEMPT_BODY_BYTES => None,
+            len => {
+                let reservation = tokio::time::timeout(self.acquire_timeout, self.reserve(len));
+                Some(reservation.await.map_err(|_| BudgetExhausted)?)
+            }
+        };
+        Ok(BodyMemoryPermit {
+            reservation,
+            charge: MemoryUse::RequestBodies.charge(0),
+        })
+    }
+
+    /// Waits, without a timeout, until `len` bytes or the whole budget are free, and takes them.
+    pub(crate) async fn reserve(&self, len: usize) -> OwnedSemaphorePermit {
         let permits = len.div_ceil(BYTES_PER_PERMIT).min(self.total_permits);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        let permit = self.permits.clone().acquire_many_owned(permits);
-        match tokio::time::timeout(self.acquire_timeout, permit).await {
-            Ok(Ok(permit)) => Ok(BodyMemoryPermit(Some(permit))),
-            Ok(Err(_)) | Err(_) => Err(BudgetExhausted),
-        }
+        let reservation = self.permits.clone().acquire_many_owned(permits).await;
+        reservation.expect("the semaphore is never closed")
     }
 }
 
 impl BodyMemoryPermit {
+    /// Reads a body, and counts its bytes from their arrival until the permit is dropped. Fails
+    /// with a `LengthLimitError` beyond `limit` bytes.
+    pub(crate) async fn read_body(
+        &mut self,
+        body: impl Body<Data = Bytes, Error = hyper::Error>,
+        limit: usize,
+    ) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+        let counted = Limited::new(body, limit).map_frame(|frame| {
+            let len = frame.data_ref().map_or(0, Bytes::len);
+            self.charge.set(self.charge.bytes() + len);
+            frame
+        });
+        let body = counted.collect().await?.to_bytes();
+        self.shrink_to(body.len());
+        Ok(body)
+    }
+
     /// Releases the part of the reservation that a body of `len` bytes does not need.
-    pub(crate) fn shrink_to(&mut self, len: usize) {
+    fn shrink_to(&mut self, len: usize) {
         let needed = match len {
             ..=MAX_BUDGET_EXEMPT_BODY_BYTES => 0,
             len => len.div_ceil(BYTES_PER_PERMIT),
         };
         let spare = |permit: &OwnedSemaphorePermit| permit.num_permits().saturating_sub(needed);
-        if let Some(permit) = &mut self.0 {
+        if let Some(permit) = &mut self.reservation {
             let spare = spare(permit);
             drop(permit.split(spare));
         }
@@ -89,7 +129,9 @@ impl BodyMemoryPermit {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::Full as FullBody;
+    use futures_util::{FutureExt, StreamExt, stream};
+    use http_body_util::{Full as FullBody, StreamBody};
+    use hyper::body::Frame;
 
     use super::*;
 
@@ -138,5 +180,26 @@ mod tests {
                 .await
                 .is_ok()
         );
+    }
+
+    #[tokio::test]
+    async fn only_received_bytes_are_counted() {
+        for limit in [100, 1 << 20] {
+            let frame = Ok(Frame::data(Bytes::from("start")));
+            let stalled = StreamBody::new(stream::iter([frame]).chain(stream::pending()));
+            let budget = BodyMemoryBudget::new(limit);
+            let mut permit = budget.acquire(&stalled, limit).await.unwrap();
+            assert_eq!(permit.charge.bytes(), 0);
+            assert!(permit.read_body(stalled, limit).now_or_never().is_none());
+            assert_eq!(permit.charge.bytes(), "start".len());
+        }
+    }
+
+    #[test]
+    fn lowered_total_still_fits_one_body() {
+        let totals = [0, 8 << 20, usize::MAX].map(|max| {
+            BodyMemoryBudget::with_max_total(1 << 20, max).total_permits * BYTES_PER_PERMIT
+        });
+        assert_eq!(totals, [1 << 20, 8 << 20, TOTAL_BUDGET_BYTES]);
     }
 }

@@ -178,7 +178,9 @@ impl ClientConnection {
         stream: &mut TcpStream,
         buffer: &mut resp::CommandBuffer,
     ) -> bool {
+        buffer.update_charge();
         let (replies, is_last) = self.execute_buffered_commands(buffer).await;
+        buffer.update_charge();
         if buffer.unparsed_bytes.is_empty() {
             // Release the buffer, which would otherwise stay as large as the largest command.
             buffer.unparsed_bytes = BytesMut::new();

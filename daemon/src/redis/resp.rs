@@ -5,6 +5,7 @@ mod skip;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 
 use skip::CommandSkipper;
 pub(super) use skip::SkippedCommand;
@@ -54,6 +55,8 @@ pub(super) struct CommandBuffer {
     pub(super) unparsed_bytes: BytesMut,
     /// State of an oversized command that is being discarded.
     command_skipper: Option<CommandSkipper>,
+    /// Counts a large command while it arrives and is executed.
+    charge: Option<MemoryCharge>,
 }
 
 impl CommandBuffer {
@@ -119,6 +122,12 @@ impl CommandBuffer {
             self.command_skipper = Some(skipper);
         }
         self.command_skipper.is_some()
+    }
+
+    /// Counts the buffered input, if it is large, until the next call.
+    pub(super) fn update_charge(&mut self) {
+        let charge = || MemoryUse::RequestBodies.charge(self.unparsed_bytes.len());
+        self.charge = self.holds_large_command().then(charge);
     }
 
     /// Returns whether the buffered input exceeds `LARGE_COMMAND_THRESHOLD_BYTES`, so that reading
@@ -305,7 +314,7 @@ mod tests {
     fn command_buffer_with(bytes: &[u8]) -> CommandBuffer {
         CommandBuffer {
             unparsed_bytes: bytes.into(),
-            command_skipper: None,
+            ..CommandBuffer::default()
         }
     }
 
@@ -484,6 +493,16 @@ mod tests {
                 String::from_utf8(bytes).unwrap(),
                 format!("{head}\r\n{rest}")
             );
+        }
+    }
+
+    #[test]
+    fn large_command_counts_only_received_bytes() {
+        let mut buffer = command_buffer_with(b"*1\r\n$1000000\r\n");
+        for (len, expected) in [(20, None), (100_000, Some(100_000)), (0, None)] {
+            buffer.unparsed_bytes.resize(len, 0);
+            buffer.update_charge();
+            assert_eq!(buffer.charge.as_ref().map(MemoryCharge::bytes), expected);
         }
     }
 }

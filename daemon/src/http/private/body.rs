@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use http_body_util::{BodyExt, BodyStream, LengthLimitError, Limited, StreamBody};
+use http_body_util::{BodyExt, BodyStream, LengthLimitError, StreamBody};
 use hyper::{
     HeaderMap,
     body::{Body, Incoming},
@@ -43,14 +43,9 @@ pub(super) async fn read(
             "too many large request bodies are in flight",
         ));
     };
-    let read =
-        tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(&mut body, limit).collect()).await;
+    let read = tokio::time::timeout(BODY_READ_TIMEOUT, permit.read_body(&mut body, limit)).await;
     match read {
-        Ok(Ok(body)) => {
-            let body = body.to_bytes();
-            permit.shrink_to(body.len());
-            Ok((body, permit))
-        }
+        Ok(Ok(body)) => Ok((body, permit)),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             drain_unwanted_body(headers, &mut body).await;
             Err(too_large())

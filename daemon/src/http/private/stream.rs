@@ -57,7 +57,7 @@ pub(super) async fn serve_emit_stream<B>(
 ) where
     B: Body<Data = Bytes> + Unpin,
 {
-    let mut lines = LineReader::new(body, api.max_body_bytes);
+    let mut lines = LineReader::new(body, api.max_body_bytes, api.body_memory_budget.clone());
     let mut in_flight: FuturesOrdered<BoxFuture<ApiResult>> = FuturesOrdered::new();
     let mut order = EmitOrderTracker::default();
     let mut checks = tokio::time::interval(API_KEY_RECHECK_INTERVAL);
