@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `message` | messages between shards and linked servers |
+//! | `message_size` | PURE: estimates their memory |
 //! | `queue` | PURE: unsent and unacknowledged messages of one server |
 //! | `selector` | PURE: chooses a server for a client |
 //! | `linking` | delays clients whose server may be just linking |
@@ -20,6 +21,7 @@
 mod client_options;
 mod linking;
 pub mod message;
+mod message_size;
 pub mod options;
 mod queue;
 pub(crate) mod replay;

@@ -19,6 +19,10 @@ pub type ClientNumber = u64;
 
 const SHARD_INDEX_BITS: u32 = 6;
 
+/// Least size with which a client's packet counts for backpressure. Tiny packets would otherwise
+/// take dozens of times the queue's limit in memory.
+pub(super) const MIN_COUNTED_PACKET_BYTES: usize = 128;
+
 /// Combines a counter and a shard index into a client number.
 pub(super) fn compose_client_number(number: u64, shard: usize) -> ClientNumber {
     number << SHARD_INDEX_BITS | shard as u64
@@ -199,10 +203,10 @@ impl MessageToServer {
         }
     }
 
-    /// Returns the size in bytes of a client packet, or 0 for other messages.
+    /// Returns the size of a client packet for backpressure, or 0 for other messages.
     pub(super) fn packet_len(&self) -> usize {
         match self {
-            Self::ClientPacket(_, packet) => packet.byte_len(),
+            Self::ClientPacket(_, packet) => packet.byte_len().max(MIN_COUNTED_PACKET_BYTES),
             _ => 0,
         }
     }

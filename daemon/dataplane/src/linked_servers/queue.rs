@@ -9,7 +9,12 @@ use std::{
     time::Instant,
 };
 
-use super::message::{ClientNumber, MessageToServer, RoomEvent};
+use tidings_common::memory::{MemoryCharge, MemoryUse};
+
+use super::{
+    message::{ClientNumber, MessageToServer, RoomEvent},
+    message_size::message_bytes,
+};
 
 /// Divisor of the queue's byte limit that gives the share one client may use.
 const PER_CLIENT_BYTE_LIMIT_DIVISOR: usize = 8;
@@ -19,6 +24,9 @@ const VOLATILE_BYTE_LIMIT_DIVISOR: usize = 8;
 
 /// Estimated memory of a queued room event, besides its packet.
 const ROOM_EVENT_OVERHEAD_BYTES: usize = 256;
+
+/// Number of messages for which an emptied queue keeps its capacity.
+const MAX_IDLE_CAPACITY: usize = 4096;
 
 /// The server reads room events more slowly than they arrive, and the queue is full.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,6 +50,7 @@ pub(super) struct MessageQueue {
 struct QueuedMessage {
     message: Arc<MessageToServer>,
     queued_at: Instant,
+    _charge: MemoryCharge,
 }
 
 impl MessageQueue {
@@ -97,7 +106,12 @@ impl MessageQueue {
             self.queued_bytes += len;
             *self.bytes_by_client.entry(client).or_default() += len;
         }
-        self.unsent.push_back(QueuedMessage { message, queued_at });
+        let _charge = MemoryUse::BackendQueues.charge(message_bytes(&message));
+        self.unsent.push_back(QueuedMessage {
+            message,
+            queued_at,
+            _charge,
+        });
     }
 
     /// Queues a room event, unless more than `limit` bytes of them are unsent already. Drops
@@ -128,6 +142,7 @@ impl MessageQueue {
         let needs_ack = |it: &QueuedMessage| !matches!(*it.message, MessageToServer::RoomEvent(..));
         let sent = self.unsent.drain(..);
         self.in_flight.extend(sent.filter(needs_ack));
+        self.unsent.shrink_to(MAX_IDLE_CAPACITY);
         self.room_event_bytes = 0;
         messages
     }
@@ -139,6 +154,9 @@ impl MessageQueue {
             .in_flight
             .drain(..count.min(self.in_flight.len()))
             .collect();
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to(MAX_IDLE_CAPACITY);
+        }
         acked.iter().for_each(|it| self.subtract_bytes(&it.message));
         acked.into_iter().map(|it| it.queued_at).collect()
     }
@@ -207,10 +225,16 @@ mod tests {
 
     use proptest::prelude::{prop_assert_eq, proptest};
 
-    use super::{super::message::Packet, *};
+    use super::{
+        super::message::{MIN_COUNTED_PACKET_BYTES, Packet},
+        *,
+    };
+
+    /// The unit of the packet sizes in these tests.
+    const UNIT: usize = MIN_COUNTED_PACKET_BYTES;
 
     fn packet_message(client: ClientNumber, len: usize) -> MessageToServer {
-        let text = "x".repeat(len);
+        let text = "x".repeat(len * UNIT);
         let attachments = Vec::new();
         MessageToServer::ClientPacket(client, Packet { text, attachments })
     }
@@ -220,7 +244,7 @@ mod tests {
     ) -> Vec<(Option<ClientNumber>, usize)> {
         messages
             .iter()
-            .map(|message| (message.client_number(), message.packet_len()))
+            .map(|message| (message.client_number(), message.packet_len() / UNIT))
             .collect()
     }
 
@@ -240,7 +264,7 @@ mod tests {
             client_numbers_and_packet_sizes(&left),
             [(Some(7), 2), (Some(7), 3), (Some(7), 4)]
         );
-        assert_eq!(queue.queued_bytes(), 9);
+        assert_eq!(queue.queued_bytes(), 9 * UNIT);
         assert!(queue.take_unsent().is_empty());
         assert_eq!(queue.acknowledge(u64::MAX).len(), 1);
         assert!(queue.is_empty());
@@ -250,7 +274,7 @@ mod tests {
     fn one_client_cannot_fill_the_queue() {
         let now = Instant::now();
         let mut queue = MessageQueue::default();
-        let limit = 80;
+        let limit = 80 * UNIT;
         queue.push(Arc::new(packet_message(1, 10)), now);
         assert!(queue.check_capacity_or_pause(1, limit));
         queue.push(Arc::new(packet_message(1, 1)), now);
@@ -270,7 +294,7 @@ mod tests {
     #[test]
     fn full_queue_pauses_clients_until_half_empty() {
         let mut queue = MessageQueue::default();
-        let limit = 80;
+        let limit = 80 * UNIT;
         for client in 1..=9 {
             queue.push(Arc::new(packet_message(client, 9)), Instant::now());
         }
@@ -306,7 +330,7 @@ mod tests {
             client_numbers_and_packet_sizes(&queue.take_unsent()),
             [(Some(3), 5)]
         );
-        assert_eq!(queue.queued_bytes(), 5);
+        assert_eq!(queue.queued_bytes(), 5 * UNIT);
     }
 
     proptest! {
@@ -351,5 +375,30 @@ mod tests {
         assert_eq!(queue.take_unsent().len(), 2, "the volatile one is dropped");
         assert!(queue.is_empty());
         assert_eq!(push(&mut queue, false), Ok(()));
+    }
+
+    #[test]
+    fn tiny_packets_cause_backpressure_and_leave_no_capacity_behind() {
+        let mut queue = MessageQueue::default();
+        for _ in 0..10_000 {
+            queue.push(Arc::new(packet_message(1, 0)), Instant::now());
+        }
+        assert!(!queue.check_capacity_or_pause(1, 1 << 20));
+        queue.take_unsent();
+        queue.acknowledge(u64::MAX);
+        assert!(queue.unsent.capacity() + queue.in_flight.capacity() <= 2 * MAX_IDLE_CAPACITY);
+    }
+
+    #[test]
+    fn messages_without_client_packets_are_charged() {
+        let (mut queue, text) = (MessageQueue::default(), "x".repeat(1000));
+        for message in [
+            MessageToServer::RoomsJoined(1, "/".into(), vec![text.as_str().into()]),
+            MessageToServer::RelayedFromServer("a".into(), text.into()),
+        ] {
+            queue.push(Arc::new(message), Instant::now());
+        }
+        assert!(queue.unsent.iter().all(|it| it._charge.bytes() > 1000));
+        assert_eq!(queue.queued_bytes(), 0, "they pause no client");
     }
 }
