@@ -9,6 +9,7 @@ use std::{
 };
 
 use serde_json::value::{RawValue, to_raw_value};
+use tidings_common::memory::{MemoryCharge, MemoryUse};
 use tokio::sync::{Notify, oneshot};
 
 use super::{
@@ -38,6 +39,12 @@ const LIFECYCLE_QUEUE_TIMEOUT_MULTIPLIER: u32 = 20;
 /// Maximum queueing time of other events, in multiples of the hook's timeout. Shorter, since the
 /// client may have given up.
 const EVENT_QUEUE_TIMEOUT_MULTIPLIER: u32 = 3;
+
+/// Estimated memory of an event's channels, callback and lane.
+const EVENT_OVERHEAD_BYTES: usize = 768;
+
+/// Estimated memory of an argument or a room, besides its text.
+const LIST_ITEM_OVERHEAD_BYTES: usize = 32;
 
 /// A configured hook URL and its queue of events.
 pub(crate) struct Hook {
@@ -81,6 +88,7 @@ pub(super) struct QueuedEvent {
     /// Yields the handle for applying effects to the client's socket, if there is one.
     pub(super) socket_effect_sender_rx: Option<oneshot::Receiver<EffectSender>>,
     pub(super) on_response: ResponseHandler,
+    _charge: MemoryCharge,
 }
 
 /// A client event to send to a hook.
@@ -97,10 +105,7 @@ pub(crate) struct HookRequest {
 
 impl queue::QueueItem for QueuedEvent {
     fn size_bytes(&self) -> usize {
-        /// Estimated memory of an event, excluding its arguments.
-        const OVERHEAD_BYTES: usize = 256;
-        let args = self.payload.args.iter().map(|arg| arg.get().len());
-        OVERHEAD_BYTES + args.sum::<usize>()
+        payload_bytes(&self.payload)
     }
 }
 
@@ -108,7 +113,10 @@ impl QueuedEvent {
     /// Creates an event that is ordered with its socket's other events, with the default wait limit
     /// and no handle for applying effects to the socket.
     pub(super) fn new(payload: HookPayload, on_response: ResponseHandler) -> Self {
+        let item_count = payload.args.len() + payload.rooms.len();
+        let overhead = EVENT_OVERHEAD_BYTES + item_count * LIST_ITEM_OVERHEAD_BYTES;
         Self {
+            _charge: MemoryUse::BackendQueues.charge(payload_bytes(&payload) + overhead),
             ordering_key: payload.socket_id.clone(),
             payload,
             queued_at: Instant::now(),
@@ -397,6 +405,15 @@ impl Hook {
     }
 }
 
+/// Returns the approximate size of an event in a request.
+fn payload_bytes(payload: &HookPayload) -> usize {
+    /// Estimated size of the fields whose length a client does not choose.
+    const FIXED_FIELD_BYTES: usize = 256;
+    let args = payload.args.iter().map(|arg| arg.get().len());
+    let rooms = payload.rooms.iter().map(|room| room.len());
+    FIXED_FIELD_BYTES + payload.event.len() + args.chain(rooms).sum::<usize>()
+}
+
 fn socket_identity(socket: &SocketView<'_>, connect_event_seq: u64) -> SocketIdentity {
     SocketIdentity {
         user: socket.user.cloned(),
@@ -411,5 +428,28 @@ fn user_ordering_key(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
     match &identity.user {
         Some(user) => format!("{}\n{user}", identity.namespace).into(),
         None => socket.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn event_name_and_rooms_are_counted() {
+        let payload = HookPayload {
+            id: "s:1".into(),
+            seq: 1,
+            event: "e".repeat(1000),
+            socket_id: "s".into(),
+            user: None,
+            namespace: "/".into(),
+            args: Vec::new(),
+            rooms: vec!["r".repeat(1000).into()],
+            expects_ack: false,
+            has_other_connections: None,
+        };
+        let event = QueuedEvent::new(payload, Box::new(|_| Vec::new()));
+        assert!((2000..event._charge.bytes()).contains(&queue::QueueItem::size_bytes(&event)));
     }
 }
