@@ -153,12 +153,12 @@ impl SocketIdentity {
 
 impl ConnectionTracker {
     /// Marks a client as disconnected. It may still reconnect before this is reported.
-    pub(super) fn on_disconnect(&self, view: &SocketView<'_>, reason: Reason) {
-        if self
-            .state()
-            .mark_disconnected(view.id, view.connection_id, reason)
-        {
+    pub(super) fn on_disconnect(&self, url: &str, view: &SocketView<'_>, reason: Reason) {
+        let mut state = self.state();
+        if state.mark_disconnected(url, view.id, view.connection_id, reason) {
             self.disconnects_changed_notify.notify_one();
+        } else if !state.pending_store_writes.is_empty() {
+            self.pending_writes_notify.notify_one();
         }
     }
 
@@ -495,6 +495,7 @@ impl TrackerState {
     /// Marks a socket as disconnected. Returns whether a report was scheduled.
     fn mark_disconnected(
         &mut self,
+        url: &str,
         socket: &Arc<str>,
         connection: &Arc<str>,
         reason: Reason,
@@ -509,6 +510,8 @@ impl TrackerState {
         if self.disconnects_by_due_time.len() >= MAX_PENDING_DISCONNECTS {
             self.dropped_disconnect_count += 1;
             self.remove_connection(socket);
+            self.pending_store_writes
+                .push((connection_record_key(url, socket), None));
             return false;
         }
         self.update_connection(socket, |tracked| {

@@ -271,7 +271,8 @@ impl Hook {
 
     /// Records that a client has disconnected. It may still reconnect before this is reported.
     pub(super) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
-        self.connection_tracker.on_disconnect(socket, reason);
+        self.connection_tracker
+            .on_disconnect(self.url(), socket, reason);
     }
 
     /// Updates the tracked connection with the result of its `connect` event.

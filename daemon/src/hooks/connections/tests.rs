@@ -38,7 +38,7 @@ fn disconnect(tracker: &ConnectionTracker, socket: &str, connection: &str, reaso
     let (socket, connection) = (socket.into(), connection.into());
     tracker
         .state()
-        .mark_disconnected(&socket, &connection, reason);
+        .mark_disconnected(HOOK_URL, &socket, &connection, reason);
 }
 
 fn take_due_disconnects(tracker: &ConnectionTracker, at: Instant) -> Vec<PendingDisconnect> {
@@ -250,4 +250,17 @@ fn pending_disconnects_are_reported_before_user_reconnects() {
         .state()
         .take_pending_user_disconnects(&test_socket_identity(3), true);
     assert_eq!(disconnects.len(), 1, "the other is already being reported");
+}
+
+#[test]
+fn dropped_disconnect_deletes_its_record() {
+    let tracker = ConnectionTracker::default();
+    connect_and_admit(&tracker, "s", "c", 1);
+    tracker.take_pending_writes();
+    let pending = (0..MAX_PENDING_DISCONNECTS).map(|it| (far_future(), it.to_string().into()));
+    tracker.state().disconnects_by_due_time = pending.collect();
+    disconnect(&tracker, "s", "c", Reason::TransportClose);
+    assert_eq!(tracker.take_dropped_disconnect_count(), 1);
+    let deletion = (connection_record_key(HOOK_URL, "s"), None);
+    assert_eq!(tracker.take_pending_writes().0, [deletion]);
 }
