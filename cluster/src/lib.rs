@@ -413,6 +413,12 @@ impl Cluster {
         self.core.peer_names_in_mask(mask)
     }
 
+    /// Returns the estimated memory of the frames that wait to be sent to peers or to be processed
+    /// by the extension. A frame counts once for each queue that holds it.
+    pub fn queued_bytes(&self) -> usize {
+        self.core.send_queue_bytes() + self.core.unprocessed_extension_bytes()
+    }
+
     /// Returns the cluster's status as seen from this node.
     pub async fn status(&self) -> Status {
         status::collect_status(&self.core, &self.gossip).await

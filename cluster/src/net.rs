@@ -391,6 +391,19 @@ impl ClusterCore {
         links
     }
 
+    /// Returns the estimated memory of the send queues of all links.
+    pub(crate) fn send_queue_bytes(&self) -> usize {
+        let link_bytes = |link: &Link| match link {
+            Link::Outbound(link) => {
+                link.forwarded_frame_queue.memory_bytes()
+                    + link.extension_frame_queue.memory_bytes()
+                    + link.relay_frame_queue.memory_bytes()
+            }
+            Link::Inbound(_) => 0,
+        };
+        self.read_lock_links().by_id.values().map(link_bytes).sum()
+    }
+
     /// Queues an application frame for forwarding to each peer in `mask`.
     pub(crate) fn forward_frame(&self, mask: u64, frame: &Bytes) {
         let links = self.read_lock_links();

@@ -44,6 +44,14 @@ impl ClusterCore {
         self.protocol_extension.send_replace(attached);
     }
 
+    /// Returns the size of the received frames that the extension has not processed yet.
+    pub(crate) fn unprocessed_extension_bytes(&self) -> usize {
+        let attached = self.protocol_extension.borrow();
+        attached.as_ref().map_or(0, |it| {
+            MAX_UNPROCESSED_RECV_BYTES - it.recv_byte_permits.available_permits()
+        })
+    }
+
     /// Waits until an extension is attached, and returns it.
     async fn wait_for_extension(&self) -> Option<Arc<AttachedExtension>> {
         let mut attached_extension = self.protocol_extension.subscribe();

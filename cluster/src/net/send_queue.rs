@@ -14,6 +14,12 @@ use tokio::sync::Notify;
 /// Maximum size of a chunk of coalesced frames.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 
+/// Estimated memory of a queued frame, besides its content.
+const FRAME_OVERHEAD_BYTES: usize = 80;
+
+/// Number of frames for which an emptied queue keeps its capacity.
+const MAX_IDLE_CAPACITY: usize = 4096;
+
 /// A bounded queue of frames for one peer.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
@@ -87,9 +93,18 @@ impl SendQueue {
         self.lock().queued_bytes
     }
 
+    /// Returns the estimated memory of the queued frames.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let state = self.lock();
+        state.queued_bytes + state.frames.len() * FRAME_OVERHEAD_BYTES
+    }
+
     fn take_chunk(&self) -> Option<Bytes> {
         let mut state = self.lock();
-        let first = state.frames.pop_front()?;
+        let Some(first) = state.frames.pop_front() else {
+            state.frames.shrink_to(MAX_IDLE_CAPACITY);
+            return None;
+        };
         state.queued_bytes -= first.len();
         if first.len() >= MAX_CHUNK_BYTES || state.frames.is_empty() {
             return Some(first);
@@ -160,5 +175,17 @@ mod tests {
         tokio::task::yield_now().await;
         queue.push(Bytes::from("a"));
         assert_eq!(writer.await.unwrap().unwrap(), "a");
+    }
+
+    #[test]
+    fn memory_is_counted_per_frame_and_freed_when_drained() {
+        let queue = SendQueue::new(1 << 20);
+        for _ in 0..10_000 {
+            queue.push(Bytes::from("a"));
+        }
+        assert_eq!(queue.memory_bytes(), 10_000 * (1 + FRAME_OVERHEAD_BYTES));
+        while queue.take_chunk().is_some() {}
+        assert_eq!(queue.memory_bytes(), 0);
+        assert!(queue.lock().frames.capacity() <= MAX_IDLE_CAPACITY);
     }
 }
