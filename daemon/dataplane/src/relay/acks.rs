@@ -50,6 +50,18 @@ enum PendingAckCollection {
     AwaitingEmit(oneshot::Sender<CollectedAcks>),
 }
 
+/// Removes a collection when its request ends, even by cancellation.
+struct CollectionGuard<'a> {
+    collections: &'a Mutex<PendingAckCollections>,
+    key: (Arc<str>, u64),
+}
+
+impl Drop for CollectionGuard<'_> {
+    fn drop(&mut self) {
+        lock(self.collections).remove(&self.key);
+    }
+}
+
 /// Wire format of the acknowledgements that one node collected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CollectedAcks {
@@ -117,8 +129,11 @@ impl PeerAckCollector {
                 }
             }
         };
+        let _guard = CollectionGuard {
+            collections: &self.0,
+            key,
+        };
         let collected = tokio::time::timeout(ack_timeout + PEER_ACK_GRACE_PERIOD, receiver).await;
-        lock(&self.0).remove(&key);
         collected.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
@@ -298,5 +313,18 @@ mod golden {
     #[test]
     fn wire_format_is_unchanged() {
         GoldenSamples::load("cluster", "acks").assert_round_trip::<CollectedAcks>();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn cancelled_request_leaves_no_collection() {
+        let collector = PeerAckCollector::default();
+        let request = collector.wait_for_collected_acks("peer", 1, Duration::from_secs(60));
+        assert!(futures_util::FutureExt::now_or_never(request).is_none());
+        assert!(lock(&collector.0).is_empty());
     }
 }
