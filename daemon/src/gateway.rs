@@ -5,10 +5,12 @@
 //! [`Gateway::drain`] moves them to other nodes and shuts down.
 
 mod acceptor;
+mod available_memory;
 mod cluster;
 mod drain;
 mod history;
 mod listening;
+mod memory;
 mod settings;
 mod tasks;
 
@@ -296,7 +298,11 @@ where
     // A standalone node never sees ids from another boot.
     let boot = cluster.as_ref().map_or(0, |_| generation);
     let (shards, mailboxes) = create_shard_handles(config);
-    let room_index = Arc::new(RoomIndex::default());
+    let memory_budget = Arc::new(memory::create_budget(config));
+    let last_value_bytes = config
+        .limits
+        .effective_last_values(memory_budget.limit_bytes());
+    let room_index = Arc::new(RoomIndex::new(last_value_bytes));
     let hub = Arc::new(Hub::new(shards.clone(), room_index.clone()));
     let (control_plane_job_tx, job_queue) = mpsc::channel(JOB_QUEUE_CAPACITY);
     let (handler_emit_tx, emit_queue) = mpsc::channel(EMIT_QUEUE_CAPACITY);
@@ -310,12 +316,12 @@ where
             default_connection_options(config),
         ),
         limits: rate_limits.clone(),
+        memory_budget,
         recovery_service: RecoveryService::new(
             store.clone(),
             rooms.history,
             generation,
             config.recovery.window,
-            config.recovery.memory,
         ),
         peers,
         control_plane_job_tx,
@@ -381,6 +387,10 @@ where
     tasks.spawn(run_until_cancelled(
         shutdown_token.clone(),
         tasks::retry_recovery_record_updates(node.clone()),
+    ));
+    tasks.spawn(run_until_cancelled(
+        shutdown_token.clone(),
+        memory::enforce_budget(node.clone(), config.recovery.memory),
     ));
     if cluster.is_some() || config.cluster.size > 1 {
         let monitor = crate::http::health::monitor(node.clone(), cluster.clone());

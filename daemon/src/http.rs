@@ -6,6 +6,7 @@
 //! | `assets` | PURE: web assets embedded in the binary |
 //! | `client_ip` | PURE: the client's address behind trusted proxies |
 //! | `public_state` | settings and shared state of the public listener |
+//! | `public_body`, `write_timeout` | its responses; the timeout for writing them |
 //! | `serve` | serves one TCP connection until it closes or becomes a WebSocket |
 //! | `proxy_protocol` | the PROXY protocol header |
 //! | `first_request` | fast path for WebSocket handshakes, bypassing hyper |
@@ -35,8 +36,10 @@ pub mod origin;
 pub(crate) mod private;
 mod proxy_protocol;
 pub mod public;
+mod public_body;
 pub(crate) mod public_state;
 mod serve;
 pub mod site;
 mod upgrade;
 pub(crate) mod webtransport;
+mod write_timeout;

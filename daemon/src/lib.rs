@@ -22,6 +22,7 @@
 //! | `http_client` | common | outgoing HTTP requests, pooled or on one connection |
 //! | `protocol` | protocol | PURE: Engine.IO and Socket.IO packets, WebSocket frame headers |
 //! | `config` | config | TOML and environment → validated `Config` |
+//! | `memory_budget`, `byte_permits` | dataplane | when to shed load; limits on bytes in flight |
 //! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
 //! | `cursor` | dataplane | PURE: positions in the recovery history |
 //! | `compression` | dataplane | compression of poll responses and WebSocket messages |
@@ -80,8 +81,8 @@ use tidings_common::{
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 use tidings_dataplane::{
-    admin_events, compression, connection_options, ids, link, linked_servers, peers, room_index,
-    transport,
+    admin_events, compression, connection_options, ids, link, linked_servers, memory_budget, peers,
+    room_index, transport,
 };
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
 pub use tidings_protocol as protocol;

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Global allocator for musl builds, because musl's own allocator is slow.
-#[cfg(target_env = "musl")]
+/// musl's own allocator is slow, and glibc's fragments around the history's many small rows.
+#[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -155,7 +155,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The event history on {{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90 % of recovery.memory"
-          action: "Raise recovery.memory. At the limit the oldest events are evicted, so recovery can fail even for clients that reconnect in time."
+          action: "Raise recovery.memory. At the limit the largest rooms lose events, so recovery can fail even for clients that reconnect in time."
+      - alert: TidingsMemoryShedding
+        expr: increase(tidings_memory_shed_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is near limits.memory and sheds load: {{ $labels.action }}"
+          action: "See in tidings_memory_bytes what uses the memory, then add memory or a node; see docs/operations.md, Memory."
       - alert: TidingsNoBackend
         expr: tidings_backend_clients_waiting > 0 and tidings_backends == 0
         for: 30s

@@ -1,4 +1,4 @@
-"""Nodes for the `memory` suite: default settings, and the allocator of the systemd unit."""
+"""Nodes for the `memory` suite, with default settings."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from .. import machine
 from ..cgroup import CapError, memory_cap
-from ..paths import ROOT, TIDINGS
+from ..paths import TIDINGS
 from .base import StartError
 from .cluster import SLOTS, ClusterNode, Several, member_config
 from .tidings import KEY
@@ -87,7 +87,7 @@ class MemoryNode(ClusterNode):
         return sum(values) if values else None
 
     def _environment(self) -> dict[str, str]:
-        return super()._environment() | _allocator_variables() | {"TIDINGS_AUTH__MODE": "session"}
+        return super()._environment() | {"TIDINGS_AUTH__MODE": "session"}
 
 
 class Deployment(Several):
@@ -173,9 +173,3 @@ def deployment(
     name = f"{nodes}, {variant}" if variant else nodes
     values = dict(name=name, count=count, settings=settings or {}, tls=tls, cap_bytes=cap_bytes)
     return type("ConfiguredDeployment", (Deployment,), values)
-
-
-def _allocator_variables() -> dict[str, str]:
-    lines = (ROOT / "systemd/tidings.service").read_text().splitlines()
-    variables = " ".join(line for line in lines if line.startswith("Environment="))
-    return dict(re.findall(r"(\w*MALLOC_\w+)=(\S+)", variables))

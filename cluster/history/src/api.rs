@@ -349,6 +349,16 @@ impl History {
         }
     }
 
+    /// Returns the current memory limit of the history.
+    pub fn memory_limit_bytes(&self) -> u64 {
+        self.shared_state.memory_limit_bytes.load(Relaxed)
+    }
+
+    /// Changes the memory limit of the history. It takes effect within half a second.
+    pub fn set_memory_limit_bytes(&self, bytes: u64) {
+        self.shared_state.memory_limit_bytes.store(bytes, Relaxed);
+    }
+
     /// Waits until the writes made at startup are on disk. After an unclean shutdown, these writes
     /// mark each log as possibly missing its latest entries.
     pub async fn wait_for_startup_flush(&self) {

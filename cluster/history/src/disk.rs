@@ -155,6 +155,11 @@ impl DiskWriteQueue {
         self.flush().await;
     }
 
+    /// Returns the size of the changes whose write has not started.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
     /// Returns whether the queue exceeds `MAX_QUEUED_BYTES`.
     pub(super) fn is_full(&self) -> bool {
         self.queued_bytes > MAX_QUEUED_BYTES

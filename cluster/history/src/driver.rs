@@ -5,7 +5,7 @@
 //! peers go to bounded send queues, and events for the daemon go to a bounded channel.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use tidings_cluster::aligned_timer::{self, ALIGNED_TICK_INTERVAL};
@@ -16,6 +16,7 @@ use super::{
     claims::SlotOwnershipChange,
     disk::DiskWriteQueue,
     events::EventSender,
+    eviction_log::EvictionLog,
     input::{DriverInput, ResponseSender},
     metrics::OwnershipTracker,
     peers::Peers,
@@ -75,6 +76,7 @@ pub(super) struct Driver {
     input_rx: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
     pub(super) configured_cluster_size: u64,
+    eviction_log: EvictionLog,
     last_request_id: u64,
     started_at: Instant,
     last_tick_at: Instant,
@@ -130,6 +132,7 @@ impl Driver {
             pending_identity_reset: None,
             input_rx,
             configured_cluster_size: size,
+            eviction_log: EvictionLog::default(),
             last_request_id: 0,
             started_at: Instant::now(),
             last_tick_at: Instant::now(),
@@ -225,11 +228,20 @@ impl Driver {
             false => Availability::Available,
         });
         self.poll_peers();
+        let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
+        self.slot_protocol.set_memory_limit(memory_limit);
         // Read the clock again, as `poll_peers` may have given the core a later time.
         self.slot_protocol.tick(self.now());
         self.run_actions();
         self.disk_write_queue.start_writes(true);
+        let status = self.slot_protocol.memory_status();
+        self.eviction_log
+            .report(status, memory_limit, now.monotonic_ms);
         let mut metrics = self.shared_state.metrics.lock();
+        metrics.history_bytes = status.memory.history_bytes;
+        metrics.connected_record_bytes = status.memory.connected_bytes;
+        metrics.evictions = status.evictions;
+        metrics.unwritten_bytes = self.disk_write_queue.queued_bytes() as u64;
         self.ownership_tracker
             .update_gauges(self.cluster_size(), &mut metrics);
         metrics.dropped_messages = self.peers.dropped_message_count();

@@ -23,7 +23,7 @@
 //! | `claims` | PURE: the other nodes' ownership claims |
 //! | `identity` | PURE: detection of cloned disks |
 //! | `membership` | the driver's side of the roster: logging, new identities, handover |
-//! | `metrics` | status and metrics |
+//! | `metrics`, `eviction_log` | status and metrics; warnings of evictions |
 //!
 //! Guarantees:
 //!
@@ -40,6 +40,7 @@ mod config;
 mod disk;
 mod driver;
 mod events;
+mod eviction_log;
 mod gossip;
 mod identity;
 mod input;
@@ -81,7 +82,7 @@ use links::InboundHandler;
 use metrics::SharedStats;
 pub use metrics::{HistoryStats, OwnedSlotStatus, RosterMember, RosterStatus, SlotStatus};
 use peers::Peers;
-pub use recover::{RecoveredState, RecoveryOutcome};
+pub use recover::{RecoveredState, RecoveryOutcome, ShareEntryFn};
 pub use rooms::RoomSubscription;
 use rooms::Subscriptions;
 pub use store::{HistoryStore, HistoryStoreError};
@@ -134,6 +135,10 @@ struct SharedHistoryState {
     disk_health: Arc<DiskHealth>,
     metrics: SharedStats,
     in_flight_byte_permits: Arc<Semaphore>,
+    /// Limits the reads of missed entries that are in flight.
+    recovery_read_permits: Semaphore,
+    /// Current memory limit of the history.
+    memory_limit_bytes: AtomicU64,
     startup_flushed_tx: watch::Sender<bool>,
     /// This node's id, which changes on an identity reset.
     node_id: AtomicU64,
@@ -165,6 +170,8 @@ impl History {
             disk_health: Arc::default(),
             metrics: SharedStats::default(),
             in_flight_byte_permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES)),
+            recovery_read_permits: Semaphore::new(recover::MAX_CONCURRENT_READS),
+            memory_limit_bytes: AtomicU64::new(config.log_limits.max_memory_bytes),
             startup_flushed_tx: watch::Sender::new(false),
             node_id: AtomicU64::new(config.node_id.0),
             became_voter_tx: watch::Sender::new(false),

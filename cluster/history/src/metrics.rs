@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use crate::slots::OwnedSlotStatus;
-use crate::slots::{EpochId, NodeId, SlotNo};
+use crate::slots::{EpochId, Evictions, NodeId, SlotNo};
 
 /// One node's view of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +84,14 @@ pub struct HistoryStats {
     pub undelivered_bytes: u64,
     /// Messages to peers that were dropped because a peer did not keep up.
     pub dropped_messages: u64,
+    /// Memory of the history, which counts against its limit.
+    pub history_bytes: u64,
+    /// Memory of the records of connected clients, which does not.
+    pub connected_record_bytes: u64,
+    /// Size of the changes that wait for the disk.
+    pub unwritten_bytes: u64,
+    /// Items that were evicted because the history was full.
+    pub evictions: Evictions,
 }
 
 /// Statistics shared by the driver and the `History` handles.

@@ -2,7 +2,9 @@
 //! of each slot.
 
 use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -16,6 +18,18 @@ use crate::slots::{
 
 /// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
 const MAX_RECOVERY_ATTEMPTS: usize = 3;
+
+/// Maximum number of reads in flight. Each response is a private copy of up to 1 MiB of entries.
+pub(super) const MAX_CONCURRENT_READS: usize = 32;
+
+/// Time after which a read gives up its permit, so that an unavailable owner does not hold up
+/// recoveries in other slots.
+const READ_PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Takes each missed event as it is read. Returns the entry to keep in its place, which lets
+/// clients share one copy, or the outcome with which the recovery ends.
+pub type ShareEntryFn<'a> =
+    dyn FnMut(SlotNo, &Entry) -> Result<Arc<Entry>, RecoveryOutcome> + Send + 'a;
 
 /// Result of a client's recovery.
 #[derive(Debug)]
@@ -58,6 +72,7 @@ impl History {
         &self,
         record: &RecoveryRecord,
         presented: ReconnectOffset<'_>,
+        share: &mut ShareEntryFn<'_>,
     ) -> RecoveryOutcome {
         for _ in 0..MAX_RECOVERY_ATTEMPTS {
             let Some(recovery) =
@@ -65,7 +80,7 @@ impl History {
             else {
                 return RecoveryOutcome::Unrecoverable;
             };
-            match self.try_recover(recovery).await {
+            match self.try_recover(recovery, share).await {
                 Ok(Some(outcome)) => return outcome,
                 Ok(None) => {}
                 Err(_) => return RecoveryOutcome::RetryLater,
@@ -78,6 +93,7 @@ impl History {
     async fn try_recover(
         &self,
         mut recovery: ClientRecovery,
+        share: &mut ShareEntryFn<'_>,
     ) -> Result<Option<RecoveryOutcome>, HistoryError> {
         let mut pending = Vec::new();
         for (slot, room) in recovery.rooms_to_join() {
@@ -91,15 +107,31 @@ impl History {
             subscriptions.push(subscription);
             step = recovery.on_room_joined(slot, &room);
             while let RecoveryStep::ReadMissedEntries(slot) = step {
+                let permit = self.shared_state.recovery_read_permits.acquire().await;
                 let Some(up_to) = self
                     .room_feed_position(&subscriptions[index_by_slot[&slot]])
                     .await?
                 else {
                     return Ok(None);
                 };
-                let response = self
-                    .request_from_slot_owner(slot, recovery.build_read_request(slot, up_to))
-                    .await?;
+                let request = recovery.build_read_request(slot, up_to);
+                let mut reading = pin!(self.request_from_slot_owner(slot, request));
+                let mut response =
+                    match tokio::time::timeout(READ_PERMIT_TIMEOUT, &mut reading).await {
+                        Ok(response) => response?,
+                        Err(_) => {
+                            drop(permit);
+                            reading.await?
+                        }
+                    };
+                if let SlotResponse::Entries { entries, .. } = &mut response {
+                    for entry in entries.iter_mut().filter(|it| !it.is_payload_trimmed()) {
+                        match share(slot, entry) {
+                            Ok(shared) => *entry = shared,
+                            Err(outcome) => return Ok(Some(outcome)),
+                        }
+                    }
+                }
                 step = recovery.on_read_response(slot, response);
             }
             if matches!(step, RecoveryStep::Unrecoverable | RecoveryStep::RetryLater) {

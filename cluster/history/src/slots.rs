@@ -13,6 +13,7 @@
 //! | `hash` | maps rooms to slots, and slots to their preferred nodes |
 //! | `ids`, `entry`, `chain` | epoch ids and positions; log entries; the epochs of a branch |
 //! | `log` | one slot's log: append, adopt, backfill, trim, read |
+//! | `eviction` | keeps all logs within the memory limit |
 //! | `replica` | the state of one slot on one node |
 //! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
 //! | `owner`, `replication` | append, replicate, commit, respond |
@@ -38,6 +39,7 @@ mod context;
 mod dispatch;
 mod early_notify;
 mod entry;
+mod eviction;
 mod feed;
 mod fetch;
 mod follow;
@@ -79,6 +81,8 @@ pub use entry::{
     RecoveryRecordOwner, Room, SlotNo,
 };
 pub(crate) use entry::{MAX_EVENT_BYTES, StoredRecoveryRecord};
+pub use eviction::Evictions;
+pub(crate) use eviction::MemoryStatus;
 pub use handover::HandoverProgress;
 pub(crate) use hash::rank_nodes_for_slot;
 pub use hash::{slot_of_hash_tag, slot_of_room};
@@ -99,6 +103,7 @@ pub use status::OwnedSlotStatus;
 
 use context::{NodeContext, WriteContinuation};
 use handover::SlotHandover;
+use log::LogMemory;
 use replica::{ReplicaRole, SlotReplica};
 use requests::PendingRequest;
 use roster::{RosterChangePlanner, RosterProposer};
@@ -167,6 +172,7 @@ pub(crate) struct SlotProtocol {
     slot_handover: Option<SlotHandover>,
     /// Live nodes that have reported that they are draining, each with its boot.
     draining_nodes: BTreeMap<NodeId, u64>,
+    memory_status: MemoryStatus,
 }
 
 impl SlotProtocol {
@@ -218,6 +224,7 @@ impl SlotProtocol {
             roster_announced_at_ms: 0,
             slot_handover: None,
             draining_nodes: BTreeMap::new(),
+            memory_status: MemoryStatus::default(),
         }
     }
 
@@ -318,7 +325,7 @@ impl SlotProtocol {
         self.node_context.advance_clock(now);
         // Use a single pass, as the state of all slots does not stay in the CPU cache for a second
         // one.
-        let (mut memory, mut is_idle) = (0, !self.advance_roster_change());
+        let (mut memory, mut is_idle) = (LogMemory::default(), !self.advance_roster_change());
         let is_opening =
             |replica: &&SlotReplica| matches!(replica.role, ReplicaRole::OpeningEpoch(_));
         self.node_context.opening_slot_count = self.replicas.iter().filter(is_opening).count();
@@ -326,7 +333,7 @@ impl SlotProtocol {
             let replica = &mut self.replicas[slot];
             replica.tick(&mut self.node_context);
             replica.flush_appends(&mut self.node_context);
-            memory += replica.log.memory_bytes();
+            memory += replica.log.memory();
             is_idle &=
                 !replica.request_event_confirmation(&mut self.node_context) && replica.is_idle();
             self.handle_owner_change(slot as SlotNo);
@@ -343,23 +350,6 @@ impl SlotProtocol {
         #[cfg(test)]
         self.assert_no_urgent_actions(was_idle, before);
         self.node_context.is_idle = is_idle && self.has_no_pending_work();
-    }
-
-    /// Evicts the oldest entries across all slots until their total size, `memory`, is within the
-    /// limit.
-    fn enforce_memory_limit(&mut self, mut memory: u64) {
-        let limit = self.node_context.settings.log_limits.max_memory_bytes;
-        while memory > limit {
-            let oldest = self.replicas.iter_mut();
-            let oldest = oldest
-                .filter_map(|replica| Some((replica.oldest_evictable_append_time_ms()?, replica)));
-            let Some((_, replica)) = oldest.min_by_key(|(at_ms, _)| *at_ms) else {
-                return;
-            };
-            let before = replica.log.memory_bytes();
-            replica.evict_oldest_entries(memory - limit, &mut self.node_context);
-            memory = memory - before + replica.log.memory_bytes();
-        }
     }
 
     /// Returns the actions that the driver must execute next.

@@ -8,7 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 
 /// Memory of a shared buffer apart from its content: the reference count and two allocations.
-pub const SHARED_BUFFER_OVERHEAD_BYTES: usize = 96;
+const SHARED_BUFFER_OVERHEAD_BYTES: usize = 96;
+
+/// Step in which the allocator rounds up large sizes.
+const MAX_SIZE_STEP_BYTES: usize = 64 << 10;
 
 crate::named! {
     /// A purpose for which memory is counted.
@@ -47,6 +50,13 @@ pub struct MemoryCharge {
     bytes: usize,
 }
 
+/// Counts bytes that are charged to one purpose towards another instead, until it is dropped.
+#[derive(Debug)]
+pub struct MemoryTransfer {
+    _credit: MemoryCharge,
+    debit: MemoryCharge,
+}
+
 struct ChargedBuffer {
     content: Vec<u8>,
     _charge: MemoryCharge,
@@ -74,9 +84,17 @@ impl MemoryUse {
         charge
     }
 
+    /// Moves `bytes` to another purpose. The transfer must be dropped before the original charge.
+    pub fn transfer_to(self, other: Self, bytes: usize) -> MemoryTransfer {
+        MemoryTransfer {
+            _credit: self.charge(bytes.wrapping_neg()),
+            debit: other.charge(bytes),
+        }
+    }
+
     /// Turns `content` into a shared buffer that is counted until its last reference is dropped.
     pub fn charge_buffer(self, content: Vec<u8>) -> Bytes {
-        let _charge = self.charge(content.capacity() + SHARED_BUFFER_OVERHEAD_BYTES);
+        let _charge = self.charge(shared_buffer_bytes(content.capacity()));
         Bytes::from_owner(ChargedBuffer { content, _charge })
     }
 }
@@ -98,6 +116,13 @@ impl MemoryCharge {
     }
 }
 
+impl MemoryTransfer {
+    /// Returns the number of bytes that are moved.
+    pub fn bytes(&self) -> usize {
+        self.debit.bytes
+    }
+}
+
 impl Clone for MemoryCharge {
     fn clone(&self) -> Self {
         self.purpose.charge(self.bytes)
@@ -114,6 +139,13 @@ impl AsRef<[u8]> for ChargedBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.content
     }
+}
+
+/// Returns the memory that a shared buffer of this capacity counts as. The allocator has four size
+/// classes for each doubling, which adds up to a quarter.
+pub fn shared_buffer_bytes(capacity: usize) -> usize {
+    let step = (capacity.next_power_of_two() / 8).clamp(1, MAX_SIZE_STEP_BYTES);
+    capacity.next_multiple_of(step) + SHARED_BUFFER_OVERHEAD_BYTES
 }
 
 // The counters are global, so each test has a purpose that no other test of this crate uses.
@@ -136,7 +168,7 @@ mod tests {
         let buffer = MemoryUse::ClientQueues.charge_buffer(vec![0; 1000]);
         let slices = [buffer.slice(..1), buffer.slice(1..)];
         drop(buffer);
-        let expected = 1000 + SHARED_BUFFER_OVERHEAD_BYTES;
+        let expected = 1024 + SHARED_BUFFER_OVERHEAD_BYTES;
         assert_eq!(MemoryUse::ClientQueues.bytes(), expected);
         drop(slices);
         assert_eq!(MemoryUse::ClientQueues.bytes(), 0);

@@ -316,6 +316,7 @@ fn is_valid_host_name(name: &str) -> bool {
 }
 
 fn check_outbox_size(config: &Config, problems: &mut ProblemCollector) {
+    const MIN_MEMORY_BUDGET_BYTES: usize = 16 << 20;
     let limits = &config.limits;
     let display = |bytes: &usize| (value_type::BYTE_SIZE_TYPE.to_toml)(bytes).to_string();
     if let Some(backlog) = limits.backlog.filter(|backlog| *backlog < limits.outbox) {
@@ -329,6 +330,13 @@ fn check_outbox_size(config: &Config, problems: &mut ProblemCollector) {
             &["limits.outbox"],
             message,
         );
+    }
+    if let Some(memory) = limits
+        .memory
+        .filter(|memory| *memory < MIN_MEMORY_BUDGET_BYTES)
+    {
+        let message = format!("must be at least {}", display(&MIN_MEMORY_BUDGET_BYTES));
+        problems.add_conflict("limits.memory", display(&memory), &[], message);
     }
     if limits.outbox < limits.payload {
         let message = format!(

@@ -369,6 +369,13 @@ settings! {
         /// Maximum bytes queued for a client that keeps reading, as after a large burst of emits;
         /// at least `outbox`. "auto" means 128 MiB, or eight times `outbox` if that is more.
         backlog: Option<usize> = None, BYTE_SIZE_OR_AUTO_TYPE;
+        /// Memory budget for client queues, history, caches and all other data; at least 16 MiB.
+        /// Near it, the node sheds load. "auto" means half of the cgroup's memory limit, or else of
+        /// the machine's memory.
+        memory: Option<usize> = None, BYTE_SIZE_OR_AUTO_TYPE;
+        /// Memory limit for the last values of conflated rooms. Rooms without members lose theirs
+        /// first. "auto" means 128 MiB, or an eighth of `memory` if that is less.
+        last_values: Option<usize> = None, BYTE_SIZE_OR_AUTO_TYPE;
         /// Maximum size of an HTTP request's headers, including the request line.
         header: usize = 16 * KIB, HEADER_SIZE_LIMIT_TYPE;
         /// Maximum size of an API request body, or of one line of an NDJSON stream.
@@ -414,7 +421,8 @@ settings! {
         /// Maximum number of events retained per room. A client that missed more is notified that
         /// it was not recovered.
         entries_per_room: usize = 1_000, POSITIVE_INTEGER_TYPE;
-        /// Memory limit for the history of all rooms. The oldest events are evicted first.
+        /// Memory limit for the history of all rooms, including the state of disconnected clients.
+        /// The largest rooms lose their oldest events first.
         memory: usize = 64 * MIB, BYTE_SIZE_TYPE;
     }
 

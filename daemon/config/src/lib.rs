@@ -208,6 +208,22 @@ impl LimitSettings {
         let scaled = self.outbox.saturating_mul(AUTO_BACKLOG_TO_OUTBOX_RATIO);
         self.backlog.unwrap_or(scaled.max(MIN_AUTO_BACKLOG_BYTES))
     }
+
+    /// Returns the memory budget of a process that may use `available_bytes`, with `auto` resolved.
+    /// The rest is for the program, the allocator's overhead and the kernel's socket buffers.
+    pub fn effective_memory(&self, available_bytes: usize) -> usize {
+        self.memory.unwrap_or(available_bytes / 2)
+    }
+
+    /// Returns the limit for last values under a memory budget, with `auto` resolved. A configured
+    /// limit is capped at half of the budget.
+    pub fn effective_last_values(&self, budget_bytes: usize) -> usize {
+        const MAX_AUTO_LAST_VALUE_BYTES: usize = 128 << 20;
+        match self.last_values {
+            Some(bytes) => bytes.min(budget_bytes / 2),
+            None => MAX_AUTO_LAST_VALUE_BYTES.min(budget_bytes / 8),
+        }
+    }
 }
 
 /// Enabled Engine.IO transports. At least one is enabled.

@@ -33,6 +33,8 @@ impl ReloadPlan {
             payload: running.limits.payload,
             outbox: running.limits.outbox,
             backlog: running.limits.backlog,
+            memory: running.limits.memory,
+            last_values: running.limits.last_values,
             header: running.limits.header,
             api_body: running.limits.api_body,
             ..requested.limits.clone()

@@ -16,8 +16,7 @@
 //! previous position. Slots are ascending, and each cursor has exactly one encoding.
 //!
 //! The position after `!` is the last write of the socket's record, in its user's slot. It is
-//! omitted if that slot's entry implies it, as for a user's own rooms, so that all members of a
-//! room can share one encoded frame.
+//! omitted if that slot's entry implies it, as for a user's own rooms.
 
 pub mod room;
 pub mod slot;
@@ -96,12 +95,6 @@ impl Cursor {
             .binary_search_by_key(&slot, |entry| entry.0)
             .ok()?;
         Some(self.slot_positions[at].1)
-    }
-
-    /// Returns whether the cursor consists of only this offset.
-    pub fn equals_single_offset(&self, offset: LogOffset) -> bool {
-        self.slot_positions == [(offset.slot, offset.position)]
-            && self.recovery_record_position.is_none()
     }
 
     /// Sets the position at which the socket's recovery record was last written in `slot`, unless
@@ -411,7 +404,7 @@ mod tests {
         ] {
             cursor.set_recovery_record_position(slot, Some(written));
             assert_eq!(
-                cursor.equals_single_offset(offset),
+                cursor == Cursor::from_offset(offset),
                 !is_explicit,
                 "{slot} {written:?}"
             );

@@ -12,13 +12,14 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::{Buf, BufMut, Bytes};
 use serde_json::{json, value::RawValue};
 use tidings_codec::{Decode, Encode};
+use tidings_common::memory::shared_buffer_bytes;
 use tokio::sync::mpsc;
 
 use crate::{
-    compression::CompressedEvent,
-    cursor::{Cursor, slot::LogOffset},
+    compression::{CompressedEvent, PerMessageDeflate},
+    cursor::slot::LogOffset,
     protocol::{
-        frame::Frame,
+        frame::{Frame, OutgoingFrame},
         socket::{self, EventTemplate},
     },
 };
@@ -192,14 +193,10 @@ pub(crate) struct EncodedEvent {
     /// When this node started delivering the event.
     delivery_started_at: Instant,
     frame_template: EventTemplate,
-    frames_without_recovery: Vec<Frame>,
     /// Frames for clients that have a private session id (`pid`) for recovery. They add a trailing
     /// `null`, and exist only if the last argument is a string, which such a client would otherwise
     /// take for its offset.
     frames_for_recovery_clients: Option<Vec<Frame>>,
-    /// Frames of a recoverable event whose last argument is the event's own log offset, encoded as
-    /// a cursor.
-    frames_with_log_offset: Option<Vec<Frame>>,
     /// Created for the first recipient that uses permessage-deflate.
     compressed: OnceLock<Box<CompressedEvent>>,
     is_uncompressed: bool,
@@ -207,33 +204,25 @@ pub(crate) struct EncodedEvent {
 
 impl EncodedEvent {
     /// Encodes an event that requests no acknowledgement.
-    pub(crate) fn new(namespace: &str, event: &Event, offset: Option<LogOffset>) -> Self {
-        Self::with_options(namespace, event, offset, EncodingOptions::default())
+    pub(crate) fn new(namespace: &str, event: &Event) -> Self {
+        Self::with_options(namespace, event, EncodingOptions::default())
     }
 
     /// Like `new`, for an event that may deviate from the usual encoding.
-    pub(crate) fn with_options(
-        namespace: &str,
-        event: &Event,
-        offset: Option<LogOffset>,
-        options: EncodingOptions,
-    ) -> Self {
-        let frame_template = options.build_template(namespace, None, event);
-        let frames_for_recovery_clients = frame_template
-            .last_arg_is_string()
-            .then(|| frame_template.build_frames(Some("null")));
-        let frames_with_log_offset = offset.map(|offset| {
-            frame_template.build_frames(Some(&cursor_as_json_string(&offset.encode())))
-        });
+    pub(crate) fn with_options(namespace: &str, event: &Event, options: EncodingOptions) -> Self {
+        let template = options.build_template(namespace, None, event);
         Self {
-            delivery_started_at: Instant::now(),
-            frames_without_recovery: frame_template.build_frames(None),
-            frames_for_recovery_clients,
-            frames_with_log_offset,
-            compressed: OnceLock::new(),
-            is_uncompressed: options.is_uncompressed,
-            frame_template,
+            frames_for_recovery_clients: template
+                .last_arg_is_string()
+                .then(|| template.build_frames(Some("null"))),
+            ..Self::from_template(template, options)
         }
+    }
+
+    /// Encodes an event of a recoverable room, to which each client's cursor is appended.
+    pub(crate) fn recoverable(namespace: &str, event: &Event) -> Self {
+        let options = EncodingOptions::default();
+        Self::from_template(options.build_template(namespace, None, event), options)
     }
 
     /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
@@ -244,13 +233,14 @@ impl EncodedEvent {
         id: u64,
         options: EncodingOptions,
     ) -> Self {
-        let frame_template = options.build_template(namespace, Some(id), event);
+        Self::from_template(options.build_template(namespace, Some(id), event), options)
+    }
+
+    fn from_template(frame_template: EventTemplate, options: EncodingOptions) -> Self {
         Self {
             delivery_started_at: Instant::now(),
-            frames_without_recovery: frame_template.build_frames(None),
             frame_template,
             frames_for_recovery_clients: None,
-            frames_with_log_offset: None,
             compressed: OnceLock::new(),
             is_uncompressed: options.is_uncompressed,
         }
@@ -279,7 +269,7 @@ impl EncodedEvent {
 
     /// Returns the frames for a client that has no private session id (`pid`) for recovery.
     pub(crate) fn frames_without_recovery(&self) -> &[Frame] {
-        &self.frames_without_recovery
+        self.frame_template.frames()
     }
 
     /// Returns the frames of a live event for a client that has a private session id (`pid`) for
@@ -287,7 +277,7 @@ impl EncodedEvent {
     pub(crate) fn frames_for_recovery_clients(&self) -> &[Frame] {
         self.frames_for_recovery_clients
             .as_deref()
-            .unwrap_or(&self.frames_without_recovery)
+            .unwrap_or(self.frame_template.frames())
     }
 
     /// Returns whether clients with a private session id (`pid`) need different frames than other
@@ -296,42 +286,66 @@ impl EncodedEvent {
         self.frames_for_recovery_clients.is_some()
     }
 
-    /// Returns the frames of a recoverable event whose cursor is exactly the event's own log
-    /// offset.
-    pub(crate) fn frames_with_log_offset(&self) -> Option<&[Frame]> {
-        self.frames_with_log_offset.as_deref()
-    }
-
-    /// Encodes frames that end in `cursor`.
-    pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
-        self.frame_template
-            .build_frames(Some(&cursor_as_json_string(&cursor.encode())))
+    /// Returns the text frame that ends in an encoded `cursor`, and the attachments. Only the
+    /// cursor is not shared with other recipients.
+    pub(crate) fn frames_with_cursor(
+        &self,
+        cursor: &str,
+        deflate: Option<PerMessageDeflate>,
+    ) -> (OutgoingFrame, Vec<Frame>) {
+        let frames = self.frame_template.frames();
+        // A cursor never needs escaping.
+        let suffix = [b",\"", cursor.as_bytes(), b"\"]"];
+        let plain = frames[0].with_suffix(self.frame_template.prefix_len(), &suffix);
+        let compressed = deflate
+            .filter(|it| it.applies_to_len(plain.payload_len()))
+            .and_then(|_| {
+                self.compressed()
+                    .compress_with_suffix(&frames[0], &suffix.concat())
+            });
+        let encode = |frame| match deflate.is_some_and(|it| it.applies_to(frame)) {
+            true => self.compress_frame(frame),
+            false => frame.clone(),
+        };
+        (
+            compressed.unwrap_or(plain),
+            frames[1..].iter().map(encode).collect(),
+        )
     }
 
     /// Compresses a frame that one of the methods above returned. The work is shared by all
     /// recipients.
     pub(crate) fn compress_frame(&self, frame: &Frame) -> Frame {
-        if self.is_uncompressed {
-            return frame.clone();
+        match self.is_uncompressed {
+            true => frame.clone(),
+            false => self.compressed().compress(frame),
         }
-        let create = || {
-            let frames = &self.frames_without_recovery;
-            let variants = [
-                &self.frames_for_recovery_clients,
-                &self.frames_with_log_offset,
-            ];
-            // The variants have their own text frame, and the same attachments.
-            let text_frames = variants.into_iter().flatten().map(|frames| &frames[0]);
-            let prefix_len = frames[0].payload().len() - "]".len();
-            CompressedEvent::new(prefix_len, frames.iter().chain(text_frames).cloned())
-        };
-        CompressedEvent::get_or_create(&self.compressed, create).compress(frame)
     }
-}
 
-/// Quotes an encoded cursor as a JSON string. It never needs escaping.
-fn cursor_as_json_string(cursor: &str) -> String {
-    format!("\"{cursor}\"")
+    /// Returns the memory of the uncompressed frames.
+    pub(crate) fn frame_memory_bytes(&self) -> usize {
+        self.distinct_frames()
+            .map(|frame| shared_buffer_bytes(frame.websocket_len()))
+            .sum()
+    }
+
+    fn distinct_frames(&self) -> impl Iterator<Item = &Frame> {
+        // The variant has its own text frame, and the same attachments.
+        let variant = self
+            .frames_for_recovery_clients
+            .iter()
+            .map(|frames| &frames[0]);
+        self.frame_template.frames().iter().chain(variant)
+    }
+
+    fn compressed(&self) -> &CompressedEvent {
+        CompressedEvent::get_or_create(&self.compressed, || {
+            CompressedEvent::new(
+                self.frame_template.prefix_len(),
+                self.distinct_frames().cloned(),
+            )
+        })
+    }
 }
 
 /// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.
@@ -378,7 +392,7 @@ impl EncodedEmit {
             namespace_id: 0,
             rooms: vec![room.into()],
             excluded_rooms: Vec::new(),
-            encoded_event: EncodedEvent::new("/", event, None),
+            encoded_event: EncodedEvent::new("/", event),
             delivery_mode,
         }
     }
@@ -522,7 +536,7 @@ mod tests {
             let mut args: Vec<_> = args.collect();
             args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
             let event = Event { name, args, attachments: vec![attachment.into()] };
-            let body = EncodedEvent::new("/x", &event, None);
+            let body = EncodedEvent::new("/x", &event);
             prop_assert_eq!(format!("{:?}", body.to_event()), format!("{event:?}"));
         }
 

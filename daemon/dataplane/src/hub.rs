@@ -1,6 +1,7 @@
 //! The hub routes emits to the shards that have members, and fans queries out to all shards.
 
 mod ack_ids;
+pub mod backpressure;
 mod dedup;
 mod delivery_watermark;
 pub mod feed;
@@ -9,6 +10,7 @@ mod local_node;
 pub mod order;
 pub mod publish;
 pub mod query;
+mod shed;
 pub(crate) mod subscribers;
 
 use std::{
@@ -27,11 +29,7 @@ use crate::{
     histogram::Histogram,
     linked_servers::reserved_rooms,
     room_index::{RoomIndex, UNKNOWN_NAMESPACE_ID},
-    shard::{
-        command::{Command, ShardHandle},
-        context::DataPlane,
-        metrics::ShardMetrics,
-    },
+    shard::{command::ShardHandle, context::DataPlane},
 };
 use ack_ids::AckIdGenerator;
 pub use local_node::LocalNode;
@@ -187,6 +185,7 @@ impl Hub {
         let make =
             self.make_conflated_emit_factory(target, &request.namespace, &request.event, interval);
         let emit = self.room_index.latest_values.put(namespace, &room, make);
+        self.room_index.enforce_last_value_limit(&emit);
         let mask = self.shard_mask_for_rooms(namespace, &emit.rooms);
         self.send_to_shards(mask, emit).await;
     }
@@ -218,6 +217,7 @@ impl Hub {
             .latest_values
             .put_if_newer(number, &room, event, at, make)
         {
+            self.room_index.enforce_last_value_limit(&emit);
             let mask = self.shard_mask_for_rooms(number, &emit.rooms);
             self.send_to_shards(mask, emit).await;
         }
@@ -232,7 +232,7 @@ impl Hub {
         event: &Event,
         interval: Duration,
     ) -> impl FnOnce(u64) -> EncodedEmit + use<> {
-        let body = EncodedEvent::new(namespace, event, None);
+        let body = EncodedEvent::new(namespace, event);
         // Conflation key for outboxes.
         let conflation_key =
             self.conflation_key_hasher
@@ -330,23 +330,11 @@ impl Hub {
             }
             // All recoverable rooms share one feed, which must not stall on one room's clients.
             if !matches!(emit.delivery_mode, DeliveryMode::Recoverable { .. }) {
-                wait_for_lagging_shard(&shard.metrics).await;
+                backpressure::wait_for_lagging_rooms(&shard.metrics, &emit).await;
             }
-            let emit = Command::DeliverEmit(emit.clone());
-            shard_count += usize::from(shard.mailbox.send(emit).await.is_ok());
+            shard_count += usize::from(shard.send_emit(emit.clone()).await);
         }
         shard_count
-    }
-}
-
-/// Backpressure: briefly delays an emitter that outpaces most of a shard's clients, rather than
-/// have them closed as slow readers. The wait is bounded, because they may never catch up.
-async fn wait_for_lagging_shard(metrics: &ShardMetrics) {
-    const MAX_BACKPRESSURE_WAIT: Duration = Duration::from_millis(100);
-    const POLL_INTERVAL: Duration = Duration::from_millis(2);
-    let until = Instant::now() + MAX_BACKPRESSURE_WAIT;
-    while metrics.are_most_clients_lagging() && Instant::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -2,6 +2,7 @@
 //! other nodes. `daemon/src/lib.rs` lists all layers.
 
 pub mod admin_events;
+pub mod byte_permits;
 pub mod compression;
 pub mod connection_options;
 pub mod cursor;
@@ -13,6 +14,7 @@ pub mod limits;
 pub mod link;
 pub mod linked_servers;
 pub mod login;
+pub mod memory_budget;
 pub mod peers;
 pub mod recovery;
 pub mod relay;

@@ -10,6 +10,7 @@
 //! | `event` | log format of an event and its exclusions |
 //! | `record` | the socket state stored in a recovery record |
 //! | `copies` | PURE: deduplicates an emit that was copied to many rooms |
+//! | `replay` | missed events, shared by the clients that replay them |
 //! | `socket_state` | a shard's recovery state for one socket |
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
@@ -21,6 +22,7 @@ pub mod event;
 pub mod reconnect_allowance;
 pub mod record;
 mod removals;
+pub(crate) mod replay;
 pub mod service;
 pub(crate) mod socket_state;
 pub mod store_adapter;

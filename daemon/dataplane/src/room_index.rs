@@ -12,8 +12,10 @@ pub(crate) use presence::{
 };
 pub(crate) use registry::RoomRegistry;
 
+use crate::event::EncodedEmit;
+
 /// Node-wide index of namespaces, rooms, latest values and presence, shared by shards and emitters.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RoomIndex {
     /// The shards that have members in each room.
     pub shards_by_room: RoomRegistry,
@@ -22,4 +24,32 @@ pub struct RoomIndex {
     pub(crate) namespaces: Namespaces,
     /// The users in each room that has presence enabled.
     pub(crate) presence: Presence,
+}
+
+impl RoomIndex {
+    /// Creates an empty index that keeps up to `max_last_value_bytes` of conflated rooms' values.
+    pub fn new(max_last_value_bytes: usize) -> Self {
+        Self {
+            shards_by_room: RoomRegistry::default(),
+            latest_values: LatestValues::new(max_last_value_bytes),
+            namespaces: Namespaces::default(),
+            presence: Presence::default(),
+        }
+    }
+
+    /// Evicts last values if storing `newest` has exceeded their limit.
+    pub(crate) fn enforce_last_value_limit(&self, newest: &EncodedEmit) {
+        self.latest_values
+            .enforce_limit(newest, &self.shards_by_room);
+    }
+
+    /// Evicts the last values of all rooms without members.
+    pub fn evict_unused_last_values(&self) {
+        self.latest_values.evict_unused(&self.shards_by_room);
+    }
+
+    /// Returns the number of last values that have been evicted.
+    pub fn evicted_last_value_count(&self) -> u64 {
+        self.latest_values.evicted_count()
+    }
 }

@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | `keys` | `SocketKey` | keys of connections and sockets |
 //! | `target` | `SocketSelector` | socket selectors and operator actions |
+//! | `lagging_rooms` | `LaggingRooms` | rooms whose emitters must slow down |
 //! | `metrics` | `ShardMetrics` | counters, and flags that other threads read |
 //! | `timers` | `Timers` | PURE: the timer queue |
 //! | `loop_status` | `EventLoopStatus` | whether the event loop must be woken |
@@ -35,6 +36,7 @@ pub mod context;
 mod delivery;
 pub mod jobs;
 mod keys;
+mod lagging_rooms;
 mod linked;
 mod loop_status;
 pub mod metrics;

@@ -3,11 +3,13 @@
 //! | module | contents |
 //! |---|---|
 //! | `outbox` | PURE: a connection's output queue |
+//! | `queue_charge` | counts the memory of a client's queue |
 //! | `websocket` | the stream, TLS and writing |
 //! | `reader` | decodes inbound messages |
 //! | `boundary` | PURE: detects whether a read ended between messages |
 
 mod boundary;
 pub mod outbox;
+pub(crate) mod queue_charge;
 pub(crate) mod reader;
 pub mod websocket;

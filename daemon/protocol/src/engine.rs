@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::{DecodeError, frame::Frame, lenient_base64};
@@ -26,7 +25,7 @@ pub enum RawMessage {
 pub const MAX_PACKETS_PER_POLL_RESPONSE: usize = 16;
 
 /// Separates the packets of a polling payload.
-const PACKET_SEPARATOR: char = '\u{1e}';
+pub(super) const PACKET_SEPARATOR: char = '\u{1e}';
 
 /// One Engine.IO packet from a client.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -105,49 +104,6 @@ impl<'a> Iterator for PayloadPacketIter<'a> {
     }
 }
 
-/// Joins packets into a polling payload, using a single allocation of the exact size.
-pub fn encode_polling_payload<'f, I>(frames: I) -> Bytes
-where
-    I: IntoIterator<Item = &'f Frame, IntoIter: Clone>,
-{
-    let frames = frames.into_iter();
-    let separated: usize = frames
-        .clone()
-        .map(|frame| polling_encoded_len(frame) + PACKET_SEPARATOR.len_utf8())
-        .sum();
-    let len = separated.saturating_sub(PACKET_SEPARATOR.len_utf8());
-    let mut body = BytesMut::with_capacity(len);
-    for (index, frame) in frames.enumerate() {
-        if index > 0 {
-            body.put_u8(PACKET_SEPARATOR as u8);
-        }
-        write_polling_packet(frame, &mut body);
-    }
-    body.freeze()
-}
-
-/// Returns the encoded size of a packet in a polling payload, excluding separators.
-pub fn polling_encoded_len(frame: &Frame) -> usize {
-    let len = frame.payload().len();
-    if frame.is_binary() {
-        1 + len.div_ceil(3) * 4
-    } else {
-        len
-    }
-}
-
-fn write_polling_packet(frame: &Frame, body: &mut BytesMut) {
-    if !frame.is_binary() {
-        return body.put_slice(frame.payload());
-    }
-    body.put_u8(b'b');
-    let start = body.len();
-    body.resize(start + polling_encoded_len(frame) - 1, 0);
-    BASE64_STANDARD
-        .encode_slice(frame.payload(), &mut body[start..])
-        .expect("the buffer has the exact base64 length");
-}
-
 /// Encodes a text message. `data` must not contain U+001E if the frame may be sent by polling.
 pub fn encode_message(data: &str) -> Frame {
     Frame::from_text_parts(&["4", data])
@@ -209,6 +165,15 @@ mod tests {
 
     use super::super::arbitrary;
     use super::*;
+    use crate::poll_body::PollBody;
+
+    fn poll_body(frames: &[Frame]) -> PollBody {
+        PollBody::new(frames.iter().cloned().map(Into::into).collect())
+    }
+
+    fn encode_polling_payload(frames: &[Frame]) -> Bytes {
+        poll_body(frames).into_bytes()
+    }
 
     fn decode_all_packets(body: &str) -> Vec<Result<Packet<'_>, DecodeError>> {
         decode_polling_payload(body).collect()
@@ -350,7 +315,7 @@ mod tests {
         #[test]
         fn payload_round_trips(frames in polling_frames_strategy()) {
             let body = encode_polling_payload(&frames);
-            let lens = frames.iter().map(polling_encoded_len).sum::<usize>();
+            let lens = frames.chunks(1).map(|it| poll_body(it).remaining_bytes()).sum::<usize>();
             prop_assert_eq!(body.len(), lens + frames.len() - 1);
 
             let read: Vec<Frame> = decode_polling_payload(std::str::from_utf8(&body).unwrap())

@@ -6,8 +6,8 @@
 
 use std::fmt;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use tidings_common::utf8::truncate_utf8;
+use bytes::{Buf, BufMut, Bytes};
+use tidings_common::{memory::MemoryUse, utf8::truncate_utf8};
 
 const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
@@ -26,9 +26,18 @@ const LEN_U64_MARKER: u8 = 127;
 /// An encoded Engine.IO packet: WebSocket header and payload in one shared buffer.
 ///
 /// Cloning only increments a reference count. The header encodes its own length and the payload
-/// type, so a `Frame` is no larger than [`Bytes`].
+/// type, so a `Frame` is no larger than [`Bytes`]. The buffer counts as [`MemoryUse::ClientQueues`].
 #[derive(Clone, Eq, PartialEq)]
 pub struct Frame(Bytes);
+
+/// A frame for one connection. It is either a whole shared [`Frame`], or a shared payload that is
+/// spliced between the connection's own header and suffix.
+#[derive(Clone)]
+pub struct OutgoingFrame {
+    shared: Bytes,
+    /// The header followed by the suffix; empty if `shared` is a whole frame.
+    own: Box<[u8]>,
+}
 
 impl Frame {
     /// Encodes a text packet. `payload` must start with the packet type.
@@ -40,7 +49,7 @@ impl Frame {
     pub fn binary(payload: &[u8]) -> Self {
         let mut buffer = new_buffer_with_frame_header(BINARY_FRAME_FIRST_BYTE, payload.len());
         buffer.put_slice(payload);
-        Self(buffer.freeze())
+        Self(MemoryUse::ClientQueues.charge_buffer(buffer))
     }
 
     /// Encodes a text packet by concatenating `parts`, copying each once.
@@ -52,7 +61,7 @@ impl Frame {
         for part in parts {
             buffer.put_slice(part.as_bytes());
         }
-        Self(buffer.freeze())
+        Self(MemoryUse::ClientQueues.charge_buffer(buffer))
     }
 
     /// Returns a frame of the same type whose payload is the concatenation of `parts`, marked as
@@ -61,7 +70,18 @@ impl Frame {
         let len = parts.iter().map(|part| part.len()).sum();
         let mut buffer = new_buffer_with_frame_header(self.0[0] | COMPRESSED_FLAG, len);
         parts.iter().for_each(|part| buffer.put_slice(part));
-        Self(buffer.freeze())
+        Self(MemoryUse::ClientQueues.charge_buffer(buffer))
+    }
+
+    /// Returns a text frame that shares the first `prefix_len` bytes of this payload, and continues
+    /// with `suffix`.
+    pub fn with_suffix(&self, prefix_len: usize, suffix: &[&[u8]]) -> OutgoingFrame {
+        let start = header_len(&self.0);
+        OutgoingFrame::splice(
+            TEXT_FRAME_FIRST_BYTE,
+            self.0.slice(start..start + prefix_len),
+            suffix,
+        )
     }
 
     /// Returns whether one frame is a clone of the other.
@@ -87,7 +107,7 @@ impl Frame {
 
     /// Returns the packet without the WebSocket header.
     pub fn payload(&self) -> &[u8] {
-        &self.0[self.header_len()..]
+        &self.0[header_len(&self.0)..]
     }
 
     /// Returns whether the payload is a binary attachment rather than text.
@@ -100,13 +120,104 @@ impl Frame {
     pub fn len(&self) -> usize {
         self.websocket_len()
     }
+}
 
-    fn header_len(&self) -> usize {
-        match self.0[1] {
-            LEN_U16_MARKER => 4,
-            LEN_U64_MARKER => 10,
-            _ => 2,
+impl OutgoingFrame {
+    /// Returns a text frame that is marked as compressed, with the payload `shared` and `suffix`.
+    pub fn compressed_text(shared: Bytes, suffix: &[&[u8]]) -> Self {
+        Self::splice(TEXT_FRAME_FIRST_BYTE | COMPRESSED_FLAG, shared, suffix)
+    }
+
+    fn splice(first_byte: u8, shared: Bytes, suffix: &[&[u8]]) -> Self {
+        let suffix_len = suffix.iter().map(|part| part.len()).sum();
+        let mut own = encode_frame_header(first_byte, shared.len() + suffix_len, suffix_len);
+        suffix.iter().for_each(|part| own.put_slice(part));
+        Self {
+            shared,
+            own: own.into(),
         }
+    }
+
+    /// Keeps `source` alive for as long as this frame's shared part is in use.
+    pub fn keeping_alive<T: Send + 'static>(mut self, source: T) -> Self {
+        struct WithSource<T> {
+            shared: Bytes,
+            _source: T,
+        }
+        impl<T> AsRef<[u8]> for WithSource<T> {
+            fn as_ref(&self) -> &[u8] {
+                &self.shared
+            }
+        }
+        self.shared = Bytes::from_owner(WithSource {
+            shared: self.shared,
+            _source: source,
+        });
+        self
+    }
+
+    /// Returns the parts of the WebSocket frame in order. Some may be empty.
+    #[inline]
+    pub fn websocket_parts(&self) -> [&[u8]; 3] {
+        let (header, suffix) = self.own.split_at(header_len(&self.own));
+        [header, &self.shared, suffix]
+    }
+
+    /// Returns the size of the WebSocket frame in bytes.
+    #[inline]
+    pub fn websocket_len(&self) -> usize {
+        self.shared.len() + self.own.len()
+    }
+
+    /// Returns the number of bytes that are not shared with other connections.
+    #[inline]
+    pub fn own_len(&self) -> usize {
+        self.own.len()
+    }
+
+    /// Returns the size of the packet without the WebSocket header.
+    pub fn payload_len(&self) -> usize {
+        self.websocket_len() - header_len(self.first_part())
+    }
+
+    /// Returns whether the payload is a binary attachment rather than text.
+    pub fn is_binary(&self) -> bool {
+        self.first_part()[0] & !COMPRESSED_FLAG == BINARY_FRAME_FIRST_BYTE
+    }
+
+    /// Returns the packet without the WebSocket header: the shared part and the suffix.
+    pub fn into_payload(mut self) -> [Bytes; 2] {
+        if self.own.is_empty() {
+            self.shared.advance(header_len(&self.shared));
+        }
+        let mut suffix = Bytes::from(self.own);
+        suffix.advance(header_len(&suffix));
+        [self.shared, suffix]
+    }
+
+    fn first_part(&self) -> &[u8] {
+        if self.own.is_empty() {
+            &self.shared
+        } else {
+            &self.own
+        }
+    }
+}
+
+impl From<Frame> for OutgoingFrame {
+    #[inline]
+    fn from(frame: Frame) -> Self {
+        Self {
+            shared: frame.0,
+            own: Box::default(),
+        }
+    }
+}
+
+impl fmt::Debug for OutgoingFrame {
+    /// Prints the size only, so that payloads never reach the log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "OutgoingFrame({} bytes)", self.payload_len())
     }
 }
 
@@ -138,17 +249,33 @@ pub fn encode_close_frame(code: u16, reason: &str) -> Bytes {
         new_buffer_with_frame_header(CLOSE_FRAME_FIRST_BYTE, size_of::<u16>() + reason.len());
     buffer.put_u16(code);
     buffer.put_slice(reason.as_bytes());
-    buffer.freeze()
+    buffer.into()
 }
 
 /// Allocates a buffer that contains the frame header and has capacity for exactly `len` more bytes.
-fn new_buffer_with_frame_header(opcode: u8, len: usize) -> BytesMut {
+fn new_buffer_with_frame_header(opcode: u8, len: usize) -> Vec<u8> {
+    encode_frame_header(opcode, len, len)
+}
+
+/// Returns the length of the header with which `frame` starts, or 0 if it is empty.
+#[inline]
+fn header_len(frame: &[u8]) -> usize {
+    match frame.get(1) {
+        None => 0,
+        Some(&LEN_U16_MARKER) => 4,
+        Some(&LEN_U64_MARKER) => 10,
+        Some(_) => 2,
+    }
+}
+
+/// Encodes the header for a payload of `len` bytes.
+fn encode_frame_header(opcode: u8, len: usize, spare_capacity: usize) -> Vec<u8> {
     let (mark, extra) = match len {
         0..=MAX_SHORT_PAYLOAD_BYTES => (len as u8, 0),
         126..=0xffff => (LEN_U16_MARKER, 2),
         _ => (LEN_U64_MARKER, 8),
     };
-    let mut buffer = BytesMut::with_capacity(2 + extra + len);
+    let mut buffer = Vec::with_capacity(2 + extra + spare_capacity);
     buffer.put_u8(opcode);
     buffer.put_u8(mark);
     buffer.put_uint(len as u64, extra);

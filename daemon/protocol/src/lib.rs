@@ -1,12 +1,12 @@
 //! Wire formats: Engine.IO 4 packets, Socket.IO 5 packets and WebSocket frame headers.
 //!
-//! Pure: no clock, no I/O, and no state that outlives a call.
+//! Pure: no clock, no I/O, and no state that outlives a call. Frames count their own memory.
 //!
 //! - [`frame`]: an encoded packet, shared by all connections that send it
 //! - [`engine`]: Engine.IO packets, polling payloads and the handshake
 //! - [`socket`]: Socket.IO packets, events, acknowledgements and binary placeholders
 //! - [`reason`]: transports and disconnect reasons
-//! - `poll_response`: responses to long-polling requests
+//! - `poll_response`, `poll_body`: responses to long-polling requests
 //!
 //! **Invariant:** JSON from a client is validated but never re-serialized. It is relayed verbatim,
 //! so key order, number formatting and whitespace are preserved.
@@ -20,6 +20,7 @@ pub mod engine;
 pub mod frame;
 mod json;
 mod lenient_base64;
+pub mod poll_body;
 pub mod poll_response;
 pub mod reason;
 pub mod socket;

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::{frame::Frame, poll_body::PollBody};
+
 /// Response to a poll (GET).
 #[derive(Debug)]
 pub enum PollResponse {
     /// The encoded packets for the client, and an optional signal that resolves once a POST
     /// response that must precede this one has been written.
-    Packets(Bytes, Option<PostResponseWrittenReceiver>),
+    Packets(PollBody, Option<PostResponseWrittenReceiver>),
     /// The poll was rejected.
     Rejected(Rejection),
 }
@@ -27,6 +29,13 @@ pub enum PostResponse {
 
 /// Resolves when the response to a POST has been written.
 pub type PostResponseWrittenReceiver = oneshot::Receiver<()>;
+
+impl PollResponse {
+    /// Creates a response with one packet.
+    pub fn with_packet(packet: Frame) -> Self {
+        Self::Packets(PollBody::new(vec![packet.into()]), None)
+    }
+}
 
 impl PostResponse {
     /// Creates a success response to a POST, and a signal that resolves once it has been written.

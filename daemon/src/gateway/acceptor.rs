@@ -28,6 +28,10 @@ use crate::{
     shard::command::{Command, ListenerKind, ShardHandle},
 };
 
+/// Unsent bytes above which the kernel takes no more for a client. It would otherwise copy up to
+/// 4 MiB for each stalled one, which a cgroup counts but the node can neither share nor see.
+const MAX_UNSENT_KERNEL_BYTES: u32 = 32 << 10;
+
 /// Delay before retrying a shard whose mailbox was full.
 const FULL_MAILBOX_RETRY_DELAY: Duration = Duration::from_millis(1);
 
@@ -62,8 +66,9 @@ pub(super) fn spawn_acceptor_thread(
     stop: CancellationToken,
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    // On Linux, accepted streams inherit this option.
+    // On Linux, accepted streams inherit these options.
     socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
+    socket2::SockRef::from(&listener).set_tcp_notsent_lowat(MAX_UNSENT_KERNEL_BYTES)?;
     let max_open_streams = client_fd_limit();
     preallocate_fd_table(&listener, max_open_streams);
     let shutdown_eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;

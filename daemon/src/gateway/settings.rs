@@ -24,9 +24,8 @@ use crate::{
     limits::LimitRules,
     linked_servers::{self, options::OptionCaps},
     shard::{
-        command::{Command, MAILBOX_CAPACITY, ShardHandle},
+        command::{Command, ShardHandle},
         context::ShardSettings,
-        metrics::ShardMetrics,
     },
 };
 
@@ -50,17 +49,7 @@ pub(super) fn create_shard_handles(
         config.node.shards
     };
     let (shards, mailboxes): (Vec<_>, Vec<_>) = (0..count.clamp(1, MAX_SHARDS))
-        .map(|_| {
-            let (mailbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
-            (
-                ShardHandle {
-                    mailbox,
-                    loop_waker: Arc::default(),
-                    metrics: Arc::new(ShardMetrics::default()),
-                },
-                receiver,
-            )
-        })
+        .map(|_| ShardHandle::new())
         .unzip();
     (shards.into(), mailboxes)
 }

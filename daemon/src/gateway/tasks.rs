@@ -7,6 +7,7 @@ use std::{
 };
 
 use tidings_cluster::{Cluster, aligned_timer};
+use tidings_common::expiring_map;
 use tidings_storage::{Store, StoreError};
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -125,6 +126,7 @@ pub(super) async fn run_housekeeping(
             }
             _ = sweep.tick() => {
                 node.recovery_service.reconnect_limit_exemptions().remove_expired();
+                expiring_map::sweep_shared_maps(Instant::now());
                 if let Err(error) = remove_expired_rows(&store, &stop).await {
                     tracing::warn!(%error, "failed to remove expired rows");
                 }

@@ -45,14 +45,10 @@ pub(crate) struct BodyMemoryPermit {
 pub(crate) struct BudgetExhausted;
 
 impl BodyMemoryBudget {
-    /// Creates a budget for bodies of up to `limit` bytes each.
-    pub(crate) fn new(limit: usize) -> Self {
-        Self::with_max_total(limit, TOTAL_BUDGET_BYTES)
-    }
-
-    /// Like `new`, but lowers the total to `max_total_bytes`. One body always fits.
-    pub(crate) fn with_max_total(limit: usize, max_total_bytes: usize) -> Self {
-        let total_bytes = TOTAL_BUDGET_BYTES.min(max_total_bytes).max(limit);
+    /// Creates a budget for bodies of up to `limit` bytes each. It takes at most an eighth of the
+    /// node's memory budget, but one body always fits.
+    pub(crate) fn new(limit: usize, node_budget_bytes: usize) -> Self {
+        let total_bytes = TOTAL_BUDGET_BYTES.min(node_budget_bytes / 8).max(limit);
         let total_permits = total_bytes.div_ceil(BYTES_PER_PERMIT);
         Self {
             permits: Arc::new(Semaphore::new(total_permits)),
@@ -139,7 +135,7 @@ mod tests {
     async fn only_large_bodies_wait_for_budget() {
         let budget = BodyMemoryBudget {
             acquire_timeout: Duration::from_millis(50),
-            ..BodyMemoryBudget::new(TOTAL_BUDGET_BYTES / 2)
+            ..BodyMemoryBudget::new(TOTAL_BUDGET_BYTES / 2, usize::MAX)
         };
         let large = FullBody::new(&[0; TOTAL_BUDGET_BYTES / 2][..]);
         let small = FullBody::new(&b"small"[..]);
@@ -163,7 +159,7 @@ mod tests {
 
     #[tokio::test]
     async fn body_larger_than_the_budget_takes_all_of_it() {
-        let budget = BodyMemoryBudget::new(1000);
+        let budget = BodyMemoryBudget::new(1000, usize::MAX);
         let body = vec![0; 2 * TOTAL_BUDGET_BYTES];
         let permit = budget.acquire(&FullBody::new(&body[..]), usize::MAX).await;
         assert!(permit.is_ok());
@@ -172,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn budget_grows_to_fit_the_body_limit() {
-        let budget = BodyMemoryBudget::new(2 * TOTAL_BUDGET_BYTES);
+        let budget = BodyMemoryBudget::new(2 * TOTAL_BUDGET_BYTES, usize::MAX);
         let body = vec![0; 2 * TOTAL_BUDGET_BYTES];
         assert!(
             budget
@@ -187,7 +183,7 @@ mod tests {
         for limit in [100, 1 << 20] {
             let frame = Ok(Frame::data(Bytes::from("start")));
             let stalled = StreamBody::new(stream::iter([frame]).chain(stream::pending()));
-            let budget = BodyMemoryBudget::new(limit);
+            let budget = BodyMemoryBudget::new(limit, usize::MAX);
             let mut permit = budget.acquire(&stalled, limit).await.unwrap();
             assert_eq!(permit.charge.bytes(), 0);
             assert!(permit.read_body(stalled, limit).now_or_never().is_none());
@@ -198,7 +194,8 @@ mod tests {
     #[test]
     fn lowered_total_still_fits_one_body() {
         let totals = [0, 8 << 20, usize::MAX].map(|max| {
-            BodyMemoryBudget::with_max_total(1 << 20, max).total_permits * BYTES_PER_PERMIT
+            BodyMemoryBudget::new(1 << 20, usize::saturating_mul(max, 8)).total_permits
+                * BYTES_PER_PERMIT
         });
         assert_eq!(totals, [1 << 20, 8 << 20, TOTAL_BUDGET_BYTES]);
     }

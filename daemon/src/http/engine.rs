@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{Full, LengthLimitError};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::{Body as _, Incoming},
@@ -17,11 +17,12 @@ use tokio::sync::oneshot;
 
 use super::{
     admission::{self, AdmissionError, AdmissionHeaders},
-    body_budget::BudgetExhausted,
+    body_budget::{BodyMemoryPermit, BudgetExhausted},
     client_options,
     negotiation::{self, DeflateOffer},
     origin::OriginAccess,
     public::{ClientInfo, json_response},
+    public_body::PublicBody,
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
 };
@@ -34,6 +35,7 @@ use crate::{
     ids::{ConnectionLocation, NodeBootHash},
     limits::LimitKind,
     linked_servers::message::ConnectionInfo,
+    memory_budget::ShedAction,
     protocol::{
         poll_response::{PollResponse, PostResponse, Rejection},
         reason::Transport,
@@ -44,6 +46,8 @@ use crate::{
 
 /// `Retry-After` for clients of a node that is full or draining.
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
+
+const POLL_CONTENT_TYPE: &str = "text/plain; charset=UTF-8";
 
 /// Builds the HTTP response for a rejection. `upgrade` is set if the request was for a WebSocket.
 fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
@@ -140,15 +144,15 @@ pub(crate) async fn handle_request(
     client: &ClientInfo,
     raw: bool,
     request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+) -> Response<PublicBody> {
     let upgrade = upgrade::is_websocket_upgrade(request.headers());
     let query = match parse_query_and_check_admission(ctx, client, &request).await {
         Ok(query) => query,
-        Err(error) => return error.into_response(upgrade),
+        Err(error) => return error.into_response(upgrade).map(PublicBody::Full),
     };
     match dispatch_request(ctx, client, raw, upgrade, query, request).await {
         Ok(reply) => reply,
-        Err(rejection) => rejection_response(rejection, upgrade),
+        Err(rejection) => rejection_response(rejection, upgrade).map(PublicBody::Full),
     }
 }
 
@@ -227,13 +231,13 @@ async fn dispatch_request(
     upgrade: bool,
     query: EngineIoQuery,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Rejection> {
+) -> Result<Response<PublicBody>, Rejection> {
     let transport = parse_enabled_transport(ctx, client, &query)?;
     if upgrade {
         let (response, purpose) =
             accept_websocket(ctx, client, raw, transport, query, &request).await?;
         upgrade::spawn_websocket_upgrade(ctx.shard.clone(), request, purpose);
-        return Ok(response);
+        return Ok(response.map(PublicBody::Full));
     }
     if let Some(sid) = query.sid {
         return serve_existing_connection(ctx, client, transport, sid, request).await;
@@ -428,7 +432,7 @@ async fn serve_existing_connection(
     transport: Transport,
     sid: String,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Rejection> {
+) -> Result<Response<PublicBody>, Rejection> {
     let node = &ctx.listener_state.node;
     let location = node.locate_connection(&sid)?;
     let options = client_options::for_existing_connection(ctx, location, &sid).await;
@@ -460,14 +464,14 @@ async fn serve_existing_connection(
             {
                 return Err(Rejection::UnknownSid);
             }
-            let permit = ctx
-                .listener_state
-                .body_memory_budget
-                .acquire(request.body(), options.max_payload_bytes)
-                .await;
-            let _permit = permit.map_err(|BudgetExhausted| Rejection::Unavailable)?;
-            let body = read_body(request, options.max_payload_bytes, options.body_timeout).await;
-            let body = body.inspect_err(|rejection| {
+            let body = read_body(
+                ctx,
+                request,
+                options.max_payload_bytes,
+                options.body_timeout,
+            )
+            .await;
+            let (body, _permit) = body.inspect_err(|rejection| {
                 if *rejection == Rejection::PayloadTooLarge {
                     log_rejection(Cause::PayloadTooLarge, || client.ip.to_string());
                 }
@@ -491,8 +495,8 @@ async fn serve_existing_connection(
     }
 }
 
-/// Checks the node's phase, connection limit and per-address rate for a new connection. Returns its
-/// rate limit class.
+/// Checks the node's phase, connection limit, memory and per-address rate for a new connection.
+/// Returns its rate limit class.
 fn check_connection_limits(
     ctx: &PublicConnectionContext,
     client: &ClientInfo,
@@ -506,6 +510,12 @@ fn check_connection_limits(
     if limit > 0 && node.connection_count() >= limit {
         node.limits.record_rejection(LimitKind::Connections);
         log_rejection(Cause::ConnectionLimit, || client.ip.to_string());
+        return Err(Rejection::Unavailable);
+    }
+    if node
+        .memory_budget
+        .shed_if_required(ShedAction::RejectClient)
+    {
         return Err(Rejection::Unavailable);
     }
     if !access.applies_ip_rate_limit(&*node.client_handler) {
@@ -596,28 +606,36 @@ fn client_accepts_unlimited_packets(headers: &HeaderMap) -> bool {
     headers.contains_key(ACCEPT_LANGUAGE) || agent.is_some_and(|it| it == "node-XMLHttpRequest")
 }
 
-/// Reads a request body of at most `limit` bytes, with a timeout.
+/// Reads a request body of at most `limit` bytes, with a timeout. The permit counts its memory.
 pub(crate) async fn read_body(
+    ctx: &PublicConnectionContext,
     request: Request<Incoming>,
     limit: usize,
     timeout: Duration,
-) -> Result<Bytes, Rejection> {
+) -> Result<(Bytes, BodyMemoryPermit), Rejection> {
     if request.body().size_hint().lower() > limit as u64 {
         return Err(Rejection::PayloadTooLarge);
     }
-    let body = Limited::new(request.into_body(), limit).collect();
+    let permit = ctx
+        .listener_state
+        .body_memory_budget
+        .acquire(request.body(), limit)
+        .await;
+    let mut permit = permit.map_err(|BudgetExhausted| Rejection::Unavailable)?;
+    let body = permit.read_body(request.into_body(), limit);
     match tokio::time::timeout(timeout, body).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
+        Ok(Ok(body)) => Ok((body, permit)),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Rejection::PayloadTooLarge),
         Ok(Err(_)) | Err(_) => Err(Rejection::BadRequest),
     }
 }
 
-fn poll_response_to_http(response: PollResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+fn poll_response_to_http(response: PollResponse) -> Result<Response<PublicBody>, Rejection> {
     match response {
-        PollResponse::Packets(body, _) => {
-            Ok(uncacheable_response("text/plain; charset=UTF-8", body))
-        }
+        PollResponse::Packets(body, _) => Ok(uncacheable_response(
+            POLL_CONTENT_TYPE,
+            PublicBody::Packets(body),
+        )),
         PollResponse::Rejected(rejection) => Err(rejection),
     }
 }
@@ -627,32 +645,43 @@ async fn compress_poll_response(
     response: PollResponse,
     settings: CompressionSettings,
     request_headers: &HeaderMap,
-) -> Result<Response<Full<Bytes>>, Rejection> {
-    if let PollResponse::Packets(body, _) = &response
-        && settings
-            .http_threshold_bytes
-            .is_some_and(|threshold| body.len() >= threshold)
+) -> Result<Response<PublicBody>, Rejection> {
+    let mut body = match response {
+        PollResponse::Packets(body, _) => body,
+        PollResponse::Rejected(rejection) => return Err(rejection),
+    };
+    if settings
+        .http_threshold_bytes
+        .is_some_and(|threshold| body.remaining_bytes() >= threshold)
         && let Some(coding) = negotiation::preferred_content_coding(request_headers)
     {
         // Boxed, so that a pending poll does not carry this future's state.
-        let body = Box::pin(compress_poll_body(body.clone(), coding)).await;
-        let mut response = poll_response_to_http(PollResponse::Packets(body, None))?;
-        let coding = HeaderValue::from_static(coding.name());
-        response.headers_mut().insert(CONTENT_ENCODING, coding);
-        return Ok(response);
+        match Box::pin(compress_poll_body(body, coding)).await {
+            Ok(compressed) => {
+                let mut response =
+                    uncacheable_response(POLL_CONTENT_TYPE, PublicBody::Full(compressed.into()));
+                let coding = HeaderValue::from_static(coding.name());
+                response.headers_mut().insert(CONTENT_ENCODING, coding);
+                return Ok(response);
+            }
+            Err(plain) => body = plain,
+        }
     }
-    poll_response_to_http(response)
+    poll_response_to_http(PollResponse::Packets(body, None))
 }
 
-fn post_response_to_http(response: PostResponse) -> Result<Response<Full<Bytes>>, Rejection> {
+fn post_response_to_http(response: PostResponse) -> Result<Response<PublicBody>, Rejection> {
     match response {
-        PostResponse::Ok(body) => Ok(uncacheable_response("text/html", body)),
+        PostResponse::Ok(body) => Ok(uncacheable_response(
+            "text/html",
+            PublicBody::Full(body.into()),
+        )),
         PostResponse::Rejected(rejection) => Err(rejection),
     }
 }
 
-fn uncacheable_response(content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body));
+fn uncacheable_response(content_type: &'static str, body: PublicBody) -> Response<PublicBody> {
+    let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

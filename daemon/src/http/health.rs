@@ -64,7 +64,7 @@ type DegradationCheck = (&'static str, fn(&Node) -> bool);
 const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 
 /// Reasons why a serving node can be degraded.
-const DEGRADATION_CHECKS: [DegradationCheck; 7] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 8] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
@@ -92,6 +92,7 @@ const DEGRADATION_CHECKS: [DegradationCheck; 7] = [
     ("no_certificate", |node| {
         node.certificate.is_missing_or_invalid()
     }),
+    ("memory", |node| node.memory_budget.is_shedding()),
 ];
 
 /// Returns the names of all reasons that a [`Report`] can have.

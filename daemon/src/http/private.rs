@@ -23,6 +23,7 @@
 //! | `admin_page` | static files of the admin page |
 //! | `overview` | data for the admin page's dashboard |
 //! | `status`, `certificate` | detailed health and metrics; those of TLS |
+//! | `memory`, `process` | status and metrics of the memory budget; `process_*` metrics |
 //! | `metrics` | PURE: tables of metric definitions |
 //! | `reload` | reloading the settings |
 //! | `cluster`, `slots`, `history` | cluster status; history slots; a room's stored events |
@@ -50,10 +51,12 @@ mod link;
 mod linked_servers;
 mod listener;
 mod login;
+mod memory;
 mod metrics;
 mod mongo;
 mod openapi;
 mod overview;
+mod process;
 mod query;
 pub(crate) mod reload;
 mod response;
@@ -146,6 +149,7 @@ impl PrivateApi {
         client_fd_limit: usize,
         config: &Config,
     ) -> Self {
+        let node_budget_bytes = node.memory_budget.limit_bytes();
         Self {
             node,
             accounts,
@@ -154,7 +158,7 @@ impl PrivateApi {
             data_dir: config.node.data_dir.clone(),
             max_body_bytes: config.limits.api_body,
             max_header_bytes: config.limits.header,
-            body_memory_budget: BodyMemoryBudget::new(config.limits.api_body),
+            body_memory_budget: BodyMemoryBudget::new(config.limits.api_body, node_budget_bytes),
             idempotency_cache: IdempotencyCache::default(),
             metrics: ApiMetrics::default(),
             trader_registry: traders::TraderRegistry::default(),

@@ -15,6 +15,7 @@ use super::{
     client_ip, engine,
     health::HealthCheckKind,
     origin::{OriginAccess, OriginVerdict, RejectedOrigin},
+    public_body::PublicBody,
     public_state::{PublicConnectionContext, PublicListenerState},
     serve::RemoteEndpoint,
     upgrade::UpgradeTarget,
@@ -78,18 +79,21 @@ pub(crate) async fn handle_request(
     ctx: &PublicConnectionContext,
     peer: RemoteEndpoint,
     request: Request<Incoming>,
-) -> Response<Full<Bytes>> {
+) -> Response<PublicBody> {
     let (state, headers) = (&ctx.listener_state, request.headers());
     wait_for_linking_server(state, &request).await;
     let engine = match route_for_path(state, request.uri().path()) {
-        Route::Health(probe) => return super::health::respond_to_probe(&state.node, probe),
+        Route::Health(probe) => {
+            return super::health::respond_to_probe(&state.node, probe).map(PublicBody::Full);
+        }
         Route::NodeStarting => {
             let message = "this node has not joined its cluster yet";
-            return error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message);
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", message)
+                .map(PublicBody::Full);
         }
         Route::NotFound => {
             log_wrong_socket_io_path(state, peer, &request);
-            return not_found_response();
+            return not_found_response().map(PublicBody::Full);
         }
         Route::EngineIo { is_raw_engine_io } => Some(is_raw_engine_io),
         Route::Application => None,
@@ -103,17 +107,20 @@ pub(crate) async fn handle_request(
                 "forbidden",
                 "this origin is not allowed",
             ),
-        };
+        }
+        .map(PublicBody::Full);
     }
     if request.method() == Method::OPTIONS && !verdict.is_forwarded() {
         let mut reply = Response::new(Full::default());
         *reply.status_mut() = StatusCode::NO_CONTENT;
         verdict.add_preflight_headers(headers, reply.headers_mut());
-        return reply;
+        return reply.map(PublicBody::Full);
     }
     let mut reply = match engine {
         Some(raw) => engine::handle_request(ctx, &client, raw, request).await,
-        None => serve_app_route(ctx, client, request).await,
+        None => serve_app_route(ctx, client, request)
+            .await
+            .map(PublicBody::Full),
     };
     verdict.add_cors_headers(reply.headers_mut());
     reply
@@ -281,7 +288,9 @@ async fn serve_app_route(
     let node = ctx.listener_state.node.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let headers = request.headers().clone();
-    let Ok(body) = engine::read_body(request, MAX_BODY_BYTES, BODY_READ_TIMEOUT).await else {
+    let Ok((body, _permit)) =
+        engine::read_body(ctx, request, MAX_BODY_BYTES, BODY_READ_TIMEOUT).await
+    else {
         return error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too_large",

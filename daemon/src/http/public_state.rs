@@ -79,7 +79,10 @@ impl PublicListenerState {
         app_routes: Arc<dyn AppRoutes>,
     ) -> Self {
         Self {
-            body_memory_budget: BodyMemoryBudget::new(node.settings.max_payload_bytes),
+            body_memory_budget: BodyMemoryBudget::new(
+                node.settings.max_payload_bytes,
+                node.memory_budget.limit_bytes(),
+            ),
             node,
             settings,
             access_policy,

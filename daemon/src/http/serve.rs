@@ -13,6 +13,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tidings_common::memory::MemoryUse;
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout, timeout_at},
@@ -23,14 +24,16 @@ use super::{
     first_request::{self, InitialConnectionData, PrefixedStream},
     proxy_protocol::{self, ProxyReadError},
     public,
+    public_body::PublicBody,
     public_state::PublicConnectionContext,
     upgrade::{self, UpgradeTarget},
+    write_timeout::WriteTimeout,
 };
 use crate::{
     acme,
     rejection_log::{Cause, log_rejection},
     shard::{command::ListenerKind, metrics::OpenStreamGuard, thread::Shard},
-    transport::websocket::{DetachedWebSocket, MovableTcpStream},
+    transport::websocket::{DetachedWebSocket, MovableTcpStream, TLS_SEND_BUFFER_BYTES},
 };
 
 /// Time allowed for the TLS handshake.
@@ -43,6 +46,9 @@ const FIRST_HEADER_READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time allowed for the head of each later request. Longer than the minute for which proxies keep
 /// idle connections, so that the node never closes one just as a request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Typical memory of hyper's buffers and state for one connection.
+const HTTP_CONNECTION_BYTES: usize = 20 << 10;
 
 /// The remote end of a connection, before any forwarding header is considered.
 #[derive(Clone, Copy, Debug)]
@@ -189,7 +195,8 @@ async fn serve_plaintext(
         }
         rejection = Some(response);
     }
-    let io = TokioIo::new(PrefixedStream { prefix, stream });
+    let budget = ctx.shard.data_plane.memory_budget.clone();
+    let io = TokioIo::new(WriteTimeout::new(PrefixedStream { prefix, stream }, budget));
     Box::pin(serve_with_hyper(ctx, io, peer, header_deadline, rejection)).await;
 }
 
@@ -203,13 +210,18 @@ async fn serve_tls(
         let mut first = [0; 16];
         let len = stream.peek(&mut first).await?;
         warn_on_unexpected_proxy_header(&first[..len], peer);
-        acceptor.accept(stream).await
+        let budget = ctx.shard.data_plane.memory_budget.clone();
+        acceptor.accept(WriteTimeout::new(stream, budget)).await
     };
-    if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
+    if let Ok(Ok(mut stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
         // An ACME TLS-ALPN challenge is complete after the handshake.
         if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
             return;
         }
+        stream
+            .get_mut()
+            .1
+            .set_buffer_limit(Some(TLS_SEND_BUFFER_BYTES));
         let peer = RemoteEndpoint {
             is_tls: true,
             ..peer
@@ -230,6 +242,7 @@ async fn serve_with_hyper<I>(
 ) where
     I: Read + Write + Unpin + Send + 'static,
 {
+    let _charge = MemoryUse::Connections.charge(HTTP_CONNECTION_BYTES);
     let (first_response, got_request) = (Cell::new(first_response), Cell::new(false));
     let service = service_fn(|request| {
         got_request.set(true);
@@ -237,7 +250,7 @@ async fn serve_with_hyper<I>(
         async move {
             let _request_guard = InFlightRequestGuard::new(&ctx.shard);
             Ok::<_, Infallible>(match first_response {
-                Some(response) => response,
+                Some(response) => response.map(PublicBody::Full),
                 None => public::handle_request(&ctx, peer, request).await,
             })
         }

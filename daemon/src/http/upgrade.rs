@@ -20,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::first_request::PrefixedStream;
+use super::write_timeout::WriteTimeout;
 use crate::{
     compression::PerMessageDeflate,
     connection_options::ConnectionOptions,
@@ -204,9 +205,9 @@ fn detach_from_hyper(
     upgraded: Upgraded,
     per_message_deflate: Option<PerMessageDeflate>,
 ) -> Option<DetachedWebSocket> {
-    match upgraded.downcast::<TokioIo<PrefixedStream>>() {
+    match upgraded.downcast::<TokioIo<WriteTimeout<PrefixedStream>>>() {
         Ok(parts) => {
-            let PrefixedStream { prefix, stream } = parts.io.into_inner();
+            let PrefixedStream { prefix, stream } = parts.io.into_inner().into_inner();
             let read_ahead_bytes = [&parts.read_buf[..], &prefix].concat();
             Some(DetachedWebSocket {
                 stream: MovableTcpStream::RegisteredWithRuntime(stream),
@@ -216,10 +217,12 @@ fn detach_from_hyper(
             })
         }
         Err(upgraded) => {
-            let parts = upgraded.downcast::<TokioIo<TlsStream<TcpStream>>>().ok()?;
+            let parts = upgraded
+                .downcast::<TokioIo<TlsStream<WriteTimeout<TcpStream>>>>()
+                .ok()?;
             let (stream, tls) = parts.io.into_inner().into_inner();
             Some(DetachedWebSocket {
-                stream: MovableTcpStream::RegisteredWithRuntime(stream),
+                stream: MovableTcpStream::RegisteredWithRuntime(stream.into_inner()),
                 tls: Some(Box::new(tls)),
                 read_ahead_bytes: parts.read_buf.into(),
                 per_message_deflate,

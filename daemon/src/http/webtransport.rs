@@ -26,6 +26,7 @@ use hyper::{
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::hmac;
+use tidings_common::memory::MemoryUse;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
@@ -43,6 +44,7 @@ use wtransport::{
 };
 
 use crate::{
+    memory_budget::{MemoryBudget, ShedAction},
     node::Node,
     random,
     shard::{
@@ -248,7 +250,9 @@ async fn serve_client(node: Arc<Node>, incoming: Incoming, permit: OwnedSemaphor
     if let Ok(Ok(client)) = established {
         // The node drops a client that is silent for this long, so a blocked write need not wait
         // longer.
-        client.run(max_client_silence(&node)).await;
+        client
+            .run(max_client_silence(&node), &node.memory_budget)
+            .await;
     }
 }
 
@@ -357,7 +361,7 @@ impl RequestHead {
 impl WebSocketBridge {
     /// Forwards packets in both directions until either side closes, or the client reads nothing
     /// for `write_timeout`.
-    async fn run(self, write_timeout: Duration) {
+    async fn run(self, write_timeout: Duration, budget: &MemoryBudget) {
         let Self {
             mut session,
             mut send_stream,
@@ -381,6 +385,7 @@ impl WebSocketBridge {
                 inbound.transcode(&chunk.bytes, &mut out)?;
             }
         };
+        let connection = session.connection().clone();
         let down = async {
             let (status, mut read) = read_response_head(&mut ws_reader).await?;
             if status != SWITCHING_PROTOCOLS_STATUS {
@@ -392,9 +397,18 @@ impl WebSocketBridge {
                 outbound.transcode(&read, &mut out);
                 // Free the buffer, so that an idle client holds none.
                 read = Vec::new();
-                let written = timeout(write_timeout, send_stream.write_all(&out)).await?;
-                written.map_err(io::Error::other)?;
-                drop(out);
+                // QUIC keeps a copy of all that the client has not acknowledged.
+                connection.set_send_window(match budget.requires(ShedAction::ClearCaches) {
+                    true => READ_CHUNK_BYTES as u64,
+                    false => FLOW_CONTROL_WINDOW.into(),
+                });
+                tokio::select! {
+                    biased;
+                    written = send_stream.write_chunk(MemoryUse::ClientQueues.charge_buffer(out)) => {
+                        written.map_err(io::Error::other)?;
+                    }
+                    () = budget.wait_for_write_timeout(write_timeout) => return Ok(None),
+                }
                 if outbound.is_closed() {
                     break;
                 }

@@ -15,8 +15,9 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
     (
         "tidings_dataplane",
-        "admin_events compression connection_options cursor event handler hub ids limits link \
-         linked_servers login peers recovery relay room_index shard transport",
+        "admin_events byte_permits compression connection_options cursor event handler hub ids \
+         limits link linked_servers login memory_budget peers recovery relay room_index shard \
+         transport",
     ),
 ];
 

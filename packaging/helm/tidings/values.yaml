@@ -143,6 +143,9 @@ livenessProbe:
 
 resources:
   requests: { cpu: 500m, memory: 256Mi }
+  # Unset by default. A node budgets half of its memory limit, and sheds load instead of being
+  # killed. Without a limit it budgets half of the machine's memory. See docs/operations.md, Memory.
+  # limits: { memory: 1Gi }
 
 podSecurityContext:
   runAsNonRoot: true

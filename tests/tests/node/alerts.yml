@@ -458,7 +458,24 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: "The event history on a uses 58.17MiB, over 90 % of recovery.memory"
-              action: "Raise recovery.memory. At the limit the oldest events are evicted, so recovery can fail even for clients that reconnect in time."
+              action: "Raise recovery.memory. At the limit the largest rooms lose events, so recovery can fail even for clients that reconnect in time."
+  - name: a node that sheds load
+    interval: 1m
+    input_series:
+      - { series: 'tidings_memory_shed_total{instance="a", action="close_client"}', values: '0x5 40x5' }
+      - { series: 'tidings_memory_shed_total{instance="a", action="reject_emit"}', values: '0x11' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="TidingsMemoryShedding"}', value: 1 }]
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: TidingsMemoryShedding
+        exp_alerts:
+          - exp_labels: { instance: a, action: close_client, severity: warning }
+            exp_annotations:
+              summary: "a is near limits.memory and sheds load: close_client"
+              action: "See in tidings_memory_bytes what uses the memory, then add memory or a node; see docs/operations.md, Memory."
   - name: a live peer without a link
     interval: 1m
     input_series:

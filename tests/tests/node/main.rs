@@ -51,6 +51,7 @@ mod link_origins;
 mod link_own_port;
 mod logins;
 mod logout;
+mod memory;
 mod metrics;
 mod migration_guide;
 mod mongo;

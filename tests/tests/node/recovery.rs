@@ -299,17 +299,21 @@ async fn history_size_is_linear_in_room_count() {
         let health = node.fetch_health_report().await;
         health["recovery"]["bytes"].as_u64().expect("history size")
     };
-    emit_alert(&node, 100, 1).await;
-    let bytes_for_100_rooms = bytes().await;
+    // A room's name and its index count too, so the names are equally long and the rooms exist.
+    let growth_by_emit = async |rooms: usize| {
+        let rooms: Vec<_> = (0..rooms).map(|item| format!("alert:{item:03}")).collect();
+        let before = bytes().await;
+        node.emit(json!({"rooms": rooms, "event": "alert", "data": 1}))
+            .await;
+        bytes().await - before
+    };
+    growth_by_emit(1000).await;
+    let bytes_for_100_rooms = growth_by_emit(100).await;
     assert!(
         (1..50_000).contains(&bytes_for_100_rooms),
         "{bytes_for_100_rooms} bytes"
     );
-    emit_alert(&node, 1000, 2).await;
-    assert_eq!(
-        bytes().await - bytes_for_100_rooms,
-        10 * bytes_for_100_rooms
-    );
+    assert_eq!(growth_by_emit(1000).await, 10 * bytes_for_100_rooms);
 }
 
 #[tokio::test]

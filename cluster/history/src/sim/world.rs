@@ -230,7 +230,12 @@ impl World {
             log_limits: LogLimits {
                 emit_id_ttl_ms: if tight { 3000 } else { EMIT_ID_TTL_MS },
                 max_trim_watermarks: if tight { 2 } else { 1000 },
-                max_memory_bytes: u64::MAX,
+                // A single node that is short of memory forgets ids early.
+                max_memory_bytes: if tight && self.hosts[host].cluster_size > 1 {
+                    6000
+                } else {
+                    u64::MAX
+                },
             },
             room_limits: RoomLimitsFn::new(move |room| match (tight, &room[..]) {
                 (true, b"b:0" | b"b:1") => TIGHT_ROOM_LIMITS[1],

@@ -121,9 +121,9 @@ impl SlotReplica {
         let Some(follower) = owner_state.early_notify_target(context) else {
             return false;
         };
-        let mut entries = self.log.entries_in_range(after, self.log.end_seq);
+        let mut entries = self.log.entries.range(after, self.log.end_seq);
         owner_state.has_commit_waiter_after(follower, after)
-            || entries.any(|it| owner_state.subscriber_feeds.will_send_entry(follower, it))
+            || entries.any(|(_, it)| owner_state.subscriber_feeds.will_send_entry(follower, it))
     }
 
     /// Sends the follower its responses and feed data for all entries that this node has stored and
@@ -313,12 +313,11 @@ impl SlotProtocol {
         // event.
         let log = &self.replicas[usize::from(slot)].log;
         let feed_data = feed_data.and_then(|(stream, nth, entries)| {
-            let readable = |seq| {
-                log.entries
-                    .get(seq)
-                    .filter(|entry| !entry.is_payload_trimmed())
+            let readable = |seq: &u64| {
+                let row = log.entries.get(*seq)?;
+                row.readable_event().map(|_| row.to_entry(*seq))
             };
-            let entries = entries.iter().map(|seq| readable(seq).cloned());
+            let entries = entries.iter().map(readable);
             Some((stream, nth, entries.collect::<Option<_>>()?))
         });
         // An entry that was trimmed meanwhile leaves a gap in the stream, which the subscriber

@@ -209,7 +209,7 @@ impl RecoveryRecord {
 
 /// A recovery record with the sequence number of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredRecoveryRecord {
+pub(crate) struct StoredRecoveryRecord {
     /// Current content of the record.
     pub record: RecoveryRecord,
     /// Sequence number of the entry that wrote it.

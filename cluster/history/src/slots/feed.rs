@@ -10,8 +10,9 @@ use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::log::{PositionError, SlotLog};
 use super::replica::{ReplicaRole, SlotReplica};
+use super::rows::EntryRow;
 use super::rules::Rule;
-use super::{Entry, EntryBody, EpochId, NodeId, Position, Room, SlotMessage, SlotNo};
+use super::{Entry, EpochId, NodeId, Position, Room, SlotMessage, SlotNo};
 
 /// The feed to one subscriber node.
 #[derive(Clone, Debug, Default)]
@@ -42,9 +43,9 @@ struct FeedChunk {
 
 impl OutboundFeed {
     /// Returns whether an entry is a readable event of a subscribed room.
-    fn includes_entry(&self, entry: &Entry) -> bool {
-        let is_in = |room| self.rooms.contains(room) && !entry.is_payload_trimmed();
-        matches!(&entry.body, EntryBody::Event { room, .. } if is_in(room))
+    fn includes_entry(&self, row: &EntryRow) -> bool {
+        row.readable_event()
+            .is_some_and(|event| self.rooms.contains(event.room))
     }
 
     /// Returns whether everything up to this position was sent, possibly by early notification.
@@ -68,15 +69,16 @@ impl OutboundFeed {
         let must_reply = self.sent_message_count == 0 || self.has_backlog;
         self.has_backlog = false;
         let before = std::mem::replace(&mut self.sent_up_to, commit);
-        for entry in log.entries_in_range(before.seq, commit.seq) {
-            if !self.includes_entry(entry) {
+        for (seq, row) in log.entries.range(before.seq, commit.seq) {
+            if !self.includes_entry(row) {
                 continue;
             }
+            let entry = row.to_entry(seq);
             if !chunk.try_add_item(entry.encoded_len()) {
                 self.has_backlog = true;
                 break;
             }
-            entries.push(Arc::clone(entry));
+            entries.push(entry);
         }
         if let Some(last) = entries.last().filter(|_| self.has_backlog) {
             self.sent_up_to = last.position;
@@ -126,8 +128,13 @@ impl OutboundFeeds {
         feeds.map(|(node, feed)| (*node, feed.stream_id, feed.sent_message_count))
     }
 
+    /// Returns the rooms of all feeds, once for each subscriber node.
+    pub(super) fn rooms(&self) -> impl Iterator<Item = &Room> {
+        self.by_node.values().flat_map(|feed| &feed.rooms)
+    }
+
     /// Returns whether a node's feed is caught up and includes this entry.
-    pub(super) fn will_send_entry(&self, node: NodeId, entry: &Entry) -> bool {
+    pub(super) fn will_send_entry(&self, node: NodeId, entry: &EntryRow) -> bool {
         let feed = self.by_node.get(&node);
         feed.is_some_and(|feed| !feed.has_backlog && feed.includes_entry(entry))
     }
@@ -142,9 +149,9 @@ impl OutboundFeeds {
     ) -> Option<(u64, u64, Vec<u64>)> {
         let feed = self.by_node.get_mut(&node);
         let feed = feed.filter(|feed| !feed.has_backlog && !feed.has_sent_up_to(up_to))?;
-        let entries = log.entries_in_range(feed.sent_up_to.seq, up_to.seq);
-        let entries = entries.filter(|entry| feed.includes_entry(entry));
-        let entries: Vec<u64> = entries.map(|entry| entry.position.seq).collect();
+        let entries = log.entries.range(feed.sent_up_to.seq, up_to.seq);
+        let entries = entries.filter(|(_, row)| feed.includes_entry(row));
+        let entries: Vec<u64> = entries.map(|(seq, _)| seq).collect();
         if entries.is_empty() {
             return None;
         }

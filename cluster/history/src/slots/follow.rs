@@ -102,7 +102,7 @@ impl SlotReplica {
             .enabled_rules
             .is_enabled(Rule::TransferRecoveryRecords)
         {
-            snapshot.recovery_records = self.log.recovery_records.clone().into_iter().collect();
+            snapshot.recovery_records = self.log.recovery_records.iter().collect();
         }
         if snapshot.epoch_chain.0.len() == 1 {
             // The opener has reset the history, so nothing of the old log remains.
@@ -192,8 +192,8 @@ impl SlotReplica {
             }
             if seq > self.log.end_seq {
                 push_recovery_record_write(&entry, &mut writes);
-                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.log.push_entry(entry);
+                self.log.push_entry(&entry);
+                writes.push(LogWrite::PutEntry(entry));
             }
         }
         if self.assignment_epoch() != Some(epoch) {

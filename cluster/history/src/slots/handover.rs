@@ -187,7 +187,7 @@ impl SlotHandover {
         let pending: Vec<&SlotReplica> = pending.collect();
         let pending_event_count = pending
             .iter()
-            .map(|replica| replica.log.readable_count_and_bytes().0)
+            .map(|replica| replica.log.readable_event_count())
             .sum();
         let awaits_roster_removal = !ready.is_empty() && self.awaits_roster_removal(ready, context);
         let is_finished = if ready.is_empty() {

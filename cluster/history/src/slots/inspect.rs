@@ -93,7 +93,10 @@ impl SlotProtocol {
     pub(crate) fn state_fingerprint(&self, slot: SlotNo) -> impl std::hash::Hash {
         let replica = &self.replicas[usize::from(slot)];
         let log = &replica.log;
-        let entries: Vec<_> = log.entries.values().map(|entry| entry.position).collect();
+        let entries: Vec<_> = log
+            .entries_in_range(0, u64::MAX)
+            .map(|entry| entry.position)
+            .collect();
         let promises = (
             replica.promised_epoch,
             replica.epoch_promised_this_boot,
@@ -121,16 +124,13 @@ impl SlotProtocol {
     /// Returns the sequence numbers of all entries in the complete part of the log.
     pub(crate) fn readable_seqs(&self, slot: SlotNo) -> Vec<u64> {
         let log = &self.replicas[usize::from(slot)].log;
-        let entries = log
-            .entries
-            .iter()
-            .filter(|(seq, _)| **seq > log.complete_above_seq);
-        entries.map(|(seq, _)| *seq).collect()
+        let entries = log.entries.range(log.complete_above_seq, u64::MAX);
+        entries.map(|(seq, _)| seq).collect()
     }
 
     pub(crate) fn room_trim_watermark(&self, slot: SlotNo, room: &super::Room) -> u64 {
         let log = &self.replicas[usize::from(slot)].log;
-        log.trim_watermarks.get(room).copied().unwrap_or(0)
+        log.trim_watermarks.get(room)
     }
 
     pub(crate) fn recovery_records(
@@ -138,9 +138,10 @@ impl SlotProtocol {
         slot: SlotNo,
     ) -> Vec<(super::PrivateSessionId, super::RecoveryRecord)> {
         let log = &self.replicas[usize::from(slot)].log;
-        let records = log.recovery_records.iter();
+        let records = &log.recovery_records;
         records
-            .map(|(pid, stored)| (pid.clone(), stored.record.clone()))
+            .clients()
+            .filter_map(|(pid, _)| Some((pid.to_vec().into(), records.get(pid)?.record)))
             .collect()
     }
 }

@@ -7,24 +7,31 @@
 
 mod adopt;
 mod catch_up;
+mod checkpoint;
+mod entries;
+mod evict;
 mod multi_room;
+mod records;
 mod rooms;
 mod stored;
 mod trim;
+mod watermarks;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 pub(crate) use catch_up::{LogSnapshot, SnapshotCursor, SnapshotItemKey};
+pub(super) use checkpoint::CheckpointRequest;
+pub(super) use evict::{Evictable, LogMemory};
 pub use rooms::{RoomLimits, RoomLimitsFn};
 pub(crate) use stored::{LogWrite, StoredLog};
 pub use trim::LogLimits;
 
-use rooms::{ExpiryIndex, RoomEntryIndex};
+use entries::EntryTable;
+use records::RecordTable;
+use watermarks::{WatermarkLimits, WatermarkTable};
 
-use super::{
-    Entry, EntryBody, EpochChain, EpochId, Position, PrivateSessionId, Room, StoredRecoveryRecord,
-};
+use super::rows::{EntryRow, RecordRow};
+use super::{Entry, EntryBody, EpochChain, EpochId, Position, Room, StoredRecoveryRecord};
 
 /// One slot's log.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +39,7 @@ pub(super) struct SlotLog {
     /// Epochs of the log's branch.
     pub epoch_chain: EpochChain,
     /// Entries by sequence number. Trimmed entries may be missing.
-    pub(super) entries: BTreeMap<u64, Arc<Entry>>,
+    pub(super) entries: EntryTable,
     /// Sequence number above which the log is complete, apart from `trim_watermarks`.
     pub complete_above_seq: u64,
     /// Highest sequence number.
@@ -40,31 +47,11 @@ pub(super) struct SlotLog {
     /// A second complete range `(low, high]` below `complete_above_seq`, which backfill may join up
     /// with.
     pub(super) older_complete_range: Option<(u64, u64)>,
-    /// For each room, the sequence number up to which it is trimmed.
-    pub(super) trim_watermarks: BTreeMap<Room, u64>,
-    /// Index of each room's readable entries.
-    readable_entries_by_room: HashMap<Room, RoomEntryIndex>,
-    /// Rooms that exceed their entry or byte limit.
-    over_limit_rooms: BTreeSet<Room>,
-    /// Entries grouped by their retention time.
-    expiry_index: ExpiryIndex,
-    /// Number of events that still have their payload.
-    readable_entry_count: usize,
-    payload_bytes: u64,
-    room_limits: RoomLimitsFn,
-    /// Retention time of entries without an event payload: trimmed events, which remain to
-    /// deduplicate their emit id, and record changes.
-    emit_id_ttl_ms: u64,
-    /// Whether the trim watermarks have changed since they were last compacted.
-    watermarks_changed: bool,
-    seq_bounds_at_last_compaction: (u64, u64),
-    /// Idempotency cache: the latest entry for each room and emit id.
-    seq_by_emit_id: HashMap<(Room, bytes::Bytes), u64>,
-    /// Room and sequence number of each copy of a multi-room emit, for as long as its id is
-    /// retained.
-    multi_room_event_seqs: BTreeSet<(Room, u64)>,
-    /// Current recovery records by pid.
-    pub(super) recovery_records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
+    pub(super) trim_watermarks: WatermarkTable,
+    /// Whether a room has got its first watermark since the watermarks were last compacted.
+    has_new_watermarks: bool,
+    watermarks_compacted_up_to: u64,
+    pub(super) recovery_records: RecordTable,
 }
 
 /// Reason why a log cannot be read from a position.
@@ -84,27 +71,22 @@ pub(crate) enum PositionError {
 
 impl SlotLog {
     /// Appends a new entry and returns it.
-    pub(super) fn append(
-        &mut self,
-        epoch: EpochId,
-        appended_at_ms: u64,
-        body: EntryBody,
-    ) -> Arc<Entry> {
+    pub(super) fn append(&mut self, epoch: EpochId, appended_at_ms: u64, body: EntryBody) -> Entry {
         let position = Position {
             epoch,
             seq: self.end_seq + 1,
         };
-        let entry = Arc::new(Entry {
+        let entry = Entry {
             position,
             appended_at_ms,
             body,
-        });
-        self.push_entry(Arc::clone(&entry));
+        };
+        self.push_entry(&entry);
         entry
     }
 
     /// Appends an entry that already has its position, and applies its record change.
-    pub(super) fn push_entry(&mut self, entry: Arc<Entry>) {
+    pub(super) fn push_entry(&mut self, entry: &Entry) {
         self.end_seq = entry.position.seq;
         if let EntryBody::RecoveryRecordChange {
             private_session_id,
@@ -112,24 +94,22 @@ impl SlotLog {
         } = &entry.body
         {
             let last_write_seq = entry.position.seq;
-            match record.clone() {
-                Some(record) => drop(self.recovery_records.insert(
-                    private_session_id.clone(),
-                    StoredRecoveryRecord {
-                        record,
-                        last_write_seq,
-                    },
-                )),
-                None => drop(self.recovery_records.remove(private_session_id)),
-            }
+            let row = record.clone().map(|record| {
+                RecordRow::encode(&StoredRecoveryRecord {
+                    record,
+                    last_write_seq,
+                })
+            });
+            self.recovery_records.set(private_session_id, row);
         }
-        self.insert_entry(entry);
+        self.entries
+            .insert(entry.position.seq, EntryRow::encode(entry));
     }
 
-    /// Returns the entry with this room and emit id, if it is still retained.
-    pub(super) fn find_by_emit_id(&self, room: &Room, id: &bytes::Bytes) -> Option<&Arc<Entry>> {
-        let seq = self.seq_by_emit_id.get(&(room.clone(), id.clone()))?;
-        self.entries.get(seq)
+    /// Returns the entry with this room and emit id, without its payload, if it is still retained.
+    pub(super) fn find_by_emit_id(&self, room: &Room, id: &[u8]) -> Option<Arc<Entry>> {
+        let (seq, row) = self.entries.find_by_emit_id(room, id)?;
+        Some(row.to_stub(seq))
     }
 
     /// Checks that all of a room's entries between `position` and `commit` are readable.
@@ -142,10 +122,12 @@ impl SlotLog {
         if !self.epoch_chain.contains_position(position, commit) {
             return Err(PositionError::OnDivergedBranch);
         }
-        if position.seq < self.room_trim_watermark(room) {
+        if position.seq < self.trim_watermarks.get(room) {
             return Err(PositionError::Trimmed);
         }
-        if position.seq < self.complete_above_seq {
+        if position.seq < self.complete_above_seq
+            && position.seq < self.room_complete_above_seq(room)
+        {
             return Err(PositionError::NotBackfilled);
         }
         Ok(())
@@ -153,41 +135,42 @@ impl SlotLog {
 
     /// Returns the sequence number above which a room is complete.
     pub(super) fn room_complete_above_seq(&self, room: &Room) -> u64 {
-        self.complete_above_seq.max(self.room_trim_watermark(room))
+        let checkpointed = self.checkpointed_above_seq(room).unwrap_or(u64::MAX);
+        self.complete_above_seq
+            .min(checkpointed)
+            .max(self.trim_watermarks.get(room))
     }
 
-    /// Returns the sequence number up to which a room is trimmed.
-    fn room_trim_watermark(&self, room: &Room) -> u64 {
-        self.trim_watermarks.get(room).copied().unwrap_or(0)
-    }
-
-    /// Returns a room's readable entries in `(after, up_to]`.
+    /// Returns a room's readable entries in `(after, up_to]`, with their sequence numbers.
     pub(super) fn read_room(
         &self,
         room: &Room,
         after: u64,
         up_to: u64,
-    ) -> impl Iterator<Item = &Arc<Entry>> {
-        let seqs = self
-            .readable_entries_by_room
-            .get(room)
-            .into_iter()
-            .flat_map(move |readable| {
-                let start = readable.seqs.partition_point(|seq| *seq <= after);
-                readable.seqs.range(start..)
-            });
-        let in_range = seqs.take_while(move |seq| **seq <= up_to);
-        in_range.filter_map(|seq| self.entries.get(seq))
+    ) -> impl Iterator<Item = (u64, &EntryRow)> + use<'_> {
+        let seqs = self.entries.rooms.seqs(room, after, up_to);
+        seqs.filter_map(|seq| Some((seq, self.entries.get(seq)?)))
     }
 
-    /// Returns all entries in `(after, up_to]`.
+    /// Returns copies of all entries in `(after, up_to]`.
     pub(super) fn entries_in_range(
         &self,
         after: u64,
         up_to: u64,
-    ) -> impl DoubleEndedIterator<Item = &Arc<Entry>> {
-        let up_to = up_to.max(after);
-        self.entries.range(after + 1..up_to + 1).map(|(_, it)| it)
+    ) -> impl DoubleEndedIterator<Item = Arc<Entry>> {
+        self.entries
+            .range(after, up_to)
+            .map(|(seq, row)| row.to_entry(seq))
+    }
+
+    /// Returns the room of the event with this sequence number.
+    pub(super) fn room_of_event(&self, seq: u64) -> Option<Room> {
+        Some(Room::copy_from_slice(self.entries.get(seq)?.event()?.room))
+    }
+
+    /// Returns the number of events that still have their payload.
+    pub(super) fn readable_event_count(&self) -> usize {
+        self.entries.rooms.event_count
     }
 }
 

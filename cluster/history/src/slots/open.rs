@@ -383,7 +383,7 @@ impl SlotReplica {
                 .enabled_rules
                 .is_enabled(Rule::TransferRecoveryRecords)
             {
-                snapshot.recovery_records = self.log.recovery_records.clone().into_iter().collect();
+                snapshot.recovery_records = self.log.recovery_records.iter().collect();
             }
             let truncate = context
                 .enabled_rules

@@ -463,8 +463,8 @@ impl SlotReplica {
         }
         let mut writes = Vec::new();
         for entry in self.log.entries_in_range(submitted_seq, end) {
-            push_recovery_record_write(entry, &mut writes);
-            writes.push(LogWrite::PutEntry(entry.clone()));
+            push_recovery_record_write(&entry, &mut writes);
+            writes.push(LogWrite::PutEntry(entry));
         }
         if !owner_state.quorum_committed {
             self.mark_events_unconfirmed_after(submitted_seq, &mut writes, context);

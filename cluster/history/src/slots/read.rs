@@ -6,6 +6,7 @@ use super::chunk::ChunkBudget;
 use super::context::NodeContext;
 use super::log::PositionError;
 use super::replica::{ReplicaRole, SlotReplica};
+use super::rows::EntryRow;
 use super::rules::Rule;
 use super::{Entry, Position, Room, SlotResponse};
 
@@ -67,7 +68,7 @@ impl SlotReplica {
         }
         let has_gap = |(room, after): &(Room, Position)| {
             let mut missed = self.log.read_room(room, after.seq, up_to.seq);
-            missed.any(|entry| entry.is_gap_marker())
+            missed.any(|(_, row)| is_gap_marker(row))
         };
         if rooms.iter().any(has_gap) && context.enabled_rules.is_enabled(Rule::GapFailsRecovery) {
             return SlotResponse::InvalidRequest;
@@ -145,23 +146,22 @@ impl SlotReplica {
             // Take what would fit from this room alone, plus one entry to detect truncation.
             let mut of_room = budget;
             let entries = self.log.read_room(room, after, up_to.seq);
-            for entry in entries.filter(|entry| !entry.is_gap_marker()) {
-                found.push(Arc::clone(entry));
-                if !of_room.try_add_item(entry.encoded_len()) {
+            for (seq, row) in entries.filter(|(_, row)| !is_gap_marker(row)) {
+                found.push((seq, row));
+                if !of_room.try_add_item(row.len()) {
                     break;
                 }
             }
         }
-        found.sort_by_key(|entry| entry.position.seq);
-        let fit = found
+        found.sort_by_key(|(seq, _)| *seq);
+        let entries: Vec<_> = found
             .iter()
-            .take_while(|entry| budget.try_add_item(entry.encoded_len()));
-        let fit = fit.count();
-        let is_truncated = fit < found.len();
-        found.truncate(fit);
-        let last = found.last().filter(|_| is_truncated);
+            .map(|(seq, row)| row.to_entry(*seq))
+            .take_while(|entry| budget.try_add_item(entry.encoded_len()))
+            .collect();
+        let last = entries.last().filter(|_| entries.len() < found.len());
         let up_to = last.map_or(up_to, |entry| entry.position);
-        (found, up_to)
+        (entries, up_to)
     }
 
     pub(super) fn check_readable_from(
@@ -183,4 +183,8 @@ impl SlotReplica {
             Ok(())
         }
     }
+}
+
+fn is_gap_marker(row: &EntryRow) -> bool {
+    row.event().is_some_and(|event| event.is_gap_marker())
 }

@@ -9,6 +9,7 @@ use super::context::NodeContext;
 use super::entry::{MAX_EVENT_BYTES, MAX_ROOM_KEY_BYTES};
 use super::owner::{Requester, ResponseAfterCommit};
 use super::replica::{ReplicaRole, SlotReplica};
+use super::rows::RecordClient;
 use super::rules::Rule;
 use super::{
     EntryBody, Position, PrivateSessionId, RecoveryRecord, RecoveryRecordOwner, SlotRequest,
@@ -141,7 +142,7 @@ impl SlotReplica {
     ) -> Option<(RecoveryRecord, u64)> {
         let stored = self.log.recovery_records.get(pid)?;
         (stored.record.owning_connection == record_owner)
-            .then(|| (stored.record.clone(), stored.last_write_seq))
+            .then_some((stored.record, stored.last_write_seq))
     }
 
     fn append_recovery_record_change(
@@ -290,7 +291,7 @@ impl SlotReplica {
             );
             return None;
         }
-        let (mut record, seq) = (stored.record.clone(), stored.last_write_seq);
+        let (mut record, seq) = (stored.record, stored.last_write_seq);
         if record.owning_connection == record_owner {
             self.respond_on_commit(
                 seq,
@@ -336,12 +337,17 @@ impl SlotReplica {
         let mut gone = std::mem::take(&mut owner_state.dead_since_ms_by_node_boot);
         gone.retain(|(node, boot), _| !context.is_boot_alive(*node, *boot));
         let mut expired = Vec::new();
-        for (pid, stored) in &self.log.recovery_records {
-            let record_owner = stored.record.owning_connection;
-            let is_expired = match stored.record.disconnected_at_ms {
-                Some(released_at_ms) => self.has_recovery_window_passed(released_at_ms, context),
-                None if context.is_boot_alive(record_owner.node, record_owner.boot_number) => false,
-                None => {
+        for (pid, client) in self.log.recovery_records.clients() {
+            let is_expired = match client {
+                RecordClient::Disconnected { at_ms } => {
+                    self.has_recovery_window_passed(at_ms, context)
+                }
+                RecordClient::Connected(owner)
+                    if context.is_boot_alive(owner.node, owner.boot_number) =>
+                {
+                    false
+                }
+                RecordClient::Connected(record_owner) => {
                     let since = *gone
                         .entry((record_owner.node, record_owner.boot_number))
                         .or_insert(now_ms);
@@ -349,7 +355,7 @@ impl SlotReplica {
                 }
             };
             if is_expired {
-                expired.push(pid.clone());
+                expired.push(PrivateSessionId::copy_from_slice(pid));
             }
         }
         for private_session_id in expired {

@@ -75,13 +75,9 @@ impl SlotReplica {
         let is_used =
             stored.promised_epoch != EpochId::default() || stored.log != StoredLog::default();
         let may_have_lost_entries = stored.log.may_have_lost_entries || (unclean && is_used);
-        let (id_ttl_ms, room_limits) = (
-            settings.log_limits.emit_id_ttl_ms,
-            settings.room_limits.clone(),
-        );
         let unconfirmed_events =
             UnconfirmedEvents::load(std::mem::take(&mut stored.log.unconfirmed_event_seqs));
-        let log = SlotLog::load(stored.log, id_ttl_ms, room_limits);
+        let log = SlotLog::load(stored.log, settings.room_limits.clone());
         let epochs = log.epoch_chain.0.iter().map(|(epoch, _)| epoch.counter);
         let epochs = epochs.chain(
             stored

@@ -74,7 +74,7 @@ impl SlotReplica {
                 }
                 bytes += entry.encoded_len();
                 window.highest_sent_seq = entry.position.seq;
-                entries.push(entry.clone());
+                entries.push(entry);
             }
             if entries.is_empty() {
                 return;

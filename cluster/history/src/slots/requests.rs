@@ -7,7 +7,7 @@ use super::{
 };
 
 /// Time after which a request fails as unavailable.
-const REQUEST_TIMEOUT_MS: u64 = 3000;
+pub(super) const REQUEST_TIMEOUT_MS: u64 = 3000;
 /// Interval at which an unanswered request is resent, to the same owner or a new one.
 const RESEND_INTERVAL_MS: u64 = 500;
 /// Retry delay when no owner is known or the node replied `NotOwner`.

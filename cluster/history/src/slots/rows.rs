@@ -9,17 +9,19 @@
 //! corruption. The rest uses the wire encoding, so changing how a field is sent requires a new
 //! version here.
 
+mod entry_row;
+mod record_row;
+
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ids::MAX_SEQ;
 use super::wire::WireField;
-use super::{
-    Entry, EpochId, LogWrite, Membership, Position, ReplicaAssignment, SlotNo, StoredSlot,
-};
+use super::{EpochId, LogWrite, Membership, ReplicaAssignment, SlotNo, StoredSlot};
+pub(super) use entry_row::{EntryRow, EventView};
+pub(super) use record_row::{RecordClient, RecordRow};
 
 /// First byte of every value. Version 1 predates clustering.
 const FORMAT_VERSION: u8 = 2;
@@ -52,12 +54,9 @@ impl RowChanges {
         for write in writes {
             match write {
                 LogWrite::PutEntry(entry) => {
-                    let row = (
-                        entry.position.epoch,
-                        (entry.appended_at_ms, entry.body.clone()),
-                    );
-                    let key = (slot, entry.position.seq);
-                    self.entry_rows.insert(key, Some(encode_row_value(&row)));
+                    let row = EntryRow::encode(entry).into_stored();
+                    self.entry_rows
+                        .insert((slot, entry.position.seq), Some(row));
                 }
                 LogWrite::RemoveEntry(seq) => drop(self.entry_rows.insert((slot, *seq), None)),
                 LogWrite::SetEpochChain(chain) => self.set_state_row(
@@ -214,9 +213,11 @@ pub fn load_slots(
     let mut slots = vec![StoredSlot::default(); SLOT_COUNT];
     for (slot, seq, row) in entries {
         let corrupt = |cause| CorruptRowError::new(RowId::Entry { slot, seq }, cause);
-        let entry = decode_entry(seq, row).map_err(corrupt)?;
-        let log = &mut slots[usize::from(slot)].log;
-        log.entries.insert(seq, Arc::new(entry));
+        if seq > MAX_SEQ {
+            return Err(corrupt(CorruptionKind::Malformed));
+        }
+        let row = EntryRow::from_stored(row).map_err(corrupt)?;
+        slots[usize::from(slot)].log.entries.insert(seq, row);
     }
     for (key, value) in state {
         load_state_row(&mut slots, &key, value)
@@ -238,19 +239,6 @@ pub fn load_slots(
         None => {}
     }
     Ok(slots)
-}
-
-fn decode_entry(seq: u64, row: Vec<u8>) -> Result<Entry, CorruptionKind> {
-    let (epoch, (appended_at_ms, body)) = decode_row_value(row)?;
-    if seq > MAX_SEQ {
-        return Err(CorruptionKind::Malformed);
-    }
-    let position = Position { epoch, seq };
-    Ok(Entry {
-        position,
-        appended_at_ms,
-        body,
-    })
 }
 
 fn load_state_row(
@@ -276,7 +264,7 @@ fn load_state_row(
         ),
         (RECOVERY_RECORD_KEY_PREFIX, _) => drop(
             log.recovery_records
-                .insert(name_bytes, decode_row_value(value)?),
+                .insert(name_bytes, RecordRow::encode(&decode_row_value(value)?)),
         ),
         (UNCONFIRMED_EVENT_KEY_PREFIX, _) => {
             let name = decode_row_value(name.to_vec())?;

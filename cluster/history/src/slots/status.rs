@@ -54,8 +54,8 @@ impl SlotProtocol {
                     epoch: owned.epoch,
                     seq: owned.commit_seq,
                 },
-                readable_entry_count: replica.log.readable_count_and_bytes().0,
-                recovery_record_count: replica.log.recovery_records.len(),
+                readable_entry_count: replica.log.readable_event_count(),
+                recovery_record_count: replica.log.recovery_records.client_count(),
                 subscriber_node_count: owned.subscriber_feeds.stream_progress().count(),
             }),
             _ => None,
@@ -63,7 +63,7 @@ impl SlotProtocol {
         SlotView {
             owner_epoch_and_id: replica.presumed_owner(&self.node_context),
             owner_status,
-            log_memory_bytes: replica.log.memory_bytes(),
+            log_memory_bytes: replica.log.memory().history_bytes,
         }
     }
 }

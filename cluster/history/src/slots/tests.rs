@@ -7,6 +7,7 @@ mod cluster;
 mod early_notify;
 mod epochs;
 mod failover;
+mod memory;
 mod multi_room;
 mod read_room;
 mod roster;

@@ -2,6 +2,7 @@
 
 use super::Action;
 use super::context::NodeContext;
+use super::log::{CheckpointRequest, Evictable};
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 
@@ -11,6 +12,9 @@ const EPOCH_OPEN_DELAY_MS: u64 = 1000;
 /// slot wait while it is being opened, and on a node that is short of CPU each additional slot
 /// slows down all the others.
 const MAX_REBALANCING_SLOTS: usize = 32;
+/// Time after a record's recovery window at which a replica drops it without its owner. Allows for
+/// clock skew.
+const LOCAL_RECORD_EXPIRY_DELAY_MS: u64 = 60_000;
 
 impl SlotReplica {
     pub(super) fn tick(&mut self, context: &mut NodeContext) {
@@ -19,13 +23,14 @@ impl SlotReplica {
         self.retransmit_if_stalled(context);
         self.sweep_expired_records(context);
         self.request_backfill(context);
+        // Before trimming, so that a single node can write a checkpoint for the log that it loaded.
+        self.reconcile_ownership(context);
         self.trim_log(context);
         self.end_seq_at_last_tick = self.log.end_seq;
-        self.reconcile_ownership(context);
     }
 
     /// Returns the sequence number up to which entries may be trimmed, if any may be.
-    fn max_trimmable_seq(&self) -> Option<u64> {
+    pub(super) fn max_trimmable_seq(&self) -> Option<u64> {
         match &self.role {
             ReplicaRole::Owner(owner_state) => Some(owner_state.commit_seq),
             // An opener must be able to serve the log that it reported.
@@ -41,33 +46,44 @@ impl SlotReplica {
         }
     }
 
-    /// Returns the append time of the oldest entry that may be evicted.
-    pub(super) fn oldest_evictable_append_time_ms(&self) -> Option<u64> {
-        Some(
-            self.log
-                .oldest_evictable_entry(self.max_trimmable_seq()?)?
-                .0,
-        )
-    }
-
-    /// Evicts some of the oldest entries, to free up to `excess` bytes.
-    pub(super) fn evict_oldest_entries(&mut self, excess: u64, context: &mut NodeContext) {
-        let Some(up_to) = self.max_trimmable_seq() else {
-            return;
-        };
-        let mut writes = Vec::new();
-        self.log.evict_oldest(up_to, excess, &mut writes);
-        context.store_log_writes(self.slot, writes, None);
-    }
-
     fn trim_log(&mut self, context: &mut NodeContext) {
         let Some(up_to) = self.max_trimmable_seq() else {
             return;
         };
         let mut writes = Vec::new();
-        let limits = context.settings.log_limits;
+        let (settings, wall_clock_ms) = (&context.settings, context.now.wall_clock_ms);
         self.log
-            .trim(&limits, context.now.wall_clock_ms, up_to, &mut writes);
+            .trim(&settings.log_limits, wall_clock_ms, up_to, &mut writes);
+        // The owner deletes expired records, but not on a former replica, nor those that it evicted.
+        while let Some((_, at_ms)) = self.log.next_eviction(Evictable::Record, up_to)
+            && wall_clock_ms.saturating_sub(at_ms)
+                > settings
+                    .recovery_window_ms
+                    .saturating_add(LOCAL_RECORD_EXPIRY_DELAY_MS)
+        {
+            self.log.evict(Evictable::Record, up_to, &mut writes);
+        }
+        let request = CheckpointRequest {
+            slot: self.slot,
+            limits: settings.log_limits.for_watermarks(settings.slot_count),
+            wall_clock_ms,
+            recovery_window_ms: settings.recovery_window_ms,
+        };
+        // During a backfill, the log knows less than the current checkpoint does.
+        if let (ReplicaRole::Owner(owner_state), None) = (&self.role, &self.backfill)
+            && let Some(checkpoint) = self
+                .log
+                .checkpoint_if_due(&request, owner_state.subscriber_feeds.rooms())
+        {
+            self.append_entry(checkpoint, context);
+        }
+        let complete_above_seq = self.log.complete_above_seq;
+        self.log
+            .compact_trim_watermarks(request.limits, &mut writes);
+        if self.log.complete_above_seq > complete_above_seq {
+            // Anything older would only be compacted again.
+            self.backfill = None;
+        }
         context.store_log_writes(self.slot, writes, None);
     }
 

@@ -151,7 +151,7 @@ impl SlotReplica {
         }
         for entry in self.log.entries_in_range(after, up_to) {
             self.unconfirmed_events
-                .track_event(entry, &self.log.epoch_chain, writes);
+                .track_event(&entry, &self.log.epoch_chain, writes);
         }
     }
 

@@ -87,8 +87,7 @@ impl SlotMessage {
         out.freeze()
     }
 
-    /// Decodes a message and its slot. Returns `None` for a kind from a later version. Byte strings
-    /// in the result share the input's buffer.
+    /// Decodes a message and its slot. Returns `None` for a kind from a later version.
     pub(crate) fn decode(mut input: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
         let head = u8::read_from(&mut input).zip(u8::read_from(&mut input));
         let (slot, message_kind) = head.ok_or(DecodeError { message_kind: 0 })?;

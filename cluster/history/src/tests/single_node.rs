@@ -76,7 +76,9 @@ async fn client_recovers_missed_events_after_restart() {
     let presented = ReconnectOffset::Valid(&offset, &cursor);
     let RecoveryOutcome::Recovered(recovered) = node
         .history
-        .recover_client(&taken.recovery_record, presented)
+        .recover_client(&taken.recovery_record, presented, &mut |_, entry| {
+            Ok(entry.clone().into())
+        })
         .await
     else {
         panic!("not recovered")
@@ -126,7 +128,9 @@ async fn recovery_is_rejected_after_unclean_shutdown() {
     assert!(node.history.stats().history_resets > 0);
     let recovered = node
         .history
-        .recover_client(&record, ReconnectOffset::Absent)
+        .recover_client(&record, ReconnectOffset::Absent, &mut |_, entry| {
+            Ok(entry.clone().into())
+        })
         .await;
     assert!(
         matches!(recovered, RecoveryOutcome::Unrecoverable),

@@ -2,11 +2,14 @@
 
 use std::{num::NonZeroU32, sync::OnceLock};
 
+use bytes::Bytes;
+use tidings_common::memory::MemoryUse;
+
 use super::{
     deflate::{SYNC_MARKER, append_compressed, append_stored},
     is_connect_reply,
 };
-use crate::protocol::frame::Frame;
+use crate::protocol::frame::{Frame, OutgoingFrame};
 
 /// Maximum size of a message that is compressed. A larger one would occupy its shard for too long.
 const MAX_COMPRESSED_MESSAGE_BYTES: usize = 4 << 20;
@@ -29,8 +32,12 @@ impl PerMessageDeflate {
     /// Returns whether `frame` should be compressed.
     pub(crate) fn applies_to(self, frame: &Frame) -> bool {
         let payload = frame.payload();
-        let sizes = self.threshold_bytes.get() as usize..=MAX_COMPRESSED_MESSAGE_BYTES;
-        sizes.contains(&payload.len()) && (frame.is_binary() || !is_connect_reply(payload))
+        self.applies_to_len(payload.len()) && (frame.is_binary() || !is_connect_reply(payload))
+    }
+
+    /// Returns whether an event's packet of this size should be compressed.
+    pub(crate) fn applies_to_len(self, len: usize) -> bool {
+        (self.threshold_bytes.get() as usize..=MAX_COMPRESSED_MESSAGE_BYTES).contains(&len)
     }
 }
 
@@ -50,7 +57,7 @@ pub(crate) fn compress_frame(frame: &Frame) -> Frame {
 pub(crate) struct CompressedEvent {
     prefix_len: usize,
     /// The compressed prefix; `None` if it is incompressible.
-    prefix_blocks: OnceLock<Option<Vec<u8>>>,
+    prefix_blocks: OnceLock<Option<Bytes>>,
     /// Each frame that recipients share, with its compressed form.
     shared_frames: Vec<(Frame, OnceLock<Frame>)>,
 }
@@ -87,18 +94,31 @@ impl CompressedEvent {
         }
     }
 
-    fn compress_text(&self, frame: &Frame) -> Frame {
-        let (prefix, suffix) = frame.payload().split_at(self.prefix_len);
+    /// Returns the compressed frame with the prefix of `text` and one recipient's `suffix`, unless
+    /// it would not be smaller.
+    pub(crate) fn compress_with_suffix(
+        &self,
+        text: &Frame,
+        suffix: &[u8],
+    ) -> Option<OutgoingFrame> {
         let blocks = get_or_compute(&self.prefix_blocks, || {
-            compress_unless_incompressible(prefix)
+            let mut blocks = compress_unless_incompressible(&text.payload()[..self.prefix_len])?;
+            blocks.shrink_to_fit();
+            Some(MemoryUse::ClientQueues.charge_buffer(blocks))
         });
-        let Some(blocks) = blocks else {
-            return frame.clone();
-        };
+        let blocks = blocks.clone()?;
         let mut stored = Vec::with_capacity(suffix.len() + 1 + SYNC_MARKER.len());
         append_stored(suffix, &mut stored);
         // A message ends with the first byte of an empty stored block.
-        smaller_of(frame, &[blocks, &stored, &[0]])
+        let frame = OutgoingFrame::compressed_text(blocks, &[&stored, &[0]]);
+        (frame.payload_len() < self.prefix_len + suffix.len()).then_some(frame)
+    }
+
+    fn compress_text(&self, frame: &Frame) -> Frame {
+        match self.compress_with_suffix(frame, &frame.payload()[self.prefix_len..]) {
+            Some(compressed) => frame.with_compressed_payload(&compressed.websocket_parts()[1..]),
+            None => frame.clone(),
+        }
     }
 }
 

@@ -3,16 +3,18 @@
 //! A body is compressed in independent slices. A large one can therefore yield to the shard's other
 //! tasks between two slices without holding a compressor.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{cell::RefCell, rc::Rc, sync::LazyLock};
 
 use bytes::Bytes;
 use flate2::Crc;
+use tidings_common::memory::MemoryUse;
 use tokio::{sync::Semaphore, task::yield_now};
 
 use super::{
     deflate::{FINAL_BLOCK, append_compressed, append_stored},
     is_connect_reply,
 };
+use crate::{byte_permits::BytePermits, protocol::poll_body::PollBody};
 
 /// Maximum number of bytes compressed without yielding: less than a millisecond of work.
 const MAX_SLICE_BYTES: usize = 64 << 10;
@@ -25,6 +27,9 @@ const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 /// A zlib header for a window of 32 KiB.
 const ZLIB_HEADER: [u8; 2] = [0x78, 0x9c];
+
+/// Limits the large compressed bodies that are being downloaded, which clients cannot share.
+static LARGE_BODY_PERMITS: LazyLock<BytePermits> = LazyLock::new(|| BytePermits::new(16 << 20));
 
 thread_local! {
     /// The last small body, with its coding and result. After a broadcast, many polls get the same.
@@ -54,18 +59,23 @@ impl ContentCoding {
     }
 }
 
-/// Compresses the body of a poll response.
-pub async fn compress_poll_body(body: Bytes, coding: ContentCoding) -> Bytes {
-    if body.len() <= MAX_SLICE_BYTES {
-        return compress_small_body(body, coding);
+/// Compresses the body of a poll response. Gives a large body back as it is while too many others
+/// are being downloaded.
+pub async fn compress_poll_body(body: PollBody, coding: ContentCoding) -> Result<Bytes, PollBody> {
+    if body.remaining_bytes() <= MAX_SLICE_BYTES {
+        return Ok(compress_small_body(body.into_bytes(), coding));
     }
     let turn = LARGE_BODY_TURN.with(Rc::clone);
-    let _permit = turn.acquire().await;
+    let _turn = turn.acquire().await;
+    let Some(permit) = LARGE_BODY_PERMITS.try_acquire(body.remaining_bytes()) else {
+        return Err(body);
+    };
+    let body = body.into_bytes();
     let mut encoder = BodyEncoder::new(&body, coding);
     while encoder.encode_next_slice() {
         yield_now().await;
     }
-    encoder.finish()
+    Ok(permit.hold_with(encoder.finish()))
 }
 
 fn compress_small_body(body: Bytes, coding: ContentCoding) -> Bytes {
@@ -146,7 +156,8 @@ impl<'a> BodyEncoder<'a> {
             }
             Checksum::Adler32(sum) => self.output.extend(sum.to_be_bytes()),
         }
-        self.output.into()
+        self.output.shrink_to_fit();
+        MemoryUse::ClientQueues.charge_buffer(self.output)
     }
 }
 
@@ -176,7 +187,11 @@ mod tests {
 
     /// Returns the compressed body, and how often the future yielded.
     fn compress(body: &str, coding: ContentCoding) -> (Bytes, usize) {
-        let mut future = pin!(compress_poll_body(body.to_owned().into(), coding));
+        let mut future = pin!(async {
+            compress_poll_body(PollBody::from_encoded(body.to_owned().into()), coding)
+                .await
+                .unwrap()
+        });
         let mut yields = 0;
         loop {
             match future

@@ -136,7 +136,7 @@ async fn deliver_log_entry(
         };
         for_servers.send_to_subscribers(node);
     }
-    let body = EncodedEvent::new(namespace, &logged.event, Some(offset));
+    let body = EncodedEvent::recoverable(namespace, &logged.event);
     let delivery = DeliveryMode::Recoverable {
         offset,
         multi_room_emit_id,

@@ -176,7 +176,7 @@ impl Hub {
             };
             reserved_rooms::remove_markers(&mut excluded_rooms);
             let encoded_event =
-                EncodedEvent::with_options(&request.namespace, &request.event, None, options);
+                EncodedEvent::with_options(&request.namespace, &request.event, options);
             let emit = EncodedEmit {
                 namespace_id,
                 rooms: live_rooms,

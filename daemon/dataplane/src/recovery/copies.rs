@@ -101,19 +101,11 @@ impl MultiRoomEmitTracker {
     }
 
     /// Returns whether no emit is tracked, so that `sweep` has no work.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "the shard does not call it yet")
-    )]
     pub(crate) fn is_empty(&self) -> bool {
         self.expiry_queue.is_empty()
     }
 
     /// Removes expired emits and frees their memory. Call periodically.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "the shard does not call it yet")
-    )]
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.remove_expired(now);
         shrink_if_sparse(&mut self.emits_by_id);

@@ -28,6 +28,7 @@ impl LoggedEvent {
     ) -> Bytes {
         let mut bytes = Vec::new();
         bytes.put_list(except);
+        bytes.reserve_exact(event.serialized_len());
         event.write_to(&mut bytes);
         bytes.into()
     }

@@ -25,24 +25,23 @@ use tidings_history::{
 use tidings_storage::Store;
 
 use super::{
-    event::{EventDecodeError, LoggedEvent},
+    event::LoggedEvent,
     reconnect_allowance::ReconnectLimitExemptions,
     record::SavedSocket,
+    replay::{MissedEvent, ReplayCache},
     socket_state::{
-        MissedEvent, MissedEventsOutcome, MissedEventsReplay, OwnedRecoveryRecord,
-        RecordWriteOutcome, RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode,
-        ReturningClient, RoomLogSubscription, recovery_record_slot,
+        MissedEventsOutcome, MissedEventsReplay, OwnedRecoveryRecord, RecordWriteOutcome,
+        RecoveryRecordDraft, RecoveryRecordRelease, RecoveryStartMode, ReturningClient,
+        RoomLogSubscription, recovery_record_slot,
     },
 };
 use crate::{
-    cursor::{
-        Cursor, room,
-        slot::{LogOffset, SlotNo},
-    },
+    cursor::{Cursor, room, slot::SlotNo},
     event::EmitRequest,
     handler::{AdmittedClient, ConnectError},
     ids,
     locks::lock,
+    memory_budget::{MemoryBudget, ShedAction},
     protocol::reason::Reason,
 };
 
@@ -69,8 +68,7 @@ pub struct RecoveryService {
     connection_counter: AtomicU64,
     /// Maximum time for which a disconnected client can recover.
     recovery_window: Duration,
-    /// Memory limit in bytes for the history of all rooms.
-    history_memory_limit_bytes: usize,
+    replay_cache: ReplayCache,
     /// The `pid`s of permanently ended sockets whose records are about to be deleted.
     ended_private_session_ids: Mutex<HashSet<Arc<str>>>,
     /// Releases of recovery records that did not reach the slot's owner. They are retried, because
@@ -87,7 +85,6 @@ impl RecoveryService {
         event_log: History,
         boot_number: u64,
         recovery_window: Duration,
-        history_memory_limit_bytes: usize,
     ) -> Self {
         Self {
             store,
@@ -95,7 +92,7 @@ impl RecoveryService {
             boot_number,
             connection_counter: AtomicU64::new(0),
             recovery_window,
-            history_memory_limit_bytes,
+            replay_cache: ReplayCache::default(),
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
@@ -134,7 +131,7 @@ impl RecoveryService {
 
     /// Returns the memory limit in bytes for the history of all rooms.
     pub fn history_memory_limit_bytes(&self) -> usize {
-        self.history_memory_limit_bytes
+        self.event_log.memory_limit_bytes() as usize
     }
 
     /// Appends an event to the log of each room, in call order, and returns one commit future per
@@ -367,6 +364,7 @@ impl RecoveryService {
     pub(crate) async fn read_missed_events(
         &self,
         returning: Box<ReturningClient>,
+        budget: &MemoryBudget,
     ) -> MissedEventsOutcome {
         // A removal since the admission may have missed the socket. The client's retry applies it.
         if !self
@@ -394,19 +392,38 @@ impl RecoveryService {
             (Some(text), Some(Err(_))) => ReconnectOffset::Unreadable(text),
             _ => ReconnectOffset::Absent,
         };
+        // Keeps the events in the cache until the replay has them.
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut share = |slot, entry: &Entry| {
+            let event = self
+                .replay_cache
+                .share(&returning.namespace, slot, entry)
+                .map_err(|error| {
+                    tracing::error!(%error, "failed to recover a client; it starts as a new one");
+                    RecoveryOutcome::Unrecoverable
+                })?;
+            // An event that another client is replaying costs nothing more.
+            let is_new = Arc::strong_count(&event) == 1;
+            bytes += if is_new { event.memory_bytes() } else { 0 };
+            if is_new && budget.shed_if_required(ShedAction::RejectClient) {
+                // A replay that causes the shortage by itself would do so at every attempt.
+                return Err(match bytes > budget.limit_bytes() / 8 {
+                    true => RecoveryOutcome::Unrecoverable,
+                    false => RecoveryOutcome::RetryLater,
+                });
+            }
+            let entry = event.entry.clone();
+            events.push(event);
+            Ok(entry)
+        };
         match self
             .event_log
-            .recover_client(recovery_record, presented)
+            .recover_client(recovery_record, presented, &mut share)
             .await
         {
             RecoveryOutcome::Recovered(recovered) => {
-                match build_missed_events_replay(&returning, *recovered) {
-                    Ok(replay) => MissedEventsOutcome::Recovered(Box::new(replay)),
-                    Err(error) => {
-                        tracing::error!(%error, "failed to recover a client; it starts as a new one");
-                        self.replace_unrecoverable_record(returning).await
-                    }
-                }
+                let replay = build_missed_events_replay(&self.replay_cache, &returning, *recovered);
+                MissedEventsOutcome::Recovered(Box::new(replay))
             }
             RecoveryOutcome::Unrecoverable => self.replace_unrecoverable_record(returning).await,
             RecoveryOutcome::RetryLater => {
@@ -531,15 +548,14 @@ fn build_recovery_record(
 
 /// Builds the replay for a recovered socket.
 fn build_missed_events_replay(
+    cache: &ReplayCache,
     returning: &ReturningClient,
     recovered: RecoveredState,
-) -> Result<MissedEventsReplay, EventDecodeError> {
-    let mut entries = Vec::with_capacity(recovered.missed_entries.len());
-    for entry in &recovered.missed_entries {
-        if let Some(missed) = decode_missed_event(entry, returning)? {
-            entries.push((entry.appended_at_ms, missed));
-        }
-    }
+) -> MissedEventsReplay {
+    let entries = recovered
+        .missed_entries
+        .iter()
+        .filter_map(|entry| find_missed_event(cache, entry, returning));
     let starts = recovered
         .subscriptions
         .into_iter()
@@ -565,93 +581,66 @@ fn build_missed_events_replay(
     let seen = recovered.replayed_up_to.iter();
     let seen =
         seen.filter_map(|(key, at)| Some((room::split_room_log_key(key)?.1.to_owned(), *at)));
-    Ok(MissedEventsReplay {
+    MissedEventsReplay {
         cursor_before_replay: recovered.cursor_before_replay.into_iter().collect(),
         missed_events: merge_events_by_timestamp(entries),
         cursor_after_replay: recovered.cursor_after_replay.into_iter().collect(),
         received_multi_room_emits: had.collect(),
         replay_end_by_room: seen.collect(),
         room_subscriptions: starts.collect(),
-    })
+    }
 }
 
-/// Decodes a log entry for replay. Returns `None` if it is not an event for this socket.
-fn decode_missed_event(
+/// Returns the shared copy of a missed entry, or `None` if the socket is excluded from it.
+fn find_missed_event(
+    cache: &ReplayCache,
     entry: &Entry,
     returning: &ReturningClient,
-) -> Result<Option<MissedEvent>, EventDecodeError> {
-    let EntryBody::Event {
-        room,
-        payload: Some(payload),
-        ..
-    } = &entry.body
-    else {
-        return Ok(None);
+) -> Option<Arc<MissedEvent>> {
+    let EntryBody::Event { room, .. } = &entry.body else {
+        return None;
     };
-    let Some((slot, _)) = returning.recovery_record.room_positions.get(room) else {
-        return Ok(None);
-    };
-    let LoggedEvent {
-        excluded_rooms,
-        event,
-    } = LoggedEvent::decode(payload)?;
-    let is_excluded = excluded_rooms
-        .iter()
-        .any(|out| *out == returning.socket_id || returning.rooms.contains(out));
-    Ok((!is_excluded).then(|| MissedEvent {
-        offset: LogOffset {
-            slot: *slot,
-            position: entry.position,
-        },
-        event,
-    }))
+    let (slot, _) = returning.recovery_record.room_positions.get(room)?;
+    let event = cache
+        .get(*slot, entry.position)
+        .expect("the reader holds every event that it has read");
+    let is_excluded =
+        |room: &String| *room == returning.socket_id || returning.rooms.contains(room);
+    (!event.excluded_rooms.iter().any(is_excluded)).then_some(event)
 }
 
 /// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of
 /// owner made its clock go back.
-fn merge_events_by_timestamp(missed: Vec<(u64, MissedEvent)>) -> Vec<MissedEvent> {
+fn merge_events_by_timestamp(
+    missed: impl Iterator<Item = Arc<MissedEvent>>,
+) -> Vec<Arc<MissedEvent>> {
     let mut latest = BTreeMap::<SlotNo, u64>::new();
     let mut timed: Vec<_> = missed
-        .into_iter()
-        .map(|(at_ms, missed)| {
-            let latest = latest.entry(missed.offset.slot).or_default();
-            *latest = at_ms.max(*latest);
+        .map(|missed| {
+            let latest = latest.entry(missed.slot).or_default();
+            *latest = missed.entry.appended_at_ms.max(*latest);
             (*latest, missed)
         })
         .collect();
     timed.sort_by_key(|(at_ms, _)| *at_ms);
-    timed.into_iter().map(|(_, missed)| missed).collect()
+    let mut merged = Vec::with_capacity(timed.len());
+    merged.extend(timed.into_iter().map(|(_, missed)| missed));
+    merged
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        cursor::slot::{EpochId, Position},
-        event::Event,
-    };
-
-    fn missed_event_at(slot: SlotNo, seq: u64, at_ms: u64) -> (u64, MissedEvent) {
-        let event = Event::for_test(&format!("{slot} {seq}"), &[]);
-        let epoch = EpochId::default();
-        let position = Position { epoch, seq };
-        let offset = LogOffset { slot, position };
-        (at_ms, MissedEvent { offset, event })
-    }
 
     #[test]
     fn missed_events_of_all_slots_are_merged_by_timestamp() {
-        let missed = vec![
-            missed_event_at(1, 1, 10),
-            missed_event_at(1, 2, 5),
-            missed_event_at(1, 3, 30),
-            missed_event_at(2, 1, 8),
-            missed_event_at(2, 2, 20),
-        ];
-        let names: Vec<_> = merge_events_by_timestamp(missed)
-            .into_iter()
-            .map(|missed| missed.event.name)
+        let cache = ReplayCache::default();
+        let missed = [(1, 1, 10), (1, 2, 5), (1, 3, 30), (2, 1, 8), (2, 2, 20)]
+            .map(|(slot, seq, at_ms)| cache.event_for_test(slot, seq, at_ms));
+        let offsets: Vec<_> = merge_events_by_timestamp(missed.into_iter())
+            .iter()
+            .map(|missed| (missed.slot, missed.entry.position.seq))
             .collect();
-        assert_eq!(names, ["2 1", "1 1", "1 2", "2 2", "1 3"]);
+        assert_eq!(offsets, [(2, 1), (1, 1), (1, 2), (2, 2), (1, 3)]);
     }
 }

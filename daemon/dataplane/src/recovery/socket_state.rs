@@ -13,13 +13,12 @@ use tidings_history::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::copies::ReceivedEmitBitset;
+use super::{copies::ReceivedEmitBitset, replay::MissedEvent};
 use crate::{
     cursor::{
         Cursor,
         slot::{LogOffset, Position, SlotNo, slot_of_hash_tag},
     },
-    event::Event,
     handler::AdmittedClient,
     login::JoinLog,
     protocol::{frame::Frame, reason::Reason},
@@ -141,7 +140,7 @@ pub(crate) struct MissedEventsReplay {
     /// The cursor before the first entry.
     pub(crate) cursor_before_replay: Cursor,
     /// Missed events in order.
-    pub(crate) missed_events: Vec<MissedEvent>,
+    pub(crate) missed_events: Vec<Arc<MissedEvent>>,
     /// The cursor after the last entry.
     pub(crate) cursor_after_replay: Cursor,
     /// Multi-room emits that the client has after the replay: each emit id, with the room and
@@ -152,14 +151,6 @@ pub(crate) struct MissedEventsReplay {
     pub(crate) replay_end_by_room: BTreeMap<String, Position>,
     /// The feeds of the socket's recoverable rooms.
     pub(crate) room_subscriptions: Vec<(String, RoomLogSubscription)>,
-}
-
-/// An event that a client missed.
-#[derive(Debug)]
-pub(crate) struct MissedEvent {
-    /// The event's location in the log.
-    pub(crate) offset: LogOffset,
-    pub(crate) event: Event,
 }
 
 /// Identifies a record by its `pid`, its slot and the connection that owns it.
@@ -311,7 +302,7 @@ impl RecoveryState {
     }
 
     /// Advances the cursor to `offset`.
-    pub(crate) fn set_cursor_position(&mut self, offset: LogOffset) {
+    fn set_cursor_position(&mut self, offset: LogOffset) {
         self.cursor.set_slot_position(offset.slot, offset.position);
         self.copy_record_position_to_cursor();
     }
@@ -321,19 +312,14 @@ impl RecoveryState {
         &self.cursor
     }
 
-    /// Replaces the cursor, as at the start of a replay.
-    pub(crate) fn reset_cursor(&mut self, cursor_before: Cursor) {
-        self.cursor = cursor_before;
-        self.copy_record_position_to_cursor();
-    }
-
     /// Sets the state after the whole replay has been queued.
     pub(crate) fn finish_replay(
         &mut self,
         cursor_after: Cursor,
         replayed_upto: BTreeMap<String, Position>,
     ) {
-        self.reset_cursor(cursor_after);
+        self.cursor = cursor_after;
+        self.copy_record_position_to_cursor();
         self.replay_end_by_room = replayed_upto;
     }
 

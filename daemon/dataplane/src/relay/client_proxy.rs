@@ -6,7 +6,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use tidings_cluster::ClientTunnel;
+use tidings_common::memory::MemoryUse;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::UnixStream,
@@ -27,9 +28,11 @@ use super::{
     tunnel_header::{DEFLATE_ACCEPTED, TunnelHeader, TunnelKind},
 };
 use crate::{
+    byte_permits::BytePermits,
     hub::LocalNode,
     ids::NodeBootHash,
     protocol::{
+        poll_body::PollBody,
         poll_response::{PollResponse, PostResponse, Rejection},
         reason::Transport,
     },
@@ -42,6 +45,12 @@ use crate::{
 
 /// Time allowed for a peer to accept or reject a tunnel.
 const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Size of a proxied poll's response above which it needs a permit.
+const LARGE_RESPONSE_BYTES: usize = 16 << 10;
+
+/// Limits the large responses on their way to peers, each of which is a copy.
+static LARGE_RESPONSE_PERMITS: LazyLock<BytePermits> = LazyLock::new(|| BytePermits::new(16 << 20));
 
 /// Atomic counters behind `ProxyStats`.
 #[derive(Debug, Default)]
@@ -123,7 +132,10 @@ impl ClusterRelay {
     /// client disconnects, which notifies that node.
     pub async fn proxy_poll(&self, boot: NodeBootHash, sid: &str) -> PollResponse {
         match self.proxy_request(boot, sid, None).await {
-            Ok(body) => PollResponse::Packets(body, None),
+            Ok(body) => {
+                let body = MemoryUse::ClientQueues.charge_buffer(body.into());
+                PollResponse::Packets(PollBody::from_encoded(body), None)
+            }
             Err(rejection) => PollResponse::Rejected(rejection),
         }
     }
@@ -222,7 +234,13 @@ impl ClusterRelay {
             (Some(local), Some(request)) => serve_proxied_request(&local, request).await,
             _ => Err(Rejection::UnknownSid),
         };
-        encode_response(response)
+        match response {
+            Ok(body) if body.remaining_bytes() > LARGE_RESPONSE_BYTES => {
+                let permit = LARGE_RESPONSE_PERMITS.acquire(body.remaining_bytes()).await;
+                permit.hold_with(encode_response(Ok(body.into_bytes())))
+            }
+            response => encode_response(response.map(PollBody::into_bytes)),
+        }
     }
 
     /// Accepts a WebSocket tunnel from a peer and serves it until it ends.
@@ -321,7 +339,7 @@ struct PreparedTunnel {
 async fn serve_proxied_request(
     local: &LocalNode,
     request: ProxiedRequest,
-) -> Result<Bytes, Rejection> {
+) -> Result<PollBody, Rejection> {
     let shard = local.local_shard_of_sid(&request.sid)?;
     let sid = Arc::from(request.sid);
     match request.post_body {
@@ -330,7 +348,7 @@ async fn serve_proxied_request(
             PollResponse::Rejected(rejection) => Err(rejection),
         },
         Some(body) => match local.route_post_to_shard(shard, sid, body).await {
-            PostResponse::Ok(_) => Ok(Bytes::new()),
+            PostResponse::Ok(_) => Ok(PollBody::new(Vec::new())),
             PostResponse::Rejected(rejection) => Err(rejection),
         },
     }

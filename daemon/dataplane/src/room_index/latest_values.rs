@@ -3,28 +3,50 @@
 //!
 //! Peers send no values to a node without members in the room, so a cached value may be stale. When
 //! the first member joins, the node fetches the peers' values and keeps the newest.
+//!
+//! Above `limits.last_values`, old values are evicted, first those of rooms without members. Such a
+//! room's next subscriber starts without a value.
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
+use tidings_common::{
+    log_throttle::LogThrottle,
+    memory::{MemoryCharge, MemoryTransfer, MemoryUse},
+};
+
+use super::RoomRegistry;
 use crate::{
+    clock::now_ms,
     event::{EncodedEmit, Event, NamespaceId},
     locks::{StripedLocks, lock},
 };
 
-/// Capacity of one stripe; 128 Ki rooms in total. The least recently written rooms are evicted, and
-/// their next subscriber starts without a value.
-const MAX_ROOMS_PER_STRIPE: usize = 2048;
+const STRIPE_COUNT: usize = 64;
+
+/// Memory of a value apart from its frames and its room's name.
+const VALUE_OVERHEAD_BYTES: usize = 640;
 
 #[derive(Debug, Default)]
 struct LatestValueStripe {
     /// The last sequence number assigned to a value. The numbers increase per stripe, and so per
     /// room, even across an eviction.
     last_value_seq: u64,
-    latest_value_by_room: HashMap<(NamespaceId, Arc<str>), LatestValue>,
+    latest_value_by_room: HashMap<(NamespaceId, Arc<str>), StoredValue>,
+}
+
+#[derive(Debug)]
+struct StoredValue {
+    /// Counts the frames as a last value. Declared first, so that it is dropped before them.
+    frames: MemoryTransfer,
+    overhead: MemoryCharge,
+    value: LatestValue,
 }
 
 /// A room's latest value.
@@ -39,9 +61,30 @@ pub(crate) struct LatestValue {
 
 /// The latest value of each conflated room, behind striped locks.
 #[derive(Debug, Default)]
-pub(crate) struct LatestValues(StripedLocks<Mutex<LatestValueStripe>, 64>);
+pub(crate) struct LatestValues {
+    stripes: StripedLocks<Mutex<LatestValueStripe>, STRIPE_COUNT>,
+    max_bytes: usize,
+    total_bytes: AtomicUsize,
+    /// Counts visits to stripes, so that they take turns at eviction.
+    eviction_turn: AtomicUsize,
+    evicted_count: AtomicU64,
+    eviction_log: LogThrottle,
+}
+
+impl StoredValue {
+    fn memory_bytes(&self) -> usize {
+        self.frames.bytes() + self.overhead.bytes()
+    }
+}
 
 impl LatestValues {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self {
+            max_bytes,
+            ..Self::default()
+        }
+    }
+
     /// Stores a room's next value, which `make` builds from the value's sequence number.
     pub(crate) fn put(
         &self,
@@ -49,8 +92,13 @@ impl LatestValues {
         room: &Arc<str>,
         make: impl FnOnce(u64) -> EncodedEmit,
     ) -> Arc<EncodedEmit> {
-        self.lock_stripe(room)
-            .put(namespace, room, Instant::now(), make)
+        self.store(
+            &mut self.lock_stripe(room),
+            namespace,
+            room,
+            Instant::now(),
+            make,
+        )
     }
 
     /// Stores a value that a peer accepted at `accepted_at`, unless the cached value is newer or
@@ -67,7 +115,7 @@ impl LatestValues {
         make: impl FnOnce(u64) -> EncodedEmit,
     ) -> Option<Arc<EncodedEmit>> {
         let mut stripe = self.lock_stripe(room);
-        if let Some(known) = stripe
+        if let Some(StoredValue { value: known, .. }) = stripe
             .latest_value_by_room
             .get_mut(&(namespace, room.clone()))
         {
@@ -79,7 +127,7 @@ impl LatestValues {
                 return None;
             }
         }
-        Some(stripe.put(namespace, room, accepted_at, make))
+        Some(self.store(&mut stripe, namespace, room, accepted_at, make))
     }
 
     /// Returns a room's latest value.
@@ -88,50 +136,131 @@ impl LatestValues {
         stripe
             .latest_value_by_room
             .get(&(namespace, room.clone()))
-            .cloned()
+            .map(|stored| stored.value.clone())
     }
 
     fn lock_stripe(&self, room: &str) -> MutexGuard<'_, LatestValueStripe> {
-        lock(self.0.stripe_for_key(room))
+        lock(self.stripes.stripe_for_key(room))
     }
-}
 
-impl LatestValueStripe {
-    fn put(
-        &mut self,
+    fn store(
+        &self,
+        stripe: &mut LatestValueStripe,
         namespace: NamespaceId,
         room: &Arc<str>,
         accepted_at: Instant,
         make: impl FnOnce(u64) -> EncodedEmit,
     ) -> Arc<EncodedEmit> {
-        self.last_value_seq += 1;
-        let value_seq = self.last_value_seq;
+        stripe.last_value_seq += 1;
+        let value_seq = stripe.last_value_seq;
         let emit = Arc::new(make(value_seq));
         let value = LatestValue {
             value_seq,
             accepted_at,
             encoded_emit: emit.clone(),
         };
-        self.latest_value_by_room
-            .insert((namespace, room.clone()), value);
-        if self.latest_value_by_room.len() > MAX_ROOMS_PER_STRIPE {
-            self.evict_oldest();
+        let names = emit.rooms.iter().chain(&emit.excluded_rooms);
+        let name_bytes: usize = names.map(|name| name.len() + 3 * size_of_val(name)).sum();
+        let stored = StoredValue {
+            frames: MemoryUse::ClientQueues.transfer_to(
+                MemoryUse::LastValues,
+                emit.encoded_event.frame_memory_bytes(),
+            ),
+            overhead: MemoryUse::LastValues.charge(VALUE_OVERHEAD_BYTES + name_bytes),
+            value,
+        };
+        self.total_bytes.fetch_add(stored.memory_bytes(), Relaxed);
+        if let Some(old) = stripe
+            .latest_value_by_room
+            .insert((namespace, room.clone()), stored)
+        {
+            self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
         }
         emit
     }
 
-    /// Evicts the oldest 1/32 of the rooms, which amortizes the scan over many insertions.
-    fn evict_oldest(&mut self) {
-        let mut stamps: Vec<u64> = self
-            .latest_value_by_room
-            .values()
-            .map(|value| value.value_seq)
-            .collect();
-        let (_, bound, _) = stamps.select_nth_unstable(MAX_ROOMS_PER_STRIPE / 32);
-        let bound = *bound;
-        self.latest_value_by_room
-            .retain(|_, value| value.value_seq > bound);
+    pub(super) fn evicted_count(&self) -> u64 {
+        self.evicted_count.load(Relaxed)
     }
+
+    /// Evicts values other than `newest` if the limit is exceeded.
+    pub(super) fn enforce_limit(&self, newest: &EncodedEmit, rooms: &RoomRegistry) {
+        if self.total_bytes.load(Relaxed) <= self.max_bytes {
+            return;
+        }
+        // Free a little more, which amortizes the scans over many insertions.
+        let target_bytes = self.max_bytes - self.max_bytes / 64;
+        let is_older = |emit: &EncodedEmit| !std::ptr::eq(emit, newest);
+        self.evict_down_to(target_bytes, |emit| {
+            is_older(emit) && is_unused(emit, rooms)
+        });
+        self.evict_down_to(target_bytes, is_older);
+        if self
+            .eviction_log
+            .record_occurrence(now_ms(), String::new)
+            .is_some()
+        {
+            tracing::warn!(
+                evicted_total = self.evicted_count(),
+                limit_bytes = self.max_bytes,
+                "the last values of conflated rooms exceed limits.last_values; evicting old ones"
+            );
+        }
+    }
+
+    /// Evicts the values of all rooms without members.
+    pub(super) fn evict_unused(&self, rooms: &RoomRegistry) {
+        for stripe in &self.stripes.stripes {
+            self.evict_where(&mut lock(stripe), |value| {
+                is_unused(&value.encoded_emit, rooms)
+            });
+        }
+    }
+
+    /// Evicts the oldest eighth of the candidates in one stripe after another.
+    fn evict_down_to(&self, target_bytes: usize, is_candidate: impl Fn(&EncodedEmit) -> bool) {
+        let mut fruitless_visits = 0;
+        while self.total_bytes.load(Relaxed) > target_bytes && fruitless_visits < STRIPE_COUNT {
+            let turn = self.eviction_turn.fetch_add(1, Relaxed);
+            let mut stripe = lock(&self.stripes.stripes[turn % STRIPE_COUNT]);
+            let values = stripe
+                .latest_value_by_room
+                .values()
+                .map(|stored| &stored.value);
+            let mut seqs: Vec<u64> = values
+                .filter(|it| is_candidate(&it.encoded_emit))
+                .map(|it| it.value_seq)
+                .collect();
+            fruitless_visits = if seqs.is_empty() {
+                fruitless_visits + 1
+            } else {
+                0
+            };
+            seqs.sort_unstable();
+            seqs.truncate(seqs.len().div_ceil(8));
+            self.evict_where(&mut stripe, |value| {
+                seqs.binary_search(&value.value_seq).is_ok()
+            });
+        }
+    }
+
+    fn evict_where(
+        &self,
+        stripe: &mut LatestValueStripe,
+        is_evicted: impl Fn(&LatestValue) -> bool,
+    ) {
+        let values = &mut stripe.latest_value_by_room;
+        for (_, stored) in values.extract_if(|_, stored| is_evicted(&stored.value)) {
+            self.total_bytes.fetch_sub(stored.memory_bytes(), Relaxed);
+            self.evicted_count.fetch_add(1, Relaxed);
+        }
+        values.shrink_to(2 * values.len());
+    }
+}
+
+/// Returns whether the room of a conflated emit has no members on this node.
+fn is_unused(emit: &EncodedEmit, rooms: &RoomRegistry) -> bool {
+    rooms.shard_mask(emit.namespace_id, &emit.rooms[0]) == 0
 }
 
 #[cfg(test)]
@@ -151,6 +280,31 @@ mod tests {
             };
             EncodedEmit::for_test(event, "x", delivery)
         }
+    }
+
+    #[test]
+    fn rooms_without_members_are_evicted_first() {
+        let (latest, rooms) = (LatestValues::new(1 << 20), RoomRegistry::default());
+        let event = Event::for_test("progress", &[&"1".repeat(2000)]);
+        let name = |number: usize| Arc::from(number.to_string());
+        let has_value = |number| latest.find(0, &name(number)).is_some();
+        let put = |number, has_members| {
+            let room = name(number);
+            if has_members {
+                rooms.add_shard_to_room(0, &room, 0, || 0);
+            }
+            let emit = latest.put(0, &room, |_| {
+                EncodedEmit::for_test(&event, &room, DeliveryMode::Live)
+            });
+            latest.enforce_limit(&emit, &rooms);
+            assert!(latest.total_bytes.load(Relaxed) <= 1 << 20 && has_value(number));
+        };
+        (0..5000).for_each(|number| put(number, number < 100));
+        assert!((0..100).all(has_value) && !(100..200).any(has_value));
+        latest.evict_unused(&rooms);
+        assert_eq!(latest.evicted_count(), 4900);
+        // The limit also holds if all rooms have members.
+        (5000..6000).for_each(|number| put(number, true));
     }
 
     #[test]

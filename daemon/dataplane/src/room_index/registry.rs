@@ -68,6 +68,9 @@ impl RoomRegistry {
                 withdraw();
             }
         }
+        if names.is_empty() {
+            rooms.remove(&namespace);
+        }
     }
 
     /// Returns the bitmask of shards with members in a room.
@@ -115,5 +118,9 @@ mod tests {
         registry.remove_shard_from_room(0, "a", 1, || withdrawn += 1);
         assert_eq!((registry.shard_mask(0, "a"), registry.len()), (0, 0));
         assert_eq!(withdrawn, 1);
+        assert!(
+            registry.0.stripes.iter().all(|it| read(it).is_empty()),
+            "the namespace is freed"
+        );
     }
 }

@@ -2,16 +2,18 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{
+    byte_permits::{BytePermit, BytePermits},
     event::EncodedEmit,
     handler::Effect,
     linked_servers::message::{ClientCommand, ClientNumber},
+    locks::lock,
     protocol::{
         poll_response::{PollResponse, PostResponse},
         reason::Transport,
@@ -23,6 +25,9 @@ use crate::{
 /// Capacity of a shard's mailbox. When it is full, API calls and links wait, and the acceptor
 /// retries.
 pub const MAILBOX_CAPACITY: usize = 1024;
+
+/// Maximum size of the large emits in a mailbox.
+const MAILBOX_BYTES: u32 = 8 << 20;
 
 /// Number of extra clients that a shard may be given if its thread serves a linked server. On that
 /// shard, the server's replies need no cross-thread wakeup, which would cost more than all other
@@ -74,8 +79,8 @@ pub enum Command {
         /// Receives the response.
         response_tx: oneshot::Sender<PostResponse>,
     },
-    /// An emit with recipients on this shard.
-    DeliverEmit(Arc<EncodedEmit>),
+    /// An emit with recipients on this shard. A large one has a permit for its size.
+    DeliverEmit(Arc<EncodedEmit>, Option<BytePermit>),
     /// Effects from a handler's asynchronous work.
     ApplyHandlerEffects {
         /// The socket to apply them to.
@@ -120,9 +125,49 @@ pub struct ShardHandle {
     pub loop_waker: Arc<Notify>,
     /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
+    large_emit_permits: BytePermits,
+    /// Commands that overtake the mailbox. Their sender waits for each before it sends the next.
+    urgent_commands: Arc<Mutex<Vec<Command>>>,
 }
 
 impl ShardHandle {
+    /// Creates a handle, and the receiving end of its mailbox.
+    pub fn new() -> (Self, mpsc::Receiver<Command>) {
+        let (mailbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
+        let handle = Self {
+            mailbox,
+            loop_waker: Arc::default(),
+            metrics: Arc::default(),
+            large_emit_permits: BytePermits::new(MAILBOX_BYTES),
+            urgent_commands: Arc::default(),
+        };
+        (handle, receiver)
+    }
+
+    /// Sends an emit, waiting for space in the mailbox. Returns `false` if the shard has stopped.
+    pub(crate) async fn send_emit(&self, emit: Arc<EncodedEmit>) -> bool {
+        let bytes = emit.encoded_event.frame_memory_bytes();
+        // The capacity limits small emits.
+        let permit = match bytes > MAILBOX_BYTES as usize / MAILBOX_CAPACITY {
+            true => Some(self.large_emit_permits.acquire(bytes).await),
+            false => None,
+        };
+        self.mailbox
+            .send(Command::DeliverEmit(emit, permit))
+            .await
+            .is_ok()
+    }
+
+    /// Sends a command that runs after the shard's current flush, however full the mailbox is.
+    pub(crate) fn send_urgent(&self, command: Command) {
+        lock(&self.urgent_commands).push(command);
+        self.loop_waker.notify_one();
+    }
+
+    pub(super) fn take_urgent_commands(&self) -> Vec<Command> {
+        std::mem::take(&mut lock(&self.urgent_commands))
+    }
+
     /// Returns the number of connections and streams, including those still in the mailbox.
     pub fn open_stream_count(&self) -> usize {
         self.metrics.open_stream_count.load(Relaxed) + self.metrics.connection_count.load(Relaxed)

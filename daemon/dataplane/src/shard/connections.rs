@@ -6,6 +6,7 @@ mod backlog;
 mod closing_handshake;
 mod connection;
 mod output;
+mod pace;
 mod read_pause;
 mod server_binding;
 pub mod state_machine;
@@ -30,6 +31,7 @@ pub use self::connection::HandshakeLimitStatus;
 pub(super) use self::{
     backlog::{OutboxLimits, QueueError},
     connection::Connection,
+    pace::MIN_LAG_BYTES,
     read_pause::{PendingPost, UnreadInput},
     server_binding::ServerBinding,
 };
@@ -114,12 +116,21 @@ impl ConnectionTable {
         keys.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Returns the connections that have a backlog.
-    pub(super) fn keys_with_backlog(&self) -> Vec<ConnectionKey> {
-        let behind = self.slab.iter().filter(|(_, it)| it.has_backlog());
-        behind
-            .map(|(slot, it)| pack_connection_key(slot, it.generation))
-            .collect()
+    /// Iterates over all connections.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ConnectionKey, &Connection)> {
+        self.slab
+            .iter()
+            .map(|(slot, it)| (pack_connection_key(slot, it.generation), it))
+    }
+
+    /// Records a sweep in each connection's pace, and returns the connections that have a backlog.
+    pub(super) fn sweep_queues(&mut self, lagging_count: &mut usize) -> Vec<ConnectionKey> {
+        let with_backlog = self.slab.iter_mut().filter_map(|(slot, it)| {
+            it.pace.on_sweep(lagging_count);
+            it.has_backlog()
+                .then(|| pack_connection_key(slot, it.generation))
+        });
+        with_backlog.collect()
     }
 
     /// Returns whether there are no open connections, and no closed polling connection has

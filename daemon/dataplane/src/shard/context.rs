@@ -17,6 +17,7 @@ use crate::{
     ids::IdGenerator,
     limits::RateLimiter,
     linked_servers::LinkedServers,
+    memory_budget::MemoryBudget,
     peers::Peers,
     recovery::service::RecoveryService,
     room_index::RoomIndex,
@@ -65,6 +66,8 @@ pub struct DataPlane {
     pub linked_servers: LinkedServers,
     /// Rate and subscription limits.
     pub limits: RateLimiter,
+    /// Decides when load is shed.
+    pub memory_budget: Arc<MemoryBudget>,
     /// The recovery API.
     pub recovery_service: RecoveryService,
     /// The other nodes.

@@ -11,6 +11,7 @@ use std::sync::{
 use crate::{
     histogram::Histogram,
     protocol::reason::{Reason, Transport},
+    shard::lagging_rooms::LaggingRooms,
 };
 
 /// A shard's metrics and the flags that other threads share with it. Except for
@@ -28,8 +29,9 @@ pub struct ShardMetrics {
     pub socket_count: AtomicUsize,
     /// Bytes queued in outboxes.
     pub outbox_bytes: AtomicUsize,
-    /// Bytes queued in outboxes, counting at most `MAX_LAG_BYTES_PER_CONNECTION` per connection.
-    pub(crate) client_lag_bytes: AtomicUsize,
+    /// Pairs of a socket and a room that it is in.
+    pub membership_count: AtomicUsize,
+    pub(crate) lagging_rooms: LaggingRooms,
     /// Event frames queued to clients.
     pub delivery_count: AtomicU64,
     /// Bytes written to clients, before TLS and HTTP.
@@ -86,10 +88,8 @@ tidings_common::named! {
 #[derive(Debug, Default)]
 pub(super) struct LocalCounters {
     pub(super) outbox_bytes: usize,
-    /// Bytes held back for sockets that await their CONNECT reply or a snapshot.
-    pub(super) held_bytes: usize,
-    /// Bytes queued in outboxes, counting at most `MAX_LAG_BYTES_PER_CONNECTION` per connection.
-    pub(super) client_lag_bytes: usize,
+    /// Number of connections whose `ReadPace` is lagging.
+    pub(super) lagging_client_count: usize,
     pub(super) delivery_count: u64,
     pub(super) written_bytes: u64,
     pub(super) events_received: u64,
@@ -106,9 +106,6 @@ impl LocalCounters {
     /// Accounts for an outbox whose size changed from `before` to `after` bytes.
     pub(super) fn update_outbox_bytes(&mut self, before: usize, after: usize) {
         self.outbox_bytes = (self.outbox_bytes + after).saturating_sub(before);
-        let lag_bytes = |bytes: usize| bytes.min(ShardMetrics::MAX_LAG_BYTES_PER_CONNECTION);
-        self.client_lag_bytes =
-            (self.client_lag_bytes + lag_bytes(after)).saturating_sub(lag_bytes(before));
     }
 }
 
@@ -174,8 +171,6 @@ impl ShardMetrics {
     /// Publishes the shard's local counters to the rest of the node.
     pub(super) fn publish_counters(&self, counters: &LocalCounters, admin_events_dropped: u64) {
         self.outbox_bytes.store(counters.outbox_bytes, Relaxed);
-        self.client_lag_bytes
-            .store(counters.client_lag_bytes, Relaxed);
         self.delivery_count.store(counters.delivery_count, Relaxed);
         self.written_bytes.store(counters.written_bytes, Relaxed);
         self.events_received
@@ -193,18 +188,6 @@ impl ShardMetrics {
         self.bytes_in.store(counters.bytes_in, Relaxed);
         self.admin_events_dropped
             .store(admin_events_dropped, Relaxed);
-    }
-
-    /// Queued bytes at which a connection counts as fully lagging.
-    const MAX_LAG_BYTES_PER_CONNECTION: usize = 64 << 10;
-
-    /// Returns whether most of the shard's clients are lagging. Each connection's lag is capped, so
-    /// that a few slow readers cause no backpressure for the rest.
-    pub(crate) fn are_most_clients_lagging(&self) -> bool {
-        /// Lag that is always tolerated: the equivalent of 100 fully lagging connections.
-        const MIN_LAG_THRESHOLD_BYTES: usize = 100 * ShardMetrics::MAX_LAG_BYTES_PER_CONNECTION;
-        let bound = self.connection_count.load(Relaxed) * Self::MAX_LAG_BYTES_PER_CONNECTION / 2;
-        self.client_lag_bytes.load(Relaxed) > bound.max(MIN_LAG_THRESHOLD_BYTES)
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct RecoveryTracker {
     sockets_by_record_owner: HashMap<u64, SocketIndex>,
     /// Records of closed sockets, to be released by the control plane.
     pending_record_releases: Vec<RecoveryRecordRelease>,
-    multi_room_emit_tracker: MultiRoomEmitTracker,
+    pub(super) multi_room_emit_tracker: MultiRoomEmitTracker,
 }
 
 impl RecoveryTracker {

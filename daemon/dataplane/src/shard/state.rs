@@ -16,6 +16,7 @@
 //! | `deliver` | emits from the mailbox |
 //! | `output` | queueing frames and flushing outboxes |
 //! | `backlog` | limits on queued output, and slow readers |
+//! | `overload` | clients that are behind, for backpressure and shedding |
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | traffic to and from linked servers, and failover |
 //! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
@@ -40,11 +41,15 @@ mod membership;
 mod open;
 mod options;
 mod output;
+mod overload;
 mod query;
 mod records;
 mod sessions;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Instant,
+};
 
 use tokio::sync::Notify;
 
@@ -162,7 +167,9 @@ impl ShardState {
 
     /// Returns whether `sweep_expired` could have work. If not, the loop sleeps until it is woken.
     pub(super) fn needs_expiry_sweep(&self) -> bool {
-        !self.connections.is_empty() || self.sockets.has_ended_sessions()
+        !self.connections.is_empty()
+            || self.sockets.has_ended_sessions()
+            || !self.recovery_tracker.multi_room_emit_tracker.is_empty()
     }
 
     /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and
@@ -170,6 +177,7 @@ impl ShardState {
     pub(super) fn sweep_expired(&mut self, now: Instant, now_ms: u64) {
         self.connections.expire_final_poll_responses(now);
         self.sockets.expire_ended_sessions(now);
+        self.recovery_tracker.multi_room_emit_tracker.sweep(now);
         let servers = &self.data_plane.linked_servers;
         let late = self.linked_clients.connections_past_wait_timeout(
             now,
@@ -181,6 +189,7 @@ impl ShardState {
             self.close_connection(key, Reason::Unavailable);
         }
         self.close_slow_readers(now);
+        self.metrics.lagging_rooms.clear();
         self.sockets.drop_abandoned_acks();
         let has_expired =
             |_, socket: &Socket| socket.session_expires_at_ms.is_some_and(|at| at <= now_ms);
@@ -192,6 +201,12 @@ impl ShardState {
 
     /// Publishes the shard's counters to the rest of the node.
     pub(super) fn publish_metrics(&self) {
+        if !self.are_most_clients_lagging() {
+            self.metrics.lagging_rooms.clear();
+        }
+        self.metrics
+            .membership_count
+            .store(self.rooms.membership_count(), Relaxed);
         self.metrics
             .publish_counters(&self.counters, self.admin_reporter.dropped_event_count());
     }

@@ -252,6 +252,7 @@ impl Shard {
                 // The recipients were closed, so there is no write to measure.
                 self.state.borrow_mut().delivery.discard_emit_start_times();
             }
+            self.handle_memory_pressure();
             {
                 let mut state = self.state.borrow_mut();
                 state.submit_recovery_record_releases();
@@ -282,7 +283,16 @@ impl Shard {
                 // Other tasks run during a flush, so no batch may be pending.
                 self.state.borrow_mut().deliver_emit_batch();
                 self.flush().await;
+                self.handle_memory_pressure();
             }
+        }
+    }
+
+    /// Reports a shortage of memory, and runs the commands that shed clients.
+    fn handle_memory_pressure(self: &Rc<Self>) {
+        self.data_plane.memory_budget.signal_pressure();
+        for command in self.data_plane.shards[self.index].take_urgent_commands() {
+            self.handle_command(command);
         }
     }
 
@@ -318,7 +328,7 @@ impl Shard {
 
     fn handle_command(self: &Rc<Self>, command: Command) {
         let mut state = self.state.borrow_mut();
-        if !matches!(command, Command::DeliverEmit(_)) {
+        if !matches!(command, Command::DeliverEmit(..)) {
             state.deliver_emit_batch();
         }
         match command {
@@ -343,7 +353,7 @@ impl Shard {
                 body,
                 response_tx,
             } => state.handle_post_request(&sid, body, response_tx),
-            Command::DeliverEmit(emit) => state.batch_or_deliver_emit(&emit),
+            Command::DeliverEmit(emit, _permit) => state.batch_or_deliver_emit(&emit),
             Command::ApplyHandlerEffects {
                 socket,
                 effects,

@@ -4,12 +4,21 @@
 //! Conflated entries are replaced in place; at the cap, volatile entries are dropped, and if that
 //! is not enough, the caller closes the connection as a slow reader.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    io::IoSlice,
+mod queue;
+
+use std::{collections::HashMap, io::IoSlice};
+
+use tidings_common::memory::MemoryUse;
+
+use self::queue::{InlineFirstQueue, OutboxEntry, OutboxItem};
+use super::queue_charge::QueueCharge;
+use crate::{
+    protocol::frame::{Frame, OutgoingFrame, total_websocket_len},
+    recovery::replay::Replay,
 };
 
-use crate::protocol::frame::{Frame, total_websocket_len};
+/// Number of a replay's events whose frames are built at a time.
+const REPLAY_STEP_EVENTS: usize = 32;
 
 /// Queue length above which conflated entries are indexed for replacement. For shorter queues, that
 /// would cost more than it saves.
@@ -39,100 +48,9 @@ pub enum PushOutcome {
     Overflow,
 }
 
-#[derive(Clone, Debug)]
-enum OutboxItem {
-    /// An Engine.IO packet.
-    Packet(Frame),
-    /// Encoded WebSocket bytes: a pong, a close frame or coalesced packets. Never sent by polling.
-    WebSocketBytes(bytes::Bytes),
-}
-
-impl OutboxItem {
-    fn bytes(&self) -> &bytes::Bytes {
-        match self {
-            OutboxItem::Packet(frame) => frame.websocket_bytes(),
-            OutboxItem::WebSocketBytes(bytes) => bytes,
-        }
-    }
-}
-
-#[derive(Clone, Debug)]
-struct OutboxEntry {
-    item: OutboxItem,
-    drop_policy: DropPolicy,
-}
-
-/// A FIFO queue that stores its first entry inline. Nearly every flush finds just one entry, so
-/// most connections never allocate.
-#[derive(Clone, Debug, Default)]
-struct InlineFirstQueue {
-    first: Option<OutboxEntry>,
-    /// The entries after the first. Empty whenever `first` is `None`.
-    rest: VecDeque<OutboxEntry>,
-}
-
-impl InlineFirstQueue {
-    fn len(&self) -> usize {
-        usize::from(self.first.is_some()) + self.rest.len()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.first.is_none()
-    }
-
-    fn front(&self) -> Option<&OutboxEntry> {
-        self.first.as_ref()
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &OutboxEntry> {
-        self.first.iter().chain(&self.rest)
-    }
-
-    fn get_mut(&mut self, at: usize) -> Option<&mut OutboxEntry> {
-        match at.checked_sub(1) {
-            None => self.first.as_mut(),
-            Some(at) => self.rest.get_mut(at),
-        }
-    }
-
-    fn push_back(&mut self, entry: OutboxEntry) {
-        match self.first {
-            None => self.first = Some(entry),
-            Some(_) => self.rest.push_back(entry),
-        }
-    }
-
-    fn push_front(&mut self, entry: OutboxEntry) {
-        if let Some(second) = self.first.replace(entry) {
-            self.rest.push_front(second);
-        }
-    }
-
-    fn pop_front(&mut self) -> Option<OutboxEntry> {
-        let front = std::mem::replace(&mut self.first, self.rest.pop_front());
-        if self.rest.is_empty() && self.rest.capacity() > 0 && self.first.is_none() {
-            // Free the memory after a backlog.
-            self.rest = VecDeque::new();
-        }
-        front
-    }
-
-    /// Keeps the first `len` entries.
-    fn truncate(&mut self, len: usize) {
-        self.rest.truncate(len.saturating_sub(1));
-        if len == 0 {
-            self.first = None;
-        }
-    }
-
-    fn retain(&mut self, mut keep: impl FnMut(&OutboxEntry) -> bool) {
-        let first = self.first.take().filter(&mut keep);
-        self.rest.retain(keep);
-        self.first = first.or_else(|| self.rest.pop_front());
-    }
-}
-
 /// The output queue of one connection.
+///
+/// **Invariant:** the front entry is never a replay.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
     entries: InlineFirstQueue,
@@ -140,10 +58,15 @@ pub struct Outbox {
     front_bytes_written: usize,
     /// Bytes queued, including the written part of the front entry.
     queued_bytes: usize,
+    /// Bytes that have left since `take_sent_bytes` was last called.
+    sent_bytes: usize,
+    /// Memory of the entries' cursors. Shared frames count themselves.
+    own_bytes: usize,
+    charge: QueueCharge,
     /// Bytes of replayed frames, allowed on top of the cap until the outbox next empties.
     replay_allowance_bytes: usize,
     /// Sequence number of the front entry. Entries are numbered so that `conflation_index` stays
-    /// valid across pops.
+    /// valid across pops. The numbers wrap.
     front_entry_seq: u64,
     /// Sequence number of the queued entry for each conflation key. Built only during a backlog.
     seq_by_conflation_key: Option<HashMap<u64, u64>>,
@@ -160,9 +83,14 @@ impl Outbox {
         self.queued_bytes
     }
 
-    /// Returns the number of queued bytes that have not been written.
-    pub fn unwritten_bytes(&self) -> usize {
-        self.queued_bytes - self.front_bytes_written
+    /// Returns the number of bytes that have left since `take_sent_bytes` was last called.
+    pub fn sent_bytes(&self) -> usize {
+        self.sent_bytes
+    }
+
+    /// Returns `sent_bytes`, and resets it.
+    pub fn take_sent_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.sent_bytes)
     }
 
     /// Returns whether more is queued than a cap of `limit` bytes allows; 0 means no cap.
@@ -177,16 +105,30 @@ impl Outbox {
         {
             return PushOutcome::Replaced;
         }
-        self.append_within_limit(limit, OutboxItem::Packet(frame), policy)
+        self.append_within_limit(limit, OutboxItem::Packet(frame.into()), policy)
     }
 
     /// Queues all frames of a binary packet, or none, under a cap of `limit` bytes; 0 means no cap.
     pub fn push_all(&mut self, frames: &[Frame], limit: usize) -> PushOutcome {
-        if !self.make_space(total_websocket_len(frames), limit) {
+        self.push_group(
+            frames.iter().cloned().map(OutgoingFrame::from),
+            total_websocket_len(frames),
+            limit,
+        )
+    }
+
+    /// Like `push_all`, for frames of `len` bytes in total. Takes none of them if they do not fit.
+    pub fn push_group(
+        &mut self,
+        frames: impl Iterator<Item = OutgoingFrame>,
+        len: usize,
+        limit: usize,
+    ) -> PushOutcome {
+        if !self.make_space(len, limit) {
             return PushOutcome::Overflow;
         }
         for frame in frames {
-            self.append(OutboxItem::Packet(frame.clone()), DropPolicy::Never);
+            self.append(OutboxItem::Packet(frame), DropPolicy::Never);
         }
         PushOutcome::Queued
     }
@@ -196,12 +138,14 @@ impl Outbox {
         self.append_within_limit(limit, OutboxItem::WebSocketBytes(frames), DropPolicy::Never)
     }
 
-    /// Queues a frame that is replayed to a recovered client. It is exempt from the byte cap,
-    /// because the history's limits bound a replay.
-    pub fn push_replayed_frame(&mut self, frame: Frame) -> PushOutcome {
-        self.replay_allowance_bytes += frame.websocket_len();
-        self.append(OutboxItem::Packet(frame), DropPolicy::Never);
-        PushOutcome::Queued
+    /// Queues the events that a recovered client missed. They are exempt from the byte cap, because
+    /// the history's limits bound a replay.
+    pub(crate) fn push_replay(&mut self, replay: Replay) {
+        if replay.remaining_bytes() > 0 {
+            self.replay_allowance_bytes += replay.remaining_bytes();
+            self.append(OutboxItem::Replay(Box::new(replay)), DropPolicy::Never);
+            self.advance_replay_at_front();
+        }
     }
 
     /// Queues a frame at the front. It follows an entry that is partly written.
@@ -209,7 +153,7 @@ impl Outbox {
         self.queued_bytes += frame.websocket_len();
         let started = (self.front_bytes_written > 0).then(|| self.entries.pop_front());
         self.entries.push_front(OutboxEntry {
-            item: OutboxItem::Packet(frame),
+            item: OutboxItem::Packet(frame.into()),
             drop_policy: DropPolicy::Never,
         });
         if let Some(started) = started.flatten() {
@@ -223,6 +167,7 @@ impl Outbox {
 
     /// Queues WebSocket-level bytes, regardless of the cap.
     pub fn push_control_frame(&mut self, bytes: bytes::Bytes) {
+        let bytes = MemoryUse::ClientQueues.charge_buffer(bytes.into());
         self.append(OutboxItem::WebSocketBytes(bytes), DropPolicy::Never);
     }
 
@@ -234,10 +179,12 @@ impl Outbox {
         }
     }
 
-    /// Returns the unwritten bytes if exactly one entry is queued.
+    /// Returns the unwritten bytes if exactly one entry is queued, and it is contiguous.
     pub fn unwritten_bytes_if_single_entry(&self) -> Option<&[u8]> {
-        let front = self.entries.front()?;
-        (self.entries.len() == 1).then(|| &front.item.bytes()[self.front_bytes_written..])
+        let [[], bytes, []] = self.entries.front()?.item.parts()? else {
+            return None;
+        };
+        (self.entries.len() == 1).then(|| &bytes[self.front_bytes_written..])
     }
 
     /// Fills `into` with the unwritten bytes for a vectored write, and returns the number of
@@ -245,21 +192,32 @@ impl Outbox {
     pub fn fill_io_slices<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
         let mut offset = self.front_bytes_written;
         let mut filled = 0;
-        for (slot, entry) in into.iter_mut().zip(self.entries.iter()) {
-            *slot = IoSlice::new(&entry.item.bytes()[offset..]);
-            offset = 0;
-            filled += 1;
+        for part in self
+            .entries
+            .iter()
+            .map_while(|entry| entry.item.parts())
+            .flatten()
+        {
+            if filled == into.len() {
+                break;
+            }
+            if offset < part.len() {
+                into[filled] = IoSlice::new(&part[offset..]);
+                filled += 1;
+            }
+            offset = offset.saturating_sub(part.len());
         }
         filled
     }
 
     /// Consumes `written` bytes from the front.
     pub fn consume_written_bytes(&mut self, mut written: usize) {
+        self.sent_bytes += written;
         while written > 0 {
             let Some(front) = self.entries.front() else {
                 break;
             };
-            let left = front.item.bytes().len() - self.front_bytes_written;
+            let left = front.item.len() - self.front_bytes_written;
             if written < left {
                 self.front_bytes_written += written;
                 return;
@@ -272,11 +230,15 @@ impl Outbox {
 
     /// Takes the packets for one poll response: at most `max_packets`, and at most `payload` bytes
     /// unless it is a single packet. A packet's attachments may fall into the next response.
-    pub fn take_poll_response_frames(&mut self, payload: usize, max_packets: usize) -> Vec<Frame> {
+    pub fn take_poll_response_frames(
+        &mut self,
+        payload: usize,
+        max_packets: usize,
+    ) -> Vec<OutgoingFrame> {
         let mut frames = Vec::new();
         let mut bytes = 0;
         while let Some(front) = self.entries.front() {
-            let len = front.item.bytes().len();
+            let len = front.item.len();
             if frames.len() == max_packets
                 || (!frames.is_empty() && payload > 0 && bytes + len > payload)
             {
@@ -287,6 +249,7 @@ impl Outbox {
                 frames.push(frame);
             }
         }
+        self.sent_bytes += bytes;
         self.reset_if_empty();
         frames
     }
@@ -295,11 +258,13 @@ impl Outbox {
     pub fn discard_unstarted_entries(&mut self) {
         self.entries
             .truncate(usize::from(self.front_bytes_written > 0));
-        self.queued_bytes = self
+        self.queued_bytes = self.entries.iter().map(|entry| entry.item.len()).sum();
+        self.own_bytes = self
             .entries
             .iter()
-            .map(|entry| entry.item.bytes().len())
+            .map(|entry| entry.item.own_bytes())
             .sum();
+        self.update_charge();
         self.seq_by_conflation_key = None;
     }
 
@@ -309,7 +274,7 @@ impl Outbox {
         item: OutboxItem,
         policy: DropPolicy,
     ) -> PushOutcome {
-        let len = item.bytes().len();
+        let len = item.len();
         if policy == DropPolicy::WhenFull && !self.has_space(len, limit) {
             return PushOutcome::Dropped;
         }
@@ -338,9 +303,11 @@ impl Outbox {
     }
 
     fn append(&mut self, item: OutboxItem, drop_policy: DropPolicy) {
-        let seq = self.front_entry_seq + self.entries.len() as u64;
-        self.queued_bytes += item.bytes().len();
+        let seq = self.front_entry_seq.wrapping_add(self.entries.len() as u64);
+        self.queued_bytes += item.len();
+        self.own_bytes += item.own_bytes();
         self.entries.push_back(OutboxEntry { item, drop_policy });
+        self.update_charge();
         if let DropPolicy::ReplaceByKey(key) = drop_policy {
             if let Some(conflation_index) = &mut self.seq_by_conflation_key {
                 conflation_index.insert(key, seq);
@@ -354,7 +321,7 @@ impl Outbox {
         let keyed = self
             .entries
             .iter()
-            .zip(self.front_entry_seq..)
+            .zip((0..).map(|at| self.front_entry_seq.wrapping_add(at)))
             .filter_map(|(entry, seq)| match entry.drop_policy {
                 DropPolicy::ReplaceByKey(key) => Some((key, seq)),
                 DropPolicy::Never | DropPolicy::WhenFull => None,
@@ -373,9 +340,7 @@ impl Outbox {
         else {
             return false;
         };
-        let Some(at) = seq.checked_sub(self.front_entry_seq).map(|at| at as usize) else {
-            return false;
-        };
+        let at = seq.wrapping_sub(self.front_entry_seq) as usize;
         let half_written = at == 0 && self.front_bytes_written > 0;
         let Some(entry) = self.entries.get_mut(at).filter(|_| !half_written) else {
             return false;
@@ -383,8 +348,8 @@ impl Outbox {
         if entry.drop_policy != DropPolicy::ReplaceByKey(key) {
             return false;
         }
-        self.queued_bytes = self.queued_bytes - entry.item.bytes().len() + frame.websocket_len();
-        entry.item = OutboxItem::Packet(frame.clone());
+        self.queued_bytes = self.queued_bytes - entry.item.len() + frame.websocket_len();
+        entry.item = OutboxItem::Packet(frame.clone().into());
         true
     }
 
@@ -397,12 +362,13 @@ impl Outbox {
             index += 1;
             let keep = entry.drop_policy != DropPolicy::WhenFull || (first && half_written);
             if !keep {
-                freed += entry.item.bytes().len();
+                freed += entry.item.len();
             }
             keep
         });
         if freed > 0 {
             self.queued_bytes -= freed;
+            self.advance_replay_at_front();
             self.seq_by_conflation_key = self
                 .seq_by_conflation_key
                 .is_some()
@@ -412,10 +378,48 @@ impl Outbox {
 
     fn pop(&mut self) -> Option<OutboxItem> {
         let entry = self.entries.pop_front()?;
-        self.queued_bytes -= entry.item.bytes().len();
+        self.queued_bytes -= entry.item.len();
         self.front_bytes_written = 0;
-        self.front_entry_seq += 1;
+        self.front_entry_seq = self.front_entry_seq.wrapping_add(1);
+        self.own_bytes -= entry.item.own_bytes();
+        self.advance_replay_at_front();
+        self.update_charge();
         Some(entry.item)
+    }
+
+    /// Builds the next frames of a replay that has reached the front, and puts them before it.
+    #[inline]
+    fn advance_replay_at_front(&mut self) {
+        let Some(OutboxItem::Replay(replay)) = self.entries.get_mut(0).map(|entry| &mut entry.item)
+        else {
+            return;
+        };
+        let before = replay.remaining_bytes();
+        let frames = replay.take_frames(REPLAY_STEP_EVENTS);
+        let after = replay.remaining_bytes()
+            + frames
+                .iter()
+                .map(OutgoingFrame::websocket_len)
+                .sum::<usize>();
+        if replay.remaining_bytes() == 0 {
+            self.entries.pop_front();
+            self.front_entry_seq = self.front_entry_seq.wrapping_add(1);
+        }
+        self.queued_bytes = self.queued_bytes + after - before;
+        self.replay_allowance_bytes = self.replay_allowance_bytes + after - before;
+        for item in frames.into_iter().rev().map(OutboxItem::Packet) {
+            self.own_bytes += item.own_bytes();
+            self.front_entry_seq = self.front_entry_seq.wrapping_sub(1);
+            self.entries.push_front(OutboxEntry {
+                item,
+                drop_policy: DropPolicy::Never,
+            });
+        }
+    }
+
+    fn update_charge(&mut self) {
+        self.charge
+            .set(self.own_bytes + self.entries.allocated_bytes());
     }
 
     fn reset_if_empty(&mut self) {

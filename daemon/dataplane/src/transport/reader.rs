@@ -186,10 +186,6 @@ pub(crate) struct MessageDecoder(Option<Box<DecoderContext>>);
 impl MessageDecoder {
     /// Returns the size of the buffer that is held for a partial message, or 0. An earlier message
     /// may have grown the buffer, but a declared length does not count.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "the shard does not call it yet")
-    )]
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |context| context.charge.bytes())
     }

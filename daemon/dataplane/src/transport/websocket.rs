@@ -9,6 +9,7 @@ use std::{
     os::fd::OwnedFd,
     pin::Pin,
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use rustix::{
@@ -23,12 +24,16 @@ use tokio::{
 
 use super::{
     outbox::Outbox,
+    queue_charge::QueueCharge,
     reader::{DecoderPool, MessageDecoder, WsMessage},
 };
 use crate::{compression::PerMessageDeflate, protocol::frame::encode_close_frame};
 
-/// Maximum number of frames in one vectored write.
-const MAX_IO_SLICES: usize = 64;
+/// Maximum number of slices in one vectored write. A frame with a cursor takes three.
+const MAX_IO_SLICES: usize = 192;
+
+/// Encrypted output that a TLS connection may buffer: one full record. Clients cannot share it.
+pub const TLS_SEND_BUFFER_BYTES: usize = 16 << 10;
 
 /// A TCP stream that may or may not be registered with a runtime.
 pub enum MovableTcpStream {
@@ -81,6 +86,10 @@ pub(crate) struct WebSocket {
     reader_task_waker: Option<Waker>,
     /// Whether the last write would have blocked.
     write_blocked: bool,
+    /// Counts the encrypted output that waits while writes are blocked.
+    tls_buffer_charge: QueueCharge,
+    /// Whether closing resets the stream instead of waiting for the client.
+    resets_on_close: bool,
     /// Whether a close frame was queued. Only one may be sent.
     close_frame_queued: bool,
     /// Plaintext that was read before the upgrade; `None` once decoded.
@@ -132,6 +141,8 @@ impl WebSocket {
             per_message_deflate: detached.per_message_deflate,
             reader_task_waker: None,
             write_blocked: false,
+            tls_buffer_charge: QueueCharge::default(),
+            resets_on_close: false,
             close_frame_queued: false,
             read_ahead_bytes: Some(detached.read_ahead_bytes),
         })
@@ -145,6 +156,23 @@ impl WebSocket {
     /// Returns whether the socket's send buffer is full.
     pub(crate) fn is_write_blocked(&self) -> bool {
         self.write_blocked
+    }
+
+    /// Returns the memory of a message that has partly arrived.
+    pub(crate) fn partial_message_bytes(&self) -> usize {
+        self.decoder.buffered_bytes()
+    }
+
+    /// Makes closing reset the stream if writes are blocked, which frees the kernel's buffer too.
+    pub(crate) fn reset_on_close_if_blocked(&mut self) {
+        let socket = socket2::SockRef::from(&self.stream);
+        self.resets_on_close =
+            self.write_blocked && socket.set_linger(Some(Duration::ZERO)).is_ok();
+    }
+
+    /// Returns whether the stream is closed by dropping it, without a closing handshake.
+    pub(crate) fn resets_on_close(&self) -> bool {
+        self.resets_on_close
     }
 
     /// Queues a close frame, unless one was already queued.
@@ -285,7 +313,13 @@ impl WebSocket {
     /// Writes the outbox until it is empty or the socket would block.
     pub(crate) fn write_outbox(&mut self, outbox: &mut Outbox) -> WriteStatus {
         let result = if self.tls.is_some() {
-            self.write_encrypted(outbox)
+            let result = self.write_encrypted(outbox);
+            self.tls_buffer_charge.set(if result.is_ok() {
+                0
+            } else {
+                TLS_SEND_BUFFER_BYTES
+            });
+            result
         } else {
             self.write_unencrypted(outbox)
         };

@@ -94,18 +94,14 @@ fn encode_packet_text(
 
 /// A pre-encoded event to which a different last argument can be appended for each recipient.
 ///
-/// A recoverable event ends in each socket's own offset. Everything else is encoded once:
-/// [`EventTemplate::build_frames`] only concatenates strings, and attachments are shared. Clients
-/// reject more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS) attachments.
+/// A recoverable event ends in each socket's own offset. Everything else is encoded once and
+/// shared. Clients reject more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS) attachments.
 #[derive(Clone, Debug)]
 pub struct EventTemplate {
-    /// The encoded text packet, without the optional per-recipient last argument and the closing
-    /// bracket.
-    encoded_prefix: String,
-    /// Byte offset in `prefix` at which the JSON array starts.
+    /// The text frame without an appended argument, then one binary frame per attachment.
+    frames: Vec<Frame>,
+    /// Byte offset in the text at which the JSON array starts.
     json_array_offset: usize,
-    /// One binary frame per attachment.
-    attachments: Vec<Frame>,
     last_arg_is_string: bool,
 }
 
@@ -134,20 +130,18 @@ impl EventTemplate {
         args: &[&str],
         attachments: &[Bytes],
     ) -> Self {
-        let len = 1 + name.len() + args.iter().map(|arg| 1 + arg.len()).sum::<usize>();
-        let mut encoded_prefix =
-            encode_packet_header(['2', '5'], namespace, id, attachments.len(), len);
-        let json_array_offset = encoded_prefix.len();
-        encoded_prefix.push('[');
-        encoded_prefix.push_str(name);
-        for arg in args {
-            encoded_prefix.push(',');
-            encoded_prefix.push_str(arg);
-        }
+        let header = encode_packet_header(['2', '5'], namespace, id, attachments.len(), 0);
+        let mut parts = Vec::with_capacity(4 + 2 * args.len());
+        parts.extend([&header, "[", name]);
+        parts.extend(args.iter().flat_map(|arg| [",", arg]));
+        parts.push("]");
+        let text = Frame::from_text_parts(&parts);
         Self {
-            encoded_prefix,
-            json_array_offset,
-            attachments: attachment_frames(attachments),
+            frames: [text]
+                .into_iter()
+                .chain(attachment_frames(attachments))
+                .collect(),
+            json_array_offset: header.len(),
             last_arg_is_string: args
                 .last()
                 .map_or(name, |arg| json::trim(arg))
@@ -155,19 +149,35 @@ impl EventTemplate {
         }
     }
 
+    /// Returns the event's frames without an appended argument: the text, then the attachments.
+    pub fn frames(&self) -> &[Frame] {
+        &self.frames
+    }
+
+    /// Returns the length of the text before its closing bracket, where an argument is appended.
+    pub fn prefix_len(&self) -> usize {
+        self.frames[0].payload().len() - "]".len()
+    }
+
+    fn text(&self) -> &str {
+        str::from_utf8(self.frames[0].payload()).expect("the frame was built from strings")
+    }
+
     /// Returns the event's frames, appending `trailer` (raw JSON) as the last argument if given.
     pub fn build_frames(&self, trailer: Option<&str>) -> Vec<Frame> {
-        let (comma, trailer) = trailer.map_or(("", ""), |trailer| (",", trailer));
-        let text = Frame::from_text_parts(&[&self.encoded_prefix, comma, trailer, "]"]);
-        let attachments = self.attachments.iter().cloned();
-        [text].into_iter().chain(attachments).collect()
+        let mut frames = self.frames.clone();
+        if let Some(trailer) = trailer {
+            frames[0] =
+                Frame::from_text_parts(&[&self.text()[..self.prefix_len()], ",", trailer, "]"]);
+        }
+        frames
     }
 
     /// Decodes the name and arguments back from the template. The limits for client input do not
     /// apply.
     pub fn decode_name_and_args(&self) -> (String, Vec<Box<RawValue>>) {
-        let items = format!("{}]", &self.encoded_prefix[self.json_array_offset..]);
-        let read = serde_json::from_str::<Vec<Box<RawValue>>>(&items);
+        let items = &self.text()[self.json_array_offset..];
+        let read = serde_json::from_str::<Vec<Box<RawValue>>>(items);
         let mut items = read.expect("the template contains valid JSON").into_iter();
         let name = items
             .next()
@@ -177,7 +187,7 @@ impl EventTemplate {
 
     /// Returns copies of the event's binary attachments.
     pub fn attachments(&self) -> impl Iterator<Item = Bytes> {
-        let attachments = self.attachments.iter();
+        let attachments = self.frames[1..].iter();
         attachments.map(|frame| Bytes::copy_from_slice(frame.payload()))
     }
 

@@ -21,6 +21,7 @@ use crate::{
     event::inline_attachments,
     handler::BoxFuture,
     hub::{AckResponses, EmitReceipt, order::EmitOrderTracker, publish::PendingEmit},
+    memory_budget::ShedAction,
     relay::PendingClusterAcks,
 };
 
@@ -83,6 +84,7 @@ pub(super) async fn handle_single_emit(
     key: Option<String>,
     body: &[u8],
 ) -> ApiResult {
+    check_memory(api)?;
     let stage = parse_and_start_emit(api, &mut EmitOrderTracker::default(), key, body).await;
     await_emit_result(api.clone(), stage).await
 }
@@ -93,6 +95,7 @@ pub(super) async fn handle_emit_batch(
     key: Option<&str>,
     body: &[u8],
 ) -> ApiResult {
+    check_memory(api)?;
     let text = fields::body_as_str(body)?;
     let items: Vec<&RawValue> = match serde_json::from_str(text) {
         Ok(items) => items,
@@ -128,6 +131,22 @@ pub(super) async fn handle_emit_batch(
     body.extend(results.join(&b","[..]));
     body.extend(b"]}");
     Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))
+}
+
+/// Rejects a request with emits while memory is full. A stream is slowed down instead.
+fn check_memory(api: &PrivateApi) -> Result<(), ApiError> {
+    if !api
+        .node
+        .memory_budget
+        .shed_if_required(ShedAction::RejectEmit)
+    {
+        return Ok(());
+    }
+    let rejection = Err(ApiError::unavailable(
+        "this node has reached limits.memory; retry later, or at another node",
+    ));
+    api.metrics.record_emit(&rejection);
+    rejection.map(drop)
 }
 
 /// Serializes a result as one item of a batch or stream response.
@@ -169,6 +188,7 @@ async fn parse_and_start_emit(
 
 /// Executes an emit that has already been parsed.
 pub(super) async fn execute_emit(api: &Arc<PrivateApi>, command: EmitCommand) -> ApiResult {
+    check_memory(api)?;
     let stage = start_idempotent_emit(api, &mut EmitOrderTracker::default(), command).await;
     await_emit_result(api.clone(), stage).await
 }

@@ -270,7 +270,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_line_waits_until_a_stalled_one_loses_its_share() {
         const LIMIT: usize = 1 << 20;
-        let budget = BodyMemoryBudget::with_max_total(LIMIT, LIMIT);
+        let budget = BodyMemoryBudget::new(LIMIT, 8 * (LIMIT));
         let [mut stalled, mut waiting] = ["x", "\n"].map(|end| {
             let chunks = [Bytes::from(vec![b'x'; 100_000]), Bytes::from(end)];
             let frames = stream::iter(chunks.map(Frame::data).map(Ok::<_, ()>));

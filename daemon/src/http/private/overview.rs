@@ -42,6 +42,7 @@ pub(super) async fn get_overview(api: &PrivateApi) -> ApiResult {
         "limits": limits_json(api),
         "storage": storage_json(node.recovery_service.store()),
         "recovery": history_memory_usage_json(node).await,
+        "memory": super::memory::status(node),
         "mongodb": mongo::status_json(node),
         "backends": linked_servers::status_json(api),
         "hooks": hooks::status_json(api),

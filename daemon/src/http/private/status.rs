@@ -148,6 +148,7 @@ pub(in crate::http) async fn detailed_health_json(api: &PrivateApi) -> (Value, h
             "bytes": bytes,
             "limit": node.recovery_service.history_memory_limit_bytes(),
         },
+        "memory": super::memory::status(node),
         "certificate": super::certificate::status_json(node),
         "mongodb": super::mongo::status_json(node),
         "backends": super::linked_servers::status_json(api),
@@ -164,6 +165,10 @@ pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
         Some(cluster) => Some(cluster.status().await),
         None => None,
     };
+    let uptime = api.node.uptime();
+    let process = prometheus::render_page("process_", move |page| {
+        super::process::write_metrics(uptime, page)
+    });
     let api = api.clone();
     let text = prometheus::render_page("tidings_", move |page| {
         let node = &api.node;
@@ -172,6 +177,7 @@ pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
         write_node_metrics(node, page);
         write_storage_metrics(node.recovery_service.store(), page);
         api.metrics.write_metrics(page);
+        super::memory::write_metrics(node, page);
         super::certificate::write_metrics(node, page);
         super::slots::write_metrics(node, usage, page);
         if let Some(status) = cluster {
@@ -182,7 +188,7 @@ pub(super) async fn get_metrics(api: &Arc<PrivateApi>) -> JsonResponse {
         super::hooks::write_metrics(&api, page);
         api.logins.write_metrics(page);
     });
-    JsonResponse::new(StatusCode::OK, text.await)
+    JsonResponse::new(StatusCode::OK, text.await + &process.await)
 }
 
 /// Adds the per-shard metrics to `page`.
@@ -307,11 +313,7 @@ pub(super) fn storage_status_json(health: &Health) -> Value {
 /// Returns the number of open file descriptors, and the process's limit.
 async fn open_files_json() -> Value {
     // procfs does no disk I/O, but can block on locks that a busy process holds.
-    let counted = tokio::task::spawn_blocking(|| {
-        std::fs::read_dir("/proc/self/fd")
-            .map(|files| files.count())
-            .ok()
-    });
+    let counted = tokio::task::spawn_blocking(super::process::count_open_files);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     json!({ "open": counted.await.ok().flatten(), "limit": limit })
 }

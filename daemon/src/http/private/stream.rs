@@ -21,7 +21,10 @@ use super::{
     error::ApiError,
     lines::{Line, LineReader},
 };
-use crate::{app::keys::Scope, handler::BoxFuture, hub::order::EmitOrderTracker};
+use crate::{
+    app::keys::Scope, handler::BoxFuture, hub::backpressure::wait_for_memory,
+    hub::order::EmitOrderTracker,
+};
 
 /// Maximum number of lines in flight. Reading pauses at this limit.
 const MAX_IN_FLIGHT_LINES: usize = 256;
@@ -78,6 +81,7 @@ pub(super) async fn serve_emit_stream<B>(
                 }
             }
             StreamLoopEvent::LineReceived(Line::Text(line)) => {
+                wait_for_memory(&api.node.memory_budget).await;
                 let key = emit::derive_item_idempotency_key(key.as_deref(), count);
                 count += 1;
                 in_flight.push_back(emit::begin_ordered_emit(&api, &mut order, key, &line).await);

@@ -83,6 +83,10 @@ impl Session {
         Ok((send, recv, data))
     }
 
+    pub(super) fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
     /// Waits until the client ends the session or the connection is lost. Cancel-safe.
     pub(super) async fn closed_by_client(&mut self) {
         // The stream must end right after a close capsule, so its content does not matter.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::super::{Entry, EntryBody, PrivateSessionId, Room, StoredRecoveryRecord};
-use super::trim::without_payload;
+use super::super::rows::{EntryRow, RecordRow};
+use super::super::{Entry, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::{LogSnapshot, LogWrite, SlotLog};
 
 impl SlotLog {
@@ -44,9 +44,7 @@ impl SlotLog {
         writes.push(LogWrite::SetEpochChain(self.epoch_chain.clone()));
         for entry in snapshot.entries {
             if entry.position.seq > same {
-                let entry = self.strip_payload_if_trimmed(entry);
-                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.insert_entry(entry);
+                self.adopt_entry(&entry, writes);
             }
         }
         self.raise_trim_watermarks(snapshot.trim_watermarks, writes);
@@ -60,8 +58,6 @@ impl SlotLog {
     pub(in super::super) fn reset_history(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         self.truncate(0, writes);
         self.older_complete_range = None;
-        let rooms = std::mem::take(&mut self.trim_watermarks).into_keys();
-        writes.extend(rooms.map(|room| LogWrite::SetTrimWatermark(room, 0)));
         self.replace_recovery_records(BTreeMap::new(), writes);
         (self.epoch_chain, self.complete_above_seq, self.end_seq) =
             (super::EpochChain::default(), end, end);
@@ -99,12 +95,11 @@ impl SlotLog {
             let seq = entry.position.seq;
             let has_payload = self
                 .entries
-                .get(&seq)
-                .is_some_and(|own| !own.is_payload_trimmed());
+                .get(seq)
+                .and_then(EntryRow::readable_event)
+                .is_some();
             if low < seq && seq <= self.complete_above_seq && !has_payload {
-                let entry = self.strip_payload_if_trimmed(entry);
-                writes.push(LogWrite::PutEntry(Arc::clone(&entry)));
-                self.insert_entry(entry);
+                self.adopt_entry(&entry, writes);
             }
         }
         self.raise_trim_watermarks(watermarks, writes);
@@ -114,15 +109,20 @@ impl SlotLog {
         true
     }
 
+    fn adopt_entry(&mut self, entry: &Entry, writes: &mut Vec<LogWrite>) {
+        let seq = entry.position.seq;
+        let row = self.strip_payload_if_trimmed(seq, EntryRow::encode(entry));
+        writes.push(LogWrite::PutEntry(row.to_entry(seq)));
+        self.entries.insert(seq, row);
+    }
+
     /// Returns the entry, without its payload if it is at or below its room's trim watermark.
-    pub(super) fn strip_payload_if_trimmed(&self, entry: Arc<Entry>) -> Arc<Entry> {
-        match &entry.body {
-            EntryBody::Event { room, .. }
-                if entry.position.seq <= self.room_trim_watermark(room) =>
-            {
-                Arc::new(without_payload(&entry))
+    pub(super) fn strip_payload_if_trimmed(&self, seq: u64, row: EntryRow) -> EntryRow {
+        match row.readable_event() {
+            Some(event) if seq <= self.trim_watermarks.get(event.room) => {
+                EntryRow::encode(&row.to_stub(seq))
             }
-            _ => entry,
+            _ => row,
         }
     }
 
@@ -144,44 +144,33 @@ impl SlotLog {
     /// Replaces the record table, and writes only the records that differ.
     fn replace_recovery_records(
         &mut self,
-        records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
+        mut records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
         writes: &mut Vec<LogWrite>,
     ) {
-        for (pid, stored) in &records {
-            if self.recovery_records.get(pid) != Some(stored) {
-                writes.push(LogWrite::SetRecoveryRecord(
-                    pid.clone(),
-                    Some(stored.clone()),
-                ));
+        let mut changes = Vec::new();
+        for (pid, own) in self.recovery_records.iter() {
+            let stored = records.remove(&pid);
+            if stored.as_ref() != Some(&own) {
+                changes.push((pid, stored));
             }
         }
-        let gone = self
-            .recovery_records
-            .keys()
-            .filter(|pid| !records.contains_key(*pid));
-        writes.extend(gone.map(|pid| LogWrite::SetRecoveryRecord(pid.clone(), None)));
-        self.recovery_records = records;
+        changes.extend(records.into_iter().map(|(pid, stored)| (pid, Some(stored))));
+        for (pid, stored) in changes {
+            self.recovery_records
+                .set(&pid, stored.as_ref().map(RecordRow::encode));
+            writes.push(LogWrite::SetRecoveryRecord(pid, stored));
+        }
     }
 
     fn truncate(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
-        let above = self.entries.range(end + 1..).map(|(seq, _)| *seq);
+        let above = self.entries.range(end, u64::MAX).map(|(seq, _)| seq);
         for seq in above.collect::<Vec<_>>() {
-            self.remove_entry(seq);
+            self.entries.remove(seq);
             writes.push(LogWrite::RemoveEntry(seq));
         }
-        let watermarks: Vec<_> = self
-            .trim_watermarks
-            .iter()
-            .map(|(room, watermark)| (room.clone(), *watermark))
-            .collect();
-        for (room, watermark) in watermarks {
-            if watermark > end {
-                writes.push(LogWrite::SetTrimWatermark(room.clone(), end));
-                self.trim_watermarks.insert(room, end);
-            }
+        for (room, _) in self.trim_watermarks.filter(|watermark| watermark > end) {
+            self.set_trim_watermark(room, end, writes);
         }
-        self.trim_watermarks.retain(|_, watermark| *watermark > 0);
-        self.watermarks_changed = true;
         writes.push(LogWrite::SetEndSeq(end));
         self.end_seq = end;
     }

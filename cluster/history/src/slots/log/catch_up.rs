@@ -4,9 +4,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::super::chunk::ChunkBudget;
+use super::super::rows::EntryRow;
 use super::super::{Entry, EpochChain, PrivateSessionId, Room, StoredRecoveryRecord};
 use super::SlotLog;
-use super::trim::without_payload;
 
 /// The log state from which an epoch starts, or one chunk of it. Older entries may lack their
 /// payloads.
@@ -53,11 +53,11 @@ pub(crate) enum SnapshotItemKey {
     },
 }
 
-/// A borrowed item of a snapshot.
+/// An item of a snapshot.
 enum SnapshotItem<'a> {
-    LogEntry(&'a Arc<Entry>),
-    RoomTrimWatermark(&'a Room, u64),
-    RecoveryRecord(&'a PrivateSessionId, &'a StoredRecoveryRecord),
+    LogEntry(u64, &'a EntryRow),
+    RoomTrimWatermark(Room, u64),
+    RecoveryRecord(PrivateSessionId, StoredRecoveryRecord),
 }
 
 impl SlotLog {
@@ -97,12 +97,11 @@ impl SlotLog {
         };
         for item in self.snapshot_items_after(&last_transferred_item.clone()) {
             match item {
-                SnapshotItem::LogEntry(entry) => {
-                    let seq = entry.position.seq;
+                SnapshotItem::LogEntry(seq, row) => {
                     let entry = if seq > low {
-                        Arc::clone(entry)
+                        row.to_entry(seq)
                     } else {
-                        Arc::new(without_payload(entry))
+                        row.to_stub(seq)
                     };
                     if !budget.try_add_item(entry.encoded_len()) {
                         return (
@@ -117,7 +116,7 @@ impl SlotLog {
                     snapshot_chunk.entries.push(entry);
                 }
                 SnapshotItem::RoomTrimWatermark(room, watermark) => {
-                    if !budget.try_add_item(watermark_encoded_len(room)) {
+                    if !budget.try_add_item(watermark_encoded_len(&room)) {
                         return (
                             snapshot_chunk,
                             Some(SnapshotCursor {
@@ -129,7 +128,6 @@ impl SlotLog {
                     snapshot_chunk
                         .trim_watermarks
                         .push((room.clone(), watermark));
-                    let room = room.clone();
                     last_transferred_item = SnapshotItemKey::RoomTrimWatermark { room };
                 }
                 SnapshotItem::RecoveryRecord(pid, stored) => {
@@ -142,10 +140,8 @@ impl SlotLog {
                             }),
                         );
                     }
-                    snapshot_chunk
-                        .recovery_records
-                        .push((pid.clone(), stored.clone()));
-                    let private_session_id = pid.clone();
+                    snapshot_chunk.recovery_records.push((pid.clone(), stored));
+                    let private_session_id = pid;
                     last_transferred_item = SnapshotItemKey::RecoveryRecord { private_session_id };
                 }
             }
@@ -161,31 +157,26 @@ impl SlotLog {
         let all = || Some(Bound::Unbounded);
         let (entries, watermarks, records) = match after {
             SnapshotItemKey::LogEntry { seq } => (Some(*seq), all(), Some(Bound::Unbounded)),
-            SnapshotItemKey::RoomTrimWatermark { room } => {
-                (None, Some(Bound::Excluded(room)), Some(Bound::Unbounded))
-            }
+            SnapshotItemKey::RoomTrimWatermark { room } => (
+                None,
+                Some(Bound::Excluded(&room[..])),
+                Some(Bound::Unbounded),
+            ),
             SnapshotItemKey::RecoveryRecord { private_session_id } => {
-                (None, None, Some(Bound::Excluded(private_session_id)))
+                (None, None, Some(Bound::Excluded(&private_session_id[..])))
             }
         };
         let entries = entries.into_iter();
-        let entries = entries.flat_map(|seq| self.entries_in_range(seq, self.end_seq));
-        let watermarks = watermarks.into_iter();
-        let watermarks = watermarks.flat_map(|low| {
-            self.trim_watermarks
-                .range::<Room, _>((low, Bound::Unbounded))
-        });
-        let records = records.into_iter();
-        let records = records.flat_map(|low| {
-            self.recovery_records
-                .range::<PrivateSessionId, _>((low, Bound::Unbounded))
-        });
+        let entries = entries.flat_map(|seq| self.entries.range(seq, self.end_seq));
+        let watermarks = watermarks
+            .into_iter()
+            .flat_map(|low| self.trim_watermarks.iter_from(low));
+        let records = records
+            .into_iter()
+            .flat_map(|low| self.recovery_records.iter_from(low));
         entries
-            .map(SnapshotItem::LogEntry)
-            .chain(
-                watermarks
-                    .map(|(room, watermark)| SnapshotItem::RoomTrimWatermark(room, *watermark)),
-            )
+            .map(|(seq, row)| SnapshotItem::LogEntry(seq, row))
+            .chain(watermarks.map(|(room, seq)| SnapshotItem::RoomTrimWatermark(room, seq)))
             .chain(records.map(|(pid, stored)| SnapshotItem::RecoveryRecord(pid, stored)))
     }
 
@@ -203,7 +194,7 @@ impl SlotLog {
                 low = entry.position.seq;
                 break;
             }
-            entries.push(Arc::clone(entry));
+            entries.push(entry);
         }
         entries.reverse();
         (low, entries)
@@ -211,13 +202,7 @@ impl SlotLog {
 
     /// Returns the trim watermarks above a sequence number, and their encoded size.
     pub(in super::super) fn trim_watermarks_above(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
-        let watermarks_above = self
-            .trim_watermarks
-            .iter()
-            .filter(|(_, watermark)| **watermark > above);
-        let watermarks_above: Vec<_> = watermarks_above
-            .map(|(room, watermark)| (room.clone(), *watermark))
-            .collect();
+        let watermarks_above = self.trim_watermarks.filter(|watermark| watermark > above);
         let size = watermarks_above
             .iter()
             .map(|(room, _)| watermark_encoded_len(room))

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::super::chunk::ChunkBudget;
 use super::super::{Entry, Position, Room};
 use super::SlotLog;
-use super::trim::without_payload;
 
 impl SlotLog {
     /// Returns the copies of multi-room emits at or before each room's position, without their
@@ -24,14 +23,16 @@ impl SlotLog {
         for (room, up_to) in rooms {
             let of_room = (room.clone(), 0)..=(room.clone(), up_to.seq);
             seqs.extend(
-                self.multi_room_event_seqs
+                self.entries
+                    .multi_room_copies
                     .range(of_room)
                     .map(|(_, seq)| *seq),
             );
         }
         seqs.sort_unstable_by(|one, other| other.cmp(one));
-        let copies = seqs.iter().filter_map(|seq| self.entries.get(seq));
-        let stubs = copies.map(|entry| Arc::new(without_payload(entry)));
+        let stubs = seqs
+            .into_iter()
+            .filter_map(|seq| Some(self.entries.get(seq)?.to_stub(seq)));
         stubs
             .take_while(|stub| budget.try_add_item(stub.encoded_len()))
             .collect()

@@ -1,11 +1,19 @@
 //! Per-room indexes of the readable entries, and per-room retention limits.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use super::super::{Entry, EntryBody, Room};
-use super::SlotLog;
+use super::super::Room;
+use super::super::rows::EventView;
+
+/// Memory of a room's index apart from its name and its entries.
+const ROOM_OVERHEAD_BYTES: u64 = 256;
+
+/// Size below which all rooms count as equally small, so that their oldest events are evicted
+/// first.
+const SMALL_ROOM_BYTES: u64 = 4 << 10;
 
 /// Limits on how much of a room's history is retained. The oldest entries are trimmed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +34,11 @@ impl RoomLimits {
         max_bytes: u64::MAX,
         retention_ms: u64::MAX,
     };
+
+    /// Returns whether a room may retain this many entries with this total payload size.
+    pub(super) fn allow(&self, entry_count: usize, payload_bytes: u64) -> bool {
+        entry_count <= self.max_entries && payload_bytes <= self.max_bytes
+    }
 }
 
 /// Maps a room to its retention limits. Must always return the same limits for the same room.
@@ -58,162 +71,154 @@ impl fmt::Debug for RoomLimitsFn {
     }
 }
 
-/// Index of one room's readable entries.
+/// Index of one room's readable events. Never empty.
 #[derive(Clone, Debug)]
-pub(super) struct RoomEntryIndex {
+pub(super) struct RoomEvents {
     /// Sequence numbers in ascending order.
     pub(super) seqs: VecDeque<u64>,
-    payload_bytes: u64,
-    limits: RoomLimits,
+    pub(super) payload_bytes: u64,
+    memory_bytes: u64,
+    pub(super) limits: RoomLimits,
 }
 
-impl RoomEntryIndex {
-    fn is_over_limit(&self) -> bool {
-        self.seqs.len() > self.limits.max_entries || self.payload_bytes > self.limits.max_bytes
-    }
-
-    /// Returns the sequence number up to which the room must be trimmed to meet its limits.
-    pub(super) fn trim_seq_to_meet_limits(&self, log: &SlotLog) -> Option<u64> {
-        let (mut count, mut bytes) = (self.seqs.len(), self.payload_bytes);
-        let mut excess = None;
-        for seq in self.seqs.iter().take(self.seqs.len().saturating_sub(1)) {
-            if count <= self.limits.max_entries && bytes <= self.limits.max_bytes {
-                break;
-            }
-            count -= 1;
-            bytes -= log.entries.get(seq).map_or(0, |entry| payload_len(entry));
-            excess = Some(*seq);
-        }
-        excess
-    }
-}
-
-/// Sequence numbers grouped by retention time, oldest first within each group.
+/// Indexes of a log's readable events by room.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ExpiryIndex(BTreeMap<u64, BTreeSet<u64>>);
+pub(super) struct RoomTable {
+    by_name: BTreeMap<Box<[u8]>, Box<RoomEvents>>,
+    order: RoomOrder,
+    /// Rooms that exceed their entry or byte limit.
+    pub(super) over_limit: BTreeSet<Room>,
+    pub(super) limits_fn: RoomLimitsFn,
+    pub(super) event_count: usize,
+    /// Memory of the events and of these indexes.
+    pub(super) memory_bytes: u64,
+}
 
-impl ExpiryIndex {
-    fn add(&mut self, retention_ms: u64, seq: u64) {
-        self.0.entry(retention_ms).or_default().insert(seq);
-    }
+/// The sequence number of each room's oldest event, in the orders of expiry and of eviction.
+#[derive(Clone, Debug, Default)]
+struct RoomOrder {
+    by_retention_ms: BTreeMap<u64, BTreeSet<u64>>,
+    by_size_class: BTreeSet<(Reverse<u32>, u64)>,
+}
 
-    fn remove(&mut self, retention_ms: u64, seq: u64) {
-        if let Some(seqs) = self.0.get_mut(&retention_ms) {
-            seqs.remove(&seq);
-            if seqs.is_empty() {
-                self.0.remove(&retention_ms);
-            }
-        }
-    }
-
-    /// Returns the retention time and oldest sequence number of each group.
-    pub(super) fn oldest_seq_per_retention_time(&self) -> impl Iterator<Item = (u64, u64)> {
-        let spans = self.0.iter();
-        spans.filter_map(|(retention_ms, seqs)| Some((*retention_ms, *seqs.first()?)))
+impl RoomEvents {
+    /// Returns the room's size class, which rises with each doubling, and its oldest event.
+    fn rank(&self) -> Option<(Reverse<u32>, u64)> {
+        let size_class = u64::BITS - (self.memory_bytes / SMALL_ROOM_BYTES).leading_zeros();
+        Some((Reverse(size_class), *self.seqs.front()?))
     }
 }
 
-fn payload_len(entry: &Entry) -> u64 {
-    match &entry.body {
-        EntryBody::Event {
-            payload: payload_len,
-            ..
-        } => payload_len.as_ref().map_or(0, |it| it.len() as u64),
-        EntryBody::RecoveryRecordChange { .. } => 0,
+impl RoomOrder {
+    /// Applies `change` to a room, and moves the room to its new place.
+    fn update(&mut self, room: &mut RoomEvents, change: impl FnOnce(&mut RoomEvents)) {
+        let before = room.rank();
+        change(room);
+        if room.rank() == before {
+            return;
+        }
+        let by_age = self
+            .by_retention_ms
+            .entry(room.limits.retention_ms)
+            .or_default();
+        if let Some(rank @ (_, seq)) = before {
+            self.by_size_class.remove(&rank);
+            by_age.remove(&seq);
+        }
+        if let Some(rank @ (_, seq)) = room.rank() {
+            self.by_size_class.insert(rank);
+            by_age.insert(seq);
+        }
     }
 }
 
-impl SlotLog {
-    /// Inserts an entry into the log and its indexes. The entry is readable if it has a payload.
-    pub(super) fn insert_entry(&mut self, entry: Arc<Entry>) {
-        let seq = entry.position.seq;
-        let is_last = self
-            .entries
-            .last_key_value()
-            .is_none_or(|(last, _)| *last < seq);
-        if !is_last && self.entries.contains_key(&seq) {
-            self.remove_entry(seq);
-        }
-        let mut retention_ms = self.emit_id_ttl_ms;
-        if let EntryBody::Event {
-            room,
-            emit_id,
-            payload: it,
-        } = &entry.body
-        {
-            let known = self
-                .seq_by_emit_id
-                .entry((room.clone(), emit_id.clone()))
-                .or_insert(seq);
-            *known = seq.max(*known);
-            if entry.as_multi_room_event().is_some() {
-                self.multi_room_event_seqs.insert((room.clone(), seq));
-            }
-            if it.is_some() {
-                let readable = self
-                    .readable_entries_by_room
-                    .entry(room.clone())
-                    .or_insert_with(|| RoomEntryIndex {
-                        seqs: VecDeque::new(),
-                        payload_bytes: 0,
-                        limits: (self.room_limits.0)(room),
-                    });
-                retention_ms = readable.limits.retention_ms;
-                readable.payload_bytes += payload_len(&entry);
-                self.readable_entry_count += 1;
-                self.payload_bytes += payload_len(&entry);
-                if readable.seqs.back().is_none_or(|last| *last < seq) {
-                    readable.seqs.push_back(seq);
-                } else {
-                    let at = readable.seqs.partition_point(|other| *other < seq);
-                    readable.seqs.insert(at, seq);
-                }
-                if readable.is_over_limit() {
-                    self.over_limit_rooms.insert(room.clone());
-                }
-            }
-        }
-        self.expiry_index.add(retention_ms, seq);
-        self.entries.insert(seq, entry);
+impl RoomTable {
+    pub(super) fn get(&self, room: &[u8]) -> Option<&RoomEvents> {
+        self.by_name.get(room).map(|events| &**events)
     }
 
-    /// Removes an entry from the log and all indexes.
-    pub(super) fn remove_entry(&mut self, seq: u64) -> Option<Arc<Entry>> {
-        let entry = self.entries.remove(&seq)?;
-        let mut retention_ms = self.emit_id_ttl_ms;
-        if let EntryBody::Event {
-            room,
-            emit_id,
-            payload: it,
-        } = &entry.body
-        {
-            let key = (room.clone(), emit_id.clone());
-            if self.seq_by_emit_id.get(&key) == Some(&seq) {
-                self.seq_by_emit_id.remove(&key);
-            }
-            if entry.as_multi_room_event().is_some() {
-                self.multi_room_event_seqs.remove(&(room.clone(), seq));
-            }
-            if it.is_some()
-                && let Some(readable) = self.readable_entries_by_room.get_mut(room)
-            {
-                retention_ms = readable.limits.retention_ms;
-                readable.payload_bytes -= payload_len(&entry);
-                self.readable_entry_count -= 1;
-                self.payload_bytes -= payload_len(&entry);
-                let at = readable.seqs.partition_point(|other| *other < seq);
-                readable.seqs.remove(at);
-                if readable.seqs.is_empty() {
-                    self.readable_entries_by_room.remove(room);
-                }
-            }
-        }
-        self.expiry_index.remove(retention_ms, seq);
-        Some(entry)
+    /// Returns the sequence numbers of a room's events in `(after, up_to]`.
+    pub(super) fn seqs(
+        &self,
+        room: &[u8],
+        after: u64,
+        up_to: u64,
+    ) -> impl Iterator<Item = u64> + use<'_> {
+        let later = self.get(room).into_iter().flat_map(move |events| {
+            events
+                .seqs
+                .range(events.seqs.partition_point(|seq| *seq <= after)..)
+        });
+        later.copied().take_while(move |seq| *seq <= up_to)
     }
 
-    /// Returns the number of readable entries and their total payload size.
-    pub(in super::super) fn readable_count_and_bytes(&self) -> (usize, u64) {
-        (self.readable_entry_count, self.payload_bytes)
+    /// Returns each retention time with the oldest event that has it.
+    pub(super) fn oldest_by_retention_ms(&self) -> impl Iterator<Item = (u64, u64)> {
+        let groups = self.order.by_retention_ms.iter();
+        groups.filter_map(|(retention_ms, seqs)| Some((*retention_ms, *seqs.first()?)))
+    }
+
+    /// Returns each room's size class and oldest event: the largest class first, and within a class
+    /// the oldest event.
+    pub(super) fn largest_first(&self) -> impl Iterator<Item = (u32, u64)> {
+        let ranks = self.order.by_size_class.iter();
+        ranks.map(|(Reverse(size_class), seq)| (*size_class, *seq))
+    }
+
+    /// Adds an event that takes `bytes` of memory.
+    pub(super) fn insert(&mut self, seq: u64, event: EventView<'_>, bytes: u64) {
+        let room = match self.by_name.get_mut(event.room) {
+            Some(room) => room,
+            None => {
+                self.memory_bytes += ROOM_OVERHEAD_BYTES + event.room.len() as u64;
+                let room = RoomEvents {
+                    seqs: VecDeque::new(),
+                    payload_bytes: 0,
+                    memory_bytes: 0,
+                    limits: (self.limits_fn.0)(&Room::copy_from_slice(event.room)),
+                };
+                self.by_name
+                    .entry(event.room.into())
+                    .or_insert(Box::new(room))
+            }
+        };
+        self.order.update(room, |room| {
+            match room.seqs.back().is_none_or(|last| *last < seq) {
+                true => room.seqs.push_back(seq),
+                false => room
+                    .seqs
+                    .insert(room.seqs.partition_point(|other| *other < seq), seq),
+            }
+            room.payload_bytes += event.payload_len();
+            room.memory_bytes += bytes;
+        });
+        self.event_count += 1;
+        self.memory_bytes += bytes;
+        if !room.limits.allow(room.seqs.len(), room.payload_bytes)
+            && !self.over_limit.contains(event.room)
+        {
+            self.over_limit.insert(Room::copy_from_slice(event.room));
+        }
+    }
+
+    /// Removes an event that was inserted with the same arguments.
+    pub(super) fn remove(&mut self, seq: u64, event: EventView<'_>, bytes: u64) {
+        let Some(room) = self.by_name.get_mut(event.room) else {
+            return;
+        };
+        self.order.update(room, |room| {
+            room.seqs
+                .remove(room.seqs.partition_point(|other| *other < seq));
+            room.payload_bytes -= event.payload_len();
+            room.memory_bytes -= bytes;
+        });
+        self.event_count -= 1;
+        self.memory_bytes -= bytes;
+        if room.seqs.is_empty() {
+            self.by_name.remove(event.room);
+            self.memory_bytes -= ROOM_OVERHEAD_BYTES + event.room.len() as u64;
+        } else if room.seqs.len() < room.seqs.capacity() / 4 {
+            room.seqs.shrink_to(2 * room.seqs.len());
+        }
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::super::rows::{EntryRow, RecordRow};
 use super::super::{Entry, EpochChain, EpochId, PrivateSessionId, Room, StoredRecoveryRecord};
-use super::{RoomLimitsFn, SlotLog};
+use super::{EntryTable, RoomLimitsFn, SlotLog};
 
 /// A change to a slot's stored log.
 ///
@@ -36,39 +37,37 @@ pub(crate) enum LogWrite {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLog {
     pub epoch_chain: EpochChain,
-    pub entries: BTreeMap<u64, Arc<Entry>>,
+    pub entries: BTreeMap<u64, EntryRow>,
     pub complete_above_seq: u64,
     /// The log's highest sequence number as last written explicitly. Stored entries above it extend
     /// the log.
     pub end_seq: u64,
     pub trim_watermarks: BTreeMap<Room, u64>,
-    pub recovery_records: BTreeMap<PrivateSessionId, StoredRecoveryRecord>,
+    pub recovery_records: BTreeMap<PrivateSessionId, RecordRow>,
     pub may_have_lost_entries: bool,
     pub unconfirmed_event_seqs: BTreeMap<(Room, EpochId), u64>,
 }
 
 impl SlotLog {
     /// Rebuilds a log and its indexes from the stored form.
-    pub(in super::super) fn load(
-        stored: StoredLog,
-        emit_id_ttl_ms: u64,
-        room_limits: RoomLimitsFn,
-    ) -> Self {
+    pub(in super::super) fn load(stored: StoredLog, room_limits: RoomLimitsFn) -> Self {
         let mut log = Self {
-            emit_id_ttl_ms,
-            room_limits,
-            watermarks_changed: true,
+            entries: EntryTable::new(room_limits),
             epoch_chain: stored.epoch_chain,
             complete_above_seq: stored.complete_above_seq,
             end_seq: stored.end_seq.max(stored.complete_above_seq),
-            trim_watermarks: stored.trim_watermarks,
-            recovery_records: stored.recovery_records,
             ..Self::default()
         };
-        for (seq, entry) in stored.entries {
+        for (room, seq) in stored.trim_watermarks {
+            log.trim_watermarks.set(&room, seq);
+        }
+        for (pid, row) in stored.recovery_records {
+            log.recovery_records.set(&pid, Some(row));
+        }
+        for (seq, row) in stored.entries {
             log.end_seq = log.end_seq.max(seq);
-            let entry = log.strip_payload_if_trimmed(entry);
-            log.insert_entry(entry);
+            let row = log.strip_payload_if_trimmed(seq, row);
+            log.entries.insert(seq, row);
         }
         log
     }

@@ -32,6 +32,21 @@ fn limits_keeping_newest(max_entries: usize) -> RoomLimits {
     }
 }
 
+fn all_entries(log: &SlotLog) -> Vec<Arc<Entry>> {
+    log.entries_in_range(0, u64::MAX).collect()
+}
+
+/// Returns the number of entries that can be found by their emit id.
+fn known_id_count(log: &SlotLog) -> usize {
+    let events = log
+        .entries
+        .range(0, u64::MAX)
+        .filter_map(|(_, row)| row.event());
+    events
+        .filter_map(|it| log.entries.find_by_emit_id(it.room, it.emit_id))
+        .count()
+}
+
 /// A log together with all writes that it has produced.
 struct TestLog {
     log: SlotLog,
@@ -42,7 +57,7 @@ struct TestLog {
 impl TestLog {
     fn new(limits: RoomLimits) -> Self {
         Self {
-            log: SlotLog::load(StoredLog::default(), LIMITS.emit_id_ttl_ms, limits.into()),
+            log: SlotLog::load(StoredLog::default(), limits.into()),
             writes: Vec::new(),
             next_id: 0,
         }
@@ -64,7 +79,7 @@ impl TestLog {
             emit_id: bytes_from_str(&format!("{epoch:?} {}", self.next_id)),
             payload: Some(Bytes::from_static(payload.as_bytes())),
         };
-        let entry = self.log.append(epoch, at_ms, body);
+        let entry = Arc::new(self.log.append(epoch, at_ms, body));
         self.writes.push(LogWrite::PutEntry(entry.clone()));
         entry
     }
@@ -90,7 +105,7 @@ impl TestLog {
             .log
             .append(self.log.epoch_chain.last_epoch().unwrap(), 0, body);
         let last_write_seq = entry.position.seq;
-        self.writes.push(LogWrite::PutEntry(entry));
+        self.writes.push(LogWrite::PutEntry(Arc::new(entry)));
         self.writes.push(LogWrite::SetRecoveryRecord(
             pid,
             Some(StoredRecoveryRecord {
@@ -103,16 +118,22 @@ impl TestLog {
     fn trim(&mut self, wall_ms: u64) {
         let end = self.log.end_seq;
         self.log.trim(&LIMITS, wall_ms, end, &mut self.writes);
+        self.log
+            .compact_trim_watermarks(LIMITS.for_watermarks(1), &mut self.writes);
     }
 
     fn readable_seqs(&self, room: &str) -> Vec<u64> {
         let room = bytes_from_str(room);
         let read = self.log.read_room(&room, 0, u64::MAX - 1);
-        read.map(|entry| entry.position.seq).collect()
+        read.map(|(seq, _)| seq).collect()
     }
 
     fn entry_seqs(&self) -> Vec<u64> {
-        self.log.entries.keys().copied().collect()
+        self.log
+            .entries
+            .range(0, u64::MAX)
+            .map(|(seq, _)| seq)
+            .collect()
     }
 
     fn check_readable_from(&self, room: &str, counter: u64, seq: u64) -> Result<(), PositionError> {
@@ -159,15 +180,16 @@ impl TestLog {
         rows.store_changes(&changes);
         let table = EpochPromiseTable::default().encode();
         let stored = rows.load_slots(Some(&table)).unwrap().remove(0).log;
-        let loaded = SlotLog::load(stored, LIMITS.emit_id_ttl_ms, self.log.room_limits.clone());
-        assert_eq!(loaded.entries, self.log.entries);
+        let loaded = SlotLog::load(stored, self.log.entries.rooms.limits_fn.clone());
+        assert_eq!(all_entries(&loaded), all_entries(&self.log));
         assert_eq!(loaded.trim_watermarks, self.log.trim_watermarks);
         assert_eq!(loaded.recovery_records, self.log.recovery_records);
-        assert_eq!(loaded.seq_by_emit_id, self.log.seq_by_emit_id);
+        assert_eq!(known_id_count(&loaded), known_id_count(&self.log));
         assert_eq!(
-            loaded.readable_count_and_bytes(),
-            self.log.readable_count_and_bytes()
+            loaded.readable_event_count(),
+            self.log.readable_event_count()
         );
+        assert_eq!(loaded.memory(), self.log.memory());
         let bounds = |log: &SlotLog| (log.epoch_chain.clone(), log.complete_above_seq, log.end_seq);
         assert_eq!(bounds(&loaded), bounds(&self.log));
     }
@@ -199,7 +221,7 @@ fn room_is_trimmed_by_entry_count() {
     assert_eq!(fixture.entry_seqs(), [1, 2, 3, 4, 5]);
     fixture.trim(1001);
     assert_eq!(fixture.entry_seqs(), [3, 4, 5]);
-    assert_eq!(fixture.log.readable_count_and_bytes(), (3, 3));
+    assert_eq!(fixture.log.readable_event_count(), 3);
     fixture.assert_reload_matches();
 }
 
@@ -236,7 +258,7 @@ fn only_committed_entries_are_trimmed() {
 #[test]
 fn retention_is_per_room() {
     let mut fixture = TestLog::new(RoomLimits::UNLIMITED);
-    fixture.log.room_limits = RoomLimitsFn::new(|room| RoomLimits {
+    fixture.log.entries.rooms.limits_fn = RoomLimitsFn::new(|room| RoomLimits {
         retention_ms: if room == "long" { 5000 } else { 100 },
         ..RoomLimits::UNLIMITED
     });
@@ -330,7 +352,7 @@ fn copying_another_log_drops_divergent_entries() {
     two.copy_from_log_in_chunks(&one, 2);
     assert_eq!(two.log.epoch_chain, one.log.epoch_chain);
     assert_eq!(two.log.recovery_records, one.log.recovery_records);
-    assert_eq!(two.log.entries, one.log.entries);
+    assert_eq!(all_entries(&two.log), all_entries(&one.log));
     assert_eq!(two.log.end_seq, 6);
     let EntryBody::Event { room, emit_id, .. } = &lost.body else {
         panic!();
@@ -353,10 +375,7 @@ fn backfill_restores_older_entries() {
         (two.log.complete_above_seq, two.readable_seqs("a")),
         (4, vec![5, 6])
     );
-    assert_eq!(
-        (two.entry_seqs().len(), two.log.seq_by_emit_id.len()),
-        (6, 6)
-    );
+    assert_eq!((two.entry_seqs().len(), known_id_count(&two.log)), (6, 6));
     assert_eq!(
         two.check_readable_from("a", 1, 3),
         Err(PositionError::NotBackfilled)
@@ -393,7 +412,7 @@ fn backfilled_entries_below_watermark_are_unreadable() {
     one.append_many(6);
     two.copy_from_log_in_chunks(&one, 2);
     two.log.trim_room(&bytes_from_str("a"), 3, &mut two.writes);
-    let all: Vec<_> = one.log.entries_in_range(0, 4).cloned().collect();
+    let all: Vec<_> = one.log.entries_in_range(0, 4).collect();
     assert!(
         two.log
             .apply_backfill(0, 4, all, Vec::new(), &mut two.writes)
@@ -422,8 +441,8 @@ fn history_reset_clears_log() {
     fixture.open_epoch(2);
     assert!(
         fixture.entry_seqs().is_empty()
-            && fixture.log.trim_watermarks.is_empty()
-            && fixture.log.recovery_records.is_empty()
+            && fixture.log.trim_watermarks.len() == 0
+            && fixture.log.recovery_records.client_count() == 0
     );
     assert_eq!(
         fixture.check_readable_from("a", 1, 3),

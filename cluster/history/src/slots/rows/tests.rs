@@ -1,6 +1,8 @@
 //! Tests of the storage format: rows round-trip, corrupt rows are rejected, and decoding never
 //! panics.
 
+use std::sync::Arc;
+
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq, prop_oneof};
 
@@ -8,7 +10,7 @@ use super::memory::InMemoryRowStore;
 use super::*;
 use crate::slots::StoredLog;
 use crate::slots::samples::ArbitraryValue;
-use crate::slots::{AgreedRoster, EpochChain, NodeId, StoredRecoveryRecord};
+use crate::slots::{AgreedRoster, Entry, EpochChain, NodeId, StoredRecoveryRecord};
 
 fn seq_strategy() -> impl Strategy<Value = u64> {
     prop_oneof![1..20_u64, 0..=MAX_SEQ]
@@ -40,7 +42,11 @@ fn log_writes_strategy() -> impl Strategy<Value = Vec<LogWrite>> {
 /// Applies a write to the reference model.
 fn apply_write_to_model(stored: &mut StoredLog, write: &LogWrite) {
     match write.clone() {
-        LogWrite::PutEntry(entry) => drop(stored.entries.insert(entry.position.seq, entry)),
+        LogWrite::PutEntry(entry) => drop(
+            stored
+                .entries
+                .insert(entry.position.seq, EntryRow::encode(&entry)),
+        ),
         LogWrite::RemoveEntry(seq) => drop(stored.entries.remove(&seq)),
         LogWrite::SetEpochChain(chain) => stored.epoch_chain = chain,
         LogWrite::SetCompleteAboveSeq(from) => stored.complete_above_seq = from,
@@ -49,9 +55,11 @@ fn apply_write_to_model(stored: &mut StoredLog, write: &LogWrite) {
         LogWrite::SetTrimWatermark(room, watermark) => {
             let _ = stored.trim_watermarks.insert(room, watermark);
         }
-        LogWrite::SetRecoveryRecord(pid, Some(stored_record)) => {
-            drop(stored.recovery_records.insert(pid, stored_record))
-        }
+        LogWrite::SetRecoveryRecord(pid, Some(stored_record)) => drop(
+            stored
+                .recovery_records
+                .insert(pid, RecordRow::encode(&stored_record)),
+        ),
         LogWrite::SetRecoveryRecord(pid, None) => drop(stored.recovery_records.remove(&pid)),
         LogWrite::SetMayHaveLostEntries(suspect) => stored.may_have_lost_entries = suspect,
         LogWrite::SetUnconfirmedEvent(room, epoch, Some(seq)) => {

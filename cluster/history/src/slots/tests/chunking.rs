@@ -67,9 +67,7 @@ fn new_node_fetches_log_in_chunks() {
         "{} bytes",
         cluster.largest_message_bytes
     );
-    let holds = |node: &&SlotProtocol| {
-        node.readable_seqs(0).len() as u64 == ENTRY_COUNT + RECOVERY_RECORD_COUNT
-    };
+    let holds = |node: &&SlotProtocol| node.readable_seqs(0).len() as u64 == ENTRY_COUNT;
     assert_eq!(
         cluster.nodes.values().filter(holds).count(),
         3 - 1 + usize::from(cluster.slot_owner(0) != Some(at))

@@ -94,8 +94,11 @@ impl WireField for Bytes {
         out.put_length_prefixed::<u32>(self);
     }
 
+    /// Copies the field. A slice would keep the whole message alive for as long as a table holds
+    /// one room name or id from it.
     fn read_from(input: &mut Bytes) -> Option<Self> {
-        input.take_length_prefixed::<u32>()
+        let field = input.take_length_prefixed::<u32>()?;
+        Some(Self::copy_from_slice(&field))
     }
 }
 

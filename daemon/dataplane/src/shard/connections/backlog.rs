@@ -5,10 +5,6 @@ use std::time::{Duration, Instant};
 use super::connection::Connection;
 use crate::{connection_options::ConnectionOptions, transport::websocket::WriteStatus};
 
-/// Bytes queued on a shard above which no client may add to a backlog, unless the limit for one
-/// client is higher.
-const SHARD_BUDGET_BYTES: usize = 256 << 20;
-
 /// Time without progress after which a client with a backlog is a slow reader. Longer than the gap
 /// between a healthy client's polls.
 const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +19,6 @@ pub(crate) struct OutboxLimits {
     pub(super) soft_bytes: usize,
     /// Bytes that may be queued as long as the client keeps reading.
     pub(super) hard_bytes: usize,
-    pub(super) is_shard_full: bool,
 }
 
 /// The reason why output could not be queued.
@@ -31,19 +26,15 @@ pub(crate) struct OutboxLimits {
 pub(crate) enum QueueError {
     /// The transport is broken.
     StreamFailed,
-    /// The client is beyond the soft limit, and its shard has no memory left for backlogs.
-    ShardFull,
     /// The client is beyond the hard limit.
     BacklogExceeded,
 }
 
 impl OutboxLimits {
-    /// Returns the limits that apply while the shard has `shard_bytes` queued in total.
-    pub(crate) fn new(soft_bytes: usize, hard_bytes: usize, shard_bytes: usize) -> Self {
+    pub(crate) fn new(soft_bytes: usize, hard_bytes: usize) -> Self {
         Self {
             soft_bytes,
             hard_bytes,
-            is_shard_full: shard_bytes > SHARD_BUDGET_BYTES.max(hard_bytes),
         }
     }
 
@@ -59,8 +50,6 @@ impl OutboxLimits {
     pub(crate) fn check_held_bytes(self, bytes: usize) -> Result<(), QueueError> {
         if bytes > self.hard_bytes {
             Err(QueueError::BacklogExceeded)
-        } else if self.is_shard_full && bytes > self.soft_bytes {
-            Err(QueueError::ShardFull)
         } else {
             Ok(())
         }
@@ -103,10 +92,9 @@ impl Connection {
         let Some(websocket) = &mut self.websocket else {
             return Ok(());
         };
-        let (queued, unwritten) = (self.outbox.queued_bytes(), self.outbox.unwritten_bytes());
+        let sent = self.outbox.sent_bytes();
         let status = websocket.write_outbox(&mut self.outbox);
-        self.bytes_written_outside_flush += queued.saturating_sub(self.outbox.queued_bytes());
-        if self.outbox.unwritten_bytes() < unwritten {
+        if self.outbox.sent_bytes() > sent {
             self.record_read_progress(soft_limit, 0);
         }
         match status {

@@ -39,6 +39,9 @@ impl ClosingWebSockets {
         close_code: Option<(u16, &str)>,
     ) {
         websocket.wake_reader_task();
+        if websocket.resets_on_close() {
+            return;
+        }
         if let Some((code, text)) = close_code {
             websocket.queue_close_frame(&mut outbox, code, text);
         }

@@ -8,7 +8,8 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    read_pause::ReadPause, server_binding::ServerBinding, state_machine::ConnectionStateMachine,
+    pace::ReadPace, read_pause::ReadPause, server_binding::ServerBinding,
+    state_machine::ConnectionStateMachine,
 };
 use crate::{
     clock::now_ms,
@@ -68,8 +69,7 @@ pub(crate) struct Connection {
     /// Whether the handshake counts against the address's limit.
     pub(crate) handshake_limit_status: HandshakeLimitStatus,
     pub(crate) opened_at: Instant,
-    /// Bytes written outside a flush; the next flush adds them to the metrics.
-    pub(super) bytes_written_outside_flush: usize,
+    pub(crate) pace: ReadPace,
     /// Time by which a client with a backlog must read something; `None` without a backlog.
     pub(super) slow_reader_deadline: Option<Instant>,
     /// Bytes of WebSocket pongs that were queued beyond the soft limit.
@@ -106,7 +106,7 @@ impl Connection {
             options,
             handshake_limit_status,
             opened_at: now,
-            bytes_written_outside_flush: 0,
+            pace: ReadPace::default(),
             slow_reader_deadline: None,
             excess_pong_bytes: 0,
         }
@@ -150,6 +150,16 @@ impl Connection {
         self.websocket = Some(Box::new(websocket));
         self.post_response_written_rx = None;
         true
+    }
+
+    /// Returns the memory of the messages and packets that have partly arrived.
+    pub(crate) fn partial_input_bytes(&self) -> usize {
+        let probe = self.upgrade_probe_websocket.as_ref().map(|probe| &probe.0);
+        let websockets = self.websocket.as_deref().into_iter().chain(probe);
+        websockets
+            .map(WebSocket::partial_message_bytes)
+            .sum::<usize>()
+            + self.state_machine.buffered_bytes()
     }
 
     /// Returns the connection's details for a linked server.

@@ -8,7 +8,13 @@ use super::{
 };
 use crate::{
     compression::{PerMessageDeflate, compress_frame},
-    protocol::{engine, frame::Frame, poll_response::PollResponse},
+    protocol::{
+        engine,
+        frame::{Frame, OutgoingFrame, total_websocket_len},
+        poll_body::PollBody,
+        poll_response::PollResponse,
+    },
+    recovery::replay::Replay,
     shard::metrics::LocalCounters,
     transport::{
         outbox::{DropPolicy, Outbox, PushOutcome},
@@ -75,23 +81,32 @@ impl Connection {
         queued.map(drop)
     }
 
-    /// Queues replayed frames, which are exempt from the outbox limit.
-    pub(crate) fn queue_replayed_frames(
+    /// Queues an event's text frame and its attachments, or none of them if they do not fit.
+    pub(crate) fn queue_event(
         &mut self,
-        frames: Vec<Frame>,
+        (text, attachments): (OutgoingFrame, Vec<Frame>),
         limits: OutboxLimits,
         counters: &mut LocalCounters,
-    ) {
+    ) -> Result<(), QueueError> {
+        counters.packets_out += 1 + attachments.len() as u64;
         let before = self.outbox.queued_bytes();
-        for mut frame in frames {
-            if self.should_compress(&frame) {
-                frame = compress_frame(&frame);
-            }
-            // Cannot fail: the history's limits bound a replay.
-            let _ = self.queue_within_limits(limits, |outbox, _| {
-                outbox.push_replayed_frame(frame.clone())
-            });
+        let len = text.websocket_len() + total_websocket_len(&attachments);
+        let mut frames =
+            std::iter::once(text).chain(attachments.into_iter().map(OutgoingFrame::from));
+        let queued = self.queue_within_limits(limits, |outbox, limit| {
+            outbox.push_group(&mut frames, len, limit)
+        });
+        counters.update_outbox_bytes(before, self.outbox.queued_bytes());
+        queued.map(drop)
+    }
+
+    /// Queues a replay, which is exempt from the outbox limit.
+    pub(crate) fn queue_replay(&mut self, replay: Replay, counters: &mut LocalCounters) {
+        if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
+            return;
         }
+        let before = self.outbox.queued_bytes();
+        self.outbox.push_replay(replay);
         counters.update_outbox_bytes(before, self.outbox.queued_bytes());
     }
 
@@ -107,7 +122,7 @@ impl Connection {
 
     /// Queues the last frames of a socket, regardless of the limits.
     pub(crate) fn queue_final_frames(&mut self, frames: &[Frame], counters: &mut LocalCounters) {
-        let unlimited = OutboxLimits::new(0, 0, 0);
+        let unlimited = OutboxLimits::new(0, 0);
         let _ = self.queue_frames(
             frames,
             compress_frame,
@@ -138,7 +153,6 @@ impl Connection {
     ) -> bool {
         self.needs_flush = false;
         let before = self.outbox.queued_bytes();
-        let unwritten = self.outbox.unwritten_bytes();
         let mut poll_response_bytes = 0;
         let pause = &self.read_pause;
         let is_early = || {
@@ -152,8 +166,11 @@ impl Connection {
                     || websocket.write_outbox(&mut self.outbox) != WriteStatus::StreamFailed
             }
             (None, Some(poll)) if !self.outbox.is_empty() && !is_early() => {
-                let body = self.take_poll_response_body(max_payload_bytes);
-                poll_response_bytes = body.len();
+                let body = PollBody::new(
+                    self.outbox
+                        .take_poll_response_frames(max_payload_bytes, self.max_poll_packets()),
+                );
+                poll_response_bytes = body.remaining_bytes();
                 let post = self.post_response_written_rx.take();
                 poll.send(PollResponse::Packets(body, post)).is_ok()
             }
@@ -162,15 +179,14 @@ impl Connection {
                 true
             }
         };
-        let after = self.outbox.queued_bytes();
+        let (after, sent) = (self.outbox.queued_bytes(), self.outbox.take_sent_bytes());
         // A waiting poll shows that the client has read the previous response.
-        if self.outbox.unwritten_bytes() < unwritten || (after == 0 && self.pending_poll.is_some())
-        {
+        if sent > 0 || (after == 0 && self.pending_poll.is_some()) {
             self.record_read_progress(soft_limit, poll_response_bytes);
         }
-        let written =
-            before.saturating_sub(after) + std::mem::take(&mut self.bytes_written_outside_flush);
-        counters.written_bytes += written as u64;
+        counters.written_bytes += sent as u64;
+        self.pace
+            .on_flush(sent, after, &mut counters.lagging_client_count);
         counters.update_outbox_bytes(before, after);
         alive
     }
@@ -208,9 +224,6 @@ impl Connection {
             pushed = push(&mut self.outbox, limits.soft_bytes);
         }
         if pushed == PushOutcome::Overflow {
-            if limits.is_shard_full {
-                return Err(QueueError::ShardFull);
-            }
             pushed = push(
                 &mut self.outbox,
                 limits.raised_for(&self.options).hard_bytes,
@@ -223,14 +236,12 @@ impl Connection {
         }
     }
 
-    /// Takes the body of a poll response, with at most `payload` bytes unless it is a single
-    /// packet.
-    pub(super) fn take_poll_response_body(&mut self, payload: usize) -> Bytes {
-        let max_packets = match self.handshake.accepts_unlimited_poll_packets {
+    /// Returns the number of packets that the client accepts in one poll response.
+    pub(super) fn max_poll_packets(&self) -> usize {
+        match self.handshake.accepts_unlimited_poll_packets {
             true => usize::MAX,
             false => engine::MAX_PACKETS_PER_POLL_RESPONSE,
-        };
-        engine::encode_polling_payload(&self.outbox.take_poll_response_frames(payload, max_packets))
+        }
     }
 
     /// Returns whether output queued now would be written by the next flush.

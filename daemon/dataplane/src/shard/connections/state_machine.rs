@@ -164,10 +164,6 @@ impl ConnectionStateMachine {
     }
 
     /// Returns the size of the binary packet that is waiting for attachments, or 0.
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "the shard does not call it yet")
-    )]
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.partial_packet
             .as_ref()

@@ -1,11 +1,12 @@
 //! Shuts down the transports of a removed connection, and sends its final packets.
 
-use std::{collections::VecDeque, time::Instant};
+use std::time::Instant;
 
 use super::{ConnectionTable, closing_handshake::ClosingWebSockets, connection::Connection};
 use crate::{
     protocol::{
         engine,
+        poll_body::PollBody,
         poll_response::{PollResponse, Rejection},
         reason::Reason,
     },
@@ -15,14 +16,35 @@ use crate::{
 /// Time for which a closed polling connection's next final response can still be fetched.
 const FINAL_POLL_RESPONSE_TTL: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Most output to keep for a client that joined no namespace. Final responses count against no
-/// memory limit, and anyone can cause errors, which repeat the namespace's name.
+/// Most output to keep for a client that joined no namespace. Anyone can cause errors, which
+/// repeat the namespace's name.
 const MAX_KEPT_CONNECT_ERROR_BYTES: usize = 16 * 1024;
 
 /// The responses that a closed polling connection can still fetch, one per poll.
 pub(super) struct FinalPollResponses {
-    responses: VecDeque<PollResponse>,
+    outbox: Outbox,
+    max_payload_bytes: usize,
+    max_packets: usize,
+    /// The response that ends the connection. It is separate, because clients process a close
+    /// before the packets next to it, and would miss the reason.
+    last: Option<PollResponse>,
     expires_at: Instant,
+}
+
+impl FinalPollResponses {
+    fn take_next(&mut self) -> Option<PollResponse> {
+        if self.outbox.is_empty() {
+            return self.last.take();
+        }
+        let frames = self
+            .outbox
+            .take_poll_response_frames(self.max_payload_bytes, self.max_packets);
+        Some(PollResponse::Packets(PollBody::new(frames), None))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.outbox.is_empty() && self.last.is_none()
+    }
 }
 
 impl ConnectionTable {
@@ -77,12 +99,8 @@ impl ConnectionTable {
         /// The full window of the handshake limit.
         const RATE_LIMIT_WINDOW: std::time::Duration = std::time::Duration::from_secs(60);
         let keeps_responses = should_keep_final_responses(reason, &connection.outbox);
-        let mut responses = VecDeque::new();
-        // Send packets and the close in separate responses. Clients process a close before the
-        // packets next to it, and would miss the reason.
-        while keeps_responses && !connection.outbox.is_empty() {
-            let last = connection.take_poll_response_body(max_payload_bytes);
-            responses.push_back(PollResponse::Packets(last, None));
+        if !keeps_responses {
+            connection.outbox = Outbox::default();
         }
         // A poll may have been in transit when the client sent its close packet.
         let poll_crossed_close =
@@ -94,39 +112,37 @@ impl ConnectionTable {
             Reason::Unavailable | Reason::LoginExpired => Some(Rejection::Unavailable),
             _ => None,
         };
-        let end = |packet| PollResponse::Packets(engine::encode_polling_payload(&[packet]), None);
-        match reason {
-            _ if rejection.is_some() => {}
-            Reason::TransportClose => responses.push_back(end(engine::noop_frame())),
-            Reason::RateLimited => {
-                responses.push_back(PollResponse::Rejected(Rejection::RateLimited(
-                    RATE_LIMIT_WINDOW,
-                )));
-            }
-            _ => responses.push_back(end(engine::close_packet_frame())),
-        }
+        let last = match reason {
+            _ if rejection.is_some() => None,
+            Reason::TransportClose => Some(PollResponse::with_packet(engine::noop_frame())),
+            Reason::RateLimited => Some(PollResponse::Rejected(Rejection::RateLimited(
+                RATE_LIMIT_WINDOW,
+            ))),
+            _ => Some(PollResponse::with_packet(engine::close_packet_frame())),
+        };
+        let mut responses = FinalPollResponses {
+            max_packets: connection.max_poll_packets(),
+            outbox: connection.outbox,
+            max_payload_bytes,
+            last,
+            expires_at: Instant::now() + FINAL_POLL_RESPONSE_TTL,
+        };
         if let Some(poll) = connection.pending_poll.take() {
             let fallback = || PollResponse::Rejected(rejection.unwrap_or(Rejection::UnknownSid));
-            let _ = poll.send(responses.pop_front().unwrap_or_else(fallback));
+            let _ = poll.send(responses.take_next().unwrap_or_else(fallback));
         }
         if (poll_crossed_close || keeps_responses) && !responses.is_empty() {
-            let expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
-            self.final_poll_responses_by_sid.insert(
-                connection.sid,
-                FinalPollResponses {
-                    responses,
-                    expires_at,
-                },
-            );
+            self.final_poll_responses_by_sid
+                .insert(connection.sid, responses);
         }
     }
 
     /// Takes the next final response of a closed polling connection.
     pub(crate) fn take_final_poll_response(&mut self, sid: &str) -> Option<PollResponse> {
         let pending = self.final_poll_responses_by_sid.get_mut(sid)?;
-        let response = pending.responses.pop_front();
+        let response = pending.take_next();
         pending.expires_at = Instant::now() + FINAL_POLL_RESPONSE_TTL;
-        if pending.responses.is_empty() {
+        if pending.is_empty() {
             self.final_poll_responses_by_sid.remove(sid);
         }
         response

@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use tidings_common::memory::MemoryUse;
 
 use crate::{
     compression::PerMessageDeflate,
@@ -122,7 +123,7 @@ fn concat_compressed_frames(
     has_pid: bool,
     deflate: PerMessageDeflate,
 ) -> Bytes {
-    let mut bytes = BytesMut::new();
+    let mut bytes = Vec::new();
     for event in emits.iter().map(|emit| &emit.encoded_event) {
         let frames = match has_pid {
             true => event.frames_for_recovery_clients(),
@@ -135,14 +136,15 @@ fn concat_compressed_frames(
             bytes.extend_from_slice(compressed.as_ref().unwrap_or(frame).websocket_bytes());
         }
     }
-    bytes.freeze()
+    bytes.shrink_to_fit();
+    MemoryUse::ClientQueues.charge_buffer(bytes)
 }
 
 fn concat_frames(emits: &[Arc<EncodedEmit>], frames: impl Fn(&EncodedEvent) -> &[Frame]) -> Bytes {
     let frames = || emits.iter().flat_map(|emit| frames(&emit.encoded_event));
-    let mut bytes = BytesMut::with_capacity(frames().map(Frame::websocket_len).sum());
+    let mut bytes = Vec::with_capacity(frames().map(Frame::websocket_len).sum());
     frames().for_each(|frame| bytes.extend_from_slice(frame.websocket_bytes()));
-    bytes.freeze()
+    MemoryUse::ClientQueues.charge_buffer(bytes)
 }
 
 /// Returns whether an emit is live and goes to all members of exactly one room.

@@ -68,6 +68,7 @@ pub(crate) struct Rooms {
     membership_position_index: HashMap<(SocketIndex, u32), usize>,
     /// Number of joins refused at a socket's room limit.
     rejected_join_count: u64,
+    membership_count: usize,
 }
 
 impl Rooms {
@@ -102,6 +103,7 @@ impl Rooms {
             index_in_members: members.len() as u32,
         });
         members.push(socket);
+        self.membership_count += 1;
         if members.len() == 1 {
             JoinOutcome::AddedAsFirstMember
         } else {
@@ -160,6 +162,11 @@ impl Rooms {
             }
         }
         gone
+    }
+
+    /// Returns the number of pairs of a socket and a room that it is in.
+    pub(crate) fn membership_count(&self) -> usize {
+        self.membership_count
     }
 
     /// Returns the members of a room, in no particular order.
@@ -241,6 +248,7 @@ impl Rooms {
 
     /// Removes a member from its room. Returns `true` if that emptied and removed the room.
     fn remove_member(&mut self, membership: Membership) -> bool {
+        self.membership_count -= 1;
         let room = &mut self.rooms[membership.room_index as usize];
         room.members
             .swap_remove(membership.index_in_members as usize);

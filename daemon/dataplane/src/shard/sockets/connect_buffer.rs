@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::{
     event::EncodedEmit,
     protocol::frame::{Frame, total_websocket_len},
+    transport::queue_charge::QueueCharge,
 };
 
 /// Output buffered for a socket until its CONNECT is answered, in order.
@@ -12,6 +13,7 @@ use crate::{
 pub(crate) struct PreConnectBuffer {
     items: Vec<BufferedItem>,
     total_bytes: usize,
+    charge: QueueCharge,
     /// A DISCONNECT from the linked server, to be sent after `items`.
     deferred_disconnect: Option<Frame>,
 }
@@ -32,6 +34,8 @@ impl PreConnectBuffer {
             BufferedItem::DirectFrames(frames) => frames,
         });
         self.items.push(item);
+        self.charge
+            .set(self.items.capacity() * size_of::<BufferedItem>());
     }
 
     pub(crate) fn total_bytes(&self) -> usize {

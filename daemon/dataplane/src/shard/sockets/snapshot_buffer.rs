@@ -11,6 +11,7 @@ use crate::{
     event::{DeliveryMode, EncodedEmit},
     handler::{BoxFuture, Effect},
     protocol::frame::total_websocket_len,
+    transport::queue_charge::QueueCharge,
 };
 
 /// A socket's pending snapshots and the emits buffered for them.
@@ -20,6 +21,7 @@ pub(crate) struct SnapshotBuffer {
     /// Buffered emits, in order.
     buffered_emits: Vec<Arc<EncodedEmit>>,
     total_bytes: usize,
+    charge: QueueCharge,
 }
 
 struct PendingSnapshot {
@@ -87,6 +89,8 @@ impl SnapshotBuffer {
     pub(crate) fn push(&mut self, emit: Arc<EncodedEmit>) {
         self.total_bytes += total_websocket_len(emit.encoded_event.frames_without_recovery());
         self.buffered_emits.push(emit);
+        self.charge
+            .set(self.buffered_emits.capacity() * size_of::<Arc<EncodedEmit>>());
     }
 
     pub(crate) fn total_bytes(&self) -> usize {
@@ -100,6 +104,7 @@ impl SnapshotBuffer {
             .retain(|work| work.snapshot_id != snapshot_id);
         let held = std::mem::take(&mut self.buffered_emits);
         self.total_bytes = 0;
+        self.charge.set(0);
         let mut released = Vec::new();
         for emit in held {
             let waits = !self.pending_snapshots.is_empty() && self.must_buffer_emit(&emit);

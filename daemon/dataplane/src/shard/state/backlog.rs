@@ -26,17 +26,14 @@ impl ShardState {
     pub(super) fn handle_queue_error(&mut self, key: ConnectionKey, error: QueueError) {
         match error {
             QueueError::StreamFailed => self.close_connection(key, Reason::TransportClose),
-            QueueError::ShardFull => self.close_slow_reader(key),
             QueueError::BacklogExceeded => self.handle_exceeded_backlog(key),
         }
     }
 
-    /// Accounts for output that was just held back for a socket, which held `before` bytes, and
-    /// enforces the limits on it.
-    pub(super) fn check_held_output(&mut self, index: SocketIndex, before: usize) {
+    /// Enforces the limit on the output that is held back for a socket.
+    pub(super) fn check_held_output(&mut self, index: SocketIndex) {
         let socket = &self.sockets[index];
         let (key, held) = (socket.connection_key, socket.held_bytes());
-        self.counters.held_bytes += held - before;
         let limits = self.outbox_limits();
         let connection = self.connections.get(key);
         let limits = connection.map_or(limits, |it| limits.raised_for(&it.options));
@@ -48,7 +45,10 @@ impl ShardState {
     /// Closes the connections that have had a backlog for too long without reading any of it.
     pub(super) fn close_slow_readers(&mut self, now: Instant) {
         let soft_limit = self.data_plane.settings.max_outbox_bytes;
-        for key in self.connections.keys_with_backlog() {
+        for key in self
+            .connections
+            .sweep_queues(&mut self.counters.lagging_client_count)
+        {
             let Some(connection) = self.connections.get_mut(key) else {
                 continue;
             };
@@ -63,7 +63,7 @@ impl ShardState {
         }
     }
 
-    fn close_slow_reader(&mut self, key: ConnectionKey) {
+    pub(super) fn close_slow_reader(&mut self, key: ConnectionKey) {
         self.counters.slow_readers_closed += 1;
         self.close_connection(key, Reason::SlowReader);
     }

@@ -71,6 +71,7 @@ impl ShardState {
             .unbind_from_server(&mut connection, reason);
         self.counters
             .update_outbox_bytes(connection.queued_bytes(), 0);
+        self.counters.lagging_client_count -= usize::from(connection.pace.is_lagging());
         let max_payload_bytes = self.data_plane.settings.max_payload_bytes;
         self.connections
             .shut_down_transports(connection, reason, max_payload_bytes);
@@ -124,7 +125,6 @@ impl ShardState {
             self.on_room_emptied(namespace, &room);
         }
         let socket = self.sockets.remove(index);
-        self.counters.held_bytes -= socket.held_bytes();
         self.metrics.socket_count.fetch_sub(1, Relaxed);
         self.data_plane
             .room_index

@@ -75,6 +75,7 @@ impl ShardState {
             &self.sockets,
             &self.data_plane.room_index,
         );
+        self.note_lagging_recipients(&emits[0], &targets);
         targets
     }
 
@@ -87,16 +88,15 @@ impl ShardState {
             return;
         }
         let connection = socket.connection_key;
-        let held_bytes = socket.held_bytes();
         if let Some(held) = &mut socket.pre_connect_buffer {
             held.push(BufferedItem::Emit(emit.clone()));
-            return self.check_held_output(index, held_bytes);
+            return self.check_held_output(index);
         }
         if let Some(buffer) = &mut socket.snapshot_buffer
             && buffer.must_buffer_emit(emit)
         {
             buffer.push(emit.clone());
-            return self.check_held_output(index, held_bytes);
+            return self.check_held_output(index);
         }
         if let DeliveryMode::Recoverable {
             offset,
@@ -131,7 +131,6 @@ impl ShardState {
         self.counters.delivery_count += 1;
         let event = &emit.encoded_event;
         let recovery = socket.recovery_state.as_mut();
-        let own_frames;
         let frames = match (
             &emit.delivery_mode,
             recovery.filter(|it| it.has_recovery_record()),
@@ -141,13 +140,8 @@ impl ShardState {
                 if !recovery.try_advance_cursor(&emit.rooms[0], *offset) {
                     return;
                 }
-                match event.frames_with_log_offset() {
-                    Some(frames) if recovery.cursor().equals_single_offset(*offset) => frames,
-                    _ => {
-                        own_frames = event.frames_with_cursor(recovery.cursor());
-                        &own_frames
-                    }
-                }
+                let cursor = recovery.cursor().encode();
+                return self.send_event_with_cursor(connection, event, &cursor);
             }
             (_, Some(_)) => event.frames_for_recovery_clients(),
             (_, None) => event.frames_without_recovery(),

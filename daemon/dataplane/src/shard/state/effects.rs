@@ -159,7 +159,7 @@ impl ShardState {
             return;
         };
         let connection = socket.connection_key;
-        let body = EncodedEvent::new(&socket.namespace_name, event, None);
+        let body = EncodedEvent::new(&socket.namespace_name, event);
         self.admin_reporter.report_handler_emit(socket, event);
         let frames = if socket.has_recovery_record() {
             body.frames_for_recovery_clients()

@@ -81,14 +81,20 @@ impl ShardState {
         }
     }
 
-    /// Queues replayed frames, which are exempt from the outbox limit.
-    pub(super) fn send_replayed_frames(&mut self, key: ConnectionKey, frames: Vec<Frame>) {
+    /// Queues a recoverable event that ends in a socket's encoded cursor.
+    pub(super) fn send_event_with_cursor(
+        &mut self,
+        key: ConnectionKey,
+        event: &EncodedEvent,
+        cursor: &str,
+    ) {
         let limits = self.outbox_limits();
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        connection.queue_replayed_frames(frames, limits, &mut self.counters);
-        self.schedule_flush(key);
+        let frames = event.frames_with_cursor(cursor, connection.per_message_deflate());
+        let queued = connection.queue_event(frames, limits, &mut self.counters);
+        self.schedule_flush_or_close(key, queued);
     }
 
     /// Schedules a connection for the next flush.
@@ -135,12 +141,11 @@ impl ShardState {
         }
     }
 
-    /// Returns the current limits for one client's outbox.
+    /// Returns the limits for one client's outbox.
     pub(super) fn outbox_limits(&self) -> OutboxLimits {
         OutboxLimits::new(
             self.data_plane.settings.max_outbox_bytes,
             self.data_plane.settings.max_backlog_bytes,
-            self.counters.outbox_bytes + self.counters.held_bytes,
         )
     }
 }

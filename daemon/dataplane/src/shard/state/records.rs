@@ -275,7 +275,12 @@ impl ShardStateCell {
             let socket = state.sockets.get_mut(key)?;
             (socket.connection_key, socket.recovery_record()?.key())
         };
-        let work = async move { plane.recovery_service.read_missed_events(returning).await };
+        let work = async move {
+            plane
+                .recovery_service
+                .read_missed_events(returning, &plane.memory_budget)
+                .await
+        };
         let read = self.run_on_control_plane(connection, work).await?;
         let mut state = self.borrow_mut();
         let Some(socket) = state.sockets.get_mut(key) else {

@@ -4,6 +4,15 @@ use super::{
     *,
 };
 
+use crate::{cursor::Cursor, recovery::replay::ReplayCache};
+
+/// Returns a replay of the events 1 to `count`.
+fn replay_of(count: u64) -> Replay {
+    let cache = ReplayCache::default();
+    let events = (1..=count).map(|seq| cache.event_for_test(0, seq, 0));
+    Replay::new(events.collect(), Cursor::new(), (0, None), None)
+}
+
 fn text_frame(text: &str) -> Frame {
     Frame::text(text)
 }
@@ -16,7 +25,7 @@ fn drain_payloads(outbox: &mut Outbox) -> Vec<String> {
     let mut all = Vec::new();
     while !outbox.is_empty() {
         for frame in outbox.take_poll_response_frames(0, 16) {
-            all.push(String::from_utf8(frame.payload().to_vec()).unwrap());
+            all.push(String::from_utf8(frame.into_payload().concat()).unwrap());
         }
     }
     all
@@ -106,9 +115,7 @@ fn poll_respects_packet_limit() {
 #[test]
 fn replay_does_not_count_against_the_limit() {
     let mut outbox = Outbox::default();
-    for _ in 0..10 {
-        outbox.push_replayed_frame(text_frame("4replayed"));
-    }
+    outbox.push_replay(replay_of(10));
     assert_eq!(push_text(&mut outbox, "4live", Never, 20), Queued);
     outbox.consume_written_bytes(outbox.queued_bytes());
     push_text(&mut outbox, "4live", Never, 7);
@@ -121,7 +128,7 @@ fn appended_entries_follow_a_partly_written_entry() {
     push_text(&mut outbox, "3probe", Never, 0);
     outbox.consume_written_bytes(3);
     let mut other = Outbox::default();
-    other.push_replayed_frame(text_frame("4replayed"));
+    other.push_replay(replay_of(1));
     other.push(text_frame("4live"), Never, 0);
     let bytes = outbox.queued_bytes() + other.queued_bytes();
     outbox.append_all(other);
@@ -130,8 +137,48 @@ fn appended_entries_follow_a_partly_written_entry() {
     assert_eq!(pushed, Queued, "the replay is on top of the cap");
     assert_eq!(
         drain_payloads(&mut outbox),
-        ["3probe", "4replayed", "4live", "4more"]
+        ["3probe", r#"42["1","1AAB.A.A"]"#, "4live", "4more"]
     );
+}
+
+#[test]
+fn replay_advances_as_it_is_written_in_any_step() {
+    let mut outbox = Outbox::default();
+    push_text(&mut outbox, "40", Never, 0);
+    outbox.push_replay(replay_of(200));
+    for key in 0..6 {
+        push_text(&mut outbox, "4old", ReplaceByKey(key), 0);
+    }
+    let mut expected = drain_payloads(&mut outbox.clone());
+    assert!((1..=200).all(|n| expected[n].starts_with(&format!(r#"42["{n}","#))));
+    expected[203] = "4new".to_owned();
+    let expected: Vec<u8> = expected
+        .iter()
+        .flat_map(|it| text_frame(it).websocket_bytes().to_vec())
+        .collect();
+    for step in [1, 7, 1000] {
+        let (mut outbox, mut written) = (outbox.clone(), Vec::new());
+        while !outbox.is_empty() {
+            assert!(outbox.entries.len() <= REPLAY_STEP_EVENTS + 7);
+            if (1000..3000).contains(&written.len()) {
+                assert_eq!(push_text(&mut outbox, "4new", ReplaceByKey(2), 0), Replaced);
+            }
+            let mut slices = [IoSlice::new(&[]); 20];
+            let (filled, before) = (outbox.fill_io_slices(&mut slices), written.len());
+            written.extend(
+                slices[..filled]
+                    .iter()
+                    .flat_map(|it| it.iter().copied())
+                    .take(step),
+            );
+            outbox.consume_written_bytes(written.len() - before);
+        }
+        assert_eq!(written, expected);
+        assert_eq!(
+            (outbox.queued_bytes, outbox.own_bytes, outbox.sent_bytes),
+            (0, 0, written.len())
+        );
+    }
 }
 
 /// Reference model of an outbox, as a plain list of strings.
@@ -253,5 +300,8 @@ fn frame_at_the_front_follows_a_partly_written_entry() {
     assert_eq!(outbox.fill_io_slices(&mut slices), 3);
     let unwritten: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
     assert_eq!(unwritten, b"a\x81\x012\x81\x024b");
-    assert_eq!(outbox.unwritten_bytes(), unwritten.len());
+    assert_eq!(
+        outbox.queued_bytes() - outbox.front_bytes_written,
+        unwritten.len()
+    );
 }

@@ -54,13 +54,13 @@ export class OverviewView {
       tile.value.textContent = format(history.latest(name));
       tile.line.show(history.series[name], SLOTS);
     }
-    const { node, now, cluster, storage, recovery, mongodb } = overview;
+    const { node, now, cluster, storage, memory, recovery, mongodb } = overview;
     this.#put('nodes', nodes, { node, now, cluster });
     this.#parts.backends.hidden = !overview.backends;
     if (overview.backends) this.#put('backends', backends, overview.backends);
     this.#put('errors', errors, overview.totals);
     this.#put('limits', limits, overview.limits);
-    this.#put('health', health, { node, now, cluster, storage, recovery, mongodb });
+    this.#put('health', health, { node, now, cluster, storage, memory, recovery, mongodb });
     this.#put('closes', closes, overview.closes);
   }
 
@@ -159,14 +159,16 @@ function limits(all) {
   ], all));
 }
 
-function health({ node, now, storage, recovery, mongodb, cluster }) {
+function health({ node, now, storage, memory, recovery, mongodb, cluster }) {
   const told = ({ status, message }) =>
     make('span', { className: 'told' }, pill(status, status === 'ok'), message && make('span', {}, message));
+  const usedMemory = `${bytes(memory.bytes)} of ${bytes(memory.limit)}`;
   const pairs = [
     ['Uptime', duration(node.uptimeSeconds)],
     ['Storage', told(storage)],
     ['Disk free', bytes(storage.freeBytes)],
     ['Storage calls', count(storage.callsUnderWay)],
+    ['Memory', memory.shedding ? told({ status: 'shedding', message: usedMemory }) : usedMemory],
     ['History', `${bytes(recovery.bytes)} of ${bytes(recovery.limit)}`],
     ['MongoDB', mongodb ? told(mongodb) : 'not used'],
     ['Shards', count(node.shards)],

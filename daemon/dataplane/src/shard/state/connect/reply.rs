@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use crate::{
     cursor::slot::Position,
-    event::{DeliveryMode, EncodedEvent},
+    event::DeliveryMode,
     protocol::{reason::Reason, socket},
-    recovery::socket_state::MissedEventsReplay,
+    recovery::{replay::Replay, socket_state::MissedEventsReplay},
     shard::{
         connections::HandshakeLimitStatus,
         keys::{SocketIndex, SocketKey},
@@ -77,21 +77,22 @@ impl ShardState {
         };
         let user = socket.user.clone().unwrap_or_default();
         let connection = socket.connection_key;
-        if let Some(recovery) = &mut socket.recovery_state {
-            recovery.reset_cursor(cursor_before_replay);
-        }
+        let record = socket
+            .recovery_record()
+            .map(|it| (it.slot, it.last_write_position))
+            .unwrap_or_default();
         self.send_connect_reply(key);
-        for missed in missed_events {
-            let Some(socket) = self.sockets.get_mut(key) else {
-                return;
-            };
-            let Some(recovery) = &mut socket.recovery_state else {
-                return;
-            };
-            recovery.set_cursor_position(missed.offset);
-            let body = EncodedEvent::new(&socket.namespace_name, &missed.event, None);
-            let frames = body.frames_with_cursor(recovery.cursor());
-            self.send_replayed_frames(connection, frames);
+        if self.sockets.contains(key)
+            && let Some(client) = self.connections.get_mut(connection)
+        {
+            let replay = Replay::new(
+                missed_events,
+                cursor_before_replay,
+                record,
+                client.per_message_deflate(),
+            );
+            client.queue_replay(replay, &mut self.counters);
+            self.schedule_flush(connection);
         }
         let Some(recovery) = self.sockets.recovery_state_mut(key) else {
             return;
@@ -139,7 +140,6 @@ impl ShardState {
         let connection = socket.connection_key;
         socket.connect_phase = ConnectPhase::Admitted;
         let held = socket.pre_connect_buffer.take().unwrap_or_default();
-        self.counters.held_bytes -= held.total_bytes();
         let (items, disconnect) = held.into_parts();
         self.metrics
             .record_connect_outcome(ConnectOutcome::Accepted);

@@ -181,11 +181,12 @@ impl ShardState {
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
-        if let Some(poll) = connection.pending_poll.take() {
-            let body = engine::encode_polling_payload(&[engine::noop_frame()]);
-            if poll.send(PollResponse::Packets(body, None)).is_err() {
-                self.close_connection(key, Reason::TransportClose);
-            }
+        if let Some(poll) = connection.pending_poll.take()
+            && poll
+                .send(PollResponse::with_packet(engine::noop_frame()))
+                .is_err()
+        {
+            self.close_connection(key, Reason::TransportClose);
         }
     }
 }

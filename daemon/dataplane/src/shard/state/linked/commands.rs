@@ -129,7 +129,6 @@ impl ShardState {
         let frames: Vec<Frame> = [text].into_iter().chain(attachments).collect();
         self.counters.delivery_count += 1;
         let socket = &mut self.sockets[index];
-        let held_bytes = socket.held_bytes();
         // What a server sends before its CONNECT reply precedes that reply, unless the node has
         // missed events to replay first.
         let must_wait = socket.connect_phase.is_admitted() || socket.is_recovered;
@@ -137,7 +136,7 @@ impl ShardState {
             Some(held) if held.has_deferred_disconnect() => {}
             Some(held) => {
                 held.push(BufferedItem::DirectFrames(frames));
-                self.check_held_output(index, held_bytes);
+                self.check_held_output(index);
             }
             None if volatile => {
                 if !self.drops_volatile_event(key) {

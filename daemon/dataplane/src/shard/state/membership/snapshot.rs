@@ -100,9 +100,7 @@ impl ShardState {
         let Some(buffer) = &mut socket.snapshot_buffer else {
             return;
         };
-        let held_bytes = buffer.total_bytes();
         let emits = buffer.complete_snapshot(snapshot_id);
-        self.counters.held_bytes -= held_bytes - buffer.total_bytes();
         if !buffer.has_pending_snapshots() {
             socket.snapshot_buffer = None;
         }

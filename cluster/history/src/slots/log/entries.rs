@@ -1,0 +1,152 @@
+//! A log's entries, with their indexes and their memory use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+
+use hashbrown::HashTable;
+
+use super::super::Room;
+use super::super::rows::{EntryRow, EventView};
+use super::rooms::{RoomLimitsFn, RoomTable};
+
+/// Memory of an entry apart from its row: its places in these tables and in the index of the
+/// store's journal, and the allocator's overhead.
+const ENTRY_OVERHEAD_BYTES: u64 = 144;
+
+/// Memory of a place in `EntryTable::multi_room_copies`, apart from the room's name.
+const MULTI_ROOM_OVERHEAD_BYTES: u64 = 96;
+
+/// The entries of one log. Each is listed in one of `rooms`, `stub_seqs` and `record_change_seqs`.
+#[derive(Clone, Debug, Default)]
+pub(in super::super) struct EntryTable {
+    rows: BTreeMap<u64, EntryRow>,
+    /// Events that still have their payload.
+    pub(super) rooms: RoomTable,
+    /// Trimmed events, which remain to deduplicate their emit ids.
+    stub_seqs: BTreeSet<u64>,
+    pub(super) stub_bytes: u64,
+    record_change_seqs: BTreeSet<u64>,
+    /// Idempotency cache: all events, hashed by room and emit id.
+    seqs_by_emit_id: HashTable<u64>,
+    hasher: RandomState,
+    /// Room and sequence number of each copy of a multi-room emit, including stubs.
+    pub(super) multi_room_copies: BTreeSet<(Room, u64)>,
+}
+
+impl EntryTable {
+    pub(super) fn new(limits_fn: RoomLimitsFn) -> Self {
+        let mut table = Self::default();
+        table.rooms.limits_fn = limits_fn;
+        table
+    }
+
+    pub(in super::super) fn get(&self, seq: u64) -> Option<&EntryRow> {
+        self.rows.get(&seq)
+    }
+
+    /// Returns the entries in `(after, up_to]` with their sequence numbers.
+    pub(in super::super) fn range(
+        &self,
+        after: u64,
+        up_to: u64,
+    ) -> impl DoubleEndedIterator<Item = (u64, &EntryRow)> {
+        use std::ops::Bound::{Excluded, Included};
+        let rows = self
+            .rows
+            .range((Excluded(after), Included(up_to.max(after))));
+        rows.map(|(seq, row)| (*seq, row))
+    }
+
+    /// Returns the latest event with this room and emit id.
+    pub(super) fn find_by_emit_id(&self, room: &[u8], emit_id: &[u8]) -> Option<(u64, &EntryRow)> {
+        let is_same = |event: EventView<'_>| event.room == room && event.emit_id == emit_id;
+        self.seqs_by_emit_id
+            .iter_hash(self.hasher.hash_one((room, emit_id)))
+            .filter_map(|seq| Some((*seq, self.rows.get(seq)?)))
+            .filter(|(_, row)| row.event().is_some_and(is_same))
+            .max_by_key(|(seq, _)| *seq)
+    }
+
+    pub(super) fn oldest_stub_seq(&self) -> Option<u64> {
+        self.stub_seqs.first().copied()
+    }
+
+    pub(super) fn oldest_record_change_seq(&self) -> Option<u64> {
+        self.record_change_seqs.first().copied()
+    }
+
+    /// Inserts an entry, or replaces the one with this sequence number.
+    pub(super) fn insert(&mut self, seq: u64, row: EntryRow) {
+        if self
+            .rows
+            .last_key_value()
+            .is_some_and(|(last, _)| seq <= *last)
+        {
+            self.remove(seq);
+        }
+        if let Some(event) = row.event() {
+            let rehash = |seq: &u64| hash_emit_id(&self.hasher, &self.rows[seq]);
+            self.seqs_by_emit_id
+                .insert_unique(hash_emit_id(&self.hasher, &row), seq, rehash);
+            if event.is_multi_room_copy() {
+                self.multi_room_copies
+                    .insert((Room::copy_from_slice(event.room), seq));
+            }
+            if event.payload.is_some() {
+                self.rooms.insert(seq, event, event_memory_bytes(&row));
+            } else {
+                self.stub_seqs.insert(seq);
+                self.stub_bytes += event_memory_bytes(&row);
+            }
+        } else {
+            self.record_change_seqs.insert(seq);
+        }
+        self.rows.insert(seq, row);
+    }
+
+    pub(super) fn remove(&mut self, seq: u64) {
+        let Some(row) = self.rows.remove(&seq) else {
+            return;
+        };
+        let Some(event) = row.event() else {
+            self.record_change_seqs.remove(&seq);
+            return;
+        };
+        let ids = &mut self.seqs_by_emit_id;
+        if let Ok(id) = ids.find_entry(hash_emit_id(&self.hasher, &row), |other| *other == seq) {
+            id.remove();
+        }
+        if ids.len() < ids.capacity() / 4 {
+            ids.shrink_to(2 * ids.len(), |seq| {
+                hash_emit_id(&self.hasher, &self.rows[seq])
+            });
+        }
+        if event.is_multi_room_copy() {
+            self.multi_room_copies
+                .remove(&(Room::copy_from_slice(event.room), seq));
+        }
+        if event.payload.is_some() {
+            self.rooms.remove(seq, event, event_memory_bytes(&row));
+        } else {
+            self.stub_seqs.remove(&seq);
+            self.stub_bytes -= event_memory_bytes(&row);
+        }
+    }
+}
+
+/// Returns the memory of an event or a stub. A record change counts as nothing, because it is
+/// dropped as soon as it is committed.
+pub(super) fn event_memory_bytes(row: &EntryRow) -> u64 {
+    row.event().map_or(0, |event| {
+        let copy_bytes = match event.is_multi_room_copy() {
+            true => MULTI_ROOM_OVERHEAD_BYTES + event.room.len() as u64,
+            false => 0,
+        };
+        row.len() as u64 + ENTRY_OVERHEAD_BYTES + copy_bytes
+    })
+}
+
+fn hash_emit_id(hasher: &RandomState, row: &EntryRow) -> u64 {
+    row.event()
+        .map_or(0, |event| hasher.hash_one((event.room, event.emit_id)))
+}

@@ -1,0 +1,131 @@
+//! A log's memory use, and what it gives up when the node's history is full.
+
+use std::ops::AddAssign;
+
+use super::super::PrivateSessionId;
+use super::entries::event_memory_bytes;
+use super::{LogWrite, SlotLog};
+
+/// Estimated memory of one or more logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogMemory {
+    /// Everything that counts against [`LogLimits::max_memory_bytes`](super::LogLimits).
+    pub history_bytes: u64,
+    /// The part of `history_bytes` for the ids of trimmed events.
+    pub emit_id_bytes: u64,
+    /// The part of `history_bytes` for the records of disconnected clients.
+    pub disconnected_bytes: u64,
+    /// Records of connected clients, and checkpoints. They cannot be evicted, and do not count
+    /// against the limit, or enough connections would leave no room for any event.
+    pub connected_bytes: u64,
+}
+
+/// A kind of item that can be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum Evictable {
+    /// The oldest id of a trimmed event.
+    EmitId,
+    /// The oldest event of the largest room.
+    Event,
+    /// The record of the client that disconnected first.
+    Record,
+}
+
+impl AddAssign for LogMemory {
+    fn add_assign(&mut self, other: Self) {
+        self.history_bytes += other.history_bytes;
+        self.emit_id_bytes += other.emit_id_bytes;
+        self.disconnected_bytes += other.disconnected_bytes;
+        self.connected_bytes += other.connected_bytes;
+    }
+}
+
+impl LogMemory {
+    /// Updates a sum after one of its logs has changed from `before` to `after`.
+    pub(in super::super) fn replace(&mut self, before: Self, after: Self) {
+        *self += after;
+        self.history_bytes -= before.history_bytes;
+        self.emit_id_bytes -= before.emit_id_bytes;
+        self.disconnected_bytes -= before.disconnected_bytes;
+        self.connected_bytes -= before.connected_bytes;
+    }
+}
+
+impl SlotLog {
+    pub(in super::super) fn memory(&self) -> LogMemory {
+        let (entries, records) = (&self.entries, &self.recovery_records);
+        LogMemory {
+            history_bytes: entries.rooms.memory_bytes
+                + entries.stub_bytes
+                + self.trim_watermarks.memory_bytes
+                + records.disconnected_bytes,
+            emit_id_bytes: entries.stub_bytes,
+            disconnected_bytes: records.disconnected_bytes,
+            connected_bytes: records.connected_bytes,
+        }
+    }
+
+    /// Returns the memory of the events above a sequence number.
+    pub(in super::super) fn event_bytes_above(&self, seq: u64) -> u64 {
+        let rows = self.entries.range(seq, u64::MAX);
+        rows.map(|(_, row)| event_memory_bytes(row)).sum()
+    }
+
+    /// Returns the size class and the time of the item that `evict` would drop.
+    pub(in super::super) fn next_eviction(
+        &self,
+        kind: Evictable,
+        up_to: u64,
+    ) -> Option<(u32, u64)> {
+        let (size_class, seq) = match kind {
+            Evictable::EmitId => (
+                0,
+                self.entries.oldest_stub_seq().filter(|seq| *seq <= up_to)?,
+            ),
+            Evictable::Event => self.largest_room_event(up_to)?,
+            Evictable::Record => {
+                return Some((0, self.recovery_records.earliest_disconnect(up_to)?.0));
+            }
+        };
+        Some((size_class, self.entries.get(seq)?.appended_at_ms()))
+    }
+
+    /// Drops the item that `next_eviction` has found.
+    ///
+    /// A record is dropped without a log entry, so that a follower can do so too. Its client then
+    /// fails to recover here, and a copy on another replica stays correct.
+    pub(in super::super) fn evict(
+        &mut self,
+        kind: Evictable,
+        up_to: u64,
+        writes: &mut Vec<LogWrite>,
+    ) {
+        match kind {
+            Evictable::EmitId => {
+                if let Some(seq) = self.entries.oldest_stub_seq() {
+                    self.drop_entry(seq, writes);
+                }
+            }
+            Evictable::Event => {
+                if let Some((_, seq)) = self.largest_room_event(up_to) {
+                    self.trim_event(seq, writes);
+                }
+            }
+            Evictable::Record => {
+                if let Some((_, pid)) = self.recovery_records.earliest_disconnect(up_to) {
+                    let pid = PrivateSessionId::copy_from_slice(pid);
+                    self.recovery_records.set(&pid, None);
+                    writes.push(LogWrite::SetRecoveryRecord(pid, None));
+                }
+            }
+        }
+    }
+
+    /// Returns the size class and the oldest event of the largest room that has one up to `up_to`.
+    pub(in super::super) fn largest_room_event(&self, up_to: u64) -> Option<(u32, u64)> {
+        self.entries
+            .rooms
+            .largest_first()
+            .find(|(_, seq)| *seq <= up_to)
+    }
+}

@@ -1,0 +1,144 @@
+//! Keeps the node within `limits.memory`: samples what does not count itself, and sheds load.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use tidings_cluster::aligned_timer::{ALIGNED_TICK_INTERVAL, aligned_interval};
+use tidings_common::{
+    expiring_map,
+    memory::{MemoryCharge, MemoryUse},
+};
+
+use super::available_memory::available_memory_bytes;
+use crate::{
+    config::Config,
+    memory_budget::{MemoryBudget, ShedAction},
+    node::Node,
+    protocol::reason::Transport,
+};
+
+/// Typical memory of the things that a connected client needs.
+const CONNECTION_BYTES: usize = 2500;
+const TLS_SESSION_BYTES: usize = 8000;
+const QUIC_CONNECTION_BYTES: usize = 40_000;
+const SOCKET_BYTES: usize = 3500;
+const MEMBERSHIP_BYTES: usize = 150;
+const ROOM_BYTES: usize = 300;
+const ROOM_FEED_BYTES: usize = 600;
+
+/// Minimum time between two rounds of closing clients, each of which visits all connections.
+const SHED_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Minimum time between two clearings of the caches.
+const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Creates the node's budget, and warns of settings that do not fit.
+pub(super) fn create_budget(config: &Config) -> MemoryBudget {
+    let available_bytes = available_memory_bytes();
+    let limit_bytes = config.limits.effective_memory(available_bytes);
+    tracing::info!(limit_bytes, available_bytes, "memory budget");
+    if limit_bytes >= available_bytes {
+        tracing::warn!("limits.memory exceeds the available memory, so it cannot protect the node");
+    }
+    let history_bytes = history_share(limit_bytes, 0);
+    if config.recovery.memory > history_bytes {
+        tracing::warn!(
+            history_bytes,
+            "recovery.memory does not fit in limits.memory; the history gets less"
+        );
+    }
+    MemoryBudget::new(limit_bytes)
+}
+
+/// Enforces the budget forever. `max_history_bytes` is the setting `recovery.memory`.
+pub(super) async fn enforce_budget(node: Arc<Node>, max_history_bytes: usize) {
+    let budget = &node.memory_budget;
+    let mut charges = MemoryUse::ALL.map(|purpose| purpose.charge(0));
+    let mut ticks = aligned_interval(ALIGNED_TICK_INTERVAL);
+    let mut caches_cleared_at: Option<Instant> = None;
+    loop {
+        sample(&node, &mut charges);
+        let history_bytes = history_share(budget.limit_bytes(), long_lived_bytes());
+        let history = node.recovery_service.event_log();
+        history.set_memory_limit_bytes(history_bytes.min(max_history_bytes) as u64);
+        if caches_cleared_at.is_none_or(|at| at.elapsed() >= CACHE_CLEAR_INTERVAL)
+            && budget.shed_if_required(ShedAction::ClearCaches)
+        {
+            caches_cleared_at = Some(Instant::now());
+            node.room_index.evict_unused_last_values();
+            node.recovery_service.store().clear_caches();
+            expiring_map::clear_disposable_maps();
+            continue;
+        }
+        if budget.requires(ShedAction::CloseClient) {
+            node.hub.shed_clients(budget).await;
+            tokio::time::sleep(SHED_INTERVAL).await;
+        }
+        // Both branches are cancel-safe.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = budget.wait_for_pressure() => {}
+        }
+    }
+}
+
+/// Returns how much of the budget the history may take. It leaves a third for queues, so that a full
+/// history causes no shedding, but keeps a minimum.
+fn history_share(limit_bytes: usize, long_lived_bytes: usize) -> usize {
+    (limit_bytes / 3 * 2)
+        .saturating_sub(long_lived_bytes)
+        .max(limit_bytes / 16)
+}
+
+/// Returns the memory outside the history that does not drain like a queue.
+fn long_lived_bytes() -> usize {
+    use MemoryUse::{Caches, Connections, LastValues, Store};
+    [Connections, Store, Caches, LastValues]
+        .map(MemoryUse::bytes)
+        .iter()
+        .sum()
+}
+
+/// Updates the charges, indexed by purpose, for the memory that holds no charge of its own.
+fn sample(node: &Node, charges: &mut [MemoryCharge]) {
+    let mut set = |purpose: MemoryUse, bytes| charges[purpose as usize].set(bytes);
+    let history = node.recovery_service.event_log().stats();
+    let recovery_bytes =
+        history.connected_record_bytes as usize + history.room_feeds as usize * ROOM_FEED_BYTES;
+    set(
+        MemoryUse::Connections,
+        client_state_bytes(node) + recovery_bytes,
+    );
+    set(
+        MemoryUse::History,
+        (history.history_bytes + history.unwritten_bytes + history.undelivered_bytes) as usize,
+    );
+    let store = node.recovery_service.store();
+    set(MemoryUse::Caches, store.cache_bytes());
+    set(
+        MemoryUse::Store,
+        store.table_bytes() + node.limits.memory_bytes(),
+    );
+    set(
+        MemoryUse::PeerQueues,
+        node.relay.cluster().map_or(0, |it| it.queued_bytes()),
+    );
+}
+
+fn client_state_bytes(node: &Node) -> usize {
+    let tls_bytes = node
+        .certificate
+        .server_cert
+        .as_ref()
+        .map_or(0, |_| TLS_SESSION_BYTES);
+    let by_shard = node.shards.iter().map(|shard| {
+        let metrics = &shard.metrics;
+        metrics.connection_count.load(Relaxed) * (CONNECTION_BYTES + tls_bytes)
+            + metrics.connections_on(Transport::WebTransport) * QUIC_CONNECTION_BYTES
+            + metrics.socket_count.load(Relaxed) * SOCKET_BYTES
+            + metrics.membership_count.load(Relaxed) * MEMBERSHIP_BYTES
+    });
+    by_shard.sum::<usize>() + node.room_index.shards_by_room.len() * ROOM_BYTES
+}
