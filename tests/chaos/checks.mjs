@@ -1,0 +1,155 @@
+// What must hold, judged only by what clients, backends and operators can see:
+//
+// 1. A client receives every accepted event, once and in order, or gets `recovered: false`.
+// 2. Service is steady within 30 s whenever a majority of the nodes is well.
+// 3. A node's health is not `ok` while its service is not steady.
+import { eventually, inParallel, log, now, sleep } from "./support.mjs";
+
+const STEADY_TIMEOUT_MS = 30_000;
+/** Time without any disturbance that counts as steady service. */
+const STEADY_WINDOW_MS = 4000;
+/** Time that an event has to arrive in steady service. */
+const DELIVERY_MS = 1000;
+const REPLICATION_TIMEOUT_MS = 60_000;
+const AUDIT_TIMEOUT_MS = 10_000;
+/** Of four periods of poor service, health has two to notice, and must report it in the third. */
+const HEALTH_PERIOD_MS = 2500;
+/** Share of a node's recoverable emits that must fail for its service to count as poor. */
+const POOR_SHARE = 0.2;
+const SLOT_COUNT = 256;
+
+const listProblems = (problems) => problems.filter(Boolean).slice(0, 5).join("; ");
+
+export class Checks {
+  #replicatedAt = 0;
+  /** The events that may be lost silently. */
+  #excused = new Set();
+
+  constructor(fleet, backend) {
+    this.fleet = fleet;
+    this.backend = backend;
+  }
+
+  /**
+   * Notes that a node has lost its power or its data. The documented case of silent loss is an
+   * event with `kept: false` for which that happens before a majority has learned of it.
+   */
+  excuseUnconfirmedEvents() {
+    for (const { event, kept, answeredAt } of this.backend.requests) {
+      if (kept === false && answeredAt > this.#replicatedAt) this.#excused.add(event);
+    }
+  }
+
+  /** Check 1. No client may be away, and all faults must be repaired. */
+  async expectNoSilentLoss() {
+    await eventually("a client cannot return", STEADY_TIMEOUT_MS, () =>
+      listProblems(this.backend.clients.map((client) => !client.isSubscribed && client.name)),
+    );
+    const startedAt = now();
+    const isOwed = (event) => {
+      const last = event.requests.at(-1);
+      const isAccepted = last?.code === 202 && last.answeredAt < startedAt;
+      return isAccepted && event.isRecoverable && !this.#excused.has(event);
+    };
+    await eventually("silent loss", AUDIT_TIMEOUT_MS, () => {
+      const all = this.backend.clients.flatMap((client) => [...client.subscriptions.values()]);
+      return listProblems(all.map((it) => compareEvents(it.emitted.filter(isOwed), it.received)));
+    });
+  }
+
+  /** Check 2. `mayNotKeep` allows `kept: false`, for when an absent node may have the only copy. */
+  async expectSteady({ mayNotKeep = false } = {}) {
+    await sleep(STEADY_WINDOW_MS);
+    const startedAt = now();
+    await eventually("service is not steady", STEADY_TIMEOUT_MS, () =>
+      this.#findDisturbance(now() - STEADY_WINDOW_MS, mayNotKeep),
+    );
+    log(`  steady after ${((now() - startedAt) / 1000).toFixed(1)} s`);
+  }
+
+  #findDisturbance(since, mayNotKeep) {
+    const clients = this.backend.clients.filter((it) => !it.isAway && !it.machine?.isCutOff);
+    const requests = this.backend.requests.filter(
+      ({ machine, sentAt, answeredAt = Infinity }) =>
+        !machine.isCutOff && answeredAt > since && sentAt < now() - DELIVERY_MS,
+    );
+    if (requests.length === 0) return "no node takes emits";
+    const judgeClient = ({ name, machine, isSubscribed, disconnects }) => {
+      if (!isSubscribed) return `${name} is not subscribed at ${machine}`;
+      return disconnects.at(-1)?.at > since && `${name} was disconnected`;
+    };
+    const judgeRequest = ({ event: { client, channel, payload }, machine, sentAt, code, kept }) => {
+      if (code !== 202) return `${machine} answered ${payload} with ${code ?? "nothing"}`;
+      if (kept === false && !mayNotKeep) return `${machine} did not keep ${payload}`;
+      const isDue = clients.includes(client) && client.connectedAt < sentAt;
+      const hasArrived = client.subscriptions.get(channel)?.received.includes(payload);
+      return isDue && !hasArrived && `${payload} did not get from ${machine} to ${client.machine}`;
+    };
+    return listProblems([...clients.map(judgeClient), ...requests.map(judgeRequest)]);
+  }
+
+  /** Check 3, for the last few seconds. Returns the violation, if any. */
+  findFalseHealth() {
+    const periods = [4, 3, 2, 1].map((count) => now() - count * HEALTH_PERIOD_MS);
+    for (const machine of this.fleet.machines) {
+      const probes = machine.probes.filter(({ at }) => at > periods[2] && at < periods[3]);
+      if (probes.length < 3 || probes.some(({ status }) => status !== "ok")) continue;
+      const symptoms = periods.map((start) => this.#findPoorService(machine, start));
+      if (symptoms.every(Boolean)) {
+        return `the health of ${machine} is ok although ${symptoms.join(", then ")}`;
+      }
+    }
+  }
+
+  #findPoorService(machine, start) {
+    const isInPeriod = (at) => at >= start && at < start + HEALTH_PERIOD_MS;
+    // A request without an HTTP status may not have reached the node.
+    const answered = this.backend.requests
+      .filter((it) => it.machine === machine && isInPeriod(it.answeredAt))
+      .filter(({ event, code }) => event.isRecoverable && Number.isInteger(code));
+    const failed = answered.filter(({ kept }) => !kept).length;
+    if (failed > answered.length * POOR_SHARE) {
+      return `${failed} of ${answered.length} emits were refused or not kept`;
+    }
+    const dropped = this.backend.clients
+      .flatMap((client) => client.disconnects)
+      .filter((it) => it.machine === machine && isInPeriod(it.at)).length;
+    return dropped > 0 && `${dropped} clients were disconnected`;
+  }
+
+  /** Waits until the cluster tolerates another failure, as a careful operator does. */
+  async waitUntilReplicated() {
+    const { machines, isClustered } = this.fleet;
+    if (!isClustered) return;
+    await eventually("the history is not replicated", REPLICATION_TIMEOUT_MS, async () => {
+      let ownedSlots = 0;
+      const problems = await inParallel(machines, async (machine) => {
+        const { code, body } = await machine.request("/api/v1/cluster/slots");
+        if (code !== 200) return `${machine} answers ${code}`;
+        const { counted, figures } = body;
+        ownedSlots += figures.ownedSlots;
+        if (counted.length !== machines.length || !counted.every((voter) => voter.ready)) {
+          return `${machine} has the roster ${JSON.stringify(counted)}`;
+        }
+        const isBusy = figures.underCopiedSlots || figures.openingSlots || figures.unconfirmedRooms;
+        return (isBusy || !figures.ownedSlots) && `${machine} has ${JSON.stringify(figures)}`;
+      });
+      return listProblems([...problems, ownedSlots !== SLOT_COUNT && `${ownedSlots} owned slots`]);
+    });
+    this.#replicatedAt = now();
+  }
+}
+
+/** Describes how the payloads that a subscription received differ from the events it is owed. */
+function compareEvents(owed, received) {
+  const missing = owed.filter(({ payload }) => !received.includes(payload));
+  if (missing.length > 0) {
+    const [{ payload, requests }] = missing;
+    return `${missing.length} missing from ${payload} (kept: ${requests.at(-1).kept})`;
+  }
+  // A request that timed out may still take effect later, where its id is unknown.
+  const expected = owed.filter(({ requests }) => requests.length === 1).map((it) => it.payload);
+  const actual = received.filter((payload) => expected.includes(payload));
+  const misplaced = actual.find((payload, index) => payload !== expected[index]);
+  return misplaced && `${misplaced} is repeated or out of order`;
+}

@@ -1,0 +1,113 @@
+// The machines, their settings, the network between them and the load balancer in front of them.
+import { execFileSync } from "node:child_process";
+import { Machine } from "./machine.mjs";
+import { execute, inParallel, sleep } from "./support.mjs";
+
+/** `cluster.size`. */
+export const MIN_CLUSTER_SIZE = 3;
+const PROBE_INTERVAL_MS = 500;
+
+export class Fleet {
+  machines = [];
+  /** Whether nodes get a `[cluster]` section at their next start. */
+  isClustered = false;
+  /** The class that the channel `orders` gets at a node's next start. */
+  ordersClass = "live";
+  #machinesAdded = 0;
+
+  constructor(program, logDir, random) {
+    if (process.pid !== 1) throw new Error("not in namespaces of its own: use tests/chaos/run");
+    execFileSync("ip", ["link", "set", "lo", "up"]);
+    // libfaketime names shared memory after process ids, which are the same in every seed.
+    for (const dir of ["/run", "/dev/shm"]) execFileSync("mount", ["-t", "tmpfs", "tmpfs", dir]);
+    this.program = program;
+    this.logDir = logDir;
+    this.random = random;
+  }
+
+  /** Adds machines with empty disks, without starting their nodes. */
+  add(count) {
+    const create = () => new Machine(++this.#machinesAdded, this.program, this.logDir);
+    const added = Array.from({ length: count }, create);
+    this.machines = [...this.machines, ...added];
+    added.forEach((machine) => this.#probeUntilRemoved(machine));
+    return added;
+  }
+
+  remove(...machines) {
+    this.machines = this.except(...machines);
+  }
+
+  except(...machines) {
+    return this.machines.filter((machine) => !machines.includes(machine));
+  }
+
+  /** Starts nodes with the current settings, without waiting for them. */
+  launch(...machines) {
+    machines.forEach((machine) => machine.start(this.#settings(machine)));
+  }
+
+  /** Starts nodes with the current settings, and waits until they are ready. */
+  start(...machines) {
+    this.launch(...machines);
+    return inParallel(machines, (machine) => machine.waitUntilReady());
+  }
+
+  /** Stops nodes with SIGTERM. Each must complete its handover. */
+  drain(...machines) {
+    return inParallel(machines, async (machine) => {
+      const code = await machine.stop();
+      if (code !== 0) throw new Error(`${machine} ended its drain with ${code}`);
+    });
+  }
+
+  async restart(machine) {
+    await this.drain(machine);
+    await this.start(machine);
+  }
+
+  /** Returns a ready machine, as a load balancer does. Waits if there is none. */
+  async route() {
+    for (; ; await sleep(100)) {
+      const ready = this.machines.filter((machine) => machine.isInBalancer && machine.isReady);
+      if (ready.length > 0) return this.random.pick(ready);
+    }
+  }
+
+  /** Drops the cluster's packets between a machine and `peers`. Returns a function that ends it. */
+  async cutLinks(machine, peers) {
+    const others = `{ ${peers.map((peer) => peer.address)} }`;
+    const rules = `table ip ${machine} {
+      chain input {
+        type filter hook input priority 0
+        ip protocol udp ip saddr ${machine.address} ip daddr ${others} drop
+        ip protocol udp ip saddr ${others} ip daddr ${machine.address} drop
+      }
+    }`;
+    await execute("nft", [rules]);
+    return () => execute("nft", [`delete table ip ${machine}`]);
+  }
+
+  async #probeUntilRemoved(machine) {
+    for (; this.machines.includes(machine); await sleep(PROBE_INTERVAL_MS)) await machine.probe();
+  }
+
+  #settings({ name, address, disk }) {
+    const cluster = `
+      [cluster]
+      key = "chaos0test0cluster0key0123456789abcdefghij"
+      listen = "${address}:7946"
+      seeds = ${JSON.stringify(this.machines.map((machine) => `${machine.address}:7946`))}
+      size = ${MIN_CLUSTER_SIZE}`;
+    return `
+      node = { name = "${name}", data_dir = "${disk.dataDir}", shards = 2 }
+      listen = { public = "${address}:8080", private = "${address}:8081" }
+      engine = { ping_interval = "2s", ping_timeout = "5s" }
+      limits = { connections_per_minute_per_ip = 100000 }
+      drain = { spread = "500ms" }
+      recovery = { window = "10m" }
+      channels.trades = { rooms = ["trades:{user}"], class = "recoverable" }
+      channels.orders = { rooms = ["orders:{user}"], class = "${this.ordersClass}" }
+      ${this.isClustered ? cluster : ""}`;
+  }
+}

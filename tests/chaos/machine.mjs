@@ -1,0 +1,152 @@
+// A machine that runs one node, with its own address, disk, wall clock and boot id.
+import { spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import fs from "node:fs";
+import http from "node:http";
+import { json } from "node:stream/consumers";
+import { Disk } from "./disk.mjs";
+import { eventually, execute, log, now, withTime } from "./support.mjs";
+
+const API_KEY = "chaos0test0api0key0123456789abcdefghij";
+/** Longer than the 3 s for which a node holds an emit to a slot without an owner. */
+const REQUEST_TIMEOUT_MS = 4000;
+const PROBE_TIMEOUT_MS = 1500;
+const READY_TIMEOUT_MS = 30_000;
+/** `RestartSec=` of the systemd unit. */
+const RESTART_DELAY_MS = 2000;
+const WITH_BOOT_ID = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"';
+
+// `fetch` would take more processor time than the nodes do.
+const agent = new http.Agent({ keepAlive: true });
+
+function findLibfaketime() {
+  const found = fs
+    .readdirSync("/usr/lib")
+    .map((architecture) => `/usr/lib/${architecture}/faketime/libfaketimeMT.so.1`)
+    .find((path) => fs.existsSync(path));
+  if (!found) throw new Error("no libfaketime: run `tests/run --setup` first");
+  return found;
+}
+
+export class Machine {
+  /** Whether the load balancer may use the node while it is ready. */
+  isInBalancer = true;
+  /** Whether the node may be ready but unable to reach its peers. */
+  isCutOff = false;
+  /** Whether the node may exit by itself, and is then restarted as by systemd. */
+  mayExit = false;
+  isReady = false;
+  /** The results of all health probes: `{ at, status }`. */
+  probes = [];
+  #process;
+
+  constructor(number, program, logDir) {
+    this.name = `node-${number}`;
+    this.address = `127.0.1.${number}`;
+    this.program = program;
+    this.logFile = fs.openSync(`${logDir}/${this.name}.log`, "a");
+    // A short path, because the data directory holds a Unix socket.
+    this.dir = `/run/${this.name}`;
+    fs.mkdirSync(this.dir);
+    this.disk = new Disk(`${this.dir}/disk`);
+    this.env = { PATH: process.env.PATH, TIDINGS_CONFIG: `${this.dir}/tidings.toml` };
+    this.setClockOffset(0);
+    this.#renewBootId();
+  }
+
+  toString() {
+    return this.name;
+  }
+
+  start(settings) {
+    fs.writeFileSync(this.env.TIDINGS_CONFIG, settings);
+    const serve = ["env", `LD_PRELOAD=${findLibfaketime()}`, this.program, "serve"];
+    const args = ["--mount", "sh", "-c", WITH_BOOT_ID, `${this.dir}/boot_id`, ...serve];
+    this.#process = spawn("unshare", args, {
+      stdio: ["ignore", this.logFile, this.logFile],
+      env: {
+        ...this.env,
+        TIDINGS_API_KEY: API_KEY,
+        FAKETIME_TIMESTAMP_FILE: `${this.dir}/clock`,
+        FAKETIME_CACHE_DURATION: "1",
+        FAKETIME_DONT_FAKE_MONOTONIC: "1",
+        NO_FAKE_STAT: "1",
+      },
+    });
+    this.#process.on("exit", (code, signal) => {
+      const message = `${this} exited by itself with ${signal ?? code}`;
+      if (!this.mayExit) throw new Error(message);
+      log(`  ${message}`);
+      setTimeout(() => this.start(settings), RESTART_DELAY_MS);
+    });
+  }
+
+  waitUntilReady() {
+    return eventually(`${this} is not ready`, READY_TIMEOUT_MS, async () => {
+      await this.probe();
+      return !this.isReady && this.health;
+    });
+  }
+
+  signal(name) {
+    this.#process.kill(name);
+  }
+
+  /** Ends the node and returns its exit code. */
+  async stop(signal = "SIGTERM") {
+    this.#process.removeAllListeners("exit");
+    this.signal(signal);
+    const [code] = await once(this.#process, "exit");
+    return code;
+  }
+
+  async cutPower() {
+    await this.stop("SIGKILL");
+    this.#renewBootId();
+  }
+
+  #renewBootId() {
+    fs.writeFileSync(`${this.dir}/boot_id`, `${randomUUID()}\n`);
+  }
+
+  setClockOffset(seconds) {
+    fs.writeFileSync(`${this.dir}/clock.new`, `${seconds < 0 ? "" : "+"}${seconds}\n`);
+    fs.renameSync(`${this.dir}/clock.new`, `${this.dir}/clock`);
+  }
+
+  backUp() {
+    return execute(this.program, ["backup", `${this.dir}/backup`], { env: this.env });
+  }
+
+  restore() {
+    this.disk.erase();
+    return execute(this.program, ["restore", `${this.dir}/backup`], { env: this.env });
+  }
+
+  async probe() {
+    const { code, body } = await this.request("/health/ready", undefined, PROBE_TIMEOUT_MS);
+    this.isReady = code === 200;
+    this.probes.push({ at: now(), status: body.status });
+    const health = [code, body.status, ...(body.reasons ?? [])].join(" ");
+    if (health !== this.health) fs.writeSync(this.logFile, withTime(`health probe: ${health}\n`));
+    this.health = health;
+  }
+
+  /** Calls the private listener. `code` is the HTTP status, or else the name of a network error. */
+  async request(path, body, timeoutMs = REQUEST_TIMEOUT_MS) {
+    try {
+      const response = await new Promise((resolve, reject) => {
+        const method = body ? "POST" : "GET";
+        const headers = { authorization: `Bearer ${API_KEY}` };
+        const options = { host: this.address, port: 8081, path, method, headers, agent };
+        const request = http.request(options, resolve).on("error", reject);
+        request.setTimeout(timeoutMs, () => request.destroy(new Error("timeout")));
+        request.end(JSON.stringify(body));
+      });
+      return { code: response.statusCode, body: await json(response) };
+    } catch (error) {
+      return { code: error.code ?? error.message, body: {} };
+    }
+  }
+}

@@ -1,0 +1,165 @@
+// What an operator does or suffers. An operation begins and ends with all nodes well. It returns
+// `LOSSLESS` if the documentation promises that all clients recover.
+import * as faults from "./faults.mjs";
+import { MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import { inParallel, log, sample, sleep } from "./support.mjs";
+
+export const LOSSLESS = Symbol("lossless");
+const MAX_CLUSTER_SIZE = 5;
+/** Long enough for the check of health to judge a fault. */
+const LONG_FAULT_MS = 11_000;
+/** Less than the interval at which a node syncs its journal. */
+const UNSYNCED_MS = 200;
+
+/** By name: how likely an operation is for a standalone node and for a cluster. */
+export const OPERATIONS = {
+  grow: { standalone: 8, clustered: 0, run: grow },
+  resize: { standalone: 0, clustered: 3, run: resize },
+  replace: { standalone: 0, clustered: 2, run: replace },
+  channels: { standalone: 1, clustered: 2, run: changeChannels },
+  blackout: { standalone: 1, clustered: 2, run: blackout },
+  shutdown: { standalone: 0, clustered: 2, run: shutDown },
+  kill: { standalone: 1, clustered: 1, run: oneFault(faults.kill, LOSSLESS) },
+  power: { standalone: 0, clustered: 1, run: oneFault(faults.losePower) },
+  damage: { standalone: 1, clustered: 3, run: oneFault(faults.damageDisk) },
+  full: { standalone: 1, clustered: 2, run: oneFault(faults.fillDisk) },
+  pause: { standalone: 0, clustered: 1, run: oneFault(faults.pause) },
+  partition: { standalone: 0, clustered: 2, run: oneFault(faults.partition) },
+  clock: { standalone: 1, clustered: 2, run: oneFault(faults.stepClock) },
+  restore: { standalone: 1, clustered: 1, run: oneFault(faults.loseDiskAndRestore) },
+  overlap: { standalone: 0, clustered: 3, run: twoFaults },
+};
+
+/** Takes a standalone node to a cluster of three. */
+async function grow({ fleet, checks, random }) {
+  const [first] = fleet.machines;
+  // Each start raises the node's epochs above those of a new cluster.
+  for (let count = random.integer(0, 2); count > 0; count -= 1) await fleet.restart(first);
+  const added = fleet.add(MIN_CLUSTER_SIZE - 1);
+  fleet.isClustered = true;
+  if (random.chance(0.5)) {
+    log(`  ${first} restarts with [cluster], and then ${added} start, as documented`);
+    await fleet.drain(first);
+    fleet.launch(first);
+    await sleep(random.integer(1000, 6000));
+    await fleet.start(...added);
+    return LOSSLESS;
+  }
+  const delayMs = random.pick([0, 3000, 12_000]);
+  log(`  ${added} start, and ${first} restarts with [cluster] ${delayMs} ms later`);
+  // They know no session yet.
+  added.forEach((machine) => (machine.isInBalancer = false));
+  fleet.launch(...added);
+  await sleep(delayMs);
+  await fleet.restart(first);
+  await checks.expectSteady();
+  await checks.waitUntilReplicated();
+  added.forEach((machine) => (machine.isInBalancer = true));
+}
+
+/** Adds nodes to a cluster of the minimum size, and removes nodes from a larger one. */
+async function resize({ fleet, random }) {
+  const spare = fleet.machines.length - MIN_CLUSTER_SIZE;
+  if (spare === 0) {
+    const added = fleet.add(random.integer(1, MAX_CLUSTER_SIZE - MIN_CLUSTER_SIZE));
+    log(`  adding ${added}`);
+    await fleet.start(...added);
+  } else {
+    const removed = sample(random, fleet.machines, random.integer(1, spare));
+    log(`  removing ${removed}`);
+    await fleet.drain(...removed);
+    fleet.remove(...removed);
+  }
+  return LOSSLESS;
+}
+
+/** Drains one or two nodes, and only then starts their replacements. */
+async function replace({ fleet, random }) {
+  const removed = sample(random, fleet.machines, random.integer(1, 2));
+  log(`  replacing ${removed}`);
+  for (const machine of removed) await fleet.drain(machine);
+  fleet.remove(...removed);
+  await fleet.start(...fleet.add(removed.length));
+  return removed.length === 1 && LOSSLESS;
+}
+
+/** Changes the class of a channel in a rolling restart, which stalls halfway. */
+async function changeChannels({ fleet, backend, checks, random }) {
+  fleet.ordersClass = fleet.ordersClass === "live" ? "recoverable" : "live";
+  const stallAt = random.pick(fleet.machines.slice(1));
+  log(`  the channel orders becomes ${fleet.ordersClass}`);
+  backend.expectNoRecovery("orders");
+  for (const machine of fleet.machines) {
+    if (machine === stallAt) await checks.expectSteady();
+    log(`  ${machine} restarts`);
+    await fleet.restart(machine);
+  }
+  if (fleet.ordersClass === "recoverable") backend.recoverableChannels.add("orders");
+}
+
+/** Cuts the power of all machines, which lose their last writes. One may return late or never. */
+async function blackout({ fleet, checks, random }) {
+  const late = fleet.isClustered && random.chance(0.75) ? [random.pick(fleet.machines)] : [];
+  const rollbacks = fleet.machines.map((machine) => machine.disk.markJournal());
+  await sleep(UNSYNCED_MS);
+  await inParallel(fleet.machines, (machine) => machine.cutPower());
+  rollbacks.forEach((rollBack) => rollBack());
+  checks.excuseUnconfirmedEvents();
+  log(`  all lose power, and ${fleet.except(...late)} return`);
+  await fleet.start(...fleet.except(...late));
+  if (late.length === 0) return;
+
+  await Promise.all([checks.expectSteady({ mayNotKeep: true }), sleep(LONG_FAULT_MS)]);
+  const isReplaced = random.chance(0.3);
+  log(`  ${late} ${isReplaced ? "is replaced" : "returns"}`);
+  if (isReplaced) fleet.remove(...late);
+  await fleet.start(...(isReplaced ? fleet.add(1) : late));
+}
+
+/** Stops all nodes at once, perhaps with damage to one, and starts them one after the other. */
+async function shutDown(context) {
+  const { fleet, random } = context;
+  const damaged = random.chance(0.7) && random.pick(fleet.machines);
+  const stop = (it) => (it === damaged ? faults.damageDisk(context, it) : it.stop());
+  await inParallel(fleet.machines, stop);
+  for (const machine of sample(random, fleet.machines, fleet.machines.length)) {
+    await sleep(random.pick([0, 0, 6000]));
+    log(`  ${machine} starts`);
+    fleet.launch(machine);
+  }
+}
+
+function oneFault(fault, outcome) {
+  return async (context) => {
+    await endure(context, [fault]);
+    return outcome;
+  };
+}
+
+function twoFaults(context) {
+  const { random } = context;
+  return endure(context, random.list(2, 2, () => random.pick(Object.values(faults))));
+}
+
+/** Injects each fault into another machine, and repairs them after a short or a long time. */
+async function endure(context, chosenFaults) {
+  const { fleet, checks, random } = context;
+  const machines = sample(random, fleet.machines, chosenFaults.length);
+  const repairs = [];
+  for (const [index, machine] of machines.entries()) {
+    repairs.push({ machine, repair: await chosenFaults[index](context, machine) });
+    await sleep(random.pick([0, 500, 2500]));
+  }
+  if (random.chance(0.6)) {
+    const isMajorityWell = 2 * machines.length < fleet.machines.length;
+    const steady = isMajorityWell && checks.expectSteady({ mayNotKeep: machines.length > 1 });
+    await Promise.all([steady, sleep(LONG_FAULT_MS)]);
+  }
+  for (const { machine, repair } of sample(random, repairs, repairs.length)) {
+    log(`  ${machine} is repaired`);
+    await repair();
+    machine.isCutOff = false;
+    await sleep(random.pick([0, 1500]));
+  }
+  await inParallel(machines, (machine) => machine.waitUntilReady());
+}

@@ -1,0 +1,89 @@
+// One run of the chaos test, started by `run`. The seed determines the operations and their
+// parameters, but not the timing of the processes.
+import fs from "node:fs";
+import { Random } from "../clients/differential/random.mjs";
+import { Backend } from "./backend.mjs";
+import { Checks } from "./checks.mjs";
+import { Fleet, MIN_CLUSTER_SIZE } from "./fleet.mjs";
+import { LOSSLESS, OPERATIONS } from "./operations.mjs";
+import { log, now, sample, sleep } from "./support.mjs";
+
+const USER_COUNT = 24;
+
+const { seed, program, seconds, operations, dir } = JSON.parse(process.argv[2]);
+const random = new Random(seed);
+// The load balancer has a source of its own, because its number of draws depends on timing.
+const fleet = new Fleet(program, dir, new Random(-seed));
+const backend = new Backend(fleet);
+const checks = new Checks(fleet, backend);
+
+const sumOfClients = (field) => backend.clients.reduce((sum, client) => sum + client[field], 0);
+const isPossible = (shape) => operations.some((name) => OPERATIONS[name][shape] > 0);
+
+async function setUp() {
+  const shape = random.pick(["standalone", "clustered"].filter(isPossible));
+  fleet.isClustered = shape === "clustered";
+  const machines = fleet.add(fleet.isClustered ? MIN_CLUSTER_SIZE + random.pick([0, 0, 1, 2]) : 1);
+  log(`seed ${seed} begins with ${machines}`);
+  await fleet.start(...machines);
+  await checks.waitUntilReplicated();
+  for (let user = 0; user < USER_COUNT; user += 1) await backend.addUser(`u${seed}-${user}`);
+  await checks.expectSteady();
+}
+
+/** Returns the name of the next operation, if any is possible. */
+function drawOperation() {
+  const shape = fleet.isClustered ? "clustered" : "standalone";
+  const choices = operations.map((name) => [OPERATIONS[name][shape], () => name]);
+  return isPossible(shape) && random.weighted(...choices);
+}
+
+/** Runs an operation while half of the clients are away. Some return in the middle of it. */
+async function runOperation(name) {
+  log(name);
+  const failedBefore = sumOfClients("failedRecoveries");
+  const away = sample(random, backend.clients, USER_COUNT / 2);
+  away.forEach((client) => client.goAway());
+  const returnEarly = (it) => setTimeout(() => it.comeOnline(), random.integer(2000, 12_000));
+  const timers = away.slice(0, away.length / 3).map(returnEarly);
+  await sleep(random.integer(1500, 2000));
+
+  const outcome = await OPERATIONS[name].run({ fleet, backend, checks, random });
+
+  // The others return last, so that they read from the repaired nodes too.
+  await Promise.all([checks.expectSteady(), checks.waitUntilReplicated()]);
+  timers.forEach(clearTimeout);
+  away.forEach((client) => client.comeOnline());
+  await checks.expectNoSilentLoss();
+  await checks.waitUntilReplicated();
+  fleet.machines.forEach((machine) => (machine.mayExit = false));
+
+  const failed = sumOfClients("failedRecoveries") - failedBefore;
+  if (failed > 0) log(`  ${failed} times recovered: false`);
+  if (failed > 0 && outcome === LOSSLESS) throw new Error("all clients should have recovered");
+}
+
+// Exiting ends the nodes too, because this is the first process of its namespace.
+process.on("SIGINT", () => process.exit(130));
+process.on("uncaughtException", (error) => {
+  log(`FAILED: ${error.constructor === Error ? error.message : error.stack}`);
+  for (const machine of fleet.machines) log(`  health of ${machine}: ${machine.health}`);
+  for (const { name, timeline } of backend.clients) {
+    fs.writeFileSync(`${dir}/${name}.log`, `${timeline.join("\n")}\n`);
+  }
+  process.exit(1);
+});
+
+await setUp();
+// The run goes on after a false report of health, so that the other checks can name the cause.
+let falseHealth;
+setInterval(() => {
+  if (!falseHealth && (falseHealth = checks.findFalseHealth())) log(`FAILED: ${falseHealth}`);
+}, 1000);
+const deadline = now() + seconds * 1000;
+for (let name; now() < deadline && (name = drawOperation()); ) await runOperation(name);
+await checks.expectSteady();
+if (falseHealth) throw new Error(falseHealth);
+const accepted = backend.requests.filter(({ code }) => code === 202).length;
+log(`${accepted} events, ${sumOfClients("recoveries")} recoveries`);
+process.exit(0);

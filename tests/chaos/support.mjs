@@ -1,0 +1,34 @@
+// Logging, waiting and running commands.
+import { execFile } from "node:child_process";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+
+export { sleep };
+
+const POLL_INTERVAL_MS = 200;
+
+export const execute = promisify(execFile);
+
+export const now = () => performance.now();
+
+/** Prefixes a line with the time of day, by which it can be found in the nodes' logs. */
+export const withTime = (line) => `${new Date().toISOString().slice(11, 23)} ${line}`;
+
+export const log = (line) => console.log(withTime(line));
+
+/** Calls `action` for all items at once. */
+export const inParallel = (items, action) => Promise.all(items.map((item) => action(item)));
+
+/** Waits until `findProblem` returns nothing. Throws `failure` and the last problem on timeout. */
+export async function eventually(failure, timeoutMs, findProblem) {
+  const deadline = now() + timeoutMs;
+  for (let problem; (problem = await findProblem()); await sleep(POLL_INTERVAL_MS)) {
+    if (now() > deadline) throw new Error(`${failure}: ${problem}`);
+  }
+}
+
+/** Returns `count` different items. */
+export function sample(random, items, count) {
+  const rest = [...items];
+  return Array.from({ length: count }, () => rest.splice(random.integer(0, rest.length - 1), 1)[0]);
+}
