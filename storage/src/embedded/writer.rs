@@ -295,8 +295,8 @@ mod tests {
 
     /// Runs the deadlock test for long, with as many chunks as a million sessions take.
     #[test]
-    #[ignore = "takes an hour"]
+    #[ignore = "up to half an hour; tests/run --long runs it twice"]
     fn sled_does_not_deadlock_under_prolonged_churn() {
-        write_and_remove_chunks(40_000, 1_600, 100);
+        write_and_remove_chunks(40_000, 1_600, 50);
     }
 }

@@ -70,7 +70,7 @@ async fn replacing_fifty_nodes_and_scaling_up_loses_no_events() {
     assert!(result["notKept"].as_u64() > Some(0), "{result}");
 }
 
-/// Starts three nodes of commit d454573, the last with a fixed roster, and puts load on them. Nodes
+/// Starts three nodes of the earlier version in `TIDINGS_PREVIOUS`, and puts load on them. Nodes
 /// started afterwards run the current binary.
 async fn start_previous_version_fleet(capacity: usize) -> ReplicaFleet {
     let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
@@ -104,8 +104,7 @@ async fn in_place_version_upgrade_loses_no_events() {
 #[ignore = "needs the previous version; tests/run --long runs it"]
 async fn version_upgrade_by_replacing_nodes_loses_no_events() {
     let mut fleet = start_previous_version_fleet(5).await;
-    // The previous version cannot list its sessions, so one node is upgraded in place to preserve
-    // them.
+    // Commit d454573 cannot list its sessions, so one node is upgraded in place to preserve them.
     fleet.replicas[2].node.restart().await;
     fleet.wait_until_settled().await;
     for _ in 0..2 {

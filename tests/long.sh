@@ -1,0 +1,115 @@
+# The parts of `tests/run --long`. Sourced by tests/run, which defines the functions that run steps and tests.
+# shellcheck shell=bash disable=SC2034,SC2154
+
+# An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, and ee9443e is 0.1.0.
+all_parts=(
+    short builds simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
+    upgrade-d454573 upgrade-ee9443e chaos latency deploy system
+)
+
+# Tests outside the short set are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
+# `node` and `cluster` run all the others, so a new test needs no entry here.
+sled_filters=(sled_does_not_deadlock)
+trading_filters=(broker_scenarios:: trader_crashes::)
+reconnect_filters=(recovery_soak::{client_disconnects,reconnect_storm,rolling_restart}::)
+failover_filters=(recovery_soak::{node_crashes,frozen_owner,partition}::)
+churn_filters=(discovery:: elastic::replacing_)
+upgrade_filters=(version_upgrade)
+cluster_filters=("${reconnect_filters[@]}" "${failover_filters[@]}" "${churn_filters[@]}" "${upgrade_filters[@]}")
+
+run_part() {
+    case $1 in
+        short) short_tests ;;
+        builds)
+            step 'docs' docs
+            step 'doctests' tests --doc
+            step 'build without MongoDB' without_mongodb
+            ;;
+        simulated-faults) step 'simulation of recovery under faults' simulate sim::invariants_hold_with_ ;;
+        simulations) step 'other simulations' simulate sim:: --skip=sim::invariants_hold_with_ ;;
+        unit) step 'long unit and crate tests' tests --tests -- --ignored "${sled_filters[@]/#/--skip=}" ;;
+        # The deadlock is a rare race. A hundred rounds are too many for one part, so two parts run fifty each.
+        sled-*) step 'sled under churn' tests --tests -- --ignored "${sled_filters[@]}" ;;
+        node) step 'single-node soak tests' soak node "${trading_filters[@]/#/--skip=}" ;;
+        trading) step 'trading soak tests' soak node "${trading_filters[@]}" ;;
+        cluster) step 'cluster soak tests' soak cluster "${cluster_filters[@]/#/--skip=}" ;;
+        reconnects) step 'recovery of reconnecting clients' soak cluster "${reconnect_filters[@]}" ;;
+        failover) step 'recovery from node failures' soak cluster "${failover_filters[@]}" ;;
+        churn) step 'replacement of many nodes' soak cluster "${churn_filters[@]}" ;;
+        upgrade-*)
+            local commit=${1#upgrade-}
+            local program=$root/.tools/tidings-$commit
+            step "build of $commit" earlier_program "$commit" "$program"
+            TIDINGS_PREVIOUS=$program step "upgrade from $commit" soak cluster "${upgrade_filters[@]}"
+            ;;
+        chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
+        latency) step 'latency limits' bench/latency ;;
+        deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$target/ci/tidings" tests/deploy/long ;;
+        system)
+            step 'Debian root file system' debian_root
+            step 'build of the .deb packages' packages
+            step 'system tests' soak system
+            ;;
+        *) echo "the part $1 has no steps" >&2; return 1 ;;
+    esac
+}
+
+# Usage: soak TARGET FILTER... Soak tests need the whole machine, so they run one at a time.
+soak() { nodes "$1" 1 --ignored "${@:2}"; }
+
+simulate() { TIDINGS_SIM_SEEDS=20000 tests --tests -- "$@"; }
+
+docs() {
+    RUSTDOCFLAGS='-D warnings' cargo doc --quiet --locked --workspace --no-deps --lib --bins --examples
+}
+
+# Checks a build without the MongoDB driver. It has its own target directory, because tests run the default binary.
+without_mongodb() {
+    local lean=$target/without-mongodb command code said
+    cargo build --quiet --locked --no-default-features --target-dir "$lean"
+    for command in check serve migrate; do
+        code=0
+        said=$(TIDINGS_MONGODB__URI=mongodb://127.0.0.1/app timeout 60 "$lean/debug/tidings" "$command" 2>&1) || code=$?
+        if [[ $code != 64 || $said != *'built without MongoDB'* ]]; then
+            printf 'tidings %s ended with %d:\n%s\n' "$command" "$code" "$said" >&2
+            return 1
+        fi
+    done
+}
+
+# Creates a minimal Debian root file system, once. Each system test runs on a copy.
+debian_root() {
+    if [[ -x .tools/debian/usr/bin/systemctl ]]; then
+        echo 'as it is in .tools/debian'
+        return
+    fi
+    rm -rf .tools/debian.new
+    mkdir -p .tools
+    as_root debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,adduser \
+        bookworm .tools/debian.new >/dev/null
+    mv .tools/debian.new .tools/debian
+}
+
+# Builds the Debian packages: one to install, one to upgrade to, and the trader.
+packages() {
+    rm -rf "$target/packages"
+    packaging/build-deb --profile dev
+    packaging/build-deb --profile dev --version 99.0.0-1
+    packaging/build-deb --profile dev --trader
+}
+
+# Builds the daemon of an earlier commit, once.
+earlier_program() {
+    local commit=$1 program=$2 sources=$2.build
+    if [[ -x $program ]]; then
+        echo "already built: ${program#"$root"/}"
+        return
+    fi
+    rm -rf "$sources"
+    mkdir -p "$sources"
+    git -c safe.directory="$root" archive "$commit" | tar --extract --directory "$sources"
+    # Without clippy: a newer one may have lints that this code does not pass.
+    (cd "$sources" && env -u RUSTC_WORKSPACE_WRAPPER cargo build --quiet --locked --bin tidings --target-dir target)
+    mv "$sources/target/debug/tidings" "$program"
+    rm -rf "$sources"
+}
