@@ -77,6 +77,8 @@ pub(crate) struct StorageHealth {
     /// Number of calls applied since startup.
     storage_call_count: AtomicU64,
     flush_count: AtomicU64,
+    /// Number of times that stored data was found damaged or missing.
+    damage_count: AtomicU64,
     /// Estimated memory of the in-memory tables.
     table_bytes: AtomicUsize,
     /// Reason for the store's failure. Set at most once.
@@ -92,6 +94,7 @@ impl StorageHealth {
             min_free_bytes,
             storage_call_count: AtomicU64::new(0),
             flush_count: AtomicU64::new(0),
+            damage_count: AtomicU64::new(0),
             table_bytes: AtomicUsize::new(0),
             failure_reason: OnceLock::new(),
         }
@@ -165,6 +168,20 @@ impl StorageHealth {
             self.storage_call_count.load(Relaxed),
             self.flush_count.load(Relaxed),
         )
+    }
+
+    /// Logs and counts damaged or missing data.
+    pub(crate) fn report_damage(&self, detail: &str) {
+        tracing::error!(detail, "the store is damaged");
+        self.increment_damage_count();
+    }
+
+    pub(crate) fn increment_damage_count(&self) {
+        self.damage_count.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn damage_count(&self) -> u64 {
+        self.damage_count.load(Relaxed)
     }
 
     /// Marks the store as failed. Only the first reason is retained.

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `record` | PURE: the record format |
 //! | `scan` | reads one segment |
+//! | `extent` | records where the journal ends, so that missing data is noticed |
+//! | `scrub` | verifies the segments of an open journal |
 //! | `load` | replay and crash recovery on open |
 //! | `compact` | compaction: moves live rows forward, then deletes the oldest segment |
 //! | `syncer` | background fsync |
 //! | `index` | the history tables' index of value positions |
 //!
-//! Changes are appended and nothing is overwritten. A flush therefore costs one system call for all
+//! Changes are appended and nothing is overwritten. A flush therefore costs two system calls for all
 //! pending writes, without locks or other threads, and a dead row costs nothing until its segment is
 //! deleted. When the segments hold more dead than live data, compaction rewrites the live rows of the
 //! oldest one and deletes it. It runs in small steps between group commits, so no call waits for it.
@@ -18,16 +20,18 @@
 //! deleted before its row.
 
 mod compact;
+mod extent;
 pub(crate) mod index;
 mod load;
 mod record;
 mod scan;
+pub(crate) mod scrub;
 pub(crate) mod syncer;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -90,6 +94,8 @@ pub(crate) struct Journal<R> {
     /// The segment being appended to. Its length excludes `write_buffer`.
     active_segment: Segment,
     active_file: Arc<SyncedFile>,
+    /// `None` until [`Journal::start_recording_extent`].
+    extent_file: Option<File>,
     /// Records buffered for the end of the active segment.
     write_buffer: Vec<u8>,
     compaction: Option<Compaction>,
@@ -148,6 +154,7 @@ impl<R: JournalIndex> Journal<R> {
             sealed_segments,
             active_segment,
             active_file,
+            extent_file: None,
             write_buffer: Vec::new(),
             compaction: None,
             bytes_since_compaction_step: 0,
@@ -190,6 +197,7 @@ impl<R: JournalIndex> Journal<R> {
                 create_segment(&self.dir, self.active_segment.number + 1, &self.file_syncer)?;
             self.sealed_segments.push_back(self.active_segment);
             (self.active_segment, self.active_file) = (next, file);
+            self.record_extent()?;
         }
         Ok(record::begin_record(&mut self.write_buffer))
     }
@@ -218,7 +226,7 @@ impl<R: JournalIndex> Journal<R> {
         self.bytes_since_compaction_step += self.write_buffer.len() as u64;
         self.write_buffer.clear();
         self.write_buffer.shrink_to(MAX_BUFFERED_BYTES);
-        Ok(())
+        self.record_extent()
     }
 
     /// Reads a value.
@@ -226,10 +234,8 @@ impl<R: JournalIndex> Journal<R> {
         let mut bytes = vec![0; length];
         let offset = u64::from(position.offset);
         if position.segment_number != self.active_segment.number {
-            SyncedFile::new(std::fs::File::open(
-                self.segment_path(position.segment_number),
-            )?)
-            .read(&mut bytes, offset)?;
+            SyncedFile::new(File::open(self.segment_path(position.segment_number))?)
+                .read(&mut bytes, offset)?;
         } else if offset < self.active_segment.size_bytes {
             self.active_file.read(&mut bytes, offset)?;
         } else {

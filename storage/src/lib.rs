@@ -24,6 +24,7 @@
 //! |---|---|
 //! | `sled/` | all rows except the history: sessions, revocations, counters, users, keys, metadata |
 //! | `history/` | the room history, in numbered segment files |
+//! | `history.extent` | the segments in use and their size |
 //! | `upgrading/`, `upgraded/` | an old store being migrated to the current format |
 //! | `slots` | the slot table, replaced atomically |
 //! | `roster` | the cluster's roster of nodes, replaced atomically |

@@ -129,13 +129,14 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
         lock: &lock,
         expected_state: ExpectedStoreState {
             must_have_rows: last.is_some(),
-            recovery_mode: match clean || same {
-                true => RecoveryMode::ProcessCrash,
-                false => RecoveryMode::PowerLoss,
+            recovery_mode: match (clean, same) {
+                (true, _) => RecoveryMode::CleanClose,
+                (false, true) => RecoveryMode::ProcessCrash,
+                (false, false) => RecoveryMode::PowerLoss,
             },
         },
     };
-    let (loaded, corrupt_copy_path) = match opener.try_open(opener.expected_state) {
+    let (mut loaded, corrupt_copy_path) = match opener.try_open(opener.expected_state) {
         Ok(loaded) => (loaded, existing_copy),
         Err(OpenAttemptError::Corrupt(damage)) => {
             let (loaded, copy_path) = opener.rebuild_corrupt_store(damage, existing_copy)?;
@@ -145,6 +146,12 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
     };
 
     let is_newly_created = loaded.is_newly_created;
+    let health = &loaded.tables.health;
+    if corrupt_copy_path.is_some() {
+        health.increment_damage_count();
+    } else if last.is_none() && !is_newly_created {
+        health.report_damage("the state file is missing or invalid");
+    }
     let may_have_lost_rows = paths.possible_data_loss_marker().exists();
     let report = OpenReport {
         is_newly_created,
@@ -164,6 +171,8 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
         write_atomically(&paths.possible_data_loss_marker(), b"rows may be missing\n")
             .map_err(io_error("mark", &paths.root))?;
     }
+    let recording = loaded.tables.history_journal.start_recording_extent();
+    recording.map_err(io_error("record the journal's extent in", &paths.root))?;
     mark_store_open(&paths).map_err(io_error("mark as open", &paths.root))?;
     Ok((
         OpenedStore {

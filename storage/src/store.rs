@@ -94,6 +94,8 @@ pub struct StoreStats {
     pub storage_call_count: u64,
     /// Number of flushes. Concurrent durable calls share one.
     pub flush_count: u64,
+    /// Times that stored data was found damaged or missing, on opening or since.
+    pub damage_count: u64,
     /// Calls currently in flight.
     pub in_flight_calls: usize,
     /// Free bytes on the store's disk, updated about once a second.
@@ -221,9 +223,15 @@ impl Store {
         StoreStats {
             storage_call_count,
             flush_count,
+            damage_count: self.shared.health.damage_count(),
             in_flight_calls: in_flight.iter().sum(),
             free_disk_bytes: self.shared.health.free_and_required_bytes().0,
         }
+    }
+
+    /// Logs and counts damaged or missing data that a reader has found.
+    pub fn report_damage(&self, detail: &str) {
+        self.shared.health.report_damage(detail);
     }
 
     /// Returns the estimated memory of the session caches, without a call to the storage thread.

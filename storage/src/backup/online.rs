@@ -83,6 +83,9 @@ impl Backup {
                 }
             });
         begun.await?;
+        // Rows are read by position, without their checksums. Damage does not fail the backup,
+        // because a restore leaves out the history.
+        self.store.scrub_history().await?;
         let (mut encoder, mut bytes) = Encoder::begin_backup(&self.backup_info);
         for (name, content) in std::mem::take(&mut self.extra_files) {
             bytes.extend(encoder.encode_file_block(&name, &content));

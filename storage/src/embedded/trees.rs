@@ -28,7 +28,7 @@ use crate::{
 pub(crate) struct StoreTables {
     /// All rows except the history.
     pub(crate) persisted_tables: PersistedTables,
-    history_journal: Journal<HistoryIndex>,
+    pub(crate) history_journal: Journal<HistoryIndex>,
     /// Rows written since a backup began.
     pub(crate) changed_row_tracker: ChangedRowTracker,
     /// Shared health state. Long reads record heartbeats in it, so that they are not mistaken for a
@@ -110,6 +110,7 @@ impl StoreTables {
     pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
         self.flush_history()?;
         self.persisted_tables.close(has_disk_space)?;
+        self.history_journal.sync_extent()?;
         drop((self.history_journal, self.file_syncer));
         Ok(self.sync_thread.join()?)
     }

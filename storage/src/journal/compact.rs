@@ -74,10 +74,10 @@ impl<R: JournalIndex> Journal<R> {
         mut compaction: Compaction,
         max_bytes: u64,
     ) -> io::Result<Option<Compaction>> {
-        let file = self
+        let (file, size_bytes) = self
             .sealed_segments
             .front()
-            .map_or(0, |oldest| oldest.number);
+            .map_or((0, 0), |oldest| (oldest.number, oldest.size_bytes));
         let scan = &mut compaction.scanner;
         let until = scan.record_start() + max_bytes;
         let start = self.begin_record()?;
@@ -92,9 +92,9 @@ impl<R: JournalIndex> Journal<R> {
                         }
                     }
                 }
-                ScanResult::EndOfFile => is_done = true,
+                ScanResult::EndOfFile if scan.record_start() == size_bytes => is_done = true,
                 _ if !compaction.skips_corrupt_records => return Err(self.corruption_error()),
-                ScanResult::Truncated => is_done = true,
+                ScanResult::EndOfFile | ScanResult::Truncated => is_done = true,
                 ScanResult::Corrupt => scan.skip_corrupt_record(),
             }
         }
@@ -110,6 +110,7 @@ impl<R: JournalIndex> Journal<R> {
     fn delete_oldest_segment(&mut self) -> io::Result<()> {
         self.flush()?;
         if let Some(oldest) = self.sealed_segments.pop_front() {
+            self.record_extent()?;
             self.file_syncer
                 .queue_file_removal(self.segment_path(oldest.number));
         }

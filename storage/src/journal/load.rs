@@ -3,7 +3,8 @@
 //! A process crash leaves at most one torn record at the very end. It was never acknowledged, and
 //! is truncated. A power loss drops unsynced data, which is in the last two segments unless the
 //! disk was very slow. Everything from the first bad record on is then truncated, so that the
-//! remainder is a consistent earlier state. Anything else is corruption.
+//! remainder is a consistent earlier state. Anything else is corruption, as is a journal that
+//! falls short of its recorded [extent](super::extent).
 
 use std::collections::VecDeque;
 use std::fs::{self, OpenOptions};
@@ -11,6 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::extent::Extent;
 use super::record::MAGIC;
 use super::scan::{ScanResult, SegmentScanner};
 use super::syncer::{FileSyncer, SyncedFile};
@@ -24,7 +26,9 @@ const MAX_UNSYNCED_SEGMENTS: usize = 2;
 /// The kind of damage that replay tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryMode {
-    /// Tolerates a torn record at the end of the last segment, as a process crash may leave.
+    /// Tolerates nothing.
+    CleanClose,
+    /// Tolerates a torn, unacknowledged record at the very end, as a process crash may leave.
     ProcessCrash,
     /// Tolerates a missing or invalid tail in the last two segments, as a power loss may leave.
     PowerLoss,
@@ -61,6 +65,8 @@ struct JournalReplayer<'a, R> {
     index: SizeTrackingIndex<R>,
     segments: VecDeque<Segment>,
     recovery_mode: RecoveryMode,
+    /// Tells a torn write from a damaged length field, which look alike.
+    extent: Option<Extent>,
     /// Called periodically as replay advances.
     on_progress: &'a dyn Fn(),
 }
@@ -85,16 +91,17 @@ impl<R: JournalIndex> Journal<R> {
             index: SizeTrackingIndex::new(rows),
             segments: VecDeque::new(),
             recovery_mode,
+            extent: Extent::verify(dir, &numbers, recovery_mode)?,
             on_progress,
         };
-        let has_corruption = replay.replay_segments(&numbers)?;
+        let has_corruption = replay.replay_segments(&numbers)? || !are_all_there;
         let JournalReplayer {
             index,
             mut segments,
             ..
         } = replay;
         let next = numbers.last().map_or(1, |last| last + 1);
-        // Skipped corruption stays in its segment, so all live rows are rewritten into a new one.
+        // Skipped records and gaps would stay, so all live rows are rewritten into a new segment.
         let last = match has_corruption {
             true => None,
             false => segments.pop_back(),
@@ -130,7 +137,7 @@ impl<R: JournalIndex> Journal<R> {
             loop {
                 match scan.next_record()? {
                     ScanResult::Record => {}
-                    ScanResult::EndOfFile => break,
+                    ScanResult::EndOfFile if scan.record_start() == segment.size_bytes => break,
                     _ => return Err(corrupt().into()),
                 }
                 for (write, position) in scan.writes_in_current_record(segment.number) {
@@ -164,8 +171,11 @@ impl<R: JournalIndex> JournalReplayer<'_, R> {
                 }
                 RecoveryMode::PowerLoss => remaining <= MAX_UNSYNCED_SEGMENTS,
                 RecoveryMode::ProcessCrash => {
-                    remaining == 1 && matches!(problem, ScanResult::Truncated)
+                    remaining == 1
+                        && matches!(problem, ScanResult::Truncated)
+                        && self.extent.is_none_or(|it| (*number, at) >= it.end())
                 }
+                RecoveryMode::CleanClose => false,
             };
             if !is_tolerated {
                 let path = segment_path(self.dir, *number);

@@ -316,6 +316,26 @@ impl Store {
         self.run_read_call(|ctx| log::load_history_log(ctx.tables))
     }
 
+    /// Reads the history's files off the storage thread, and reports those that are damaged. The
+    /// next start repairs them; until then the history's owner serves its copy in memory.
+    pub(crate) async fn scrub_history(&self) -> Result<(), StoreError> {
+        let segments = self.run_read_call(|ctx| Ok(ctx.tables.history_journal.written_segments()));
+        for segment in segments.await? {
+            let scrub = move || segment.is_damaged().then_some(segment.path);
+            let damaged = tokio::select! {
+                damaged = tokio::task::spawn_blocking(scrub) => damaged,
+                () = self.shared.watchdog.wait_until_unresponsive() => {
+                    return Err(self.unavailable_error());
+                }
+            };
+            if let Some(path) = damaged.map_err(StoreError::failed)? {
+                let path = path.display();
+                self.report_damage(&format!("{path} is invalid; restart the node to repair it"));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the stored slot table. A checksum mismatch is an error, not `None`.
     pub fn get_slot_table(&self) -> StoreFuture<'_, Option<Vec<u8>>> {
         self.run_read_call(|ctx| SLOT_TABLE_FILE.read(ctx.paths))

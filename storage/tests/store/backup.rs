@@ -20,7 +20,11 @@ const RESTORE_OPTIONS: RestoreOptions<'_> = RestoreOptions {
 async fn create_store_and_backup() -> (TempStoreDir, Store, PathBuf) {
     let (dir, store) = TempStoreDir::with_open_store();
     populate_all_tables(&store).await;
+    let path = write_backup(&dir, &store).await;
+    (dir, store, path)
+}
 
+async fn write_backup(dir: &TempStoreDir, store: &Store) -> PathBuf {
     let about = BackupInfo {
         node_name: "a".to_owned(),
         program_version: "0".to_owned(),
@@ -35,7 +39,7 @@ async fn create_store_and_backup() -> (TempStoreDir, Store, PathBuf) {
     }
     let path = dir.path().with_file_name("backup");
     fs::write(&path, bytes).unwrap();
-    (dir, store, path)
+    path
 }
 
 async fn populate_all_tables(store: &Store) {
@@ -244,4 +248,17 @@ async fn restore_rejects_damaged_backup_and_existing_target() {
     assert!(matches!(error, RestoreError::TargetExists(_)), "{error}");
     other.open_store().close().await.unwrap();
     store.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn backup_reports_a_damaged_history_and_completes() {
+    let (dir, store, _) = create_store_and_backup().await;
+    assert_eq!(store.stats().damage_count, 0);
+    let segment = dir.path().join("history/0000000001");
+    let mut bytes = fs::read(&segment).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(segment, bytes).unwrap();
+    let backup = write_backup(&dir, &store).await;
+    assert_eq!(store.stats().damage_count, 1);
+    restore(&backup, &TempStoreDir::new().path(), RESTORE_OPTIONS).unwrap();
 }

@@ -278,6 +278,8 @@ fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
     page.add_metric("storage_calls_total", help, stats.storage_call_count as f64);
     let help = "Disk flushes. Concurrent durable calls share one flush.";
     page.add_metric("storage_flushes_total", help, stats.flush_count as f64);
+    let help = "Times that stored data was found damaged or missing, at startup or since.";
+    page.add_metric("storage_damage_total", help, stats.damage_count as f64);
     let help = "Free bytes on the disk of the data directory.";
     page.add_metric("storage_free_bytes", help, stats.free_disk_bytes as f64);
 }

@@ -169,7 +169,10 @@ fn assert_store_contains(root: &Path, all: &AllRows) {
         .map(|part| part.unwrap().file_name().into_string().unwrap())
         .collect();
     parts.sort();
-    assert_eq!(parts, ["history", "lock", "sled", "state"]);
+    assert_eq!(
+        parts,
+        ["history", "history.extent", "lock", "sled", "state"]
+    );
 }
 
 fn copy_dir(from: &Path, to: &Path) {
