@@ -23,15 +23,18 @@ pub struct StoredHistory {
     pub slots: Vec<StoredSlot>,
     /// The stored cluster membership.
     pub cluster_membership: Membership,
-    /// Whether the newest entries may be missing, after a power cut or a rebuilt store.
+    /// Whether any rows of the logs may be missing, after a power cut or damage to the store.
     pub had_unclean_shutdown: bool,
 }
 
-/// Loads the recovery state. If it is unreadable, clears it and starts with a new node id, because
-/// a node cannot honour promises that it has lost.
+/// Loads the recovery state. If the id, the promises or the roster are missing, or anything is
+/// unreadable, clears it and starts with a new node id, because a node cannot honour promises that
+/// it has lost.
 pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHistory, StoreError> {
-    let unclean = report.corrupt_copy_path.is_some()
+    let had_unclean_shutdown = report.corrupt_copy_path.is_some()
         || !(report.was_closed_cleanly || report.is_same_os_boot);
+    let id = store.get_metadata(NODE_ID_KEY).await?;
+    let id = id.and_then(|bytes| Some(NodeId(u64::from_be_bytes(bytes.try_into().ok()?))));
     let table = use_fallback_if_corrupt(store.get_slot_table().await, vec![0])?;
     let roster = use_fallback_if_corrupt(store.get_node_roster().await, vec![0])?;
     let dump = store.load_history().await?;
@@ -41,25 +44,36 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
         .map(|(slot, seq, _)| (*slot, *seq))
         .collect();
     let states: Vec<_> = dump.state_rows.iter().map(|(key, _)| key.clone()).collect();
-    let slots = rows::load_slots(dump.entries, dump.state_rows, table.as_deref());
-    let roster = roster.map_or(Ok(Default::default()), |bytes| {
-        rows::decode_membership(&bytes)
-    });
-    let (node_id, read) = match slots.and_then(|slots| Ok((slots, roster?))) {
-        Ok(read) => (load_or_create_node_id(store).await?, Some(read)),
-        Err(error) => {
-            tracing::warn!(%error, "failed to load the history; starting with an empty one and a new node id");
-            clear_history(store, keys, states).await?;
-            (create_node_id(store).await?, None)
-        }
+    // Earlier releases stored the id at once, but the files only when the node joined its cluster.
+    let was_used = !(keys.is_empty() && states.is_empty())
+        || (id.is_some() && (table.is_some() || roster.is_some()));
+    let decode = || -> Result<_, Box<dyn std::error::Error + Send + Sync>> {
+        let table = table.ok_or("the promise table is missing")?;
+        Ok(StoredHistory {
+            node_id: id.ok_or("the node id is missing")?,
+            cluster_membership: rows::decode_membership(&roster.ok_or("the roster is missing")?)?,
+            slots: rows::load_slots(dump.entries, dump.state_rows, Some(&table))?,
+            had_unclean_shutdown,
+        })
     };
-    let had_unclean_shutdown = unclean && read.is_some();
-    let (slots, cluster_membership) = read.unwrap_or_default();
+    match decode() {
+        Ok(history) => return Ok(history),
+        Err(error) if was_used => {
+            store.report_damage(&error.to_string());
+            tracing::warn!(%error, "failed to load the history; starting with an empty one and a new node id");
+        }
+        Err(_) => {}
+    }
+    if id.is_some() {
+        // A crash must not leave the old id with the cleared promises.
+        store.put_metadata(NODE_ID_KEY, Vec::new()).await?;
+    }
+    clear_history(store, keys, states).await?;
     Ok(StoredHistory {
-        node_id,
-        slots,
-        cluster_membership,
-        had_unclean_shutdown,
+        node_id: create_node_id(store).await?,
+        slots: Vec::new(),
+        cluster_membership: Membership::default(),
+        had_unclean_shutdown: false,
     })
 }
 
@@ -91,14 +105,6 @@ async fn clear_history(
         .await?;
     let membership = rows::encode_membership(&Membership::default());
     store.put_node_roster(membership).await
-}
-
-async fn load_or_create_node_id(store: &Store) -> Result<NodeId, StoreError> {
-    let known = store.get_metadata(NODE_ID_KEY).await?;
-    match known.and_then(|bytes| bytes.try_into().ok()) {
-        Some(bytes) => Ok(NodeId(u64::from_be_bytes(bytes))),
-        None => create_node_id(store).await,
-    }
 }
 
 async fn create_node_id(store: &Store) -> Result<NodeId, StoreError> {
@@ -182,4 +188,66 @@ impl HistoryStore for HistoryStoreAdapter {
 
 fn to_history_result(done: Result<(), StoreError>) -> Result<(), HistoryStoreError> {
     done.map_err(|error| HistoryStoreError(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use tidings_storage::StoreConfig;
+
+    use super::*;
+
+    /// Starts and stops a node. Returns its id, whether its logs are suspect, and the damage count.
+    /// If `settles`, the node runs long enough to append to its journal and to store its promises.
+    async fn run_node(dir: &Path, settles: bool) -> (NodeId, bool, u64) {
+        let (store, report) = Store::open(StoreConfig::new(dir)).unwrap();
+        let history = load_history(&store, &report).await.unwrap();
+        if settles {
+            clear_history(&store, vec![(0, 1)], Vec::new())
+                .await
+                .unwrap();
+        }
+        let damage_count = store.stats().damage_count;
+        store.close().await.unwrap();
+        (history.node_id, history.had_unclean_shutdown, damage_count)
+    }
+
+    #[tokio::test]
+    async fn lost_roster_or_promises_cause_a_new_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut id, _, damage_count) = run_node(dir.path(), false).await;
+        assert_eq!(damage_count, 0);
+        for file in ["roster", "slots"].map(|name| dir.path().join(name)) {
+            for is_removed in [true, false] {
+                assert_eq!(run_node(dir.path(), false).await, (id, false, 0));
+                match is_removed {
+                    true => fs::remove_file(&file).unwrap(),
+                    false => fs::write(&file, "").unwrap(),
+                }
+                let (new_id, _, damage_count) = run_node(dir.path(), false).await;
+                assert!(new_id != id && damage_count == 1, "{file:?} {is_removed}");
+                id = new_id;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn damage_makes_logs_suspect_until_that_is_recorded() {
+        let damages: [fn(&Path) -> std::io::Result<()>; 4] = [
+            |dir| fs::write(dir.join("history/0000000001"), "tdjrnl1\n"),
+            |dir| fs::remove_dir_all(dir.join("history")),
+            |dir| fs::write(dir.join("history.extent"), [1; 40]),
+            |dir| fs::remove_file(dir.join("state")),
+        ];
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("store");
+        let (id, ..) = run_node(&dir, true).await;
+        for damage in damages {
+            damage(&dir).unwrap();
+            assert_eq!(run_node(&dir, false).await, (id, true, 1));
+            assert_eq!(run_node(&dir, true).await, (id, true, 0));
+            assert_eq!(run_node(&dir, true).await, (id, false, 0));
+        }
+    }
 }
