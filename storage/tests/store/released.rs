@@ -9,12 +9,12 @@ use tidings_storage::{ApiKey, RestoreOptions, Store, restore};
 
 use crate::harness::TempStoreDir;
 
-/// Returns one fixture directory for each earlier format.
+/// Returns one fixture directory for each earlier release.
 fn release_fixture_dirs() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let found = std::fs::read_dir(dir).unwrap();
     let found: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
-    assert_eq!(found.len(), 4);
+    assert_eq!(found.len(), 5);
     found
 }
 
@@ -65,6 +65,7 @@ async fn old_data_dirs_open_and_upgrade_without_loss() {
                 !report.is_newly_created && report.corrupt_copy_path.is_none(),
                 "{report:?}"
             );
+            assert_eq!(store.stats().damage_count, 0);
             assert_fixture_contents(&store, &fixture).await;
             let log = store.load_history().await.unwrap();
             assert!(!log.entries.is_empty());

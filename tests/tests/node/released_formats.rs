@@ -15,7 +15,16 @@ use tidings_tests::{NodeBuilder, RawHttpClient, RunningNode, port};
 const RECOVERY_WINDOW: &str = "87600h";
 
 /// Fixture directories, one per store format.
-const STORE_FORMAT_DIRS: [&str; 4] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573", "0.1.0-format4"];
+const STORE_FORMAT_DIRS: [&str; 5] = [
+    "0.1.0",
+    "0.1.0-format2",
+    "0.1.0-d454573",
+    "0.1.0-format4",
+    "0.1.0-ee9443e",
+];
+
+/// The fixture directories that also have a data directory of the trader.
+const TRADER_DIRS: [&str; 3] = ["0.1.0-format2", "0.1.0-d454573", "0.1.0-ee9443e"];
 
 fn fixture_path(format: &str, file: &str) -> PathBuf {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
@@ -146,7 +155,7 @@ async fn backups_from_past_releases_can_be_restored() {
 #[tokio::test]
 async fn trader_data_dirs_from_past_releases_open_intact() {
     let node = NodeBuilder::new().start().await;
-    for format in &STORE_FORMAT_DIRS[1..3] {
+    for format in TRADER_DIRS {
         let url = format!("http://{}", port::free_loopback_address());
         let account = format!("broker = 'alpaca'\nurl = '{url}'\nkey = 'k'\nsecret = 's'");
         let mut trader = RunningTrader::start_with_account_settings(
