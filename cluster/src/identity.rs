@@ -1,10 +1,11 @@
 //! A node's TLS identity: a short-lived certificate for its name, and the mutual TLS configuration.
 //!
-//! The certificate is issued from the cluster key at startup and renewed while the node runs.
+//! The certificate is issued from the cluster key when a handshake needs it. It therefore follows
+//! any correction of the clock, and shows the node's time to `tidings doctor`.
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -25,8 +26,11 @@ use crate::key::{ClusterKey, KeyError};
 
 /// Validity period of a node certificate.
 pub(crate) const CERT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Interval between certificate renewals. Established links are not affected.
-pub(crate) const CERT_RENEW_INTERVAL: Duration = Duration::from_secs(8 * 3600);
+/// Time for which a certificate is reused, which bounds the work that handshakes can cause.
+const CERT_REUSE_PERIOD: Duration = Duration::from_secs(1);
+/// Organizational unit of a certificate that was issued at most a second before its handshake.
+/// Earlier releases, which reuse a certificate for eight hours, do not set it.
+pub const FRESH_CERTIFICATE_UNIT: &str = "issued on demand";
 /// Maximum time by which a peer's clock may be behind ours.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 /// DNS name in every node certificate, used as the server name when dialing an unknown node.
@@ -34,43 +38,49 @@ pub(crate) const CLUSTER_SERVER_NAME: &str = "cluster.tidings.internal";
 /// ALPN identifier, so that no other protocol is mistaken for a cluster link.
 const ALPN_PROTOCOL: &[u8] = b"tidings-cluster/1";
 
-/// A node's TLS identity: its certificate, which is issued from the cluster key and renewed
-/// periodically.
+/// A node's TLS identity: its certificate, which is issued from the cluster key.
 pub(crate) struct TlsIdentity {
     cluster_key: ClusterKey,
     node_name: String,
     crypto_provider: Arc<CryptoProvider>,
-    current_certificate: RwLock<Arc<CertifiedKey>>,
+    /// The latest certificate, and its issue time.
+    latest_certificate: Mutex<(Arc<CertifiedKey>, SystemTime)>,
 }
 
 impl TlsIdentity {
     /// Creates the identity of `node`, and issues its first certificate.
     pub(crate) fn new(cluster_key: ClusterKey, node: &str) -> Result<Arc<Self>, KeyError> {
         let crypto_provider = Arc::new(rustls::crypto::ring::default_provider());
-        let issued = issue_certificate(&cluster_key, node, &crypto_provider)?;
+        let now = SystemTime::now();
+        let issued = issue_certificate(&cluster_key, node, &crypto_provider, now)?;
         Ok(Arc::new(Self {
             cluster_key,
             node_name: node.to_owned(),
             crypto_provider,
-            current_certificate: RwLock::new(Arc::new(issued)),
+            latest_certificate: Mutex::new((Arc::new(issued), now)),
         }))
     }
 
-    /// Issues a new certificate for future links.
-    pub(crate) fn renew_certificate(&self) -> Result<(), KeyError> {
-        let issued = issue_certificate(&self.cluster_key, &self.node_name, &self.crypto_provider)?;
-        *self
-            .current_certificate
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::new(issued);
-        Ok(())
-    }
-
-    fn current_certificate(&self) -> Arc<CertifiedKey> {
-        self.current_certificate
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    /// Returns the certificate for a handshake at `now`.
+    fn certificate_at(&self, now: SystemTime) -> Arc<CertifiedKey> {
+        let mut latest = self
+            .latest_certificate
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (certificate, issued_at) = &mut *latest;
+        if !(*issued_at..*issued_at + CERT_REUSE_PERIOD).contains(&now) {
+            *issued_at = now;
+            match issue_certificate(
+                &self.cluster_key,
+                &self.node_name,
+                &self.crypto_provider,
+                now,
+            ) {
+                Ok(issued) => *certificate = Arc::new(issued),
+                Err(error) => tracing::error!(%error, "failed to renew the node certificate"),
+            }
+        }
+        certificate.clone()
     }
 
     /// Returns the TLS configuration for accepting links: TLS 1.3, with a client certificate signed
@@ -127,6 +137,7 @@ fn issue_certificate(
     key: &ClusterKey,
     node: &str,
     provider: &CryptoProvider,
+    now: SystemTime,
 ) -> Result<CertifiedKey, KeyError> {
     let signer = key.signing_authority();
     let mut params =
@@ -134,13 +145,13 @@ fn issue_certificate(
             .map_err(KeyError::from_certificate_error)?;
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, node);
+    name.push(DnType::OrganizationalUnitName, FRESH_CERTIFICATE_UNIT);
     params.distinguished_name = name;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    let now = SystemTime::now();
     params.not_before = (now - MAX_CLOCK_SKEW).into();
     params.not_after = (now + CERT_LIFETIME).into();
     let key_pair = KeyPair::generate().map_err(KeyError::from_certificate_error)?;
@@ -158,7 +169,7 @@ fn issue_certificate(
 
 impl ResolvesServerCert for TlsIdentity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current_certificate())
+        Some(self.certificate_at(SystemTime::now()))
     }
 }
 
@@ -168,7 +179,7 @@ impl ResolvesClientCert for TlsIdentity {
         _issuers: &[&[u8]],
         _schemes: &[SignatureScheme],
     ) -> Option<Arc<CertifiedKey>> {
-        Some(self.current_certificate())
+        Some(self.certificate_at(SystemTime::now()))
     }
 
     fn has_certs(&self) -> bool {
@@ -190,14 +201,34 @@ mod tests {
     fn certificate_is_valid_only_for_its_node() {
         let key = ClusterKey::from_pem(&ClusterKey::generate().unwrap()).unwrap();
         let identity = TlsIdentity::new(key, "gw-1").unwrap();
-        let before = identity.current_certificate();
+        let before = identity.certificate_at(SystemTime::now());
         assert!(is_certificate_for_node(&before.cert, "gw-1"));
         assert!(!is_certificate_for_node(&before.cert, "gw-2"));
         assert!(!is_certificate_for_node(&before.cert, ""));
         assert!(!is_certificate_for_node(&[], "gw-1"));
-        identity.renew_certificate().unwrap();
-        let after = identity.current_certificate();
+        let after = identity.certificate_at(SystemTime::now() + CERT_REUSE_PERIOD);
         assert_ne!(before.cert, after.cert);
         assert!(is_certificate_for_node(&after.cert, "gw-1"));
+    }
+
+    #[test]
+    fn certificate_follows_clock_steps_in_both_directions() {
+        let key = ClusterKey::parse(&"a".repeat(32)).unwrap();
+        let roots = Arc::new(key.root_store().unwrap());
+        let identity = TlsIdentity::new(key, "gw-1").unwrap();
+        let provider = identity.crypto_provider.clone();
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+        let verifier = verifier.build().unwrap();
+        for hours in [400_002, 400_000, 400_048] {
+            let since_epoch = Duration::from_secs(hours * 3600);
+            let now = SystemTime::UNIX_EPOCH + since_epoch;
+            let issued = identity.certificate_at(now);
+            let time = rustls::pki_types::UnixTime::since_unix_epoch(since_epoch);
+            verifier
+                .verify_client_cert(&issued.cert[0], &[], time)
+                .unwrap();
+            let reused = identity.certificate_at(now + CERT_REUSE_PERIOD / 2);
+            assert_eq!(reused.cert, issued.cert);
+        }
     }
 }

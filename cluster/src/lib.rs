@@ -57,7 +57,8 @@ use chitchat::ChitchatHandle;
 use tokio::sync::mpsc;
 
 use gossip::GossipTransport;
-use identity::{CERT_RENEW_INTERVAL, TlsIdentity};
+pub use identity::FRESH_CERTIFICATE_UNIT;
+use identity::TlsIdentity;
 pub use key::{ClusterKey, KeyError};
 pub use net::{
     ClientTunnel, ProbeError, ProbeResponse, RequestError, SOCKET_BUFFER_BYTES,
@@ -207,7 +208,7 @@ impl Cluster {
                 .set_port(config.listen_address.port());
         }
         let (gossip_in, incoming) = mpsc::channel(GOSSIP_INBOX_CAPACITY);
-        let core = ClusterCore::new(config, application, identity, endpoint, socket, gossip_in);
+        let core = ClusterCore::new(config, application, endpoint, socket, gossip_in);
         let links = GossipTransport::new(core.clone(), incoming);
         let gossip = Arc::new(membership::start_gossip(&core, links).await?);
         core.tasks.spawn(net::accept_connections(core.clone()));
@@ -215,8 +216,6 @@ impl Cluster {
         core.tasks.spawn(net::run_path_selection_loop(core.clone()));
         core.tasks
             .spawn(membership::run_gossip_sync(core.clone(), gossip.clone()));
-        core.tasks
-            .spawn(renew_certificate_periodically(core.clone()));
         core.tasks
             .spawn(run_discovery(core.clone(), gossip.clone()));
         tracing::info!(cluster = core.config.cluster_name, node = %core.config.node_name,
@@ -396,6 +395,24 @@ impl Cluster {
             });
     }
 
+    /// Publishes a summary of the settings that should be the same on all nodes. It must be small
+    /// enough for a gossip message, and appears in the [`Status`] of every node.
+    pub fn set_settings_summary(&self, summary: &str) {
+        self.core
+            .local_gossip_state
+            .send_modify(|own| own.settings_summary = Some(summary.into()));
+    }
+
+    /// Sets the addresses of former peers, which are contacted in addition to the seeds.
+    pub fn set_remembered_addresses(&self, addresses: Vec<SocketAddr>) {
+        self.core.remembered_addresses.send_replace(addresses);
+    }
+
+    /// Returns the addresses of the live peers.
+    pub fn live_peer_addresses(&self) -> Vec<SocketAddr> {
+        self.core.state_machine().peer_addresses().collect()
+    }
+
     /// Returns the names of the live peers.
     pub fn live_peer_names(&self) -> Vec<Arc<str>> {
         let peers = self.core.state_machine().peer_snapshots();
@@ -461,18 +478,4 @@ impl Cluster {
 async fn run_discovery(core: Arc<ClusterCore>, gossip: Arc<ChitchatHandle>) {
     let discovery = seeds::run_seed_discovery(&core, &gossip);
     core.shutdown_token.run_until_cancelled(discovery).await;
-}
-
-/// Renews the node's certificate well before it expires.
-async fn renew_certificate_periodically(core: Arc<ClusterCore>) {
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(CERT_RENEW_INTERVAL) => {}
-            () = core.shutdown_token.cancelled() => return,
-        }
-        match core.tls_identity.renew_certificate() {
-            Ok(()) => tracing::debug!("certificate renewed"),
-            Err(error) => tracing::error!(%error, "failed to renew the node certificate"),
-        }
-    }
 }

@@ -48,12 +48,14 @@ const SHUTDOWN_GOSSIP_VALUE: &str = "left";
 const VERSION_GOSSIP_KEY: &str = "version";
 const ROOM_SUMMARY_GOSSIP_KEY: &str = "interest";
 const CLIENT_COUNT_GOSSIP_KEY: &str = "load";
+const SETTINGS_GOSSIP_KEY: &str = "settings";
 /// Gossip keys that the cluster uses itself. All other keys belong to the extension.
-const RESERVED_GOSSIP_KEYS: [&str; 4] = [
+const RESERVED_GOSSIP_KEYS: [&str; 5] = [
     LIFECYCLE_GOSSIP_KEY,
     VERSION_GOSSIP_KEY,
     ROOM_SUMMARY_GOSSIP_KEY,
     CLIENT_COUNT_GOSSIP_KEY,
+    SETTINGS_GOSSIP_KEY,
 ];
 
 /// Gossiped details of a peer that the state machine does not need.
@@ -61,6 +63,7 @@ const RESERVED_GOSSIP_KEYS: [&str; 4] = [
 pub(crate) struct PeerMetadata {
     pub(crate) program_version: String,
     pub(crate) client_count: usize,
+    pub(crate) settings_summary: Option<Arc<str>>,
     /// Whether the peer announced its shutdown.
     pub(crate) has_announced_shutdown: bool,
     /// Whether an operator has removed the peer permanently.
@@ -220,6 +223,7 @@ pub(crate) async fn collect_peer_metadata(
     let to_metadata = |id: &ChitchatId, state: &NodeState, forgotten: &HashSet<String>| {
         let peer_metadata = PeerMetadata {
             program_version: state.get(VERSION_GOSSIP_KEY).unwrap_or_default().to_owned(),
+            settings_summary: state.get(SETTINGS_GOSSIP_KEY).map(Arc::from),
             client_count: state
                 .get(CLIENT_COUNT_GOSSIP_KEY)
                 .and_then(|load| load.parse().ok())
@@ -317,6 +321,9 @@ fn publish_local_state(
         );
     }
     state.set(CLIENT_COUNT_GOSSIP_KEY, own.client_count);
+    if let Some(summary) = &own.settings_summary {
+        state.set(SETTINGS_GOSSIP_KEY, summary);
+    }
     let is_new = |entries: &&Arc<GossipEntries>| {
         published
             .as_ref()

@@ -55,7 +55,6 @@ use crate::{
     ApplicationCallbacks, Config,
     departed::DepartedNodes,
     extension::PeerGossip,
-    identity::TlsIdentity,
     node_state::LocalGossipState,
     proto::{Hello, LinkId, Node, NodeSettings},
 };
@@ -86,7 +85,6 @@ pub(crate) enum Link {
 pub(crate) struct ClusterCore {
     pub(crate) config: Config,
     pub(crate) app_callbacks: Arc<dyn ApplicationCallbacks>,
-    pub(crate) tls_identity: Arc<TlsIdentity>,
     pub(crate) quic_endpoint: quinn::Endpoint,
     /// The paths to peers, direct or through a third node.
     pub(crate) packet_relay: PacketRelay,
@@ -117,6 +115,8 @@ pub(crate) struct ClusterCore {
     pub(crate) peer_lost_notify: Notify,
     /// Reasons why the node has not joined yet.
     pub(crate) cluster_join_problems: watch::Sender<Arc<Vec<String>>>,
+    /// Addresses of former peers, which discovery contacts in addition to the seeds.
+    pub(crate) remembered_addresses: watch::Sender<Vec<SocketAddr>>,
     departed_nodes: Mutex<DepartedNodes>,
     /// Totals of the forwarded frames received from each peer since it came up.
     received_stats_by_peer: Mutex<HashMap<Arc<str>, ReceivedFrameStats>>,
@@ -169,7 +169,6 @@ impl ClusterCore {
     pub(crate) fn new(
         config: Config,
         app_callbacks: Arc<dyn ApplicationCallbacks>,
-        tls_identity: Arc<TlsIdentity>,
         quic_endpoint: quinn::Endpoint,
         socket: Arc<udp_socket::QuicSocket>,
         incoming_gossip_tx: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
@@ -200,11 +199,11 @@ impl ClusterCore {
             link_up_notify: Notify::new(),
             peer_lost_notify: Notify::new(),
             cluster_join_problems: watch::Sender::default(),
+            remembered_addresses: watch::Sender::default(),
             departed_nodes: Mutex::default(),
             received_stats_by_peer: Mutex::default(),
             config,
             app_callbacks,
-            tls_identity,
             quic_endpoint,
             packet_relay: PacketRelay::new(socket),
         })

@@ -17,6 +17,8 @@ pub(crate) struct LocalGossipState {
     pub(crate) room_interest_summary: Option<RoomInterestSummary>,
     /// Number of client connections.
     pub(crate) client_count: usize,
+    /// The application's summary of its settings.
+    pub(crate) settings_summary: Option<Arc<str>>,
     /// Entries published on behalf of the extension, if there is one.
     pub(crate) extension_entries: Option<Arc<GossipEntries>>,
 }

@@ -115,21 +115,24 @@ fn is_own_address(config: &Config, address: SocketAddr) -> bool {
         || (listen.ip().is_unspecified() && listen.port() == address.port() && is_local())
 }
 
-/// Gossips with seeds and recently departed nodes that are not peers, so that partitions merge.
+/// Gossips with the seeds and former peers that are not peers now, so that partitions merge.
 async fn contact_unjoined_nodes(
     core: &ClusterCore,
     gossip: &ChitchatHandle,
     mut resolved: watch::Receiver<BTreeSet<SocketAddr>>,
 ) {
+    let mut remembered = core.remembered_addresses.subscribe();
     let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK_INTERVAL);
     loop {
         // All are cancel-safe.
         tokio::select! {
             _ = ticks.tick() => {}
             _ = resolved.changed() => {}
+            _ = remembered.changed() => {}
             () = core.link_up_notify.notified() => {}
         }
         let mut targets = resolved.borrow_and_update().clone();
+        targets.extend(remembered.borrow_and_update().iter());
         targets.extend(core.departed_nodes().recently_departed_addresses());
         targets.remove(&core.config.advertised_address);
         for address in core.state_machine().peer_addresses() {

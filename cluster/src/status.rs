@@ -29,6 +29,8 @@ pub struct Status {
     pub last_room_change_seq: u64,
     /// Sequence number of the node's latest room join that all ready peers have acknowledged.
     pub acked_join_seq: u64,
+    /// The summary of its settings that the node publishes.
+    pub settings_summary: Option<Arc<str>>,
     /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
     /// Traffic counters since startup.
@@ -46,6 +48,8 @@ pub struct PeerStatus {
     pub address: SocketAddr,
     /// The peer's program version.
     pub program_version: String,
+    /// The peer's summary of its settings, if it has published one.
+    pub settings_summary: Option<Arc<str>>,
     /// The peer's lifecycle state.
     pub lifecycle: NodeLifecycle,
     /// Whether gossip considers the peer alive.
@@ -147,6 +151,7 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
         let received = core.received_stats_of_peer(&view.name);
         PeerStatus {
             program_version: metadata.program_version,
+            settings_summary: metadata.settings_summary,
             client_count: metadata.client_count,
             round_trip_time: link.map(|link| link.connection.rtt()),
             sent_bytes: link.map_or(0, |link| link.connection.stats().udp_tx.bytes),
@@ -175,12 +180,14 @@ pub(crate) async fn collect_status(core: &ClusterCore, gossip: &ChitchatHandle) 
     });
     let mut peers: Vec<PeerStatus> = peers.collect();
     peers.sort_by(|a, b| a.name.cmp(&b.name));
+    let own = core.local_gossip_state.borrow().clone();
     Status {
         cluster_name: core.config.cluster_name.clone(),
         node_name: core.config.node_name.clone(),
         generation: core.config.node_generation,
         address: core.config.advertised_address,
-        lifecycle: core.local_gossip_state.borrow().lifecycle,
+        lifecycle: own.lifecycle,
+        settings_summary: own.settings_summary,
         room_count,
         last_room_change_seq,
         acked_join_seq,

@@ -9,6 +9,7 @@
 //! | `forward_auth` | asks the application who a client is |
 //! | `logins` | authenticates a socket at CONNECT, in one of those three ways |
 //! | `channels` | the default handler: `subscribe:` and `unsubscribe:` for configured channels |
+//! | `channel_summary` | PURE: finds channels that differ between nodes |
 //! | `admin_rpc` | requests over the admin socket |
 //! | `cookie` | PURE: `express-session` cookie signatures |
 //! | `keys` | API keys and their scopes |
@@ -18,6 +19,7 @@ pub mod accounts;
 pub(crate) mod admin_rpc;
 pub mod admins;
 pub mod auth;
+pub(crate) mod channel_summary;
 pub mod channels;
 pub mod cookie;
 mod forward_auth;

@@ -25,7 +25,6 @@ use std::{
 
 use sd_notify::NotifyState;
 
-use tidings_cluster::Cluster;
 use tidings_mongo::Mongo;
 use tidings_storage::{OpenError, OpenReport, Store, StoreConfig, StoreError};
 use tokio::{net::TcpListener, sync::mpsc};
@@ -282,10 +281,8 @@ where
 
     let generation = cluster::allocate_boot_generation(&store).await?;
     // Peer requests are served once the node is attached to the relay, further down.
-    let cluster = match cluster::build_cluster_config(config, &store, generation).await? {
-        Some(cluster) => Some(Cluster::start(cluster, relay.clone()).await?),
-        None => None,
-    };
+    let started = cluster::start(config, &store, generation, relay.clone()).await?;
+    let (cluster, peer_tracking) = started.unzip();
     let rooms = history::start(
         config,
         channels.clone(),
@@ -429,7 +426,8 @@ where
         ));
     }
     let history_delivery_task = tokio::spawn(feed::dispatch_history_events(local, rooms.event_rx));
-    if let Some(cluster) = cluster {
+    if let Some((cluster, peer_tracking)) = cluster.zip(peer_tracking) {
+        tasks.spawn(run_until_cancelled(shutdown_token.clone(), peer_tracking));
         relay.peers.attach_cluster(cluster.clone());
         tasks.spawn(run_until_cancelled(
             shutdown_token.clone(),

@@ -4,7 +4,8 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use rustls::pki_types::CertificateDer;
+use quinn::{ConnectionError, TransportErrorCode};
+use rustls::{AlertDescription, pki_types::CertificateDer};
 
 use super::{
     endpoint,
@@ -65,6 +66,9 @@ pub enum ProbeError {
     /// The handshake was interrupted, or the cluster keys differ.
     #[error("the handshake failed: {0}")]
     HandshakeFailed(String),
+    /// One side's certificate is not valid at the other side's time.
+    #[error("the handshake failed: its clock differs from this one by more than an hour")]
+    ClockSkew,
     /// The node belongs to another cluster.
     #[error("it belongs to another cluster")]
     WrongCluster,
@@ -86,6 +90,9 @@ impl ProbeError {
             }
             Self::HandshakeFailed(_) => {
                 "all nodes need the same cluster.key, and clocks that differ by less than an hour"
+            }
+            Self::ClockSkew => {
+                "synchronize the clocks of all nodes: timedatectl set-ntp true, or chrony"
             }
             Self::WrongCluster => "cluster.name must be the same on all nodes",
         }
@@ -109,6 +116,17 @@ fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
     }
 }
 
+/// Returns whether either side rejected a certificate as expired or not yet valid. TLS has one
+/// alert for both.
+fn is_caused_by_clock_skew(error: &ConnectionError) -> bool {
+    let expired = TransportErrorCode::crypto(AlertDescription::CertificateExpired.into());
+    match error {
+        ConnectionError::TransportError(error) => error.code == expired,
+        ConnectionError::ConnectionClosed(close) => close.error_code == expired,
+        _ => false,
+    }
+}
+
 /// Checks whether a node of `cluster` is reachable at `target`.
 pub async fn probe_cluster_node(
     key: &ClusterKey,
@@ -126,7 +144,10 @@ pub async fn probe_cluster_node(
         .await
         // A router may have reported a smaller MTU meanwhile.
         .map_err(|_| check_route(target).err().unwrap_or(ProbeError::Timeout))?
-        .map_err(|error| ProbeError::HandshakeFailed(error.to_string()))?;
+        .map_err(|error| match is_caused_by_clock_skew(&error) {
+            true => ProbeError::ClockSkew,
+            false => ProbeError::HandshakeFailed(error.to_string()),
+        })?;
     let own = Hello {
         cluster_name: cluster.to_owned(),
         protocol_version: PROBE_PROTOCOL_VERSION,
@@ -136,6 +157,12 @@ pub async fn probe_cluster_node(
         accepts_compressed_gossip: false,
     };
     let response = hello::exchange_hellos(&connection, &own).await;
+    if connection
+        .close_reason()
+        .is_some_and(|error| is_caused_by_clock_skew(&error))
+    {
+        return Err(ProbeError::ClockSkew);
+    }
     let chain = connection.peer_identity();
     let chain = chain.and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
     connection.close(0_u32.into(), b"");

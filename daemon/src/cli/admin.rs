@@ -229,21 +229,24 @@ pub(super) fn send_request_to_running_node(
 
 /// Fetches the detailed health report from an admin socket. Returns `None` if no node is running.
 pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>, ClientError> {
-    /// Timeout for the health request. Short, because the daemon builds its report from memory.
-    const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+    fetch_report(socket, DETAILED_HEALTH_PATH).await
+}
+
+/// Fetches the status report at `path`. Returns `None` if no daemon is running.
+pub(super) async fn fetch_report(socket: &Path, path: &str) -> Result<Option<Value>, ClientError> {
+    /// Timeout for the request. Short, because the daemon builds its report from memory.
+    const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
     let result = async {
         let mut client = AdminSocketClient::connect(socket).await?;
-        client
-            .request_without_body("GET", DETAILED_HEALTH_PATH)
-            .await
+        client.request_without_body("GET", path).await
     };
-    match tokio::time::timeout(HEALTH_TIMEOUT, result).await {
+    match tokio::time::timeout(REPORT_TIMEOUT, result).await {
         Ok(Ok(response)) => Ok(Some(response)),
         Ok(Err(ClientError::DaemonNotRunning(_))) => Ok(None),
         Ok(Err(error)) => Err(error),
         Err(_) => Err(ClientError::NoResponse {
             socket_path: socket.to_owned(),
-            reason: format!("timed out after {HEALTH_TIMEOUT:?}"),
+            reason: format!("timed out after {REPORT_TIMEOUT:?}"),
         }),
     }
 }

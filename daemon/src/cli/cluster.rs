@@ -9,7 +9,10 @@ use serde_json::Value;
 use tidings_cluster::ClusterKey;
 
 use super::{CliError, admin, args::ClusterCommand, output::format_table};
-use crate::{app::admin_rpc, files};
+use crate::{
+    app::{admin_rpc, channel_summary::describe_differing_channels},
+    files,
+};
 
 /// Error from `tidings cluster key`.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +58,11 @@ pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
             format_slot_ownership,
         ),
         ClusterCommand::Forget { id, target } => {
+            let slots =
+                admin::send_request_to_running_node(&target, "GET", admin_rpc::CLUSTER_SLOTS_PATH)?;
+            if let Some(warning) = live_node_warning(&slots, &id) {
+                eprintln!("{warning}");
+            }
             let path = admin_rpc::FORGET_NODE_PATH_PREFIX.to_owned() + &id;
             admin::query_node_and_format_response(&target, "POST", &path, |response| {
                 let id = response["forgotten"].as_str().unwrap_or_default();
@@ -70,6 +78,22 @@ pub(super) fn run(command: ClusterCommand) -> Result<String, CliError> {
             })
         }
     }
+}
+
+/// Returns a warning if the node to forget is a live peer, given the status of the slots.
+fn live_node_warning(slots: &Value, id: &str) -> Option<String> {
+    let id = id.to_ascii_lowercase();
+    let node = slots["counted"]
+        .as_array()?
+        .iter()
+        .find(|node| node["id"] == id)?;
+    let name = node["name"].as_str().unwrap_or(&id);
+    (node["alive"] == true && slots["node"] != id).then(|| {
+        format!(
+            "warning: {name} is alive. It gives up its replicas and rejoins under a new id; forget \
+             no other node until it has. To remove a running node, stop it instead"
+        )
+    })
 }
 
 fn existing_key_file_hint(error: &io::Error) -> &'static str {
@@ -179,10 +203,14 @@ fn format_status(response: &Value) -> String {
             text(&peer["waitingBytes"]),
         ]);
     }
-    format_table(
+    let mut output = format_table(
         [
             "NODE", "ADDRESS", "VERSION", "STATE", "CLIENTS", "LINK", "ROOMS", "IN STEP", "WAITING",
         ],
         &rows,
-    )
+    );
+    for difference in describe_differing_channels(response) {
+        output += &format!("{difference}\n");
+    }
+    output
 }

@@ -11,7 +11,7 @@
 //! | `logins` | reachability of key sets and of the route for logins |
 //! | `ports` | listener addresses |
 //! | `certificate` | the `[tls]` files or the stored ACME certificate |
-//! | `cluster` | cluster key and seeds |
+//! | `cluster` | cluster key, seeds, and the peers' clocks and channels |
 //! | `mongo` | MongoDB connectivity and privileges |
 //!
 //! All checks are read-only, and every external request has a timeout.

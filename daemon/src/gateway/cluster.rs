@@ -1,16 +1,41 @@
-//! Cluster settings of a node, and the generation number of each boot.
+//! Starts a node's cluster membership, and allocates the generation number of each boot.
 
-use std::time::Duration;
+mod known_peers;
 
-use tidings_cluster::{Config as ClusterConfig, address::advertised_address};
+use std::{sync::Arc, time::Duration};
+
+use tidings_cluster::{Cluster, Config as ClusterConfig, address::advertised_address};
 use tidings_history::slots::rows;
 use tidings_storage::{Store, StoreError};
 
 use super::StartError;
-use crate::{clock::now_ms, config::Config};
+use crate::{
+    app::channel_summary::summarize_channels, clock::now_ms, config::Config, relay::ClusterRelay,
+};
+use known_peers::KnownPeers;
+
+/// Starts to join the cluster. Also returns the task that keeps the peers' addresses stored, which
+/// the caller must run. Returns `None` for a standalone node.
+pub(super) async fn start(
+    config: &Config,
+    store: &Store,
+    generation: u64,
+    relay: Arc<ClusterRelay>,
+) -> Result<Option<(Cluster, impl Future<Output = ()> + use<>)>, StartError> {
+    let Some(settings) = build_cluster_config(config, store, generation).await? else {
+        return Ok(None);
+    };
+    let known_peers = KnownPeers::load(store, &settings).await?;
+    let cluster = Cluster::start(settings, relay).await?;
+    // Dialed together with the seeds, so that those that are down do not delay readiness.
+    cluster.set_remembered_addresses(known_peers.addresses());
+    cluster.set_settings_summary(&summarize_channels(&config.channels));
+    let tracking = known_peers.track(cluster.clone(), store.clone());
+    Ok(Some((cluster, tracking)))
+}
 
 /// Builds the cluster configuration. Returns `None` for a standalone node.
-pub(super) async fn build_cluster_config(
+async fn build_cluster_config(
     config: &Config,
     store: &Store,
     node_generation: u64,
@@ -59,14 +84,37 @@ const EMPTY_ROOM_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Store key that holds the generation number of the node's most recent start.
 const BOOT_GENERATION_STORE_KEY: &str = "generation";
 
+/// Distance to the last generation if the clock is behind it. The history derives a boot's request
+/// ids from its generation, about a million for each unit, and must not repeat the last boot's.
+const GENERATION_STEP_WITHOUT_CLOCK: u64 = 10_000;
+
 /// Persists and returns a generation number that identifies this start of the node. It is higher
 /// than all earlier ones, even if the clock went backwards.
 pub(super) async fn allocate_boot_generation(store: &Store) -> Result<u64, StoreError> {
     let last = store.get_metadata(BOOT_GENERATION_STORE_KEY).await?;
     let last = last.and_then(|bytes| bytes.try_into().ok());
-    let generation = now_ms().max(last.map_or(0, u64::from_be_bytes) + 1);
+    let generation = next_generation(last.map_or(0, u64::from_be_bytes), now_ms());
     store
         .put_metadata(BOOT_GENERATION_STORE_KEY, generation.to_be_bytes().to_vec())
         .await?;
     Ok(generation)
+}
+
+fn next_generation(last: u64, now_ms: u64) -> u64 {
+    match now_ms > last {
+        true => now_ms,
+        false => last + GENERATION_STEP_WITHOUT_CLOCK,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generation_leaves_room_after_a_boot_in_the_future() {
+        assert_eq!(next_generation(500, 700), 700);
+        assert_eq!(next_generation(700, 700), 10_700);
+        assert_eq!(next_generation(7_200_000, 700), 7_210_000);
+    }
 }

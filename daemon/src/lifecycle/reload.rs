@@ -15,6 +15,7 @@ use super::{
 use crate::{
     app::{
         accounts::{AccountError, Accounts},
+        channel_summary::summarize_channels,
         cookie::CookieKeyring,
     },
     config::{self, Channel, Config, ConfigError, ReloadPlan, Secret},
@@ -224,6 +225,9 @@ impl ConfigReloader {
         self.rate_limits
             .replace_rules(gateway::rate_limit_rules(&config));
         self.channels.replace(config.channels.clone());
+        if let Some(cluster) = self.node.relay().cluster() {
+            cluster.set_settings_summary(&summarize_channels(&config.channels));
+        }
         for warning in config.warnings() {
             tracing::warn!("{warning}");
         }

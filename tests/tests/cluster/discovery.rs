@@ -280,3 +280,22 @@ async fn nodes_form_a_cluster_with_compressed_gossip() {
         cluster[name].wait_for_log("compressed gossip").await;
     }
 }
+
+/// The nodes stop one by one, so the last has seen all of its peers leave.
+#[tokio::test]
+async fn restarted_nodes_find_each_other_without_their_seed() {
+    let mut cluster = ClusterBuilder::with_nodes(["seed", "b", "c"]).start().await;
+    cluster.wait_for_slot_owners(&["seed", "b", "c"]).await;
+    let seeds = json!([cluster["seed"].cluster_address()]);
+    for name in ["seed", "b", "c"] {
+        cluster[name].terminate_and_wait().await;
+        cluster[name].set_config_value("cluster.seeds", seeds.clone());
+    }
+    for name in ["b", "c"] {
+        cluster[name].start_again_without_waiting();
+    }
+    for name in ["b", "c"] {
+        cluster[name].wait_until_listening().await;
+    }
+    cluster.wait_for_peer_liveness("b", "c", true).await;
+}

@@ -1,4 +1,5 @@
-//! Tests that operators see each node once, however often it has restarted.
+//! Tests that operators see each node once, however often it has restarted, and see how nodes
+//! differ.
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
@@ -91,5 +92,50 @@ async fn restarted_node_is_listed_once() {
     assert_eq!(
         fetch_peer_status_entries(&cluster["a"], "b").await.2,
         [""; 0]
+    );
+}
+
+#[tokio::test]
+async fn commands_warn_of_differing_channels_and_of_forgetting_a_live_node() {
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"]).start().await;
+    let chat = "[channels.chat]\nrooms = ['chat']\nclass = 'live'\n";
+    let typing = format!("{chat}client_events = ['typing']\n");
+    let alerts = "[channels.alerts]\nrooms = ['alerts']\nclass = 'recoverable'\n";
+    for (name, tables) in [("a", chat.to_owned()), ("b", typing + alerts)] {
+        cluster[name].add_toml_tables(&tables);
+        let (status, output) = cluster[name].reload_config();
+        assert!(status.success(), "{output}");
+    }
+    let expected = json!([
+        {"name": "alerts", "here": null, "there": "recoverable"},
+        {"name": "chat", "here": "live", "there": "live"},
+    ]);
+    eventually("a knows the channels of b", async || {
+        cluster["a"].peer_status("b").await["differingChannels"] == expected
+    })
+    .await;
+    for command in [&["cluster", "status"][..], &["doctor"]] {
+        let output = cluster["a"].run_cli(command, "").1;
+        for line in [
+            "channel alerts differs: it is missing here and recoverable on b",
+            "channel chat differs: it has other settings on b",
+        ] {
+            assert!(output.contains(line), "{output}");
+        }
+        assert!(!output.contains("its clock differs"), "{output}");
+    }
+
+    let slots = cluster["b"].slot_ownership().await;
+    let id = slots["node"].as_str().expect("an id");
+    eventually("b is in the roster", async || {
+        cluster["a"].slot_ownership().await["counted"]
+            .to_string()
+            .contains(id)
+    })
+    .await;
+    let (status, _, warning) = cluster["a"].run_cli(&["cluster", "forget", id], "");
+    assert!(
+        status.success() && warning.contains("b is alive"),
+        "{warning}"
     );
 }

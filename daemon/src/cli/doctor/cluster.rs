@@ -1,23 +1,32 @@
-//! Checks the cluster key and the connectivity to the seed nodes.
+//! Checks the cluster key, the connectivity to the seed nodes, and the clocks and channels of the
+//! other nodes.
 
-use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::Path};
+use std::{net::SocketAddr, ops::RangeInclusive, os::unix::fs::MetadataExt, path::Path};
 
 use futures_util::future::join_all;
 use tidings_cluster::{
-    ClusterKey, ProbeError, ProbeResponse,
+    ClusterKey, FRESH_CERTIFICATE_UNIT, ProbeError, ProbeResponse,
     address::{can_reach_address_family, resolve_seed},
     probe_cluster_node,
     proto::PROTOCOL_VERSION,
 };
 
 use super::{CheckContext, Finding};
-use crate::{config::ClusterKeySource, gateway::ListenAddresses};
+use crate::{
+    app::{admin_rpc::CLUSTER_STATUS_PATH, channel_summary::describe_differing_channels},
+    cli::admin,
+    clock::now_ms,
+    config::ClusterKeySource,
+    gateway::ListenAddresses,
+};
 
 const CHECK_LABEL: &str = "cluster";
 
-/// Seconds by which a node backdates its cluster certificate. The certificate is reissued after
-/// `CERT_RENEWAL_SECS`; see `identity` in the cluster crate.
+/// Seconds by which a node backdates its cluster certificate; see `identity` in the cluster crate.
 const CERT_BACKDATE_SECS: i64 = 3600;
+/// Maximum age of a certificate that is marked as fresh.
+const FRESH_CERT_MAX_AGE_SECS: i64 = 1;
+/// Maximum age of any other certificate.
 const CERT_RENEWAL_SECS: i64 = 8 * 3600;
 
 /// Largest clock difference to a peer that is tolerated without a warning.
@@ -63,8 +72,53 @@ pub(super) async fn check_cluster(context: &CheckContext) -> Vec<Finding> {
         .seeds
         .iter()
         .map(|seed| check_seed_node(context, &key, seed));
-    findings.extend(join_all(reached).await.into_iter().flatten());
+    let (seeds, peers) = tokio::join!(join_all(reached), check_peers(context, &key));
+    findings.extend(seeds.into_iter().flatten().chain(peers));
     findings
+}
+
+/// Compares the channels and clocks of the running node's peers with its own.
+async fn check_peers(context: &CheckContext, key: &ClusterKey) -> Vec<Finding> {
+    if context.node_probe.health_report().is_none() {
+        return Vec::new();
+    }
+    let socket = context.config.node.admin_socket_path();
+    let status = match admin::fetch_report(&socket, CLUSTER_STATUS_PATH).await {
+        Ok(status) => status.unwrap_or_default(),
+        Err(error) => {
+            let message = format!("cannot list the peers: {error}");
+            return vec![Finding::warning(CHECK_LABEL, message).with_advice("see the node's log")];
+        }
+    };
+    let channels = describe_differing_channels(&status)
+        .into_iter()
+        .map(|difference| {
+            Finding::warning(CHECK_LABEL, difference)
+                .with_advice("give all nodes the same [channels], and reload or restart them")
+        });
+    // A peer that is listed as dead or left may have restarted with a clock that keeps it out.
+    let peers = status["peers"].as_array().into_iter().flatten();
+    let clocks = peers.map(async |peer| {
+        let (name, address) = (
+            peer["name"].as_str()?,
+            peer["address"].as_str()?.parse().ok()?,
+        );
+        let started_at = now_unix_secs();
+        let reached = probe_cluster_node(key, &context.config.cluster.name, address).await;
+        let probed_at = started_at..=now_unix_secs();
+        let is_skewed = match &reached {
+            Ok(response) => clock_skew_secs(response, &probed_at) > 0,
+            Err(error) => matches!(error, ProbeError::ClockSkew),
+        };
+        is_skewed.then(|| assess_probe(name, address, &reached, &probed_at))
+    });
+    channels
+        .chain(join_all(clocks).await.into_iter().flatten())
+        .collect()
+}
+
+fn now_unix_secs() -> i64 {
+    (now_ms() / 1000) as i64
 }
 
 /// Converts the running node's health report into findings.
@@ -137,12 +191,13 @@ async fn check_seed_node(context: &CheckContext, key: &ClusterKey, seed: &str) -
         )];
     }
     let reached = others.into_iter().map(async |address| {
+        let started_at = now_unix_secs();
         let reached =
             match own.is_none_or(|own| can_reach_address_family(cluster.listen, own, address)) {
                 true => probe_cluster_node(key, &cluster.name, address).await,
                 false => Err(ProbeError::WrongAddressFamily),
             };
-        assess_seed_node_connection(seed, address, &reached, context.now_unix_secs)
+        assess_probe(seed, address, &reached, &(started_at..=now_unix_secs()))
     });
     join_all(reached).await
 }
@@ -152,15 +207,16 @@ fn seed_dns_failure_finding(seed: &str, error: &str) -> Finding {
         .with_advice("check cluster.seeds and this machine's DNS configuration")
 }
 
-fn assess_seed_node_connection(
-    seed: &str,
+/// Assesses the probe of a seed or peer, which ran during the Unix seconds `probed_at`.
+fn assess_probe(
+    name: &str,
     address: SocketAddr,
     reached: &Result<ProbeResponse, ProbeError>,
-    now: i64,
+    probed_at: &RangeInclusive<i64>,
 ) -> Finding {
-    let label = match seed == address.to_string() {
-        true => seed.to_owned(),
-        false => format!("{seed} ({address})"),
+    let label = match name == address.to_string() {
+        true => name.to_owned(),
+        false => format!("{name} ({address})"),
     };
     match reached {
         Ok(reached) if reached.protocol_version != PROTOCOL_VERSION => Finding::problem(
@@ -171,41 +227,49 @@ fn assess_seed_node_connection(
             ),
         )
         .with_advice("run the same release on all nodes"),
-        Ok(reached) => {
-            let skew = reached
-                .certificate
-                .as_deref()
-                .and_then(certificate_issued_at);
-            match skew.map_or(0, |issued_at| clock_skew_lower_bound_secs(issued_at, now)) {
-                0 => Finding::ok(CHECK_LABEL, format!("{label} is reachable")),
-                skew => Finding::warning(
-                    CHECK_LABEL,
-                    format!(
-                        "{label} is reachable, but its clock differs from this one by at least \
+        Ok(reached) => match clock_skew_secs(reached, probed_at) {
+            0 => Finding::ok(CHECK_LABEL, format!("{label} is reachable")),
+            skew => Finding::warning(
+                CHECK_LABEL,
+                format!(
+                    "{label} is reachable, but its clock differs from this one by at least \
                          {skew} s"
-                    ),
-                )
-                .with_advice(
-                    "synchronize the clocks of all nodes: timedatectl set-ntp true, or chrony",
                 ),
-            }
-        }
+            )
+            .with_advice(
+                "synchronize the clocks of all nodes: timedatectl set-ntp true, or chrony",
+            ),
+        },
         Err(error) => Finding::problem(CHECK_LABEL, format!("{label}: {error}"))
             .with_advice(error.troubleshooting_hint()),
     }
 }
 
-/// Returns when a peer issued its certificate, by the peer's clock.
-fn certificate_issued_at(certificate: &[u8]) -> Option<i64> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    Some(parsed.validity().not_before.timestamp() + CERT_BACKDATE_SECS)
+/// Returns a lower bound, in seconds, on the clock skew to a probed node, or 0 if it is negligible.
+fn clock_skew_secs(response: &ProbeResponse, probed_at: &RangeInclusive<i64>) -> i64 {
+    let peer_time = response
+        .certificate
+        .as_deref()
+        .and_then(peer_time_of_handshake);
+    peer_time.map_or(0, |it| clock_skew_lower_bound_secs(&it, probed_at))
 }
 
-/// Returns a lower bound, in seconds, on the clock skew to a peer whose current certificate was
-/// issued at `issued_at`. Returns 0 if that is negligible.
-fn clock_skew_lower_bound_secs(issued_at: i64, now: i64) -> i64 {
-    let behind = issued_at - now;
-    let ahead = now - issued_at - CERT_RENEWAL_SECS;
+/// Returns the period in which a peer presents this certificate, by the peer's clock.
+fn peer_time_of_handshake(certificate: &[u8]) -> Option<RangeInclusive<i64>> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let issued_at = parsed.validity().not_before.timestamp() + CERT_BACKDATE_SECS;
+    let mut units = parsed.subject().iter_organizational_unit();
+    let max_age = match units.any(|it| it.as_str().ok() == Some(FRESH_CERTIFICATE_UNIT)) {
+        true => FRESH_CERT_MAX_AGE_SECS,
+        false => CERT_RENEWAL_SECS,
+    };
+    Some(issued_at..=issued_at + max_age)
+}
+
+/// Returns the gap between two clocks' ranges for the same moment, or 0 if it is negligible.
+fn clock_skew_lower_bound_secs(peer: &RangeInclusive<i64>, own: &RangeInclusive<i64>) -> i64 {
+    let behind = peer.start() - own.end();
+    let ahead = own.start() - peer.end();
     match behind.max(ahead) {
         skew if skew > MAX_CLOCK_SKEW_SECS => skew,
         _ => 0,
@@ -219,22 +283,19 @@ mod tests {
 
     #[test]
     fn clock_skew_is_derived_from_certificate() {
-        assert_eq!(clock_skew_lower_bound_secs(1000, 1000), 0);
-        assert_eq!(
-            clock_skew_lower_bound_secs(1000, 1000 + CERT_RENEWAL_SECS),
-            0
-        );
-        assert_eq!(clock_skew_lower_bound_secs(1000, 900), 100);
-        assert_eq!(
-            clock_skew_lower_bound_secs(1000, 1100 + CERT_RENEWAL_SECS),
-            100
-        );
+        let skew = |own| clock_skew_lower_bound_secs(&(1000..=1000 + CERT_RENEWAL_SECS), &own);
+        let skew_at = |now| skew(now..=now);
+        assert_eq!(skew_at(1000), 0);
+        assert_eq!(skew_at(1000 + CERT_RENEWAL_SECS), 0);
+        assert_eq!(skew_at(900), 100);
+        assert_eq!(skew_at(1100 + CERT_RENEWAL_SECS), 100);
+        assert_eq!(skew(900..=1000), 0, "a slow probe is not skew");
     }
 
     #[test]
     fn probe_errors_include_advice() {
         let at: SocketAddr = "10.0.0.1:7946".parse().unwrap();
-        let found = |reached| assess_seed_node_connection("a:7946", at, &reached, 0);
+        let found = |reached| assess_probe("a:7946", at, &reached, &(0..=0));
         let late = found(Err(ProbeError::Timeout));
         assert_eq!(late.message, "a:7946 (10.0.0.1:7946): no answer within 3 s");
         let other = found(Err(ProbeError::WrongCluster));

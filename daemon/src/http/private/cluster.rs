@@ -9,7 +9,10 @@ use super::{
     metrics::{self, MetricDef, metric_defs},
     response::JsonResponse,
 };
-use crate::{node::Node, prometheus::MetricsPage, relay::ReplicationMetrics};
+use crate::{
+    app::channel_summary::differing_channels, node::Node, prometheus::MetricsPage,
+    relay::ReplicationMetrics,
+};
 
 /// Responds with the status of every node and its links.
 pub(super) async fn get_cluster_status(api: &PrivateApi) -> ApiResult {
@@ -147,6 +150,13 @@ fn peer_status_json(peer: &PeerStatus, status: &Status) -> Value {
         true => CLEANLY_STOPPED_PEER_STATE,
         false => peer.lifecycle.name(),
     };
+    let summaries = status
+        .settings_summary
+        .as_ref()
+        .zip(peer.settings_summary.as_ref());
+    let channels = summaries
+        .filter(|_| peer.is_alive)
+        .and_then(|(here, there)| differing_channels(here, there));
     json!({
         "name": peer.name,
         "generation": peer.generation,
@@ -170,6 +180,7 @@ fn peer_status_json(peer: &PeerStatus, status: &Status) -> Value {
         "received": peer.received_frames,
         "receivedBytes": peer.received_bytes,
         "waitingBytes": peer.queued_bytes,
+        "differingChannels": channels,
     })
 }
 
