@@ -302,6 +302,13 @@ impl Cluster {
         }
     }
 
+    /// Returns a value that changes whenever frames forwarded to `peer` may have been lost: the id of
+    /// the link to it, and the number of frames that the link has dropped.
+    pub fn forwarding_epoch(&self, peer: &str) -> Option<(u64, u64)> {
+        let link = self.core.link_to_peer(peer)?;
+        Some((link.id.0, link.forwarded_frame_queue.dropped_count()))
+    }
+
     /// Sends a request to one peer and waits up to `timeout` for the response.
     pub async fn request_peer(
         &self,

@@ -31,8 +31,8 @@
 //! | `login` | dataplane | PURE: a socket's claims, and the lifetime of its login |
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
-//! | `recovery` | dataplane | recoverable rooms: event history and socket records |
 //! | `peers` | dataplane | outbound traffic to other nodes |
+//! | `recovery` | dataplane | recoverable rooms: event history and socket records |
 //! | `admin_events` | dataplane | events that shards record for the Admin UI |
 //! | `linked_servers` | dataplane | linked Socket.IO servers and their queues |
 //! | `room_index` | dataplane | room state shared by all shards: membership and latest values |

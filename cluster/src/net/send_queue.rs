@@ -32,6 +32,8 @@ pub(crate) struct SendQueue {
 struct QueueState {
     frames: VecDeque<Bytes>,
     queued_bytes: usize,
+    /// Number of frames dropped on overflow.
+    dropped_count: u64,
     /// Whether new frames are rejected.
     is_closed: bool,
 }
@@ -62,6 +64,7 @@ impl SendQueue {
                 dropped += 1;
             }
         }
+        state.dropped_count += dropped;
         drop(state);
         if first {
             self.push_notify.notify_one();
@@ -87,6 +90,10 @@ impl SendQueue {
             }
             self.push_notify.notified().await;
         }
+    }
+
+    pub(crate) fn dropped_count(&self) -> u64 {
+        self.lock().dropped_count
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {

@@ -109,10 +109,10 @@ pub(crate) enum DeliveryMode {
     Volatile,
     /// Dropped only for a client whose outbox is full.
     BestEffort,
-    /// Delivers only the newest value of each room. `value_seq` orders the room's values on this
-    /// node.
+    /// Delivers only the newest value of each room. `version` is the cluster's time at which a node
+    /// accepted the value.
     Conflated {
-        value_seq: u64,
+        version: u64,
         interval: Duration,
         /// Conflation key: in an outbox, a newer value replaces one with the same key.
         conflation_key: u64,

@@ -45,6 +45,12 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Returns the delivery guarantee of a room.
     fn room_class(&self, namespace: &str, room: &str) -> RoomClass;
 
+    /// Returns the namespaces and templates of all recoverable rooms, for peers whose settings may
+    /// differ. `None` means that classes are the same on all nodes.
+    fn recoverable_room_templates(&self) -> Option<Vec<(String, String)>> {
+        None
+    }
+
     /// Returns whether a room's members are notified when users join and leave.
     fn is_presence_enabled(&self, _namespace: &str, _room: &str) -> bool {
         false

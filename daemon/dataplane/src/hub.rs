@@ -2,8 +2,10 @@
 
 mod ack_ids;
 pub mod backpressure;
+pub(crate) mod conflated;
 mod dedup;
 mod delivery_watermark;
+mod disputed_rooms;
 pub mod feed;
 pub mod linked_servers;
 mod local_node;
@@ -14,16 +16,16 @@ mod shed;
 pub(crate) mod subscribers;
 
 use std::{
-    hash::{BuildHasher, RandomState},
+    hash::RandomState,
     sync::{Arc, atomic::AtomicU64},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 pub use crate::event::IDEMPOTENCY_WINDOW;
 use crate::{
     cursor::slot::{LogOffset, SlotNo},
     event::{
-        ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent, Event, InvalidRoomName,
+        ClientAck, DeliveryMode, EmitRequest, EncodedEmit, EncodedEvent, InvalidRoomName,
         NamespaceId, RoomClass, RoomName, unique_rooms_or_broadcast,
     },
     histogram::Histogram,
@@ -180,73 +182,6 @@ impl Hub {
             .await;
     }
 
-    async fn emit_conflated(&self, request: &EmitRequest, target: RoomTarget, interval: Duration) {
-        let (namespace, room) = (target.namespace_id, target.room.clone());
-        let make =
-            self.make_conflated_emit_factory(target, &request.namespace, &request.event, interval);
-        let emit = self.room_index.latest_values.put(namespace, &room, make);
-        self.room_index.enforce_last_value_limit(&emit);
-        let mask = self.shard_mask_for_rooms(namespace, &emit.rooms);
-        self.send_to_shards(mask, emit).await;
-    }
-
-    /// Delivers a peer's latest value of a conflated room, unless this node has a newer one.
-    pub(crate) async fn apply_peer_latest_value(
-        &self,
-        plane: &DataPlane,
-        namespace: &str,
-        room: Arc<str>,
-        event: &Event,
-        at: Instant,
-    ) {
-        let RoomClass::Conflated(interval) = plane.client_handler.room_class(namespace, &room)
-        else {
-            return;
-        };
-        let Some(number) = self.room_index.namespaces.id_of(namespace) else {
-            return;
-        };
-        let target = RoomTarget {
-            namespace_id: number,
-            room: room.clone(),
-            excluded_rooms: Vec::new(),
-        };
-        let make = self.make_conflated_emit_factory(target, namespace, event, interval);
-        if let Some(emit) = self
-            .room_index
-            .latest_values
-            .put_if_newer(number, &room, event, at, make)
-        {
-            self.room_index.enforce_last_value_limit(&emit);
-            let mask = self.shard_mask_for_rooms(number, &emit.rooms);
-            self.send_to_shards(mask, emit).await;
-        }
-    }
-
-    /// Returns a closure that builds a conflated emit from the sequence number that orders the
-    /// room's values.
-    fn make_conflated_emit_factory(
-        &self,
-        target: RoomTarget,
-        namespace: &str,
-        event: &Event,
-        interval: Duration,
-    ) -> impl FnOnce(u64) -> EncodedEmit + use<> {
-        let body = EncodedEvent::new(namespace, event);
-        // Conflation key for outboxes.
-        let conflation_key =
-            self.conflation_key_hasher
-                .hash_one((target.namespace_id, &*target.room, &event.name));
-        move |value_seq| {
-            let delivery = DeliveryMode::Conflated {
-                value_seq,
-                interval,
-                conflation_key,
-            };
-            target.into_encoded_emit(body, delivery)
-        }
-    }
-
     fn group_rooms_by_delivery_class(
         &self,
         plane: &DataPlane,
@@ -256,7 +191,21 @@ impl Hub {
         let skips_history = request.volatile || request.local_only;
         let mut rooms = RoomsByDeliveryClass::default();
         for room in unique_rooms_or_broadcast(&request.rooms) {
-            match plane.client_handler.room_class(&request.namespace, &room) {
+            let class = plane.client_handler.room_class(&request.namespace, &room);
+            if !skips_history {
+                let is_recoverable = class == RoomClass::Recoverable;
+                let is_disputed = plane.peers.cluster().is_some()
+                    && plane.peers.room_classes().is_disputed(
+                        &request.namespace,
+                        &room,
+                        is_recoverable,
+                    );
+                rooms.has_disputed_room |= is_disputed;
+                if is_disputed && !is_recoverable {
+                    rooms.rooms_recoverable_on_peers.push(room.clone());
+                }
+            }
+            match class {
                 RoomClass::Recoverable if !skips_history => rooms.recoverable_rooms.push(room),
                 RoomClass::Live | RoomClass::Recoverable => rooms.live_rooms.push(room),
                 RoomClass::Conflated(interval) => rooms.conflated_rooms.push((room, interval)),
@@ -347,6 +296,10 @@ struct RoomsByDeliveryClass {
     conflated_rooms: Vec<(Arc<str>, Duration)>,
     /// Rooms that each get their own log entry.
     recoverable_rooms: Vec<Arc<str>>,
+    /// Live and conflated rooms that get a log entry as well.
+    rooms_recoverable_on_peers: Vec<Arc<str>>,
+    /// Whether nodes disagree on whether one of the rooms is recoverable.
+    has_disputed_room: bool,
 }
 
 /// One target room of an emit, with its exclusions.

@@ -8,16 +8,22 @@
 //! | `recent_commits` | PURE: recoverable events that peers must deliver before the next emit |
 //! | `forward` | forwards emits to interested peers |
 //! | `first_members` | conflated rooms whose latest value must be fetched from peers |
+//! | `changed_values` | conflated rooms whose older values peers must drop |
+//! | `room_classes` | PURE: which rooms are recoverable on peers |
+//! | `clock` | the time that nodes agree on |
 
+pub(crate) mod changed_values;
+mod clock;
 mod first_members;
 mod forward;
 pub(crate) mod frame;
 pub(crate) mod recent_commits;
+pub(crate) mod room_classes;
 
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard,
+        Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -31,11 +37,18 @@ use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    clock::now_ms,
     cursor::room,
     ids::{NodeBootHash, NodeNameHash, node_boot_hash, node_name_hash},
+    locks::{read, write},
 };
+use changed_values::ChangedValues;
+pub use clock::ClusterClock;
 use first_members::LatestValueFetchQueue;
+pub(crate) use first_members::NamespacedRoom;
+pub(crate) use forward::ForwardOptions;
 use recent_commits::RecentCommits;
+use room_classes::{PeerRoomClasses, RoomPattern};
 
 /// Maximum time that a client waits for peers to acknowledge its rooms. A healthy peer takes
 /// milliseconds; gossip detects a dead or partitioned one within twice this time.
@@ -47,6 +60,11 @@ pub struct Peers {
     /// Set once at startup, if clustering is enabled.
     cluster: OnceLock<Cluster>,
     live_peers: RwLock<LivePeers>,
+    /// Locked after `live_peers`.
+    room_classes: RwLock<PeerRoomClasses>,
+    /// Orders conflated values and hook events across nodes.
+    pub clock: ClusterClock,
+    pub(crate) changed_values: ChangedValues,
     pub(crate) latest_value_fetch_queue: LatestValueFetchQueue,
     recent_commits: Mutex<RecentCommits>,
     /// Notified when peers acknowledge more interest announcements.
@@ -65,6 +83,8 @@ struct LivePeers {
 /// A live peer.
 struct LivePeer {
     generation: u64,
+    /// The peer's last reported `Cluster::forwarding_epoch` for this node.
+    forwarding_epoch: Option<(u64, u64)>,
     /// Cancelled when gossip reports the peer as down. The connections to the peer notice that much
     /// later.
     cancelled_when_down: CancellationToken,
@@ -210,8 +230,9 @@ impl Peers {
         gone.run_until_cancelled(work).await
     }
 
-    /// Registers a live peer, replacing any earlier boot of it.
-    pub(crate) fn on_peer_up(&self, peer: Peer) {
+    /// Registers a live peer, replacing any earlier boot of it. Returns a token that is cancelled
+    /// when it goes down.
+    pub(crate) fn on_peer_up(&self, peer: Peer) -> CancellationToken {
         let mut live = self
             .live_peers
             .write()
@@ -219,11 +240,35 @@ impl Peers {
         let tag = node_boot_hash(&peer.name, peer.generation);
         live.name_by_boot_hash.retain(|_, name| *name != peer.name);
         live.name_by_boot_hash.insert(tag, peer.name.clone());
+        let token = CancellationToken::new();
         let entry = LivePeer {
             generation: peer.generation,
-            cancelled_when_down: CancellationToken::new(),
+            forwarding_epoch: None,
+            cancelled_when_down: token.clone(),
         };
+        self.room_classes_mut().remove_peer(&peer.name, now_ms());
         live.by_name.insert(peer.name, entry);
+        self.latest_value_fetch_queue.request_refresh();
+        token
+    }
+
+    /// Records what a live peer has reported about itself.
+    pub(crate) fn update_peer(
+        &self,
+        name: &Arc<str>,
+        recoverable_rooms: Option<Vec<RoomPattern>>,
+        forwarding_epoch: Option<(u64, u64)>,
+    ) {
+        let mut live = write(&self.live_peers);
+        let Some(peer) = live.by_name.get_mut(name) else {
+            return;
+        };
+        if std::mem::replace(&mut peer.forwarding_epoch, forwarding_epoch) != forwarding_epoch {
+            self.latest_value_fetch_queue.request_refresh();
+        }
+        if let Some(patterns) = recoverable_rooms {
+            self.room_classes_mut().set_peer(name, patterns, now_ms());
+        }
     }
 
     /// Removes a peer that went down.
@@ -234,6 +279,17 @@ impl Peers {
             .unwrap_or_else(PoisonError::into_inner);
         live.name_by_boot_hash.retain(|_, other| **other != *name);
         live.by_name.remove(name);
+        self.room_classes_mut().remove_peer(name, now_ms());
+        // Its last values may have reached only other nodes.
+        self.latest_value_fetch_queue.request_refresh();
+    }
+
+    pub(crate) fn room_classes(&self) -> RwLockReadGuard<'_, PeerRoomClasses> {
+        read(&self.room_classes)
+    }
+
+    pub(crate) fn room_classes_mut(&self) -> RwLockWriteGuard<'_, PeerRoomClasses> {
+        write(&self.room_classes)
     }
 
     fn live_peers(&self) -> RwLockReadGuard<'_, LivePeers> {

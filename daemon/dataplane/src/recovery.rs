@@ -15,10 +15,14 @@
 //! | `store_adapter` | connects the log to the store, and loads it at startup |
 //! | `service` | the recovery API for shards and emitters |
 //! | `removals` | keeps a client from recovering what it was removed from while offline |
+//! | `classes` | keeps a client from recovering across a change of its rooms' classes |
+//! | `metrics` | counts attempts to recover |
 //! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
+mod classes;
 pub(crate) mod copies;
 pub mod event;
+pub mod metrics;
 pub mod reconnect_allowance;
 pub mod record;
 mod removals;

@@ -8,7 +8,8 @@
 //! | `emit` | applies forwarded emits |
 //! | `linked_servers` | messages between linked servers |
 //! | `acks` | collects acknowledgements across nodes |
-//! | `latest_values` | fetches a conflated room's latest value for its first member |
+//! | `latest_values` | fetches, invalidates and hands over the values of conflated rooms |
+//! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
 //! | `rpc` | requests between nodes, and their dispatch |
 //! | `presence` | syncs presence with peers and notifies clients |
 //! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
@@ -28,6 +29,7 @@ mod client_proxy;
 mod emit;
 mod latest_values;
 pub mod linked_servers;
+mod node_summary;
 mod presence;
 mod proxied_request;
 mod query;
@@ -140,7 +142,10 @@ impl ApplicationCallbacks for ClusterRelay {
         match change {
             ClusterEvent::PeerUp(peer) => {
                 let name = peer.name.clone();
-                self.peers.on_peer_up(peer);
+                let down = self.peers.on_peer_up(peer);
+                let exchange =
+                    node_summary::run_summary_exchange(self.weak_self.clone(), name.clone());
+                tokio::spawn(down.run_until_cancelled_owned(exchange));
                 self.start_replicating_with(name);
             }
             ClusterEvent::PeerDown(name) => {

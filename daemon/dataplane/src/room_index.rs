@@ -5,7 +5,7 @@ pub(crate) mod namespaces;
 mod presence;
 mod registry;
 
-pub(crate) use latest_values::LatestValues;
+pub(crate) use latest_values::{LatestValue, LatestValues};
 pub(crate) use namespaces::{Namespaces, UNKNOWN_NAMESPACE_ID};
 pub(crate) use presence::{
     PeerSyncProgress, Presence, PresenceChangePage, PresenceEvent, UserInRoom,

@@ -126,6 +126,10 @@ impl ApplicationHandler for AdminUiHandler {
         }
     }
 
+    fn recoverable_room_templates(&self) -> Option<Vec<(String, String)>> {
+        self.inner_handler.recoverable_room_templates()
+    }
+
     fn room_class(&self, namespace: &str, room: &str) -> RoomClass {
         match self.is_admin_namespace(namespace) {
             true => RoomClass::Live,

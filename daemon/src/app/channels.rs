@@ -233,6 +233,20 @@ impl ApplicationHandler for ChannelHandler {
         RoomClass::Live
     }
 
+    fn recoverable_room_templates(&self) -> Option<Vec<(String, String)>> {
+        let mut templates = Vec::new();
+        for channel in self.channels.load().values() {
+            let namespace = &channel.namespace;
+            if channel.class == DeliveryClass::Recoverable
+                && self.is_channel_in_namespace(channel, namespace)
+            {
+                let rooms = channel.rooms.iter();
+                templates.extend(rooms.map(|room| (namespace.clone(), room.to_string())));
+            }
+        }
+        Some(templates)
+    }
+
     fn is_presence_enabled(&self, namespace: &str, room: &str) -> bool {
         let channels = self.channels.load();
         let mut with_presence = channels

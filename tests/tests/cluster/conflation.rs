@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidings_tests::{ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, SioClient};
+use tidings_tests::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, SioClient, VirtualNetwork,
+};
 
 use super::routing::ALERTS_CHANNEL_CONFIG;
 
@@ -84,11 +86,7 @@ mod first_subscriber {
             let mut client = cluster[node].connect_as_user(user).await;
             subscribe_to_prices(&mut client).await;
             let values = collect_values_until_silent(&mut client, 2).await;
-            assert_eq!(values.last(), Some(&json!(2)), "{node}: {values:?}");
-            assert!(
-                values.is_sorted_by_key(|value| value.as_u64()),
-                "{node}: {values:?}"
-            );
+            assert_eq!(values, [2], "{node}");
         }
     }
 }
@@ -107,6 +105,36 @@ mod later_subscriber {
         subscribe_to_prices(&mut carol).await;
         assert_eq!(collect_values_until_silent(&mut carol, 1).await, [1]);
     }
+}
+
+#[tokio::test]
+async fn draining_node_hands_its_values_over() {
+    let mut cluster = start_two_nodes().await;
+    emit_price(&cluster, "a", 100).await;
+    emit_price(&cluster, "b", 90).await;
+    assert!(cluster["b"].terminate_and_wait().await.success());
+    let mut ann = cluster["a"].connect_as_user("ann").await;
+    subscribe_to_prices(&mut ann).await;
+    assert_eq!(ann.expect_event("price").await.args[0], 90);
+}
+
+#[tokio::test]
+async fn value_missed_during_a_partition_arrives_afterwards() {
+    let network = VirtualNetwork::with_namespaces(2);
+    let cluster = cluster_builder_with_price_channel()
+        .in_network_namespaces(&network)
+        .start()
+        .await;
+    let mut bob = cluster["b"].connect_as_user("bob").await;
+    subscribe_to_prices(&mut bob).await;
+    emit_price(&cluster, "a", 100).await;
+    assert_eq!(bob.expect_event("price").await.args[0], 100);
+    network.cut_link(0, 1);
+    cluster.wait_for_peer_liveness("a", "b", false).await;
+    emit_price(&cluster, "a", 90).await;
+    network.clear_faults();
+    cluster.wait_until_nodes_synced().await;
+    assert_eq!(collect_values_until_silent(&mut bob, 90).await, [90]);
 }
 
 /// Checks that a conflated value is forwarded without a list of earlier recoverable events. A live

@@ -3,6 +3,7 @@
 
 mod admin_ui;
 mod barrier;
+mod class_changes;
 mod client_proxy;
 mod compression;
 mod conflation;

@@ -183,7 +183,7 @@ impl Hub {
             request.excluded_rooms.extend(recoverable);
         }
         let pending =
-            self.publish_skipping_nodes(plane, Some(order), request, &scope.excluded_nodes);
+            self.publish_skipping_nodes(plane, Some(order), request, &scope.excluded_nodes, None);
         pending.await.map(Some)
     }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::Hub;
 use crate::{
     cursor::room,
-    event::{EmitRequest, NamespaceId, unique_rooms_or_broadcast},
+    event::{EmitRequest, NamespaceId, RoomClass, unique_rooms_or_broadcast},
     peers::{Peers, frame::EmitDependency, recent_commits::DEPENDENCY_TTL},
     recovery::service::CommitFuture,
     shard::context::DataPlane,
@@ -230,6 +230,10 @@ impl Hub {
             let Some((number, (namespace, name))) = number.zip(named) else {
                 continue;
             };
+            if plane.client_handler.room_class(namespace, name) != RoomClass::Recoverable {
+                // This node has no feed for the room, and was forwarded the event instead.
+                continue;
+            }
             let subscriptions = &plane.linked_servers.subscriptions;
             if self.room_index.shards_by_room.shard_mask(number, name) != 0
                 || !subscriptions.subscribers(namespace, &[name]).is_empty()

@@ -15,7 +15,9 @@ use tokio::{sync::mpsc, time::Instant};
 
 use super::{
     AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByDeliveryClass,
+    conflated::ConflatedValue,
     dedup::{self, EmitOrigin},
+    disputed_rooms::{exclude_logged_rooms, exclude_rooms, mark_logged_rooms},
     linked_servers::add_numeric_aliases_to_emit,
     order::{EmitOrderTracker, PendingLogAppend},
     subscribers::EmitPart,
@@ -30,7 +32,7 @@ use crate::{
     histogram::Histogram,
     ids,
     linked_servers::reserved_rooms,
-    peers::frame::EmitDependency,
+    peers::ForwardOptions,
     shard::context::DataPlane,
 };
 
@@ -71,7 +73,8 @@ impl Hub {
         plane: &DataPlane,
         request: EmitRequest,
     ) -> Result<PendingEmit, EmitError> {
-        self.publish_skipping_nodes(plane, None, request, &[]).await
+        self.publish_skipping_nodes(plane, None, request, &[], None)
+            .await
     }
 
     /// Publishes an emit and preserves the emitter's order across rooms, which may mean waiting for
@@ -82,17 +85,37 @@ impl Hub {
         order: &mut EmitOrderTracker,
         request: EmitRequest,
     ) -> Result<PendingEmit, EmitError> {
-        self.publish_skipping_nodes(plane, Some(order), request, &[])
+        self.publish_skipping_nodes(plane, Some(order), request, &[], None)
             .await
     }
 
-    /// Publishes an emit without forwarding it to `skip_nodes`, which receive it another way.
+    /// Delivers an emit that a peer has accepted.
+    pub(crate) async fn publish_forwarded(
+        &self,
+        plane: &DataPlane,
+        request: EmitRequest,
+        value_version: Option<u64>,
+    ) -> Result<(), EmitError> {
+        if let Some(version) = value_version {
+            plane.peers.clock.observe(version);
+        }
+        let Some(request) = exclude_logged_rooms(request, &*plane.client_handler) else {
+            return Ok(());
+        };
+        self.publish_skipping_nodes(plane, None, request, &[], value_version)
+            .await
+            .map(drop)
+    }
+
+    /// Publishes an emit without forwarding it to `skip_nodes`, which receive it another way. A
+    /// conflated value without a `value_version` gets a new one.
     pub(super) async fn publish_skipping_nodes(
         &self,
         plane: &DataPlane,
         mut order: Option<&mut EmitOrderTracker>,
         mut request: EmitRequest,
         skip_nodes: &[String],
+        mut value_version: Option<u64>,
     ) -> Result<PendingEmit, EmitError> {
         let namespace_id = self.validate_emit(plane, &request)?;
         add_numeric_aliases_to_emit(plane, &mut request);
@@ -105,18 +128,24 @@ impl Hub {
         let RoomsByDeliveryClass {
             live_rooms,
             conflated_rooms,
-            recoverable_rooms,
+            recoverable_rooms: mut logged_rooms,
+            rooms_recoverable_on_peers,
+            has_disputed_room,
         } = self.group_rooms_by_delivery_class(plane, &request);
+        let recoverable_count = logged_rooms.len();
+        logged_rooms.extend(rooms_recoverable_on_peers);
+        let recoverable_rooms = &logged_rooms[..recoverable_count];
         let targets_one_recoverable_room =
             live_rooms.is_empty() && conflated_rooms.is_empty() && recoverable_rooms.len() == 1;
-        let has_live = !live_rooms.is_empty();
-        let is_mixed = !recoverable_rooms.is_empty() && (has_live || !conflated_rooms.is_empty());
+        // A disputed room may be live on a peer.
+        let has_live = !live_rooms.is_empty() || has_disputed_room;
+        let is_mixed = !logged_rooms.is_empty() && (has_live || !conflated_rooms.is_empty());
         let mut excluded_rooms = unique_room_names(&request.excluded_rooms);
         // Recoverable rooms take precedence: on every node, their members get the event from the
         // log.
         let appends = plane
             .recovery_service
-            .append_to_room_logs(&request, &recoverable_rooms, &emit_id)
+            .append_to_room_logs(&request, &logged_rooms, &emit_id, has_disputed_room)
             .await;
         excluded_rooms.extend(recoverable_rooms.iter().cloned());
         // Conflated values are unordered and never wait.
@@ -144,14 +173,27 @@ impl Hub {
         });
         let is_duplicate = first_sender.is_some();
         for (room, interval) in conflated_rooms.into_iter().filter(|_| !is_duplicate) {
-            EmitPart::of(&request, &emit_id, slice::from_ref(&room), &excluded_rooms)
-                .send_to_subscribers(plane);
-            let part = RoomTarget {
-                namespace_id,
-                room: room.clone(),
-                excluded_rooms: excluded_rooms.clone(),
+            let version = *value_version.get_or_insert_with(|| plane.peers.clock.now_ns());
+            let value = ConflatedValue {
+                namespace: &request.namespace,
+                target: RoomTarget {
+                    namespace_id,
+                    room: room.clone(),
+                    excluded_rooms: excluded_rooms.clone(),
+                },
+                event: &request.event,
+                interval,
+                version,
             };
-            self.emit_conflated(&request, part, interval).await;
+            let for_servers =
+                EmitPart::of(&request, &emit_id, slice::from_ref(&room), &excluded_rooms);
+            self.emit_conflated(plane, value, for_servers).await;
+            if !request.local_only && plane.peers.cluster().is_some() {
+                plane
+                    .peers
+                    .changed_values
+                    .record(namespace_id, &room, version);
+            }
             excluded_rooms.push(room);
         }
         let shards = match live_rooms.is_empty() || is_duplicate {
@@ -189,32 +231,30 @@ impl Hub {
         let append = |(keeping, name): (_, &Arc<str>)| {
             PendingLogAppend::new(plane, &request.namespace, name, keeping)
         };
-        let log_appends: Vec<_> = appends
-            .into_iter()
-            .zip(&recoverable_rooms)
-            .map(append)
-            .collect();
+        let log_appends: Vec<_> = appends.into_iter().zip(&logged_rooms).map(append).collect();
         if let Some(order) = order {
             let namespace = (request.namespace.as_str(), namespace_id);
-            self.track_log_appends(plane, order, namespace, &recoverable_rooms, &log_appends);
+            self.track_log_appends(plane, order, namespace, &logged_rooms, &log_appends);
         }
         // Forward only after local delivery, so that no peer delays local clients. Recoverable
         // rooms are fed by their slot owners instead.
         if !request.local_only
             && (first_sender != Some(EmitOrigin::Local) || is_database_change_emit_id(&emit_id))
         {
-            let name = part.as_deref().unwrap_or(&emit_id);
-            let after = has_live.then_some(&after[..]);
-            match recoverable_rooms.is_empty() {
-                true => plane.peers.forward_emit(&request, name, skip_nodes, after),
-                false => forward_non_recoverable_emit(
-                    plane,
-                    request,
-                    &recoverable_rooms,
-                    name,
-                    skip_nodes,
-                    after,
-                ),
+            let options = ForwardOptions {
+                id: part.as_deref().unwrap_or(&emit_id),
+                skip_nodes,
+                after: has_live.then_some(&after[..]),
+                value_version,
+            };
+            let mut served_peers = 0;
+            if has_disputed_room {
+                served_peers = plane.peers.peer_mask_with_known_classes();
+                let marked = mark_logged_rooms(request.clone(), &logged_rooms);
+                plane.peers.forward_emit(&marked, served_peers, options);
+            }
+            if let Some(request) = exclude_rooms(request, recoverable_rooms) {
+                plane.peers.forward_emit(&request, !served_peers, options);
             }
         }
         let commit_latency_timer =
@@ -278,29 +318,6 @@ impl Hub {
             deadline,
         })
     }
-}
-
-/// Forwards an emit for its live and conflated rooms only, excluding the members of `recoverable`.
-fn forward_non_recoverable_emit(
-    plane: &DataPlane,
-    mut request: EmitRequest,
-    recoverable: &[Arc<str>],
-    id: &str,
-    skip_nodes: &[String],
-    after: Option<&[EmitDependency]>,
-) {
-    let is_recoverable = |room: &String| {
-        recoverable
-            .iter()
-            .any(|recoverable| **recoverable == **room)
-    };
-    request.rooms.retain(|room| !is_recoverable(room));
-    if request.rooms.is_empty() {
-        return;
-    }
-    let recoverable = recoverable.iter().map(|room| room.to_string());
-    request.excluded_rooms.extend(recoverable);
-    plane.peers.forward_emit(&request, id, skip_nodes, after);
 }
 
 impl PendingEmit {

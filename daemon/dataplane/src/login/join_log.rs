@@ -31,6 +31,10 @@ impl JoinLog {
         }
     }
 
+    pub(crate) fn connected_ms(&self) -> u64 {
+        self.connected_ms
+    }
+
     /// Returns whether the socket is in `room` regardless of its claims.
     pub fn is_assigned(&self, room: &str) -> bool {
         self.joins.get(room).is_some_and(|join| join.is_assigned)

@@ -3,9 +3,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
-/// Maximum number of queued rooms. On overflow, the new member waits for the room's next value.
+/// Maximum number of queued rooms. On overflow, all rooms are refreshed.
 const QUEUE_CAPACITY: usize = 16 << 10;
 
 /// A namespace name and a room name.
@@ -16,6 +16,7 @@ pub(crate) type NamespacedRoom = (Arc<str>, Arc<str>);
 pub(crate) struct LatestValueFetchQueue {
     sender: mpsc::Sender<NamespacedRoom>,
     receiver: Mutex<Option<mpsc::Receiver<NamespacedRoom>>>,
+    refresh_requested: Notify,
 }
 
 impl Default for LatestValueFetchQueue {
@@ -24,6 +25,7 @@ impl Default for LatestValueFetchQueue {
         Self {
             sender,
             receiver: Mutex::new(Some(receiver)),
+            refresh_requested: Notify::new(),
         }
     }
 }
@@ -31,7 +33,22 @@ impl Default for LatestValueFetchQueue {
 impl LatestValueFetchQueue {
     /// Queues a room for fetching. Never blocks.
     pub(crate) fn push(&self, namespace: &Arc<str>, room: &Arc<str>) {
-        let _ = self.sender.try_send((namespace.clone(), room.clone()));
+        if self
+            .sender
+            .try_send((namespace.clone(), room.clone()))
+            .is_err()
+        {
+            self.request_refresh();
+        }
+    }
+
+    /// Requests a fetch for all rooms with members, because values may have been missed.
+    pub(crate) fn request_refresh(&self) {
+        self.refresh_requested.notify_one();
+    }
+
+    pub(crate) async fn wait_for_refresh_request(&self) {
+        self.refresh_requested.notified().await;
     }
 
     /// Takes the receiving end. Returns `None` after the first call.

@@ -16,27 +16,47 @@ use crate::{
     locks::lock,
 };
 
+/// What is forwarded along with an emit.
+#[derive(Clone, Copy)]
+pub(crate) struct ForwardOptions<'a> {
+    pub(crate) id: &'a str,
+    /// Nodes that receive the emit another way.
+    pub(crate) skip_nodes: &'a [String],
+    /// The recoverable events that the emit must follow; `None` if all its rooms are conflated.
+    pub(crate) after: Option<&'a [EmitDependency]>,
+    /// The emit's version as a value of conflated rooms.
+    pub(crate) value_version: Option<u64>,
+}
+
 impl Peers {
-    /// Forwards a locally delivered emit to all interested peers except `skip_nodes`. Never blocks.
-    ///
-    /// `after` lists the recoverable events that it must follow, and is `None` for an emit to only
-    /// conflated rooms.
+    /// Returns the bitmask of peers that have reported their recoverable rooms.
+    pub(crate) fn peer_mask_with_known_classes(&self) -> u64 {
+        let names: Vec<_> = self.room_classes().known_peers().cloned().collect();
+        self.cluster()
+            .map_or(0, |cluster| peer_mask_from_names(cluster, &names))
+    }
+
+    /// Forwards a locally delivered emit to the interested peers in `peer_mask`. Never blocks.
     pub(crate) fn forward_emit(
         &self,
         request: &EmitRequest,
-        id: &str,
-        skip_nodes: &[String],
-        after: Option<&[EmitDependency]>,
+        peer_mask: u64,
+        options: ForwardOptions<'_>,
     ) {
         let Some(cluster) = self.cluster() else {
             return;
         };
-        let peers = self.interested_peer_mask(cluster, request)
-            & !peer_mask_from_names(cluster, skip_nodes);
+        let peers = peer_mask
+            & self.interested_peer_mask(cluster, request)
+            & !peer_mask_from_names(cluster, options.skip_nodes);
         let send = |after: &[EmitDependency]| {
-            cluster.forward_frame(peers, &frame::encode(request, id, None, after))
+            let mut bytes = frame::encode(request, options.id, None, after);
+            if let Some(version) = options.value_version {
+                frame::append_value_version(&mut bytes, version);
+            }
+            cluster.forward_frame(peers, &bytes)
         };
-        match after {
+        match options.after {
             _ if peers == 0 => {}
             Some(after) => self.send_with_emit_dependencies(peers, after, send),
             None => send(&[]),

@@ -21,6 +21,8 @@ pub(crate) struct ForwardedEmit {
     pub(crate) ack_request: Option<RemoteAckRequest>,
     /// Earlier recoverable events that must be delivered first.
     pub(crate) dependencies: Vec<EmitDependency>,
+    /// The emit's version, if one of its rooms is conflated on the node that accepted it.
+    pub(crate) value_version: Option<u64>,
 }
 
 /// A recoverable event that must reach clients before a forwarded emit. The event itself arrives
@@ -88,6 +90,13 @@ pub(crate) fn encode(
     bytes
 }
 
+/// Adds the version of a conflated value to an encoded emit. It has the form of a dependency without
+/// a room, which earlier releases skip.
+pub(crate) fn append_value_version(bytes: &mut Vec<u8>, version: u64) {
+    bytes.put_u32(0);
+    bytes.put_u64(version);
+}
+
 /// Decodes the output of [`encode`].
 pub(crate) fn decode(mut bytes: Bytes) -> Result<ForwardedEmit, FrameDecodeError> {
     read_forwarded_emit(&mut bytes).ok_or(FrameDecodeError)
@@ -120,10 +129,12 @@ fn read_forwarded_emit(rest: &mut Bytes) -> Option<ForwardedEmit> {
         let log_seq = rest.try_get_u64().ok()?;
         dependencies.push(EmitDependency { room_key, log_seq });
     }
+    let version = dependencies.pop_if(|it| it.room_key.is_empty());
     Some(ForwardedEmit {
         request,
         ack_request,
         dependencies,
+        value_version: version.map(|it| it.log_seq),
     })
 }
 
@@ -146,6 +157,7 @@ mod tests {
             volatile: bool,
             call in proptest::option::of((any::<u64>(), 0..100_000_u64)),
             after in vec((vec(any::<u8>(), 0..9), any::<u64>()), 0..3),
+            version: u64,
         ) {
             let request = EmitRequest {
                 namespace: "/".into(),
@@ -159,9 +171,11 @@ mod tests {
             let call = call.map(|(ack_collection_id, ms)| RemoteAckRequest { ack_collection_id, timeout: Duration::from_millis(ms) });
             let after = after.into_iter().map(|(room, log_seq)| EmitDependency { room_key: room.into(), log_seq });
             let after: Vec<EmitDependency> = after.collect();
-            let bytes = encode(&request, "i 1", call, &after);
+            let mut bytes = encode(&request, "i 1", call, &after);
+            append_value_version(&mut bytes, version);
             let back = decode(bytes.into()).unwrap();
             prop_assert_eq!((back.ack_request, back.dependencies), (call, after));
+            prop_assert_eq!(back.value_version, Some(version));
             let bytes = Bytes::from(encode(&request, "i 1", call, &[]));
             prop_assert_eq!(format!("{:?}", back.request), format!("{request:?}"));
             for len in 0..bytes.len() {

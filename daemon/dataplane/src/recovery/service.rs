@@ -26,6 +26,7 @@ use tidings_storage::Store;
 
 use super::{
     event::LoggedEvent,
+    metrics::{AttemptResult, RecoveryMetrics},
     reconnect_allowance::ReconnectLimitExemptions,
     record::SavedSocket,
     replay::{MissedEvent, ReplayCache},
@@ -75,6 +76,8 @@ pub struct RecoveryService {
     /// a record that appears to be in use never expires.
     record_releases_to_retry: Mutex<Vec<RecoveryRecordRelease>>,
     reconnect_limit_exemptions: ReconnectLimitExemptions,
+    /// Counts clients' attempts to recover.
+    pub metrics: RecoveryMetrics,
 }
 
 impl RecoveryService {
@@ -96,6 +99,7 @@ impl RecoveryService {
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
+            metrics: RecoveryMetrics::default(),
         }
     }
 
@@ -139,16 +143,20 @@ impl RecoveryService {
     ///
     /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
     /// before its own. With many rooms those lists would dwarf the event, so the entries are
-    /// identical copies instead, which shards deduplicate.
+    /// identical copies instead, which shards deduplicate. They are also copies if
+    /// `has_disputed_room`, because some nodes then read only some of the entries.
     pub(crate) async fn append_to_room_logs(
         &self,
         request: &EmitRequest,
         rooms: &[Arc<str>],
         id: &str,
+        has_disputed_room: bool,
     ) -> Vec<CommitFuture> {
         let mut except: Vec<&str> = request.excluded_rooms.iter().map(String::as_str).collect();
         let encode = |except: &[&str]| LoggedEvent::encode(except.iter().copied(), &request.event);
-        let copy = (rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION).then(|| {
+        let needs_copies = rooms.len() > MAX_ROOMS_FOR_DEDUP_BY_EXCLUSION
+            || (has_disputed_room && rooms.len() > 1);
+        let copy = needs_copies.then(|| {
             let id = format!("{id}{MULTI_ROOM_ID_SUFFIX}");
             (Bytes::from(id), encode(&except))
         });
@@ -183,8 +191,7 @@ impl RecoveryService {
         pid: Option<String>,
         offset: Option<String>,
     ) -> Result<RecoveryStartMode, ConnectError> {
-        if let Some(pid) = pid.filter(|pid| ids::is_private_session_id(pid))
-            && !self.ended_private_session_ids().contains(&*pid)
+        if let Some(pid) = pid
             && let Some(returning) = self
                 .take_over_recovery_record(namespace, admission, pid.into(), offset.clone())
                 .await?
@@ -224,6 +231,14 @@ impl RecoveryService {
         private_session_id: Arc<str>,
         client_reported_offset: Option<String>,
     ) -> Result<Option<ReturningClient>, ConnectError> {
+        if !ids::is_private_session_id(&private_session_id)
+            || self
+                .ended_private_session_ids()
+                .contains(&private_session_id)
+        {
+            self.metrics.record(AttemptResult::NoRecord);
+            return Ok(None);
+        }
         let user = admission.user.as_deref();
         let (slot, owner) = (
             recovery_record_slot(user, &private_session_id),
@@ -249,21 +264,28 @@ impl RecoveryService {
             Ok(taken) => taken,
             // The log will not recover soon, so admit the client without recovery.
             Err(HistoryError::SlotUnavailable) if self.event_log.storage_failure().is_some() => {
+                self.metrics.record(AttemptResult::StorageFailed);
                 return Ok(None);
             }
             Err(HistoryError::SlotUnavailable) => {
+                self.metrics.record(AttemptResult::Unavailable);
                 return Err(ConnectError::Transient(Reason::Unavailable));
             }
             Err(HistoryError::ShuttingDown) => {
+                self.metrics.record(AttemptResult::Unavailable);
                 return Err(ConnectError::Transient(Reason::ShuttingDown));
             }
-            Err(_) => return Ok(None),
+            Err(_) => {
+                self.metrics.record(AttemptResult::NoRecord);
+                return Ok(None);
+            }
         };
         let saved = SavedSocket::decode(&taken.recovery_record.opaque_session_data).ok();
         let is_theirs = |saved: &SavedSocket| {
             saved.namespace == namespace && saved.user == user.unwrap_or_default()
         };
         let Some(saved) = saved.filter(is_theirs) else {
+            self.metrics.record(AttemptResult::OtherUser);
             // Release the record, because its rightful client may still reconnect.
             let slot_and_owner = (slot, owner);
             self.release_recovery_record(RecoveryRecordRelease {
@@ -372,6 +394,7 @@ impl RecoveryService {
             .await
             .is_ok_and(|it| it.is_empty())
         {
+            self.metrics.record(AttemptResult::Unavailable);
             return MissedEventsOutcome::TransientFailure(Reason::Unavailable);
         }
         let ReturningClient {
@@ -392,6 +415,9 @@ impl RecoveryService {
             (Some(text), Some(Err(_))) => ReconnectOffset::Unreadable(text),
             _ => ReconnectOffset::Absent,
         };
+        let has_invalid_offset =
+            matches!(cursor, Some(Err(_))) && text != recovery_record.previous_session_offset;
+        let mut is_memory_short = false;
         // Keeps the events in the cache until the replay has them.
         let (mut events, mut bytes) = (Vec::new(), 0);
         let mut share = |slot, entry: &Entry| {
@@ -406,6 +432,7 @@ impl RecoveryService {
             let is_new = Arc::strong_count(&event) == 1;
             bytes += if is_new { event.memory_bytes() } else { 0 };
             if is_new && budget.shed_if_required(ShedAction::RejectClient) {
+                is_memory_short = true;
                 // A replay that causes the shortage by itself would do so at every attempt.
                 return Err(match bytes > budget.limit_bytes() / 8 {
                     true => RecoveryOutcome::Unrecoverable,
@@ -416,11 +443,19 @@ impl RecoveryService {
             events.push(event);
             Ok(entry)
         };
-        match self
+        let outcome = self
             .event_log
             .recover_client(recovery_record, presented, &mut share)
-            .await
-        {
+            .await;
+        self.metrics.record(match outcome {
+            RecoveryOutcome::Recovered(_) => AttemptResult::Recovered,
+            RecoveryOutcome::Unrecoverable if has_invalid_offset => AttemptResult::InvalidOffset,
+            RecoveryOutcome::Unrecoverable if is_memory_short => AttemptResult::ReplayTooLarge,
+            RecoveryOutcome::Unrecoverable => AttemptResult::HistoryIncomplete,
+            RecoveryOutcome::RetryLater if is_memory_short => AttemptResult::MemoryShort,
+            RecoveryOutcome::RetryLater => AttemptResult::Unavailable,
+        });
+        match outcome {
             RecoveryOutcome::Recovered(recovered) => {
                 let replay = build_missed_events_replay(&self.replay_cache, &returning, *recovered);
                 MissedEventsOutcome::Recovered(Box::new(replay))

@@ -22,6 +22,7 @@ impl ClusterRelay {
                     request,
                     ack_request,
                     dependencies,
+                    value_version,
                 }) => {
                     local
                         .hub
@@ -31,7 +32,11 @@ impl ClusterRelay {
                         self.ack_collector
                             .emit_and_collect_acks(&local, from, request, call)
                             .await;
-                    } else if let Err(error) = local.hub.publish(&local, request).await.map(drop) {
+                    } else if let Err(error) = local
+                        .hub
+                        .publish_forwarded(&local, request, value_version)
+                        .await
+                    {
                         // Only log it: the peer has already responded to the emitter.
                         tracing::debug!(peer = %from.name, %error, "rejected an emit forwarded by a peer");
                     }

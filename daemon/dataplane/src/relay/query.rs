@@ -12,7 +12,7 @@ use tidings_storage::Revocation;
 use super::{
     ClusterRelay,
     removals::{removals_for_action, store_removals},
-    rpc::{PeerRequest, add_room_counts, request_all_peers},
+    rpc::{PeerRequest, add_room_counts, request_all_peers, request_peer},
 };
 use crate::{
     hub::LocalNode,
@@ -152,6 +152,22 @@ impl ClusterRelay {
             merged_value: theirs.into_iter().flatten().collect(),
             unresponsive_peers,
         }
+    }
+
+    /// Sends an event to the handler of one peer, and returns its reply.
+    pub async fn send_event_to_peer_handler<T: DeserializeOwned>(
+        &self,
+        peer: &str,
+        event: &str,
+        args: Vec<Box<RawValue>>,
+    ) -> Option<T> {
+        let event = event.to_owned();
+        request_peer(
+            self.cluster()?,
+            peer,
+            &PeerRequest::ServerEvent { event, args },
+        )
+        .await
     }
 
     /// Runs `here` and sends `request` to all peers concurrently. Returns the local result, the

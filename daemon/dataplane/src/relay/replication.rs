@@ -159,9 +159,10 @@ impl ClusterRelay {
         }
     }
 
-    /// Waits until the store has caught up with the cluster. To be called once the node has met its
-    /// peers.
+    /// Waits until the store, the clock and the peers' room classes are up to date. To be called
+    /// once the node has met its peers.
     pub async fn wait_until_synchronized(&self) {
+        self.exchange_summaries().await;
         let (Some(store), Some(_)) = (self.store(), self.cluster()) else {
             return;
         };

@@ -10,9 +10,20 @@ use serde_json::value::RawValue;
 use tidings_cluster::{Cluster, Peer};
 use tidings_storage::{Revocation, Session};
 
-use super::{ClusterRelay, replication::SyncRequest};
+use super::{
+    ClusterRelay,
+    latest_values::{
+        PeerLatestValue,
+        fetch::find_newer_values,
+        handover::adopt_values,
+        invalidate::{Invalidation, apply_invalidations},
+    },
+    node_summary::{NodeSummary, apply_summary, build_summary},
+    replication::SyncRequest,
+};
 use crate::{
     hub::LocalNode,
+    peers::NamespacedRoom,
     room_index::PresenceChangePage,
     shard::target::{SocketAction, SocketSelector},
 };
@@ -62,7 +73,18 @@ pub(super) enum PeerRequest {
     SessionsRevoked(Vec<Revocation>),
     /// Returns the latest values of conflated rooms, given as namespace and name.
     #[serde(rename = "Latest")]
-    GetLatestValues { rooms: Vec<(String, String)> },
+    GetLatestValues {
+        rooms: Vec<NamespacedRoom>,
+        /// For each room, the version up to which values are of no use to the requester.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        known_versions: Vec<u64>,
+    },
+    /// Drops outdated values of conflated rooms.
+    InvalidateLatestValues(Vec<Invalidation>),
+    /// Stores the values of a draining node.
+    AdoptLatestValues(Vec<PeerLatestValue>),
+    /// Carries the requester's summary, and returns the peer's.
+    ExchangeSummaries(NodeSummary),
     /// Starts reporting to the Admin UI, and returns the current sockets.
     #[serde(rename = "Watch")]
     WatchSockets,
@@ -100,13 +122,18 @@ impl ClusterRelay {
             (Ok(PeerRequest::Replication(request)), _) => {
                 self.respond_to_sync_request(&from.name, request).await
             }
-            (Ok(request), Some(local)) => self.dispatch_rpc(local, request).await,
+            (Ok(request), Some(local)) => self.dispatch_rpc(local, from, request).await,
             // An empty response makes the peer count this node as unresponsive.
             _ => Bytes::new(),
         }
     }
 
-    async fn dispatch_rpc(&self, local: Arc<LocalNode>, request: PeerRequest) -> Bytes {
+    async fn dispatch_rpc(
+        &self,
+        local: Arc<LocalNode>,
+        from: &Peer,
+        request: PeerRequest,
+    ) -> Bytes {
         let hub = &local.hub;
         match request {
             PeerRequest::Replication(_) => Bytes::new(),
@@ -140,8 +167,18 @@ impl ClusterRelay {
                     None => Bytes::new(),
                 }
             }
-            PeerRequest::GetLatestValues { rooms } => {
-                encode_json(&super::latest_values::local_latest_values(&local, rooms))
+            PeerRequest::GetLatestValues {
+                rooms,
+                known_versions,
+            } => encode_json(&find_newer_values(&local, &rooms, known_versions)),
+            PeerRequest::InvalidateLatestValues(invalidations) => {
+                apply_invalidations(&local, invalidations);
+                encode_json(&())
+            }
+            PeerRequest::AdoptLatestValues(values) => encode_json(&adopt_values(&local, values)),
+            PeerRequest::ExchangeSummaries(summary) => {
+                apply_summary(&local, &from.name, summary);
+                encode_json(&build_summary(&local, &from.name))
             }
             PeerRequest::WatchSockets => match self.watch_local_sockets().await {
                 Some(sockets) => encode_json(&sockets),
@@ -175,6 +212,16 @@ impl ClusterRelay {
             }
         }
     }
+}
+
+/// Sends a request to one peer. Returns `None` if it does not respond or does not know the request.
+pub(super) async fn request_peer<T: DeserializeOwned>(
+    cluster: &Cluster,
+    peer: &str,
+    request: &PeerRequest,
+) -> Option<T> {
+    let response = cluster.request_peer(peer, encode_json(request), REQUEST_TIMEOUT);
+    serde_json::from_slice(&response.await.ok()?).ok()
 }
 
 /// Sends a request to all live peers. Returns the decoded responses and the names of the peers that

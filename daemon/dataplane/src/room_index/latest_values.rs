@@ -1,8 +1,7 @@
-//! Cache of each conflated room's latest value, for late subscribers. Also assigns the stamps that
-//! order a room's values.
+//! Cache of each conflated room's latest value, for late subscribers. The highest version wins.
 //!
 //! Peers send no values to a node without members in the room, so a cached value may be stale. When
-//! the first member joins, the node fetches the peers' values and keeps the newest.
+//! the first member joins, it is *withheld* from clients until the peers' values have been fetched.
 //!
 //! Above `limits.last_values`, old values are evicted, first those of rooms without members. Such a
 //! room's next subscriber starts without a value.
@@ -13,7 +12,6 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
-    time::Instant,
 };
 
 use tidings_common::{
@@ -35,9 +33,6 @@ const VALUE_OVERHEAD_BYTES: usize = 640;
 
 #[derive(Debug, Default)]
 struct LatestValueStripe {
-    /// The last sequence number assigned to a value. The numbers increase per stripe, and so per
-    /// room, even across an eviction.
-    last_value_seq: u64,
     latest_value_by_room: HashMap<(NamespaceId, Arc<str>), StoredValue>,
 }
 
@@ -52,10 +47,10 @@ struct StoredValue {
 /// A room's latest value.
 #[derive(Clone, Debug)]
 pub(crate) struct LatestValue {
-    /// Orders the room's values on this node.
-    value_seq: u64,
-    /// When this node or a peer accepted the value.
-    pub(crate) accepted_at: Instant,
+    /// The cluster's time at which a node accepted the value.
+    pub(crate) version: u64,
+    /// Whether a peer may have a newer value, so that clients must not get this one yet.
+    pub(crate) is_withheld: bool,
     pub(crate) encoded_emit: Arc<EncodedEmit>,
 }
 
@@ -69,6 +64,15 @@ pub(crate) struct LatestValues {
     eviction_turn: AtomicUsize,
     evicted_count: AtomicU64,
     eviction_log: LogThrottle,
+}
+
+impl LatestValueStripe {
+    fn value_mut(&mut self, namespace: NamespaceId, room: &Arc<str>) -> Option<&mut LatestValue> {
+        let stored = self
+            .latest_value_by_room
+            .get_mut(&(namespace, room.clone()))?;
+        Some(&mut stored.value)
+    }
 }
 
 impl StoredValue {
@@ -85,49 +89,75 @@ impl LatestValues {
         }
     }
 
-    /// Stores a room's next value, which `make` builds from the value's sequence number.
-    pub(crate) fn put(
-        &self,
-        namespace: NamespaceId,
-        room: &Arc<str>,
-        make: impl FnOnce(u64) -> EncodedEmit,
-    ) -> Arc<EncodedEmit> {
-        self.store(
-            &mut self.lock_stripe(room),
-            namespace,
-            room,
-            Instant::now(),
-            make,
-        )
+    /// Stores an emitted value. Returns `false` if the room already has a later one.
+    pub(crate) fn put(&self, emit: &Arc<EncodedEmit>, version: u64) -> bool {
+        let mut stripe = self.lock_stripe(&emit.rooms[0]);
+        let known = stripe.value_mut(emit.namespace_id, &emit.rooms[0]);
+        let is_latest = known.is_none_or(|known| known.version <= version);
+        if is_latest {
+            self.store(&mut stripe, emit, version, false);
+        }
+        is_latest
     }
 
-    /// Stores a value that a peer accepted at `accepted_at`, unless the cached value is newer or
-    /// equal.
+    /// Stores and withholds a value from a peer's cache, if it is newer and different.
     ///
-    /// The equality check is needed because each node measures age from its own time of receipt, so
-    /// two nodes disagree slightly on the age of the same value.
-    pub(crate) fn put_if_newer(
+    /// One value can have several versions: each node assigns its own if it gets the value from a
+    /// linked server or from a node of an earlier release.
+    pub(crate) fn put_withheld(&self, emit: &Arc<EncodedEmit>, version: u64, event: &Event) {
+        let mut stripe = self.lock_stripe(&emit.rooms[0]);
+        match stripe.value_mut(emit.namespace_id, &emit.rooms[0]) {
+            Some(known) if known.version >= version => {}
+            Some(known) if known.encoded_emit.encoded_event.is_encoding_of(event) => {
+                known.version = version
+            }
+            _ => self.store(&mut stripe, emit, version, true),
+        }
+    }
+
+    /// Withholds a room's value until it is released or replaced.
+    pub(crate) fn withhold(&self, namespace: NamespaceId, room: &Arc<str>) {
+        if let Some(value) = self.lock_stripe(room).value_mut(namespace, room) {
+            value.is_withheld = true;
+        }
+    }
+
+    /// Stops withholding a room's value. Returns it if it was withheld.
+    pub(crate) fn release(
         &self,
         namespace: NamespaceId,
         room: &Arc<str>,
-        event: &Event,
-        accepted_at: Instant,
-        make: impl FnOnce(u64) -> EncodedEmit,
     ) -> Option<Arc<EncodedEmit>> {
         let mut stripe = self.lock_stripe(room);
-        if let Some(StoredValue { value: known, .. }) = stripe
-            .latest_value_by_room
-            .get_mut(&(namespace, room.clone()))
+        let value = stripe.value_mut(namespace, room)?;
+        std::mem::take(&mut value.is_withheld).then(|| value.encoded_emit.clone())
+    }
+
+    pub(crate) fn remove_if_older(&self, namespace: NamespaceId, room: &Arc<str>, version: u64) {
+        let mut stripe = self.lock_stripe(room);
+        if stripe
+            .value_mut(namespace, room)
+            .is_some_and(|it| it.version < version)
+            && let Some(old) = stripe
+                .latest_value_by_room
+                .remove(&(namespace, room.clone()))
         {
-            if known.accepted_at >= accepted_at {
-                return None;
-            }
-            if known.encoded_emit.encoded_event.is_encoding_of(event) {
-                known.accepted_at = accepted_at;
-                return None;
-            }
+            self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
         }
-        Some(self.store(&mut stripe, namespace, room, accepted_at, make))
+    }
+
+    /// Returns the values of all rooms.
+    pub(crate) fn list(&self) -> Vec<LatestValue> {
+        let mut values = Vec::new();
+        for stripe in self.stripes.stripes.iter().map(lock) {
+            values.extend(
+                stripe
+                    .latest_value_by_room
+                    .values()
+                    .map(|it| it.value.clone()),
+            );
+        }
+        values
     }
 
     /// Returns a room's latest value.
@@ -146,17 +176,13 @@ impl LatestValues {
     fn store(
         &self,
         stripe: &mut LatestValueStripe,
-        namespace: NamespaceId,
-        room: &Arc<str>,
-        accepted_at: Instant,
-        make: impl FnOnce(u64) -> EncodedEmit,
-    ) -> Arc<EncodedEmit> {
-        stripe.last_value_seq += 1;
-        let value_seq = stripe.last_value_seq;
-        let emit = Arc::new(make(value_seq));
+        emit: &Arc<EncodedEmit>,
+        version: u64,
+        is_withheld: bool,
+    ) {
         let value = LatestValue {
-            value_seq,
-            accepted_at,
+            version,
+            is_withheld,
             encoded_emit: emit.clone(),
         };
         let names = emit.rooms.iter().chain(&emit.excluded_rooms);
@@ -172,11 +198,10 @@ impl LatestValues {
         self.total_bytes.fetch_add(stored.memory_bytes(), Relaxed);
         if let Some(old) = stripe
             .latest_value_by_room
-            .insert((namespace, room.clone()), stored)
+            .insert((emit.namespace_id, emit.rooms[0].clone()), stored)
         {
             self.total_bytes.fetch_sub(old.memory_bytes(), Relaxed);
         }
-        emit
     }
 
     pub(super) fn evicted_count(&self) -> u64 {
@@ -227,19 +252,20 @@ impl LatestValues {
                 .latest_value_by_room
                 .values()
                 .map(|stored| &stored.value);
-            let mut seqs: Vec<u64> = values
+            let mut versions: Vec<u64> = values
                 .filter(|it| is_candidate(&it.encoded_emit))
-                .map(|it| it.value_seq)
+                .map(|it| it.version)
                 .collect();
-            fruitless_visits = if seqs.is_empty() {
+            fruitless_visits = if versions.is_empty() {
                 fruitless_visits + 1
             } else {
                 0
             };
-            seqs.sort_unstable();
-            seqs.truncate(seqs.len().div_ceil(8));
+            versions.sort_unstable();
+            versions.truncate(versions.len().div_ceil(8));
             self.evict_where(&mut stripe, |value| {
-                seqs.binary_search(&value.value_seq).is_ok()
+                // The values of an emit to several rooms share a version.
+                versions.binary_search(&value.version).is_ok() && is_candidate(&value.encoded_emit)
             });
         }
     }
@@ -265,21 +291,15 @@ fn is_unused(emit: &EncodedEmit, rooms: &RoomRegistry) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::event::DeliveryMode;
 
-    fn test_emit_factory(event: &Event) -> impl FnOnce(u64) -> EncodedEmit {
-        let (interval, conflation_key) = (Duration::from_millis(250), 1);
-        move |value_seq| {
-            let delivery = DeliveryMode::Conflated {
-                value_seq,
-                interval,
-                conflation_key,
-            };
-            EncodedEmit::for_test(event, "x", delivery)
-        }
+    fn price(value: &str) -> (Arc<EncodedEmit>, Event) {
+        let event = Event::for_test("price", &[value]);
+        (
+            Arc::new(EncodedEmit::for_test(&event, "x", DeliveryMode::Live)),
+            event,
+        )
     }
 
     #[test]
@@ -293,9 +313,8 @@ mod tests {
             if has_members {
                 rooms.add_shard_to_room(0, &room, 0, || 0);
             }
-            let emit = latest.put(0, &room, |_| {
-                EncodedEmit::for_test(&event, &room, DeliveryMode::Live)
-            });
+            let emit = Arc::new(EncodedEmit::for_test(&event, &room, DeliveryMode::Live));
+            latest.put(&emit, number as u64);
             latest.enforce_limit(&emit, &rooms);
             assert!(latest.total_bytes.load(Relaxed) <= 1 << 20 && has_value(number));
         };
@@ -310,22 +329,26 @@ mod tests {
     #[test]
     fn peer_value_is_accepted_only_if_newer_and_different() {
         let latest = LatestValues::default();
-        let room: Arc<str> = "x".into();
-        let (one, two) = (
-            Event::for_test("price", &["1"]),
-            Event::for_test("price", &["2"]),
-        );
-        let late = |event, accepted_at| {
-            latest
-                .put_if_newer(0, &room, event, accepted_at, test_emit_factory(event))
-                .is_some()
+        let late = |value, version| {
+            let (emit, event) = price(value);
+            latest.put_withheld(&emit, version, &event);
+            latest.release(0, &"x".into()).is_some()
         };
-        latest.put(0, &room, test_emit_factory(&one));
-        let now = Instant::now();
-        let later = |ms| now + Duration::from_millis(ms);
-        assert!(!late(&one, later(2)), "the same value, measured at a peer");
-        assert!(!late(&two, later(1)), "an older value");
-        assert!(late(&two, later(3)));
-        assert!(!late(&one, later(2)));
+        latest.put(&price("1").0, 0);
+        assert!(!late("1", 2), "the same value, with a peer's version");
+        assert!(!late("2", 1), "an older value");
+        assert!(late("2", 3));
+        assert!(!late("1", 2));
+    }
+
+    #[test]
+    fn only_a_later_version_replaces_or_invalidates_a_value() {
+        let (latest, room) = (LatestValues::default(), Arc::from("x"));
+        assert!(latest.put(&price("90").0, 2));
+        assert!(!latest.put(&price("100").0, 1));
+        latest.remove_if_older(0, &room, 2);
+        assert_eq!(latest.find(0, &room).map(|it| it.version), Some(2));
+        latest.remove_if_older(0, &room, 3);
+        assert!(latest.list().is_empty() && latest.total_bytes.load(Relaxed) == 0);
     }
 }

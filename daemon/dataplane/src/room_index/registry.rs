@@ -89,6 +89,17 @@ impl RoomRegistry {
         members.copied().unwrap_or_default()
     }
 
+    /// Iterates over the non-empty rooms. No lock is held between two items.
+    pub(crate) fn rooms(&self) -> impl Iterator<Item = (NamespaceId, Arc<str>)> + Send {
+        self.0.stripes.iter().flat_map(|stripe| {
+            let mut rooms = Vec::new();
+            for (namespace, names) in &*read(stripe) {
+                rooms.extend(names.keys().map(|room| (*namespace, room.clone())));
+            }
+            rooms
+        })
+    }
+
     /// Returns the number of non-empty rooms on this node.
     pub fn len(&self) -> usize {
         let stripes = self.0.stripes.iter().map(read);

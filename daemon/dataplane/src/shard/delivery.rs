@@ -6,7 +6,7 @@ mod conflate;
 mod flush;
 mod recipients;
 
-use std::{sync::Arc, time::Instant};
+use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use self::{coalesce::EmitBatch, conflate::Conflator, recipients::RecipientSelector};
 use crate::{
@@ -96,16 +96,14 @@ impl DeliveryState {
         timers: &mut Timers,
     ) -> Option<ConflateOutcome> {
         let DeliveryMode::Conflated {
-            value_seq,
-            interval,
-            ..
+            version, interval, ..
         } = emit.delivery_mode
         else {
             return None;
         };
         let outcome = self
             .conflator
-            .offer_value(namespace, room, value_seq, emit, interval, now);
+            .offer_value(namespace, room, version, emit, interval, now);
         if let ConflateOutcome::Deferred {
             room_timer_key,
             due_at,
@@ -120,25 +118,25 @@ impl DeliveryState {
         Some(outcome)
     }
 
-    /// Takes the pending value of a conflated room whose timer has expired.
+    /// Takes the pending value of a conflated room whose timer has expired, and the members that
+    /// already have it.
     pub(super) fn take_due_conflated_value(
         &mut self,
         room: u64,
         now: Instant,
-    ) -> Option<Arc<EncodedEmit>> {
-        self.conflator
-            .take_due_value(room, now)
-            .map(|(_, _, emit)| emit)
+    ) -> Option<(Arc<EncodedEmit>, HashSet<SocketIndex>)> {
+        self.conflator.take_due_value(room, now)
     }
 
-    /// Returns the value last delivered to a conflated room's members.
-    pub(super) fn last_conflated_value(
-        &self,
+    /// Returns the value to send to a new member of a conflated room.
+    pub(super) fn conflated_value_for_new_member(
+        &mut self,
         namespace: NamespaceId,
         room: &str,
+        member: SocketIndex,
     ) -> Option<Arc<EncodedEmit>> {
         self.conflator
-            .last_delivered_value(namespace, room)
+            .value_for_new_member(namespace, room, member)
             .cloned()
     }
 

@@ -141,6 +141,10 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
 pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &mut MetricsPage) {
     let counts = node.recovery_service.event_log().stats();
     metrics::write_metrics(&counts, &HISTORY_METRICS, page);
+    let help =
+        "Attempts of clients to recover. With outcome deferred, the client was told to retry.";
+    let recoveries = node.recovery_service.metrics.samples();
+    page.add_family("recoveries_total", help, ["outcome", "reason"], recoveries);
     let help = "Replayable events in the slots that this node owns.";
     page.add_metric("recovery_entries", help, entries as f64);
     let help = "Memory used by the history, including replicas for other owners.";

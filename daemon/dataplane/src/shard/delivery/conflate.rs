@@ -8,14 +8,14 @@
 //! and their values share writes and system calls.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use slab::Slab;
 
-use crate::event::NamespaceId;
+use crate::{event::NamespaceId, shard::keys::SocketIndex};
 
 /// Number of grid points per conflation interval; interval ends are rounded up to this grid. The
 /// step is clamped to `MIN_TIMER_TICK` and `MAX_TIMER_TICK`.
@@ -29,8 +29,6 @@ const LATENESS_TOLERANCE_DIVISOR: u32 = 16;
 
 #[derive(Debug)]
 struct ConflatedRoomState<T> {
-    namespace: NamespaceId,
-    room_name: Arc<str>,
     /// The stamp of the newest value seen.
     newest_value_stamp: u64,
     /// The value last delivered to members.
@@ -40,6 +38,8 @@ struct ConflatedRoomState<T> {
     interval_ends_at: Option<Instant>,
     /// The value to deliver when the interval ends.
     pending_value: Option<T>,
+    /// The members that got the pending value when they joined.
+    early_recipients: HashSet<SocketIndex>,
 }
 
 /// The action to take for a new value.
@@ -100,6 +100,7 @@ impl<T: Clone> Conflator<T> {
         state.delivery_interval = interval;
         if let Some(pending) = &mut state.pending_value {
             *pending = value.clone();
+            state.early_recipients.clear();
             return ConflateOutcome::ReplacedPendingValue;
         }
         match state.interval_ends_at {
@@ -123,11 +124,12 @@ impl<T: Clone> Conflator<T> {
     }
 
     /// Takes the pending value of a room whose interval has ended, and starts the next interval.
+    /// Also returns the members that already have the value.
     pub(crate) fn take_due_value(
         &mut self,
         room: u64,
         now: Instant,
-    ) -> Option<(NamespaceId, Arc<str>, T)> {
+    ) -> Option<(T, HashSet<SocketIndex>)> {
         let state = self.room_states.get_mut(room as usize)?;
         let value = state.pending_value.take()?;
         // Count from the scheduled end, because timers fire slightly late, unless that would
@@ -144,13 +146,26 @@ impl<T: Clone> Conflator<T> {
         };
         state.last_delivered_value = Some(value.clone());
         state.interval_ends_at = Some(ends);
-        Some((state.namespace, state.room_name.clone(), value))
+        Some((value, std::mem::take(&mut state.early_recipients)))
     }
 
-    /// Returns the value last delivered to a room's members.
-    pub(crate) fn last_delivered_value(&self, namespace: NamespaceId, room: &str) -> Option<&T> {
+    /// Returns a room's newest value, even if it is pending: the member may have seen it on an
+    /// earlier connection, and must not get an older one.
+    pub(crate) fn value_for_new_member(
+        &mut self,
+        namespace: NamespaceId,
+        room: &str,
+        member: SocketIndex,
+    ) -> Option<&T> {
         let number = *self.room_index_by_name.get(&namespace)?.get(room)?;
-        self.room_states[number].last_delivered_value.as_ref()
+        let state = &mut self.room_states[number];
+        if state.pending_value.is_some() {
+            state.early_recipients.insert(member);
+        }
+        state
+            .pending_value
+            .as_ref()
+            .or(state.last_delivered_value.as_ref())
     }
 
     /// Removes an empty room. Returns the key and deadline of its timer, if armed.
@@ -177,13 +192,12 @@ impl<T: Clone> Conflator<T> {
             return *number;
         }
         let number = self.room_states.insert(ConflatedRoomState {
-            namespace,
-            room_name: room.clone(),
             newest_value_stamp: 0,
             last_delivered_value: None,
             delivery_interval: Duration::ZERO,
             interval_ends_at: None,
             pending_value: None,
+            early_recipients: HashSet::new(),
         });
         names.insert(room.clone(), number);
         number
@@ -230,15 +244,15 @@ mod tests {
             ConflateOutcome::ReplacedPendingValue
         );
         assert_eq!(arrive(&mut rooms, 3, 160), ConflateOutcome::Stale);
-        assert_eq!(rooms.last_delivered_value(0, "quote:AAPL"), Some(&1));
+        assert_eq!(rooms.room_states[0].last_delivered_value, Some(1));
         assert_eq!(
-            rooms.take_due_value(0, at(250)).map(|(_, _, value)| value),
+            rooms.take_due_value(0, at(250)).map(|(value, _)| value),
             Some(4)
         );
         assert_eq!(rooms.take_due_value(0, at(251)), None);
         assert_eq!(arrive(&mut rooms, 5, 499), later(500));
         assert_eq!(
-            rooms.take_due_value(0, at(500)).map(|(_, _, value)| value),
+            rooms.take_due_value(0, at(500)).map(|(value, _)| value),
             Some(5)
         );
         assert_eq!(arrive(&mut rooms, 6, 750), ConflateOutcome::DeliverNow);
@@ -285,6 +299,20 @@ mod tests {
             Some((0, start + CONFLATION_INTERVAL))
         );
         assert_eq!(rooms.remove_room(0, "quote:AAPL"), None);
-        assert_eq!(rooms.last_delivered_value(0, "quote:AAPL"), None);
+        assert_eq!(rooms.value_for_new_member(0, "quote:AAPL", 0), None);
+    }
+
+    #[test]
+    fn new_member_gets_the_pending_value_once() {
+        let (now, room, interval) = (Instant::now(), Arc::from("x"), Duration::from_secs(1));
+        let mut rooms = Conflator::new(now);
+        for (value, member) in [(1, 7), (2, 8), (3, 9)] {
+            rooms.offer_value(0, &room, value, &value, interval, now);
+            assert_eq!(rooms.value_for_new_member(0, "x", member), Some(&value));
+        }
+        assert_eq!(
+            rooms.take_due_value(0, now + interval),
+            Some((3, [9].into()))
+        );
     }
 }

@@ -144,7 +144,7 @@ mod tests {
 
     fn make_conflated_emit(room: &str, arg: u32, conflation_key: u64) -> Arc<EncodedEmit> {
         let delivery = DeliveryMode::Conflated {
-            value_seq: u64::from(arg),
+            version: u64::from(arg),
             interval: std::time::Duration::from_millis(1),
             conflation_key,
         };

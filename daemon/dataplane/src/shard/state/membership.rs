@@ -44,17 +44,19 @@ impl ShardState {
         }
         let class = plane.client_handler.room_class(name, room);
         if joined == JoinOutcome::AddedAsFirstMember {
-            let announce = || {
-                let interest_seq = plane.peers.announce_room_has_members(name, room);
-                if interest_seq > 0 && matches!(class, RoomClass::Conflated(_)) {
-                    plane.peers.latest_value_fetch_queue.push(name, room);
-                }
-                interest_seq
-            };
-            plane
-                .room_index
-                .shards_by_room
-                .add_shard_to_room(namespace, room, self.index, announce);
+            let registry = &plane.room_index.shards_by_room;
+            let needs_fetch = matches!(class, RoomClass::Conflated(_))
+                && plane.peers.cluster().is_some()
+                && registry.shard_mask(namespace, room) == 0;
+            if needs_fetch {
+                // Before the room is registered, after which other shards trust its value.
+                plane.room_index.latest_values.withhold(namespace, room);
+            }
+            let announce = || plane.peers.announce_room_has_members(name, room);
+            registry.add_shard_to_room(namespace, room, self.index, announce);
+            if needs_fetch {
+                plane.peers.latest_value_fetch_queue.push(name, room);
+            }
         }
         if let Some((mut room_user, socket)) = self.presence_entry(index, room) {
             if let Some(claims) = self.sockets[index].login.as_deref().and_then(Login::claims) {

@@ -31,9 +31,11 @@ pub(super) async fn admit_client(
                 recovery.take_over_or_create_record(&namespace, &admission, recovery_id, offset);
             match start.await? {
                 RecoveryStartMode::ResumeFromRecord(returning) => {
+                    let handler = &*plane.client_handler;
+                    let start = recovery.recheck_permissions(returning, handler).await?;
                     recovery
-                        .recheck_permissions(returning, &*plane.client_handler)
-                        .await?
+                        .recheck_room_classes(start, handler, &plane.peers)
+                        .await
                 }
                 start => start,
             }

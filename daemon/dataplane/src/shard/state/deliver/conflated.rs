@@ -30,9 +30,15 @@ impl ShardState {
 
     /// Delivers a conflated room's pending value at the end of its interval.
     pub(in crate::shard) fn deliver_due_conflated_value(&mut self, room: u64, now: Instant) {
-        if let Some(emit) = self.delivery.take_due_conflated_value(room, now) {
-            self.deliver_to_recipients(&emit);
+        let Some((emit, early_recipients)) = self.delivery.take_due_conflated_value(room, now)
+        else {
+            return;
+        };
+        let targets = self.select_and_report_recipients(slice::from_ref(&emit));
+        for index in targets.iter().filter(|it| !early_recipients.contains(it)) {
+            self.deliver_to_socket(*index, &emit);
         }
+        self.delivery.recycle_recipient_list(targets);
     }
 
     /// Sends a conflated room's current value to a new member. The node's latest value is offered
@@ -44,24 +50,28 @@ impl ShardState {
         namespace: NamespaceId,
         room: &Arc<str>,
     ) {
-        let Some(latest) = self
+        let latest = self
             .data_plane
             .room_index
             .latest_values
-            .find(namespace, room)
-        else {
-            return;
-        };
-        let (latest, timers) = (latest.encoded_emit, &mut self.timers);
-        match self
-            .delivery
-            .offer_conflated_value(namespace, room, &latest, Instant::now(), timers)
-        {
-            None => return,
-            Some(ConflateOutcome::DeliverNow) => return self.deliver_to_recipients(&latest),
-            Some(_) => {}
+            .find(namespace, room);
+        if let Some(latest) = latest.filter(|it| !it.is_withheld) {
+            let (latest, timers) = (latest.encoded_emit, &mut self.timers);
+            let outcome = self.delivery.offer_conflated_value(
+                namespace,
+                room,
+                &latest,
+                Instant::now(),
+                timers,
+            );
+            if outcome == Some(ConflateOutcome::DeliverNow) {
+                return self.deliver_to_recipients(&latest);
+            }
         }
-        if let Some(emit) = self.delivery.last_conflated_value(namespace, room) {
+        if let Some(emit) = self
+            .delivery
+            .conflated_value_for_new_member(namespace, room, index)
+        {
             let emits = slice::from_ref(&emit);
             self.admin_reporter.report_sent_emits(
                 &[index],

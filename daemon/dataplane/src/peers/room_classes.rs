@@ -1,0 +1,135 @@
+//! PURE: which rooms are recoverable on other nodes. Their settings differ during a rollout.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tidings_config::RoomTemplate;
+
+/// A namespace and the text of a room template.
+pub(crate) type RoomPattern = (String, String);
+
+/// The recoverable rooms of the peers that have reported theirs. Earlier releases do not.
+#[derive(Debug, Default)]
+pub(crate) struct PeerRoomClasses {
+    /// Live peers, grouped by their settings. Outside a rollout there is one group.
+    groups: Vec<PeerGroup>,
+    /// Rooms that were recoverable on a node that has since stopped or changed, and until when.
+    former: BTreeMap<RoomPattern, (RoomTemplate, u64)>,
+}
+
+#[derive(Debug)]
+struct PeerGroup {
+    templates: Vec<(String, RoomTemplate)>,
+    peers: Vec<Arc<str>>,
+}
+
+impl PeerRoomClasses {
+    pub(crate) fn set_peer(&mut self, peer: &Arc<str>, patterns: Vec<RoomPattern>, now_ms: u64) {
+        let parse =
+            |(namespace, text): RoomPattern| Some((namespace, RoomTemplate::parse(&text).ok()?));
+        let templates: Vec<_> = patterns.into_iter().filter_map(parse).collect();
+        if self
+            .groups
+            .iter()
+            .any(|it| it.templates == templates && it.peers.contains(peer))
+        {
+            return;
+        }
+        self.remove_peer(peer, now_ms);
+        match self.groups.iter_mut().find(|it| it.templates == templates) {
+            Some(group) => group.peers.push(peer.clone()),
+            None => self.groups.push(PeerGroup {
+                templates,
+                peers: vec![peer.clone()],
+            }),
+        }
+    }
+
+    pub(crate) fn remove_peer(&mut self, peer: &str, now_ms: u64) {
+        for group in &mut self.groups {
+            group.peers.retain(|it| **it != *peer);
+        }
+        let emptied = self.groups.extract_if(.., |it| it.peers.is_empty());
+        for (namespace, template) in emptied.flat_map(|it| it.templates) {
+            self.former
+                .insert((namespace, template.to_string()), (template, now_ms));
+        }
+    }
+
+    /// Returns the rooms that were once recoverable, for peers that have started since.
+    pub(crate) fn former_patterns(&self) -> Vec<(RoomPattern, u64)> {
+        let former = self.former.iter();
+        former
+            .map(|(pattern, (_, until_ms))| (pattern.clone(), *until_ms))
+            .collect()
+    }
+
+    /// Adds a peer's `former_patterns`, and forgets those that ended before `oldest_ms`.
+    pub(crate) fn merge_former_patterns(
+        &mut self,
+        patterns: Vec<(RoomPattern, u64)>,
+        oldest_ms: u64,
+    ) {
+        for (pattern, until_ms) in patterns {
+            if let Ok(template) = RoomTemplate::parse(&pattern.1) {
+                let (_, known_ms) = self.former.entry(pattern).or_insert((template, 0));
+                *known_ms = until_ms.max(*known_ms);
+            }
+        }
+        self.former
+            .retain(|_, (_, until_ms)| *until_ms >= oldest_ms);
+    }
+
+    pub(crate) fn known_peers(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.groups.iter().flat_map(|group| &group.peers)
+    }
+
+    /// Returns whether a live peer disagrees with `is_recoverable`.
+    pub(crate) fn is_disputed(&self, namespace: &str, room: &str, is_recoverable: bool) -> bool {
+        self.groups.iter().any(|group| {
+            let mut templates = group.templates.iter();
+            templates.any(|(name, it)| name == namespace && it.matches(room)) != is_recoverable
+        })
+    }
+
+    /// Returns whether a room has been recoverable on a peer at any time since `since_ms`.
+    pub(crate) fn was_recoverable_since(&self, namespace: &str, room: &str, since_ms: u64) -> bool {
+        self.is_disputed(namespace, room, false)
+            || self.former.iter().any(|((name, _), (template, until_ms))| {
+                *until_ms >= since_ms && name == namespace && template.matches(room)
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_recoverable_orders() -> PeerRoomClasses {
+        let mut classes = PeerRoomClasses::default();
+        classes.set_peer(&"a".into(), vec![("/".into(), "orders:{user}".into())], 0);
+        classes
+    }
+
+    #[test]
+    fn room_is_disputed_while_a_live_peer_differs() {
+        let mut classes = with_recoverable_orders();
+        assert!(classes.is_disputed("/", "orders:ann", false));
+        assert!(!classes.is_disputed("/", "orders:ann", true));
+        assert!(!classes.is_disputed("/other", "orders:ann", false));
+        classes.set_peer(&"b".into(), Vec::new(), 0);
+        assert!(classes.is_disputed("/", "orders:ann", true));
+        classes.set_peer(&"a".into(), Vec::new(), 0);
+        assert!(!classes.is_disputed("/", "orders:ann", false));
+    }
+
+    #[test]
+    fn former_rooms_are_passed_on_until_they_expire() {
+        let (mut witness, mut restarted) = (with_recoverable_orders(), PeerRoomClasses::default());
+        witness.remove_peer("a", 50);
+        restarted.merge_former_patterns(witness.former_patterns(), 0);
+        assert!(restarted.was_recoverable_since("/", "orders:ann", 50));
+        assert!(!restarted.was_recoverable_since("/", "orders:ann", 51));
+        restarted.merge_former_patterns(witness.former_patterns(), 51);
+        assert!(restarted.former_patterns().is_empty());
+    }
+}
