@@ -14,6 +14,7 @@
 //! | `actions` | runs the actions that a response requests |
 //! | `connections` | tracks connected clients, so that disconnects survive a crash |
 //! | `disconnects` | persists those connections and reports their disconnects |
+//! | `handover` | hands a draining node's disconnects to a peer |
 //! | `worker` | sends queued events and handles the responses |
 
 mod actions;
@@ -21,6 +22,7 @@ mod batching;
 mod client;
 mod connections;
 mod disconnects;
+mod handover;
 mod hook;
 mod metrics;
 mod outage;
@@ -179,8 +181,7 @@ impl Hooks {
         }
     }
 
-    /// Responds to a peer's `RECONNECTED_SOCKETS_QUERY_NAME` or `CONNECTED_USERS_QUERY_NAME`.
-    /// Returns `None` for other events.
+    /// Responds to a query from a peer's hooks. Returns `None` for other events.
     pub(crate) fn handle_peer_query(
         &self,
         event: &str,
@@ -200,6 +201,10 @@ impl Hooks {
                 let found =
                     hooks.flat_map(|hook| hook.connection_tracker.filter_connected_users(&users));
                 serde_json::value::to_raw_value(&found.collect::<HashSet<_>>())
+            }
+            handover::ADOPT_DISCONNECTS_QUERY_NAME => {
+                let request = serde_json::from_str(query).ok()?;
+                serde_json::value::to_raw_value(&self.adopt_disconnects(request))
             }
             _ => return None,
         };

@@ -82,13 +82,19 @@ impl Gateway {
             timeout(HOOK_DRAIN_TIMEOUT, node.webhooks.wait_idle()),
         )
         .await;
+        node.webhooks
+            .hand_over_disconnects(&node.relay, &store, handover_deadline(deadline))
+            .await;
         // New emits are rejected from here on. Accepted ones are still committed and delivered.
         node.advance_phase(NodePhase::Closed);
         shutdown_token.cancel();
         tasks.close();
         let finished = timeout_at(deadline, tasks.wait()).await;
         let relay = node.relay.clone();
-        let state = tokio::spawn(async move { relay.hand_over_replicated_state(deadline).await });
+        let state = tokio::spawn(async move {
+            let values = relay.hand_over_latest_values(handover_deadline(deadline));
+            tokio::join!(relay.hand_over_replicated_state(deadline), values).0
+        });
         if let Err(error) = rate_limits.save_changed_windows(&store, now_ms()).await {
             tracing::warn!(%error, "failed to persist rate limit counters");
         }
@@ -122,6 +128,16 @@ impl Gateway {
 
 /// Time that hooks get to process the events that clients sent before they moved.
 const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum time to hand over disconnects or last values. It lets a disconnect that no peer takes
+/// become due and be reported.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Returns the deadline of such a hand-over, which leaves half of the remaining time to later steps.
+fn handover_deadline(drain_deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + HANDOVER_TIMEOUT.min(drain_deadline.saturating_duration_since(now) / 2)
+}
 
 /// Time allowed for shutdown, after clients were told to move, when the store has failed. It is
 /// short because nothing can be written, and no client can connect until the restart.

@@ -8,6 +8,8 @@
 //! application with the right state. Callers therefore hold the lock until the event is in the
 //! queue.
 
+pub(super) mod transfer;
+
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -94,6 +96,8 @@ pub(super) struct TrackerState {
     recently_reported_disconnects: VecDeque<(Instant, Arc<str>, u64)>,
     pending_store_writes: Vec<RowChange>,
     store_write_waiters: Vec<oneshot::Sender<()>>,
+    /// Whether this node is about to stop, and so takes no disconnects from peers.
+    is_handing_over: bool,
 }
 
 /// A client's connection, tracked from its admission until its disconnect has been reported.
@@ -296,17 +300,8 @@ impl ConnectionTracker {
         sockets: &'a [(String, u64)],
     ) -> Vec<&'a String> {
         let state = self.state();
-        let is_superseded = |(socket, seq): &&(String, u64)| {
-            let tracked = state.connections_by_socket.get(socket.as_str());
-            let confirmed = state
-                .recently_reported_disconnects
-                .iter()
-                .find(|(_, it, _)| **it == **socket);
-            let last = tracked
-                .map(|tracked| tracked.identity.connect_event_seq)
-                .max(confirmed.map(|(_, _, seq)| *seq));
-            last.is_some_and(|last| last > *seq)
-        };
+        let is_superseded =
+            |(socket, seq): &&(String, u64)| state.last_connect_seq(socket) > Some(*seq);
         let sockets = sockets.iter().filter(is_superseded);
         sockets.map(|(socket, _)| socket).collect()
     }
@@ -523,6 +518,16 @@ impl TrackerState {
             };
         });
         true
+    }
+
+    /// Returns the sequence number of a socket's latest connect that this node knows of.
+    fn last_connect_seq(&self, socket: &str) -> Option<u64> {
+        let tracked = self.connections_by_socket.get(socket);
+        let mut reported = self.recently_reported_disconnects.iter();
+        let reported = reported.rfind(|(_, it, _)| **it == *socket);
+        tracked
+            .map(|it| it.identity.connect_event_seq)
+            .max(reported.map(|(_, _, seq)| *seq))
     }
 
     /// Returns whether the socket has not reconnected since `disconnect`.

@@ -63,16 +63,20 @@ pub(super) async fn persist_connections_loop(hook: &Hook, store: &Store) {
             .pending_writes_notify
             .notified()
             .await;
-        let (changes, waiters) = hook.connection_tracker.take_pending_writes();
-        if changes.is_empty() {
-            continue;
-        }
-        let written = store.update_connection_records(changes).await;
-        let error = written.err().map(|error| error.to_string());
-        hook.metrics.record_store_write(hook.name(), error);
-        for written in waiters {
-            let _ = written.send(());
-        }
+        persist_pending_writes(hook, store).await;
+    }
+}
+
+pub(super) async fn persist_pending_writes(hook: &Hook, store: &Store) {
+    let (changes, waiters) = hook.connection_tracker.take_pending_writes();
+    if changes.is_empty() {
+        return;
+    }
+    let written = store.update_connection_records(changes).await;
+    let error = written.err().map(|error| error.to_string());
+    hook.metrics.record_store_write(hook.name(), error);
+    for written in waiters {
+        let _ = written.send(());
     }
 }
 

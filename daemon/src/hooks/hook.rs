@@ -392,8 +392,13 @@ impl Hook {
         }
     }
 
-    /// Allocates the next event sequence number.
+    /// Allocates the next event sequence number. It follows the cluster's time in microseconds, so
+    /// that nodes can tell which of a socket's connections is the latest.
     fn next_event_seq(&self) -> u64 {
+        if let Some(relay) = self.cluster_relay.get() {
+            self.last_event_seq
+                .fetch_max(relay.peers.clock.now_ns() / 1000, Relaxed);
+        }
         self.last_event_seq.fetch_add(1, Relaxed) + 1
     }
 

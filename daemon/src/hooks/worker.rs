@@ -42,6 +42,13 @@ struct CloseQueuesOnDrop<'a>(&'a [Arc<Hook>]);
 impl Drop for CloseQueuesOnDrop<'_> {
     fn drop(&mut self) {
         for hook in self.0 {
+            if !hook.queue().is_idle() {
+                tracing::warn!(
+                    hook = hook.name(),
+                    queued = hook.queued_count(),
+                    "stopping before the hook has responded to all events"
+                );
+            }
             let abandoned = hook.queue().close();
             drop(abandoned);
         }

@@ -264,3 +264,25 @@ fn dropped_disconnect_deletes_its_record() {
     let deletion = (connection_record_key(HOOK_URL, "s"), None);
     assert_eq!(tracker.take_pending_writes().0, [deletion]);
 }
+
+#[test]
+fn peer_adopts_disconnects_of_clients_that_it_does_not_hold() {
+    let [leaving, staying] = [(); 2].map(|()| ConnectionTracker::default());
+    for socket in ["gone", "moved"] {
+        connect_and_admit(&leaving, socket, "c1", 5);
+        disconnect(&leaving, socket, "c1", Reason::ShuttingDown);
+    }
+    connect_and_admit(&staying, "moved", "c2", 1);
+    let offered = leaving.list_disconnects(9);
+    assert!(staying.adopt_disconnects(HOOK_URL, offered.clone()));
+    assert_eq!(take_due_disconnects(&staying, Instant::now()), []);
+    let expected = take_due_disconnects(&leaving, far_future());
+    assert_eq!(take_due_disconnects(&staying, far_future()), expected[..1]);
+    assert_eq!(
+        staying.take_pending_writes().0.len(),
+        2,
+        "both are persisted"
+    );
+    staying.stop_adopting();
+    assert!(!staying.adopt_disconnects(HOOK_URL, offered));
+}
