@@ -43,8 +43,9 @@ async fn assert_orders_survive_crashes(orders: usize, crash_every: usize) {
     let mut browser = browser.run_timeout(Duration::from_secs(60)).start();
     browser.wait_for_line("connected").await;
 
+    // No fill is due yet: a trader that lives for milliseconds may never get to send an order.
+    place_orders_with_crashes(&mut trader, orders, crash_every).await;
     let crash_loop = async {
-        place_orders_with_crashes(&mut trader, orders, crash_every).await;
         loop {
             // Let the trader make progress between crashes.
             tokio::time::sleep(Duration::from_secs(1)).await;
