@@ -90,7 +90,7 @@ impl History {
             () if room.len() > MAX_ROOM_KEY_BYTES || bytes > MAX_EVENT_BYTES => {
                 Some(HistoryError::EventTooLarge)
             }
-            () if self.storage_failure().is_some() => Some(HistoryError::SlotUnavailable),
+            () if self.shared_state.rejects_writes() => Some(HistoryError::SlotUnavailable),
             () => None,
         };
         if let Some(error) = error {
@@ -268,9 +268,21 @@ impl History {
     }
 
     /// Returns the current storage failure, if writes are failing. Appends from this node are
-    /// rejected for as long as it lasts.
+    /// rejected for as long as it lasts, unless the node [has withdrawn](Self::is_withdrawn).
     pub fn storage_failure(&self) -> Option<StorageFailure> {
         self.shared_state.disk_health.oldest_failure()
+    }
+
+    /// Reports whether the disk hangs or is nearly full, which the history may not have noticed yet.
+    pub fn set_store_degraded(&self, is_degraded: bool) {
+        self.shared_state
+            .is_store_degraded
+            .store(is_degraded, Relaxed);
+    }
+
+    /// Returns whether this node has left its slots to healthy peers because its disk is bad.
+    pub fn is_withdrawn(&self) -> bool {
+        self.shared_state.is_withdrawn.load(Relaxed)
     }
 
     /// Permanently removes a node that will not return. Every node that learns of this stops
@@ -360,7 +372,7 @@ impl History {
     }
 
     /// Waits until the writes made at startup are on disk. After an unclean shutdown, these writes
-    /// mark each log as possibly missing its latest entries.
+    /// discard the logs.
     pub async fn wait_for_startup_flush(&self) {
         let mut flushed = self.shared_state.startup_flushed_tx.subscribe();
         let _ = flushed.wait_for(|flushed| *flushed).await;

@@ -38,8 +38,8 @@ pub struct HistoryConfig {
     pub stored_slots: Vec<StoredSlot>,
     /// Stored cluster membership.
     pub membership: Membership,
-    /// Whether the newest writes may be missing, because the machine rebooted without a clean
-    /// shutdown or a backup was restored. The caller must remember this across restarts until
+    /// Whether writes may be missing, because the machine lost power, the journal is damaged
+    /// or a backup was restored. The caller must remember this across restarts until
     /// [`History::wait_for_startup_flush`](super::History::wait_for_startup_flush) returns.
     pub had_unclean_shutdown: bool,
     /// Random seed, so that epoch ids and backoff delays differ between nodes.

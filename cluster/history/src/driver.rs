@@ -23,7 +23,6 @@ use super::{
     rooms::Subscriptions,
 };
 use crate::{
-    gossip::Availability,
     links::{InboundMessage, PeerMessage},
     slots::{
         ClockReading, EnabledRules, HandoverProgress, IDLE_TICK_INTERVAL_MS, IdentityResetCause,
@@ -48,8 +47,6 @@ const MAX_CHUNK_ENTRIES: usize = 1024;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 /// Interval at which the peers' state is re-read even if gossip reports no change.
 const PEER_POLL_INTERVAL_MS: u64 = 1000;
-/// Time for which the disk may fail before failover moves this node's slots to other nodes.
-const DISK_FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
 /// A request that is waiting for the slot owner's response.
 pub(super) struct InFlightRequest {
@@ -76,6 +73,8 @@ pub(super) struct Driver {
     input_rx: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
     pub(super) configured_cluster_size: u64,
+    /// Time until which the disk counts as stalled.
+    pub(super) disk_stalled_until_ms: u64,
     eviction_log: EvictionLog,
     last_request_id: u64,
     started_at: Instant,
@@ -132,6 +131,7 @@ impl Driver {
             pending_identity_reset: None,
             input_rx,
             configured_cluster_size: size,
+            disk_stalled_until_ms: 0,
             eviction_log: EvictionLog::default(),
             last_request_id: 0,
             started_at: Instant::now(),
@@ -187,8 +187,8 @@ impl Driver {
         }
     }
 
-    /// Flushes the startup writes before any input is handled. After an unclean shutdown, they mark
-    /// each log as possibly missing its latest entries.
+    /// Flushes the startup writes before any input is handled. After an unclean shutdown, they
+    /// discard the logs.
     async fn flush_at_startup(&mut self) {
         self.run_actions();
         self.disk_write_queue.flush().await;
@@ -219,14 +219,7 @@ impl Driver {
         for (slot, room) in self.subscriptions.expire_joins_and_feeds(now.monotonic_ms) {
             self.slot_protocol.leave_room(slot, &room, now);
         }
-        let failure = self.shared_state.disk_health.oldest_failure();
-        let is_failing =
-            failure.is_some_and(|it| it.failing_since.elapsed() >= DISK_FAILOVER_DELAY);
-        self.peers.set_availability(match is_failing {
-            true => Availability::DiskFailing,
-            false if self.slot_protocol.handover_progress().is_some() => Availability::Unavailable,
-            false => Availability::Available,
-        });
+        self.update_availability(now.monotonic_ms);
         self.poll_peers();
         let memory_limit = self.shared_state.memory_limit_bytes.load(Relaxed);
         self.slot_protocol.set_memory_limit(memory_limit);
@@ -409,9 +402,8 @@ impl Driver {
         permit: OwnedSemaphorePermit,
     ) {
         let is_write = is_write_request(&request);
-        let is_rejected = is_write
-            && (self.disk_write_queue.is_full()
-                || self.shared_state.disk_health.oldest_failure().is_some());
+        let is_rejected =
+            is_write && (self.disk_write_queue.is_full() || self.shared_state.rejects_writes());
         if is_rejected || self.close_done_tx.is_some() {
             return self.reject_request(responder);
         }

@@ -24,6 +24,8 @@ const SLOT_CLAIM_KEY_PREFIX: &str = "slot/";
 /// Prefix of a gossiped claim whose epoch is not quorum-committed. Earlier releases parse it as the
 /// sign of the epoch counter.
 const NO_QUORUM_CLAIM_PREFIX: &str = "+";
+/// Key that is present while the node's disk fails, hangs or is full.
+const BAD_DISK_KEY: &str = "bad-disk";
 const GOSSIP_TRUE_VALUE: &str = "yes";
 
 /// Whether a node is available to hold slots.
@@ -67,6 +69,9 @@ pub(crate) struct NodeGossipState {
     /// Boots of other nodes that this node rejects because their disks are outdated.
     pub(crate) boots_with_outdated_disk: BTreeSet<(NodeId, u64)>,
     pub(crate) availability: Availability,
+    /// Whether the node's disk fails, hangs or is full. The node may still be available, if its
+    /// peers are no better off.
+    pub(crate) has_bad_disk: bool,
     /// Claims on the slots that the node owns.
     pub(crate) slot_claims: BTreeMap<SlotNo, OwnershipClaim>,
     /// Ids of permanently removed nodes, whose messages the node ignores.
@@ -95,6 +100,10 @@ impl NodeGossipState {
             ),
             entry(SUPPORTS_EARLY_NOTIFY_KEY, GOSSIP_TRUE_VALUE.to_owned()),
         ];
+        entries.extend(
+            self.has_bad_disk
+                .then(|| entry(BAD_DISK_KEY, GOSSIP_TRUE_VALUE.to_owned())),
+        );
         let previous = self.previous_boot_number.iter();
         entries.extend(previous.map(|boot| entry(PREVIOUS_BOOT_KEY, boot.to_string())));
         let roster = self.roster_id.iter();
@@ -195,6 +204,7 @@ impl NodeGossipState {
             roster_id: entries.get(ROSTER_ID_KEY).and_then(roster),
             boots_with_outdated_disk: entries.iter().filter_map(outdated).collect(),
             availability: availability.unwrap_or_default(),
+            has_bad_disk: entries.contains_key(BAD_DISK_KEY),
             slot_claims: entries.iter().filter_map(claim).collect(),
             forgotten_nodes: entries.keys().filter_map(forgotten).collect(),
         })
@@ -229,6 +239,7 @@ mod tests {
             }),
             boots_with_outdated_disk: BTreeSet::from([(NodeId(9), 4), (NodeId(9), 5)]),
             availability: Availability::DiskFailing,
+            has_bad_disk: true,
             slot_claims: BTreeMap::from([(0, claim(false, 1)), (255, claim(true, u64::MAX))]),
             forgotten_nodes: BTreeSet::from([NodeId(u64::MAX)]),
         };

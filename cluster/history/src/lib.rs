@@ -14,6 +14,7 @@
 //! | `input` | messages to the driver |
 //! | `order` | PURE: sorts entries that were committed together into submission order |
 //! | `disk` | write queue with retries and backoff |
+//! | `availability` | withdraws a node with a bad disk from its slots |
 //! | `rooms` | this node's room subscriptions |
 //! | `events` | event queue for the daemon, with backpressure |
 //! | `api` | the API that the daemon calls |
@@ -29,12 +30,13 @@
 //!
 //! - **A single node runs the same code.** Without a cluster it owns all slots immediately.
 //! - **Acknowledged writes are stored.** A failing disk is retried forever; meanwhile this node's
-//!   emits are rejected immediately.
+//!   emits go to healthy peers, or else are rejected immediately.
 //! - **All queues are bounded.** Requests and messages hold permits for their size, and entries are
 //!   counted until the daemon has delivered them.
 
 mod actions;
 mod api;
+mod availability;
 mod claims;
 mod config;
 mod disk;
@@ -59,7 +61,7 @@ mod store;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use tidings_cluster::Cluster;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -144,6 +146,17 @@ struct SharedHistoryState {
     node_id: AtomicU64,
     /// Publishes whether this node has become a voter, or has no prospect of becoming one soon.
     became_voter_tx: watch::Sender<bool>,
+    /// Whether the daemon reports that its disk hangs or is nearly full.
+    is_store_degraded: AtomicBool,
+    /// Whether this node has left its slots to healthy peers because of its disk.
+    is_withdrawn: AtomicBool,
+}
+
+impl SharedHistoryState {
+    /// Returns whether the disk is failing and no peer can store events instead.
+    fn rejects_writes(&self) -> bool {
+        self.disk_health.oldest_failure().is_some() && !self.is_withdrawn.load(Relaxed)
+    }
 }
 
 /// Handle to this node's recoverable rooms. Cheap to clone.
@@ -175,6 +188,8 @@ impl History {
             startup_flushed_tx: watch::Sender::new(false),
             node_id: AtomicU64::new(config.node_id.0),
             became_voter_tx: watch::Sender::new(false),
+            is_store_degraded: AtomicBool::new(false),
+            is_withdrawn: AtomicBool::new(false),
         });
         let (driver_tx, input_rx) = mpsc::unbounded_channel();
         let (notifier, events) = EventSender::new(shared.delivery_tracker.clone());

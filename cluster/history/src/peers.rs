@@ -51,6 +51,8 @@ pub(super) struct Peers {
     known_node_names: BTreeMap<NodeId, Arc<str>>,
     /// Nodes that are ready to hold slots.
     ready_nodes: BTreeSet<NodeId>,
+    /// Ready peers whose disks work.
+    healthy_peers: BTreeSet<NodeId>,
     is_local_node_ready: bool,
     clone_detector: CloneDetector,
     /// Boots that are accepted for each id, as of the last poll.
@@ -97,6 +99,17 @@ impl Peers {
     pub(super) fn set_availability(&mut self, availability: Availability) {
         self.has_unpublished_changes |= self.local_gossip_state.availability != availability;
         self.local_gossip_state.availability = availability;
+    }
+
+    /// Sets whether this node gossips that its disk is bad.
+    pub(super) fn set_has_bad_disk(&mut self, has_bad_disk: bool) {
+        self.has_unpublished_changes |= self.local_gossip_state.has_bad_disk != has_bad_disk;
+        self.local_gossip_state.has_bad_disk = has_bad_disk;
+    }
+
+    /// Returns the number of other voters that are ready and whose disks work.
+    pub(super) fn healthy_voter_count(&self) -> u64 {
+        self.healthy_peers.intersection(&self.voters).count() as u64
     }
 
     pub(super) fn local_id(&self) -> NodeId {
@@ -251,6 +264,7 @@ impl Peers {
             update.cluster_view.ready_nodes.insert(own.0);
         }
         self.live_peers.clear();
+        self.healthy_peers.clear();
         for (other, node) in &others {
             if self.clone_check_result.accepted_boots.get(&node.id) == Some(&node.boot_number) {
                 self.add_peer_to_update(&mut update, other, node, now_ms);
@@ -305,6 +319,8 @@ impl Peers {
         }
         if node.availability == Availability::Available && other.lifecycle == NodeLifecycle::Ready {
             update.cluster_view.ready_nodes.insert(id);
+            self.healthy_peers
+                .extend((!node.has_bad_disk).then_some(id));
         }
         let claims = self
             .slot_claims

@@ -11,8 +11,9 @@
 //! An oracle independently records what owners wrote, opened and committed. A number at the start
 //! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
-//! The worlds in `elastic` add automatic membership. All others behave like a cluster that still
-//! has nodes of a version without it.
+//! The worlds in `elastic` add automatic membership. Those in `operator` also begin standalone,
+//! have damaged journals and hung disks, and must make progress while a minority stays down. All
+//! others behave like a cluster that still has nodes of a version without it.
 //!
 //! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
 //! `exhaustive` explores all interleavings of small worlds.
@@ -24,6 +25,7 @@ mod disk;
 mod elastic;
 mod exhaustive;
 mod mutants;
+mod operator;
 mod oracle;
 mod scenarios;
 mod world;

@@ -109,6 +109,9 @@ use requests::PendingRequest;
 use roster::{RosterChangePlanner, RosterProposer};
 use subscriber::FeedSubscriber;
 
+/// Time that a write may take before the disk counts as stalled.
+const DISK_STALL_THRESHOLD_MS: u64 = 5000;
+
 /// Settings of the core on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct SlotSettings {
@@ -179,8 +182,8 @@ impl SlotProtocol {
     /// Creates the core from stored state.
     ///
     /// `boot` is the start time in Unix milliseconds, raised if necessary to exceed all earlier
-    /// boots. `unclean` means that the newest writes may be missing, because the machine rebooted
-    /// without a clean shutdown or a backup was restored.
+    /// boots. `unclean` means that writes may be missing, because the machine lost power, the
+    /// journal is damaged or a backup was restored.
     pub(crate) fn new(
         id: NodeId,
         boot: u64,
@@ -196,16 +199,7 @@ impl SlotProtocol {
         let unclean = unclean && rules.is_enabled(Rule::DistrustLogsAfterPowerLoss);
         let replica = |slot: u16| {
             let stored = stored.next().unwrap_or_default();
-            let replica =
-                SlotReplica::load(slot as SlotNo, stored, unclean, &node_context.settings);
-            if unclean && replica.may_have_lost_entries {
-                node_context.store_log_writes(
-                    replica.slot,
-                    vec![LogWrite::SetMayHaveLostEntries(true)],
-                    None,
-                );
-            }
-            replica
+            SlotReplica::load(slot as SlotNo, stored, unclean, &mut node_context)
         };
         let replicas: Vec<SlotReplica> = (0..slots).map(replica).collect();
         Self {
@@ -350,6 +344,13 @@ impl SlotProtocol {
         #[cfg(test)]
         self.assert_no_urgent_actions(was_idle, before);
         self.node_context.is_idle = is_idle && self.has_no_pending_work();
+    }
+
+    /// Returns whether a write has been waiting for the disk for so long that slots cannot be opened.
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        let context = &self.node_context;
+        context.oldest_write_age_ms() >= DISK_STALL_THRESHOLD_MS
+            && context.enabled_rules.is_enabled(Rule::DetectStalledDisk)
     }
 
     /// Returns the actions that the driver must execute next.

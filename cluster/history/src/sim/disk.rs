@@ -10,6 +10,8 @@ use tidings_test_support::sim::SimRng;
 pub(super) struct SimDisk {
     /// Log rows that survive a power loss.
     durable_rows: InMemoryRowStore,
+    /// The batches that produced `durable_rows`.
+    journal: Vec<(SlotNo, Vec<LogWrite>)>,
     /// Later write batches, in order.
     volatile_batches: Vec<(SlotNo, Vec<LogWrite>)>,
     /// Number of the first batch in `batches`.
@@ -71,6 +73,7 @@ impl SimDisk {
         let mut changes = RowChanges::default();
         for (slot, writes) in self.volatile_batches.drain(..flushed) {
             changes.add_log_writes(slot, &writes);
+            self.journal.push((slot, writes));
         }
         self.durable_rows.store_changes(&changes);
         self.first_batch_no = self.flushed_batch_no;
@@ -117,6 +120,22 @@ impl SimDisk {
         self.flushed_batch_no = self.first_batch_no;
         self.pending_promise_syncs.clear();
         self.pending_membership_syncs.clear();
+    }
+
+    /// Loses up to `count` consecutive records of the journal, from a random one of the latest.
+    pub(super) fn lose_journal_records(&mut self, count: usize, rng: &mut SimRng) {
+        let first = self
+            .journal
+            .len()
+            .saturating_sub(1 + rng.next_below(30) as usize);
+        self.journal
+            .drain(first..self.journal.len().min(first.saturating_add(count)));
+        let mut changes = RowChanges::default();
+        for (slot, writes) in &self.journal {
+            changes.add_log_writes(*slot, writes);
+        }
+        self.durable_rows = InMemoryRowStore::default();
+        self.durable_rows.store_changes(&changes);
     }
 
     /// Returns the state that a restarting node finds.

@@ -9,6 +9,8 @@ mod fault_rates;
 mod gateway;
 mod host;
 mod operations;
+mod operator;
+mod progress;
 mod recovery;
 mod roster;
 mod script;
@@ -20,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::client::Client;
 use super::oracle::Oracle;
 use crate::slots::{
-    AgreedRoster, EnabledRules, LogLimits, NodeId, Position, Room, RoomLimits, RoomLimitsFn,
-    SlotMessage, SlotNo, SlotSettings, WriteToken,
+    AgreedRoster, EnabledRules, EpochId, LogLimits, NodeId, Position, Room, RoomLimits,
+    RoomLimitsFn, SlotMessage, SlotNo, SlotSettings, WriteToken,
 };
 pub(super) use fault_rates::FaultRates;
 use host::Host;
@@ -140,14 +142,21 @@ pub(super) struct World {
     hosts_with_stalled_disk: BTreeSet<usize>,
     gossip_blocked_hosts: BTreeSet<usize>,
     faults_stopped: bool,
+    has_had_handover: bool,
     /// Whether to print every step; set by `TIDINGS_SIM_TRACE`.
     is_tracing: bool,
     slot_oracles: Vec<Oracle>,
     clients: Vec<Client>,
     /// Emits whose outcome is unknown.
     emits_with_unknown_outcome: Vec<host::Emit>,
-    /// Emits that were acknowledged without a quorum, each with its position.
-    emits_without_quorum: Vec<(host::Emit, Position)>,
+    /// Emits that were acknowledged, each with its position and whether it was quorum-committed.
+    acknowledged_emits: Vec<(host::Emit, Position, bool)>,
+    /// Whether groups of nodes began without knowing of each other.
+    has_unrelated_histories: bool,
+    /// Epochs of such groups. They are held only to the invariants of epochs without a quorum.
+    provisional_epochs: BTreeSet<EpochId>,
+    /// Time at which each voter was last considered overdue by any node.
+    overdue_at_ms_by_node: BTreeMap<NodeId, u64>,
     /// Time at which each client's join of a room at a position was last acknowledged.
     room_joined_at_ms: BTreeMap<(usize, Room, Position), u64>,
     /// Time at which each node last lost flushed writes.
@@ -193,11 +202,15 @@ impl World {
             hosts_with_stalled_disk: BTreeSet::new(),
             gossip_blocked_hosts: BTreeSet::new(),
             faults_stopped: false,
+            has_had_handover: false,
             is_tracing: std::env::var_os("TIDINGS_SIM_TRACE").is_some(),
             slot_oracles: (0..SLOT_COUNT).map(|_| Oracle::default()).collect(),
             clients: (0..CLIENT_COUNT).map(|_| Client::default()).collect(),
             emits_with_unknown_outcome: Vec::new(),
-            emits_without_quorum: Vec::new(),
+            acknowledged_emits: Vec::new(),
+            has_unrelated_histories: false,
+            provisional_epochs: BTreeSet::new(),
+            overdue_at_ms_by_node: BTreeMap::new(),
             room_joined_at_ms: BTreeMap::new(),
             last_write_loss_ms_by_node: BTreeMap::new(),
             agreed_rosters: BTreeMap::new(),
@@ -326,6 +339,13 @@ impl World {
                 write_token,
             } => {
                 self.on_write_persisted(host, boot, write_token, |disk| disk.flush(up_to_batch_no))
+            }
+            Event::FsyncCompletes {
+                host_and_boot: (host, _),
+                ..
+            } if self.hosts[host].is_disk_hung => {
+                self.schedule_event(500, event);
+                Ok(())
             }
             Event::FsyncCompletes {
                 host_and_boot: (host, boot),

@@ -59,6 +59,9 @@ impl SlotReplica {
             {
                 self.give_up_role(context);
             }
+            if from != context.node_id || context.live_nodes().len() > 1 {
+                self.mark_provisional_events_unconfirmed(context);
+            }
         } else if !matches!(self.role, ReplicaRole::None) && !own {
             // A late duplicate: this node already has a role in that epoch.
             return;
@@ -68,7 +71,7 @@ impl SlotReplica {
             epoch_chain: self.log.epoch_chain.clone(),
             end_seq: self.log.end_seq,
             complete_above_seq: self.log.complete_above_seq,
-            may_have_lost_entries: self.may_have_lost_entries,
+            may_have_lost_entries: false,
             quorum_basis: match roster.is_agreed() {
                 true => QuorumBasis::Agreed(roster),
                 false => QuorumBasis::Provisional(context.cluster_size()),
@@ -108,17 +111,13 @@ impl SlotReplica {
         cursor: Option<SnapshotCursor>,
         context: &mut NodeContext,
     ) {
-        // A log that became suspect after the promise is not the one that was chosen. Nor is that
-        // of a restarted node, which may be the opener and have lost its base.
+        // The log of a restarted node is not the one that was chosen: the node may have discarded
+        // it, or may be the opener and have lost its base.
         let invalidated = self.epoch_promised_this_boot != Some(epoch)
             && context
                 .enabled_rules
                 .is_enabled(Rule::RestartInvalidatesPromise);
-        let suspect = self.may_have_lost_entries
-            && context
-                .enabled_rules
-                .is_enabled(Rule::NeverUseSuspectLogAsBase);
-        let changed = suspect || (self.promised_epoch == epoch && invalidated);
+        let changed = self.promised_epoch == epoch && invalidated;
         let promised = self.promised_epoch == epoch
             || !context
                 .enabled_rules

@@ -63,6 +63,8 @@ pub(super) struct NodeContext {
     preferred_nodes_by_slot: Vec<Vec<NodeId>>,
     /// Number of live nodes that count towards a quorum, including this one.
     pub(super) live_voter_count: u64,
+    /// Voters that have been dead for longer than a restart takes.
+    pub(super) overdue_voters: BTreeSet<NodeId>,
     /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
     pub(super) queued_actions: Vec<Action>,
@@ -72,7 +74,8 @@ pub(super) struct NodeContext {
     pub(super) newly_opened_slots: Vec<SlotNo>,
     /// Messages from this node to itself.
     pub(super) loopback_messages: VecDeque<(SlotNo, SlotMessage)>,
-    pending_writes: BTreeMap<WriteToken, WriteContinuation>,
+    /// Writes that are not on disk yet, each with the time at which it was requested.
+    pending_writes: BTreeMap<WriteToken, (u64, WriteContinuation)>,
     last_write_token: u64,
     rng_state: u64,
     /// Whether no work was pending at the last tick and nothing has happened since.
@@ -96,6 +99,7 @@ impl NodeContext {
             cluster_view: ClusterView::default(),
             preferred_nodes_by_slot: Vec::new(),
             live_voter_count: 1,
+            overdue_voters: BTreeSet::new(),
             membership: Membership::default(),
             queued_actions: Vec::new(),
             opening_slot_count: 0,
@@ -162,6 +166,15 @@ impl NodeContext {
             .filter(|node| self.is_node_alive(**node))
             .count()
             > counted.len() / 2
+    }
+
+    /// Whether some nodes are ready, but too few to change the roster without the other voters, even
+    /// once all of them vote.
+    pub(super) fn are_ready_nodes_a_minority(&self) -> bool {
+        let ready = &self.cluster_view.ready_nodes & &self.live_nodes();
+        ready.iter().any(|node| self.is_in_roster(*node))
+            && ready.len() <= self.membership.voters.union(&ready).count() / 2
+            && self.enabled_rules.is_enabled(Rule::LeaveMajorityBehind)
     }
 
     pub(super) fn is_in_roster(&self, node: NodeId) -> bool {
@@ -278,12 +291,24 @@ impl NodeContext {
     pub(super) fn register_write(&mut self, after_write: WriteContinuation) -> WriteToken {
         self.last_write_token += 1;
         let token = WriteToken(self.last_write_token);
-        self.pending_writes.insert(token, after_write);
+        self.pending_writes
+            .insert(token, (self.now.monotonic_ms, after_write));
         token
     }
 
     pub(super) fn complete_write(&mut self, token: WriteToken) -> Option<WriteContinuation> {
-        self.pending_writes.remove(&token)
+        Some(self.pending_writes.remove(&token)?.1)
+    }
+
+    /// Returns how long the oldest pending write has waited since the process was last paused.
+    pub(super) fn oldest_write_age_ms(&self) -> u64 {
+        self.pending_writes
+            .values()
+            .next()
+            .map_or(0, |(since_ms, _)| {
+                let since_ms = self.resumed_from_pause_at_ms.unwrap_or(0).max(*since_ms);
+                self.now.monotonic_ms.saturating_sub(since_ms)
+            })
     }
 
     /// Returns whether no write is pending and the grace period after a pause is over.

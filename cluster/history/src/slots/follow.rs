@@ -88,35 +88,32 @@ impl SlotReplica {
         }
     }
 
+    /// Replaces the log with another node's, and returns the changes to store.
+    pub(super) fn adopt_snapshot(
+        &mut self,
+        mut snapshot: LogSnapshot,
+        context: &NodeContext,
+    ) -> Vec<LogWrite> {
+        let (rules, mut writes) = (context.enabled_rules, Vec::new());
+        if !rules.is_enabled(Rule::TransferRecoveryRecords) {
+            snapshot.recovery_records = self.log.recovery_records.iter().collect();
+        }
+        let truncates = rules.is_enabled(Rule::TruncateDivergentEntries);
+        self.log
+            .replace_with_snapshot(snapshot, &mut writes, truncates);
+        writes
+    }
+
     /// Adopts the opener's log, and confirms the follower role once that is stored.
     fn become_follower(
         &mut self,
         owner: NodeId,
         epoch: EpochId,
-        mut snapshot: LogSnapshot,
+        snapshot: LogSnapshot,
         sources: Vec<NodeId>,
         context: &mut NodeContext,
     ) {
-        let mut writes = Vec::new();
-        if !context
-            .enabled_rules
-            .is_enabled(Rule::TransferRecoveryRecords)
-        {
-            snapshot.recovery_records = self.log.recovery_records.iter().collect();
-        }
-        if snapshot.epoch_chain.0.len() == 1 {
-            // The opener has reset the history, so nothing of the old log remains.
-            self.log.reset_history(snapshot.end_seq, &mut writes);
-        }
-        self.log.replace_with_snapshot(
-            snapshot,
-            &mut writes,
-            context
-                .enabled_rules
-                .is_enabled(Rule::TruncateDivergentEntries),
-        );
-        self.may_have_lost_entries = false;
-        writes.push(LogWrite::SetMayHaveLostEntries(false));
+        let writes = self.adopt_snapshot(snapshot, context);
         self.role = ReplicaRole::Following(epoch);
         self.backfill = Backfill::new(sources);
         let after_write =

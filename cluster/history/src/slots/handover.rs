@@ -252,14 +252,7 @@ impl SlotHandover {
         };
         // Without the latest assignment's epoch in its log, this node cannot help the slot regain a
         // quorum.
-        let latest = replica.replica_assignment.as_ref();
-        let has_assignment = latest
-            .is_some_and(|assignment| replica.log.epoch_chain.contains_epoch(assignment.epoch));
-        is_replicated
-            && (held.quorum_committed
-                || !can_reach_quorum
-                || !has_assignment
-                || replica.may_have_lost_entries)
+        is_replicated && (held.quorum_committed || !can_reach_quorum || !replica.has_assigned_log())
     }
 
     /// Returns whether this draining node must still wait for its removal from the roster: it can
@@ -286,8 +279,11 @@ impl SlotHandover {
         // Successors that are not voters yet are about to be promoted.
         let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
+        // The wait is limited, because earlier releases never go below the configured size.
+        let takes_majority = context.are_ready_nodes_a_minority()
+            && context.now.monotonic_ms < self.forced_leave_at_ms;
         can_agree
-            && voters > size
+            && (voters > size || takes_majority)
             && context
                 .enabled_rules
                 .is_enabled(Rule::DrainAwaitsRosterRemoval)

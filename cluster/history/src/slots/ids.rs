@@ -19,6 +19,17 @@ pub struct EpochId {
     pub random_tiebreaker: u64,
 }
 
+impl EpochId {
+    /// Returns the id of the empty epoch that starts a history which was reset after this epoch had
+    /// ended (rule *continue*). No node opens it.
+    pub(super) fn reset_marker(self) -> Self {
+        Self {
+            random_tiebreaker: self.random_tiebreaker.saturating_add(1),
+            ..self
+        }
+    }
+}
+
 /// A node's claim that it owns a slot.
 ///
 /// Rule *prefer*: the greatest claim wins, and the field order ranks a quorum-committed epoch above

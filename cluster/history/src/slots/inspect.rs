@@ -11,7 +11,6 @@ pub(crate) struct ReplicaSnapshot {
     pub(crate) promised_epoch: EpochId,
     pub(crate) epoch_chain: EpochChain,
     pub(crate) complete_above_seq: u64,
-    pub(crate) may_have_lost_entries: bool,
     pub(crate) owned_epoch: Option<(EpochId, bool, u64)>,
     pub(crate) replica_set: Vec<NodeId>,
     pub(crate) followed_epoch: Option<EpochId>,
@@ -62,7 +61,6 @@ impl SlotProtocol {
             promised_epoch: replica.promised_epoch,
             epoch_chain: replica.log.epoch_chain.clone(),
             complete_above_seq: replica.log.complete_above_seq,
-            may_have_lost_entries: replica.may_have_lost_entries,
             is_backfilling: replica.backfill.is_some(),
             ..ReplicaSnapshot::default()
         };
@@ -82,6 +80,10 @@ impl SlotProtocol {
         snapshot
     }
 
+    pub(crate) fn overdue_voters(&self) -> &BTreeSet<NodeId> {
+        &self.node_context.overdue_voters
+    }
+
     /// Starts opening a slot immediately.
     pub(crate) fn start_opening_slot(&mut self, slot: SlotNo) {
         self.slots_to_flush.insert(slot);
@@ -97,11 +99,7 @@ impl SlotProtocol {
             .entries_in_range(0, u64::MAX)
             .map(|entry| entry.position)
             .collect();
-        let promises = (
-            replica.promised_epoch,
-            replica.epoch_promised_this_boot,
-            replica.may_have_lost_entries,
-        );
+        let promises = (replica.promised_epoch, replica.epoch_promised_this_boot);
         let text = format!(
             "{:?} {:?} {:?} {:?}",
             replica.replica_assignment,

@@ -31,7 +31,7 @@ pub(crate) struct SealedLogReport {
     pub end_seq: u64,
     /// Sequence number above which the node's log is complete.
     pub complete_above_seq: u64,
-    /// Whether the log's newest entries may be missing.
+    /// Whether the log is suspect. Only earlier releases keep such logs.
     pub may_have_lost_entries: bool,
     /// Roster under which the node gave its promise.
     pub quorum_basis: QuorumBasis,

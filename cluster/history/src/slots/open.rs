@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::{NodeContext, WriteContinuation};
 use super::fetch::{FetchProgress, FetchedChunk, LogFetch};
-use super::log::{LogSnapshot, SnapshotCursor};
+use super::log::{LogWrite, SnapshotCursor};
 use super::replica::{ReplicaRole, SlotReplica};
 use super::rules::Rule;
 use super::{Action, EpochId, NodeId, SealedLogReport, SlotMessage};
@@ -56,6 +56,8 @@ pub(super) struct EpochOpenAttempt {
     /// Highest sequence number of the base log.
     base_log_end_seq: u64,
     resets_history: bool,
+    /// Whether the assignment may be stored, as decided together with the base log.
+    may_store_assignment: bool,
     /// Whether the opener has flushed the base log.
     is_base_log_stored: bool,
     follower: Option<NodeId>,
@@ -157,11 +159,13 @@ impl SlotReplica {
             if theirs.is_from_other_cluster_than(own) || (is_behind && !theirs.is_agreed()) {
                 // The node's history belongs to another cluster.
                 report = SealedLogReport {
-                    may_have_lost_entries: true,
                     quorum_basis: report.quorum_basis,
                     ..SealedLogReport::default()
                 };
             }
+        }
+        if report.may_have_lost_entries {
+            report.epoch_chain = super::EpochChain::default();
         }
         opening.log_reports_by_node.insert(from, report);
         self.advance_open_attempt(context);
@@ -292,21 +296,32 @@ impl SlotReplica {
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
+        opening.may_store_assignment =
+            base::is_safe_to_store_assignment(&opening.log_reports_by_node, context);
         match base::choose_base_log(&opening.log_reports_by_node, context) {
             BaseLogChoice::LogOfNode(base, end) => {
                 opening.base_log_end_seq = end;
                 if base == context.node_id {
-                    self.start_epoch_on_base_log(None, context);
+                    self.start_epoch_on_base_log(Vec::new(), context);
                 } else {
                     let fetch = LogFetch::start(self.slot, opening.epoch, base, &self.log, context);
                     opening.base_log_fetch = Some(fetch);
                     self.enter_open_stage(EpochOpenStage::FetchingBaseLog, context);
                 }
             }
-            BaseLogChoice::ResetHistory(end) => {
-                opening.base_log_end_seq = end;
-                opening.resets_history = true;
-                self.start_epoch_on_base_log(None, context);
+            BaseLogChoice::Empty {
+                end_seq,
+                is_reset,
+                marker,
+            } => {
+                (opening.base_log_end_seq, opening.resets_history) = (end_seq, is_reset);
+                let marker = marker.filter(|it| *it < opening.epoch);
+                let mut writes = Vec::new();
+                self.log.reset_history(end_seq, &mut writes);
+                if let Some(marker) = marker {
+                    self.log.epoch_chain.push_epoch(marker, end_seq + 1);
+                }
+                self.start_epoch_on_base_log(writes, context);
             }
         }
     }
@@ -332,7 +347,8 @@ impl SlotReplica {
             FetchProgress::SourceLogChanged => self.abort_open_attempt(context),
             FetchProgress::Complete(snapshot) => {
                 (opening.base_log_fetch, opening.base_log_end_seq) = (None, snapshot.end_seq);
-                self.start_epoch_on_base_log(Some(snapshot), context);
+                let writes = self.adopt_snapshot(snapshot, context);
+                self.start_epoch_on_base_log(writes, context);
             }
         }
     }
@@ -364,37 +380,15 @@ impl SlotReplica {
     }
 
     /// Starts the new epoch on the chosen base log, and asks another node to become the follower
-    /// (rule *follow*).
-    fn start_epoch_on_base_log(
-        &mut self,
-        snapshot: Option<LogSnapshot>,
-        context: &mut NodeContext,
-    ) {
+    /// (rule *follow*). `writes` are the changes that turned the local log into the base.
+    fn start_epoch_on_base_log(&mut self, mut writes: Vec<LogWrite>, context: &mut NodeContext) {
         self.enter_open_stage(EpochOpenStage::ReplicatingBaseLog, context);
         let ReplicaRole::OpeningEpoch(opening) = &mut self.role else {
             return;
         };
         let (epoch, end) = (opening.epoch, opening.base_log_end_seq);
-        let mut writes = Vec::new();
-        if opening.resets_history {
-            self.log.reset_history(end, &mut writes);
-        } else if let Some(mut snapshot) = snapshot {
-            if !context
-                .enabled_rules
-                .is_enabled(Rule::TransferRecoveryRecords)
-            {
-                snapshot.recovery_records = self.log.recovery_records.iter().collect();
-            }
-            let truncate = context
-                .enabled_rules
-                .is_enabled(Rule::TruncateDivergentEntries);
-            self.log
-                .replace_with_snapshot(snapshot, &mut writes, truncate);
-        }
-        self.may_have_lost_entries = false;
         self.log.epoch_chain.push_epoch(epoch, end + 1);
-        writes.push(super::LogWrite::SetEpochChain(self.log.epoch_chain.clone()));
-        writes.push(super::LogWrite::SetMayHaveLostEntries(false));
+        writes.push(LogWrite::SetEpochChain(self.log.epoch_chain.clone()));
         let candidates =
             super::rank_nodes_for_slot(self.slot, opening.log_reports_by_node.keys().copied());
         let eligible = context.eligible_slot_holders();

@@ -9,7 +9,7 @@ use super::owner::OwnerState;
 use super::rules::Rule;
 use super::unconfirmed::UnconfirmedEvents;
 use super::{
-    Action, EpochId, NodeId, OwnershipClaim, ReplicaAssignment, RosterId, SlotNo, SlotSettings,
+    Action, EpochId, LogWrite, NodeId, OwnershipClaim, ReplicaAssignment, RosterId, SlotNo,
     StoredLog, StoredSlot,
 };
 
@@ -42,8 +42,6 @@ pub(super) struct SlotReplica {
     /// Latest epoch assignment that this node has stored.
     pub(super) replica_assignment: Option<ReplicaAssignment>,
     pub(super) log: SlotLog,
-    /// Whether the log's newest entries may be missing.
-    pub(super) may_have_lost_entries: bool,
     pub(super) role: ReplicaRole,
     /// Highest epoch counter that this node has seen.
     pub(super) max_epoch_counter: u64,
@@ -70,14 +68,13 @@ impl SlotReplica {
         slot: SlotNo,
         mut stored: StoredSlot,
         unclean: bool,
-        settings: &SlotSettings,
+        context: &mut NodeContext,
     ) -> Self {
-        let is_used =
-            stored.promised_epoch != EpochId::default() || stored.log != StoredLog::default();
-        let may_have_lost_entries = stored.log.may_have_lost_entries || (unclean && is_used);
+        let is_suspect =
+            stored.log.may_have_lost_entries || (unclean && stored.log != StoredLog::default());
         let unconfirmed_events =
             UnconfirmedEvents::load(std::mem::take(&mut stored.log.unconfirmed_event_seqs));
-        let log = SlotLog::load(stored.log, settings.room_limits.clone());
+        let log = SlotLog::load(stored.log, context.settings.room_limits.clone());
         let epochs = log.epoch_chain.0.iter().map(|(epoch, _)| epoch.counter);
         let epochs = epochs.chain(
             stored
@@ -85,16 +82,34 @@ impl SlotReplica {
                 .as_ref()
                 .map(|assignment| assignment.epoch.counter),
         );
-        Self {
+        let mut replica = Self {
             slot,
             max_epoch_counter: epochs.max().unwrap_or(0).max(stored.promised_epoch.counter),
             promised_epoch: stored.promised_epoch,
             replica_assignment: stored.replica_assignment,
             log,
-            may_have_lost_entries,
             unconfirmed_events,
             ..Self::default()
+        };
+        if is_suspect {
+            replica.discard_log(context);
         }
+        replica
+    }
+
+    /// Empties a log that cannot be trusted (rule *discard*). If the node gets the slot again, it
+    /// fetches the whole log from the other replica.
+    pub(super) fn discard_log(&mut self, context: &mut NodeContext) {
+        let mut writes = vec![LogWrite::SetMayHaveLostEntries(false)];
+        self.log.reset_history(self.log.end_seq, &mut writes);
+        self.backfill = None;
+        context.store_log_writes(self.slot, writes, None);
+    }
+
+    /// Returns whether this node's log contains the epoch of its latest assignment.
+    pub(super) fn has_assigned_log(&self) -> bool {
+        self.assignment_epoch()
+            .is_some_and(|epoch| self.log.epoch_chain.contains_epoch(epoch))
     }
 
     pub(super) fn raise_max_epoch_counter(&mut self, epoch: EpochId) {
@@ -115,10 +130,21 @@ impl SlotReplica {
         context: &mut NodeContext,
     ) {
         if self.assignment_epoch() < Some(assignment.epoch) {
+            if self.owned_epoch().is_some_and(|own| own < assignment.epoch) {
+                self.give_up_role(context);
+            }
+            self.mark_provisional_events_unconfirmed(context);
             self.raise_max_epoch_counter(assignment.epoch);
             self.replica_assignment = Some(assignment);
             context.fsync_slot_promise(self, WriteContinuation::Nothing);
         }
+    }
+
+    /// Gives up this node's role and forgets its assignment, which another quorum stored.
+    pub(super) fn drop_assignment(&mut self, context: &mut NodeContext) {
+        self.give_up_role(context);
+        (self.replica_assignment, self.epoch_promised_this_boot) = (None, None);
+        context.fsync_slot_promise(self, WriteContinuation::Nothing);
     }
 
     /// Returns the current epoch if this node owns the slot.

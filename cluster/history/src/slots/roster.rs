@@ -96,6 +96,14 @@ impl Membership {
             .unwrap_or_default()
     }
 
+    /// Whether this node has accepted or adopted any version of a roster.
+    fn belongs_to_cluster_of(&self, roster: &AgreedRoster) -> bool {
+        let accepted = self.accepted_proposal.iter().map(|(_, it)| it);
+        accepted
+            .chain(&self.agreed_roster)
+            .any(|it| !it.id.is_from_other_cluster_than(roster.id))
+    }
+
     /// The voters of a roster that are not forgotten.
     fn voters_excluding_forgotten(&self, roster: &AgreedRoster) -> BTreeSet<NodeId> {
         &roster.voters - &self.forgotten_nodes
@@ -239,6 +247,17 @@ impl SlotProtocol {
 
     fn adopt_roster(&mut self, roster: AgreedRoster) {
         let context = &mut self.node_context;
+        if !context.membership.belongs_to_cluster_of(&roster) {
+            // Rule *found*: the founders have read every assignment that concerns their history.
+            let assigned = self
+                .replicas
+                .iter_mut()
+                .filter(|it| it.replica_assignment.is_some());
+            for replica in assigned {
+                replica.mark_provisional_events_unconfirmed(context);
+                replica.drop_assignment(context);
+            }
+        }
         context.membership.set_agreed_roster(Some(roster));
         context.recompute_slot_placement();
         context.store_membership(None);
@@ -269,6 +288,9 @@ impl SlotProtocol {
         }
         self.roster_change_planner
             .observe_cluster(&self.node_context);
+        self.node_context.overdue_voters = self
+            .roster_change_planner
+            .overdue_voters(&self.node_context);
         self.announce_roster();
         if self.roster_proposer.is_active() {
             self.advance_roster_proposal();

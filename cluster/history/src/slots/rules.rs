@@ -12,8 +12,12 @@ pub(crate) enum Rule {
     NewPromiseClosesOldEpoch,
     /// The base log's chain contains the epoch of the latest assignment.
     BaseLogHasAssignedEpoch,
-    /// A suspect log is never chosen as the base.
-    NeverUseSuspectLogAsBase,
+    /// A history that was reset is continued, not reset again.
+    ContinueResetHistory,
+    /// A reset history is quorum-committed only if it began after the lost epoch had ended.
+    ResetMustFollowLostEpoch,
+    /// Once one replica has lost its log, the other is awaited only for a limited time.
+    GiveUpOnOverdueReplica,
     /// The base is chosen by latest epoch first, and only then by length.
     PreferLogWithLatestEpoch,
     /// A node serves the base only while its promise is for the fetching epoch.
@@ -55,7 +59,7 @@ pub(crate) enum Rule {
     FlushBeforeAck,
     /// Entries that diverge from the base log are truncated.
     TruncateDivergentEntries,
-    /// An unclean shutdown makes the logs suspect.
+    /// Logs are discarded after a power failure or damage to the journal.
     DistrustLogsAfterPowerLoss,
     /// An owner also deduplicates emit ids from earlier epochs.
     DedupEmitsAcrossEpochs,
@@ -110,6 +114,8 @@ pub(crate) enum Rule {
     /// An event of an earlier epoch is tracked as unconfirmed once its retry is accepted without a
     /// quorum.
     TrackRetriedEvents,
+    /// Events that were committed under a provisional roster are confirmed after each new epoch.
+    TrackProvisionalEvents,
     /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmEventsOnlyWithQuorum,
     /// A gap disconnects the room's clients.
@@ -136,8 +142,12 @@ pub(crate) enum Rule {
     RejectStaleRosterAssignment,
     /// Only voters hold the replicas of a quorum-committed epoch.
     OnlyVotersHoldSlots,
-    /// No removal takes the roster below the configured size.
+    /// No ordinary removal takes the roster below the configured size.
     KeepMinimumRosterSize,
+    /// Draining voters leave a roster in which the remaining nodes are a majority.
+    LeaveMajorityBehind,
+    /// A node notices that its writes no longer complete.
+    DetectStalledDisk,
     /// Removal of a dead voter is delayed if it may hold a slot's last replica.
     DelayLastReplicaRemoval,
     /// A draining node waits until its successors have all of its history.

@@ -156,7 +156,9 @@ async fn slots_fail_over_while_disk_fails() {
     .await;
     println!("failover completed after {:?}", started_at.elapsed());
     assert_eq!(receipt.replica_count, 2);
-    assert!(cluster.nodes[at].try_emit("trades:u1", "c").await.is_err());
+    assert!(cluster.nodes[at].history.is_withdrawn());
+    let forwarded = cluster.nodes[at].emit("trades:u1", "c").await;
+    assert!(forwarded.quorum_committed && forwarded.replica_count == 2);
     cluster.hosts[at]
         .disk
         .should_fail_writes

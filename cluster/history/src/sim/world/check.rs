@@ -36,18 +36,6 @@ impl World {
                 ));
             }
         }
-        let process = self.hosts[host].process.as_ref();
-        let suspect = process.is_some_and(|process| {
-            process
-                .slot_protocol
-                .replica_snapshot(slot)
-                .may_have_lost_entries
-        });
-        if matches!(message, SlotMessage::ReplicateAck { .. }) && suspect {
-            return Err(format!(
-                "7: host{host} acknowledges entries of slot {slot} while its log is suspect"
-            ));
-        }
         Ok(())
     }
 
@@ -99,6 +87,10 @@ impl World {
                 peek.epoch_chain
             ));
         }
+        if self.has_unrelated_histories && membership.agreed_roster.is_none() {
+            self.provisional_epochs.insert(epoch);
+        }
+        let quorum_committed = quorum_committed && !self.provisional_epochs.contains(&epoch);
         let oracle = &mut self.slot_oracles[usize::from(slot)];
         let (resets, last) = (oracle.history_reset_count, oracle.latest_assignment());
         oracle.record_opened_epoch(epoch, &peek.epoch_chain, quorum_committed)?;
@@ -116,9 +108,15 @@ impl World {
         if self.slot_oracles[usize::from(slot)].has_assignment_between(last, epoch) {
             return Ok(());
         }
-        // Replicas on removed nodes do not count.
+        // Replicas on removed nodes do not count, nor those that were overdue during the failover.
+        let is_overdue = |node: &NodeId| {
+            self.overdue_at_ms_by_node
+                .get(node)
+                .is_some_and(|ms| self.now_ms < ms + 6000)
+        };
         let is_counted = |node: &NodeId| {
-            !self.fault_rates.has_automatic_membership || membership.voters.contains(node)
+            !self.fault_rates.has_automatic_membership
+                || (membership.voters.contains(node) && !is_overdue(node))
         };
         let mut replica_set = replica_set.into_iter().filter(is_counted);
         match replica_set.find(|node| self.has_intact_log_for_epoch(*node, slot, last)) {
@@ -138,15 +136,13 @@ impl World {
         host.is_some_and(|host| match &host.process {
             Some(process) => {
                 let peek = process.slot_protocol.replica_snapshot(slot);
-                peek.epoch_chain.contains_epoch(epoch) && !peek.may_have_lost_entries
+                peek.epoch_chain.contains_epoch(epoch)
             }
             None => {
                 let stored = host.disk.load().unwrap_or_default();
                 let log = stored.get(usize::from(slot)).map(|stored| &stored.log);
                 log.is_some_and(|log| {
-                    log.epoch_chain.contains_epoch(epoch)
-                        && !log.may_have_lost_entries
-                        && !host.had_unclean_shutdown
+                    log.epoch_chain.contains_epoch(epoch) && !host.had_unclean_shutdown
                 })
             }
         })

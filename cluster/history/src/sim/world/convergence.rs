@@ -13,6 +13,7 @@ impl World {
         self.gossip_blocked_hosts.clear();
         for host in 0..self.hosts.len() {
             let it = &mut self.hosts[host];
+            it.is_disk_hung = false;
             it.is_draining = it
                 .process
                 .as_ref()

@@ -210,6 +210,8 @@ impl World {
                 quorum_committed,
             } => {
                 self.stats.committed += 1;
+                let quorum_committed =
+                    quorum_committed && !self.provisional_epochs.contains(&position.epoch);
                 self.slot_oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
                 // With an agreed roster, invariant 13 applies instead.
                 if quorum_committed && !self.fault_rates.has_automatic_membership {
@@ -284,8 +286,9 @@ impl World {
                 ..
             } => {
                 self.stats.emitted += 1;
-                if !quorum_committed && self.fault_rates.has_automatic_membership {
-                    self.emits_without_quorum.push((emit.clone(), position));
+                if self.fault_rates.has_automatic_membership {
+                    self.acknowledged_emits
+                        .push((emit.clone(), position, quorum_committed));
                 }
                 let oracle = &self.slot_oracles[usize::from(emit.slot)];
                 let written = oracle.entry_at(position);

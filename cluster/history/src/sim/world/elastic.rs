@@ -81,7 +81,7 @@ impl World {
             .as_mut()
             .filter(|it| it.handover_deadline_ms.is_none())
         {
-            it.is_draining = true;
+            (it.is_draining, self.has_had_handover) = (true, true);
             process.handover_deadline_ms = Some(deadline_ms);
             process.slot_protocol.start_handover(deadline_ms);
             self.trace(|| format!("host{host} drains"));
@@ -173,7 +173,10 @@ impl World {
     /// Returns whether a host is ready to hold slots. A new host must have met its cluster first.
     pub(super) fn is_host_ready(&self, host: usize) -> bool {
         let it = &self.hosts[host];
-        it.process.is_some() && !it.is_draining && !it.is_waiting_to_meet_cluster
+        it.process.is_some()
+            && !it.is_draining
+            && !it.is_waiting_to_meet_cluster
+            && !it.is_withdrawn()
     }
 
     fn boot_of_host(&self, host: usize) -> NodeBoot {

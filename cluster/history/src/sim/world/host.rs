@@ -38,6 +38,8 @@ pub(super) struct Host {
     pub(super) clock_offset_ms: u64,
     /// Whether the machine has lost power since its last start.
     pub(super) had_unclean_shutdown: bool,
+    /// Whether fsyncs wait until the disk recovers.
+    pub(super) is_disk_hung: bool,
     pub(super) is_draining: bool,
     /// Whether the host has left permanently.
     pub(super) has_left_permanently: bool,
@@ -89,6 +91,15 @@ impl Process {
 }
 
 impl Host {
+    /// Returns whether the host has noticed its hung disk, so that its peers treat it as dead.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.is_disk_hung
+            && self
+                .process
+                .as_ref()
+                .is_some_and(|it| it.slot_protocol.is_disk_stalled())
+    }
+
     pub(super) fn new(host: usize, cluster_size: usize) -> Self {
         Self {
             id: NodeId(host as u64 + 1),
@@ -130,7 +141,7 @@ impl World {
         slot_protocol.load_membership(it.disk.membership.clone());
         slot_protocol.tick(now);
         if unclean {
-            // Persist the suspect flags before anything else, as the driver does.
+            // Discard the logs before anything else, as the driver does.
             for action in slot_protocol.take_actions() {
                 if let Action::StoreLogWrites { slot, writes, .. } = action {
                     it.disk.queue_batch(slot, writes);
@@ -208,6 +219,9 @@ impl World {
         let now = self.host_clock(host);
         if let Some(core) = self.slot_protocol_mut(host) {
             core.tick(now);
+            let overdue = core.overdue_voters().clone().into_iter();
+            self.overdue_at_ms_by_node
+                .extend(overdue.map(|node| (node, self.now_ms)));
         }
         // A process may stall.
         let late = if self
@@ -269,6 +283,9 @@ impl World {
         };
         for other in visible {
             let it = &self.hosts[other];
+            if other != host && it.is_withdrawn() {
+                continue;
+            }
             if let Some(process) = it
                 .process
                 .as_ref()

@@ -8,7 +8,7 @@ use crate::slots::{AgreedRoster, NodeId, Position, SlotNo};
 
 impl World {
     /// Invariant 12: each version has one roster, which differs from its predecessor by at most one
-    /// voter, and no removal goes below the configured size.
+    /// voter, and only a handover takes it below the configured size.
     pub(super) fn check_roster_change_is_valid(&mut self, roster: &AgreedRoster) -> CheckResult {
         let version = roster.id.version;
         if let Some(known) = self.agreed_rosters.get(&version) {
@@ -20,7 +20,10 @@ impl World {
         if let Some(before) = self.agreed_rosters.get(&(version - 1)) {
             let changed = &(&before.voters ^ &roster.voters) - &self.forgotten_nodes;
             let has_shrunk = changed.iter().any(|node| before.voters.contains(node));
-            if changed.len() > 1 || (has_shrunk && roster.voters.len() < self.hosts[0].cluster_size)
+            if changed.len() > 1
+                || (has_shrunk
+                    && roster.voters.len() < self.hosts[0].cluster_size
+                    && !self.has_had_handover)
             {
                 return Err(format!(
                     "12: {roster:?} is not a valid successor of {before:?}"
@@ -86,13 +89,13 @@ impl World {
         Ok(())
     }
 
-    /// Invariant 11: an event that was acknowledged without a quorum is on the surviving branch, or
+    /// Invariant 11: an event that was acknowledged is on the surviving branch, or
     /// every client that was in its room at the time has since been sent `recovered: false`.
     ///
     /// Invariant 6 cannot detect such a loss, as it compares clients with the surviving branch
     /// only.
     pub(super) fn check_lost_events_reported(&self) -> CheckResult {
-        for (Emit { slot, room, id }, position) in &self.emits_without_quorum {
+        for (Emit { slot, room, id }, position, quorum_committed) in &self.acknowledged_emits {
             let oracle = &self.slot_oracles[usize::from(*slot)];
             let head = self
                 .owner_commit_position(*slot)
@@ -106,7 +109,7 @@ impl World {
                 .node_that_opened_epoch(position.epoch)
                 .and_then(|it| self.last_write_loss_ms_by_node.get(&it));
             if oracle.is_event_on_branch(room, id, head)
-                || lost_ms.is_some_and(|ms| *ms >= written_ms)
+                || (!quorum_committed && lost_ms.is_some_and(|ms| *ms >= written_ms))
             {
                 continue;
             }

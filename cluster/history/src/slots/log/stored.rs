@@ -27,7 +27,7 @@ pub(crate) enum LogWrite {
     SetTrimWatermark(Room, u64),
     /// Set or delete a recovery record.
     SetRecoveryRecord(PrivateSessionId, Option<StoredRecoveryRecord>),
-    /// Set whether the newest entries may be missing.
+    /// Set whether the log is suspect. Only earlier releases kept such logs.
     SetMayHaveLostEntries(bool),
     /// Set or clear the sequence number of a room's latest unconfirmed event in an epoch.
     SetUnconfirmedEvent(Room, EpochId, Option<u64>),

@@ -5,15 +5,22 @@ use std::collections::BTreeMap;
 
 use super::super::context::NodeContext;
 use super::super::rules::Rule;
-use super::super::{NodeId, ReplicaAssignment, SealedLogReport};
+use super::super::{EpochChain, EpochId, NodeId, ReplicaAssignment, SealedLogReport};
 
 /// The starting point of a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BaseLogChoice {
     /// The log of the given node, which ends at the given sequence number.
     LogOfNode(NodeId, u64),
-    /// No log can be trusted, so the history is reset. Sequence numbers continue above this one.
-    ResetHistory(u64),
+    /// An empty log, because no log qualifies.
+    Empty {
+        /// Sequence numbers continue above this one.
+        end_seq: u64,
+        /// Whether the slot had a history, which is now lost.
+        is_reset: bool,
+        /// The epoch to start the chain with; see [`EpochId::reset_marker`].
+        marker: Option<EpochId>,
+    },
 }
 
 type LogReportsByNode = BTreeMap<NodeId, SealedLogReport>;
@@ -25,58 +32,102 @@ fn latest_assignment(reports: &LogReportsByNode) -> Option<&ReplicaAssignment> {
     assignments.max_by_key(|assignment| assignment.epoch)
 }
 
-fn is_base_log_candidate(
-    report: &SealedLogReport,
-    latest: Option<&ReplicaAssignment>,
-    context: &NodeContext,
-) -> bool {
-    let trusted = !report.may_have_lost_entries
-        || !context
-            .enabled_rules
-            .is_enabled(Rule::NeverUseSuspectLogAsBase);
-    let has = |assignment: &ReplicaAssignment| report.epoch_chain.contains_epoch(assignment.epoch);
-    trusted
-        && (latest.is_none_or(has)
-            || !context
-                .enabled_rules
-                .is_enabled(Rule::BaseLogHasAssignedEpoch))
+/// Returns whether a node is neither a voter nor alive, or was forgotten.
+fn is_removed(node: NodeId, context: &NodeContext) -> bool {
+    (!context.is_voter(node) && !context.is_node_alive(node))
+        || context.membership.forgotten_nodes.contains(&node)
 }
 
-/// Chooses the log from which a new epoch starts (rule *base*). Of the logs that are not suspect
-/// and contain the latest assignment's epoch, the one with the latest epoch wins, then the longest.
+/// Returns whether an assignment's epoch can commit nothing more: one of its replicas has promised
+/// the new epoch, or all were removed.
+fn has_ended(
+    assignment: &ReplicaAssignment,
+    reports: &LogReportsByNode,
+    context: &NodeContext,
+) -> bool {
+    let replicas = &assignment.replica_set;
+    replicas.iter().any(|node| reports.contains_key(node))
+        || replicas.iter().all(|node| is_removed(*node, context))
+}
+
+/// How a log relates to the latest assignment. Later variants are better bases.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lineage {
+    /// The log was reset while the assigned epoch may still have been committing events. Its clients
+    /// do not know of those, so it serves only while that epoch's replicas are all unreachable.
+    ConcurrentReset,
+    /// The log was reset after the assigned epoch had ended.
+    LaterReset,
+    /// The log contains the assigned epoch, or the slot has no assignment.
+    Assigned,
+}
+
+/// Classifies a log, or returns `None` if it cannot be the base.
+fn lineage(
+    chain: &EpochChain,
+    reports: &LogReportsByNode,
+    context: &NodeContext,
+) -> Option<Lineage> {
+    let is_enabled = |rule| context.enabled_rules.is_enabled(rule);
+    let (first_epoch, _) = *chain.0.first()?;
+    let missing = latest_assignment(reports).filter(|it| !chain.contains_epoch(it.epoch));
+    let Some(missing) = missing.filter(|_| is_enabled(Rule::BaseLogHasAssignedEpoch)) else {
+        return Some(Lineage::Assigned);
+    };
+    if first_epoch < missing.epoch || !is_enabled(Rule::ContinueResetHistory) {
+        None
+    } else if first_epoch == missing.epoch.reset_marker()
+        || !is_enabled(Rule::ResetMustFollowLostEpoch)
+    {
+        Some(Lineage::LaterReset)
+    } else {
+        (!has_ended(missing, reports, context)).then_some(Lineage::ConcurrentReset)
+    }
+}
+
+/// Chooses the log from which a new epoch starts (rules *base* and *continue*). Of the logs with the
+/// best lineage, the one with the latest epoch wins, then the longest.
 pub(super) fn choose_base_log(reports: &LogReportsByNode, context: &NodeContext) -> BaseLogChoice {
-    let latest = latest_assignment(reports);
-    let candidates = reports
-        .iter()
-        .filter(|(_, it)| is_base_log_candidate(it, latest, context));
-    let base = candidates.max_by_key(|(node, report)| {
-        let epoch = report.epoch_chain.last_epoch().unwrap_or_default();
-        let epoch = if context
-            .enabled_rules
-            .is_enabled(Rule::PreferLogWithLatestEpoch)
-        {
-            epoch
-        } else {
-            super::EpochId::default()
-        };
-        // On a tie, prefer the opener's own log, which needs no fetch.
-        let own = **node == context.node_id;
+    let candidates = reports.iter().filter_map(|(node, report)| {
+        Some((
+            lineage(&report.epoch_chain, reports, context)?,
+            *node,
+            report,
+        ))
+    });
+    let prefers_latest = context
+        .enabled_rules
+        .is_enabled(Rule::PreferLogWithLatestEpoch);
+    let base = candidates.max_by_key(|(lineage, node, report)| {
         (
-            epoch,
+            *lineage,
+            report.epoch_chain.last_epoch().filter(|_| prefers_latest),
             report.end_seq,
             std::cmp::Reverse(report.complete_above_seq),
-            own,
+            // On a tie, prefer the opener's own log, which needs no fetch.
+            *node == context.node_id,
         )
     });
-    if let Some((node, report)) = base {
-        return BaseLogChoice::LogOfNode(*node, report.end_seq);
+    if let Some((_, node, report)) = base {
+        return BaseLogChoice::LogOfNode(node, report.end_seq);
     }
-    let end = reports.values().map(|report| report.end_seq).max();
-    BaseLogChoice::ResetHistory(end.unwrap_or(0))
+    let latest = latest_assignment(reports);
+    let end_seq = reports
+        .values()
+        .map(|report| report.end_seq)
+        .max()
+        .unwrap_or(0);
+    BaseLogChoice::Empty {
+        end_seq,
+        is_reset: latest.is_some() || end_seq > 0,
+        marker: latest
+            .filter(|it| has_ended(it, reports, context))
+            .map(|it| it.epoch.reset_marker()),
+    }
 }
 
 /// Returns whether a quorum may safely store the new epoch's assignment (rule *install*): no other
-/// branch can reach a quorum, and no quorum-committed branch can be lost.
+/// branch can reach a quorum, and no replica that may still have the history is awaited.
 pub(super) fn is_safe_to_store_assignment(
     reports: &LogReportsByNode,
     context: &NodeContext,
@@ -94,21 +145,22 @@ pub(super) fn is_safe_to_store_assignment(
     let strict = context
         .enabled_rules
         .is_enabled(Rule::ReplicaMustHaveAssignedEpoch);
-    // A replica whose log no longer has the assigned epoch counts as lost, even if it is no longer
-    // suspect.
-    let has = |report: &SealedLogReport| {
-        !report.may_have_lost_entries
-            && (report.epoch_chain.contains_epoch(latest.epoch) || !strict)
+    let has_log = |node: &NodeId| {
+        reports
+            .get(node)
+            .is_some_and(|it| it.epoch_chain.contains_epoch(latest.epoch) || !strict)
     };
-    let report = |node: &NodeId| reports.get(node).is_some_and(has);
-    let is_lost = |node: &NodeId| {
-        let is_removed = !context.is_voter(*node) && !context.is_node_alive(*node);
-        reports.get(node).is_some_and(|it| !has(it))
-            || is_removed
-            || context.membership.forgotten_nodes.contains(node)
+    let is_overdue = |node: &NodeId| {
+        context.overdue_voters.contains(node)
+            && context
+                .enabled_rules
+                .is_enabled(Rule::GiveUpOnOverdueReplica)
     };
-    latest.replica_set.iter().any(report)
-        || latest.replica_set.iter().all(is_lost)
+    let is_awaited = |node: &NodeId| {
+        !reports.contains_key(node) && !is_removed(*node, context) && !is_overdue(node)
+    };
+    latest.replica_set.iter().any(has_log)
+        || (has_ended(latest, reports, context) && !latest.replica_set.iter().any(is_awaited))
         || !context
             .enabled_rules
             .is_enabled(Rule::AssignmentNeedsReplicaPromise)

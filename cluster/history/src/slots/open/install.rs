@@ -10,7 +10,7 @@ use super::super::rules::Rule;
 use super::super::{
     Action, EpochId, NodeId, QuorumBasis, ReplicaAssignment, SealedLogReport, SlotMessage,
 };
-use super::{EpochOpenStage, base};
+use super::EpochOpenStage;
 
 impl SlotReplica {
     /// Asks a quorum to store the new epoch's assignment if that is safe (rule *install*).
@@ -23,10 +23,7 @@ impl SlotReplica {
         let mut replica_set = opening.replica_set(context.node_id).into_iter();
         let by_voters = replica_set.all(|node| context.is_voter(node))
             || !context.enabled_rules.is_enabled(Rule::OnlyVotersHoldSlots);
-        if is_replicated
-            && by_voters
-            && base::is_safe_to_store_assignment(&opening.log_reports_by_node, context)
-        {
+        if is_replicated && by_voters && opening.may_store_assignment {
             self.enter_open_stage(EpochOpenStage::StoringAssignment, context);
             self.send_store_assignment_requests(context);
         } else {

@@ -1,5 +1,6 @@
 //! The policy for roster changes, modelled on Consul's autopilot: promote a node once it is stable,
-//! and remove one that has left or was replaced, but never go below the configured size.
+//! and remove one that has left or was replaced, but go below the configured size only if the nodes
+//! that stay could not otherwise admit replacements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ const PROMOTE_TO_VOTER_AFTER_MS: u64 = 1000;
 /// Time for which a voter must be dead before it counts as replaced. Removal is cheap, as the node
 /// is promoted again if it returns, whereas dead voters use up the tolerance for failures.
 const VOTER_REPLACEABLE_AFTER_MS: u64 = 2000;
-/// Time to wait for a replaced voter that may hold the last replica of a slot.
+/// Time to wait for a dead voter that may hold the last replica of a slot.
 const LAST_REPLICA_GRACE_MS: u64 = 15_000;
 /// Time for which the ready nodes must be the same before the first roster is proposed.
 const FIRST_ROSTER_DELAY_MS: u64 = 2000;
@@ -104,7 +105,7 @@ impl RosterChangePlanner {
             None => can_bootstrap_roster(context),
         };
         let is_removal_near = (!self.absent_voters.is_empty() || !self.leaving_nodes.is_empty())
-            && can_shrink_roster(context);
+            && (can_shrink_roster(context) || self.is_majority_leaving(context));
         match is_local_node_proposer(context) {
             true => has_candidate || is_removal_near,
             // Each node prunes its own provisional roster.
@@ -179,7 +180,8 @@ impl RosterChangePlanner {
     /// Returns the voter to remove from the roster next, preferring a dead one to one that is
     /// leaving (rule *remove*).
     fn removable_voter(&self, context: &NodeContext, replicas: &[SlotReplica]) -> Option<NodeId> {
-        if !can_shrink_roster(context) {
+        let is_majority_leaving = self.is_majority_leaving(context);
+        if !can_shrink_roster(context) && !is_majority_leaving {
             return None;
         }
         let dead = self.absent_voters.iter().find(|(node, absence)| {
@@ -189,7 +191,11 @@ impl RosterChangePlanner {
                 && context
                     .enabled_rules
                     .is_enabled(Rule::DelayLastReplicaRemoval);
+            let is_obstructing = is_majority_leaving
+                && absent_ms >= VOTER_REPLACEABLE_AFTER_MS
+                && !holds_any_slot(**node, replicas.iter().filter(|it| !it.has_assigned_log()));
             absent_ms >= context.settings.remove_dead_voter_after_ms
+                || is_obstructing
                 || (self.is_dead_voter_replaced(absence, context) && !is_needed)
         });
         let remaining = context.membership.voters.len() as u64 - 1;
@@ -197,6 +203,26 @@ impl RosterChangePlanner {
         let mut leaving = self.leaving_nodes.keys().filter(|_| keeps_majority);
         let leaving = leaving.find(|node| context.is_in_roster(**node));
         dead.map(|(node, _)| node).or(leaving).copied()
+    }
+
+    /// Whether a voter has handed over and would take the majority with it. Now is then the last
+    /// chance to agree on a roster that the remaining nodes can add replacements to.
+    fn is_majority_leaving(&self, context: &NodeContext) -> bool {
+        self.leaving_nodes
+            .keys()
+            .any(|node| context.is_in_roster(*node))
+            && context.are_ready_nodes_a_minority()
+    }
+
+    /// Returns the voters that have been dead for [`LAST_REPLICA_GRACE_MS`].
+    pub(super) fn overdue_voters(&self, context: &NodeContext) -> BTreeSet<NodeId> {
+        let is_overdue =
+            |it: &VoterAbsence| context.now.monotonic_ms >= it.since_ms + LAST_REPLICA_GRACE_MS;
+        self.absent_voters
+            .iter()
+            .filter(|(_, it)| is_overdue(it))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Whether a node is dead and the cluster has its configured size without it.
@@ -251,9 +277,9 @@ fn can_bootstrap_roster(context: &NodeContext) -> bool {
 }
 
 /// Whether the node is a replica in the latest assignment of any slot.
-fn holds_any_slot(node: NodeId, replicas: &[SlotReplica]) -> bool {
+fn holds_any_slot<'a>(node: NodeId, replicas: impl IntoIterator<Item = &'a SlotReplica>) -> bool {
     let mut assignments = replicas
-        .iter()
+        .into_iter()
         .filter_map(|it| it.replica_assignment.as_ref());
     assignments.any(|assignment| assignment.replica_set.contains(&node))
 }

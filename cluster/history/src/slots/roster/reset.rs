@@ -1,7 +1,6 @@
 //! Resets a node to a new identity when its stored promises cannot be trusted.
 
-use super::super::context::WriteContinuation;
-use super::super::{Action, ClusterView, LogWrite, NodeId, SlotProtocol};
+use super::super::{Action, ClusterView, NodeId, SlotProtocol};
 use super::{AgreedRoster, RosterChangePlanner, RosterProposer};
 
 /// The reason why a node needs a new identity.
@@ -16,31 +15,18 @@ pub(crate) enum IdentityResetCause {
 }
 
 impl SlotProtocol {
-    /// Switches this node to a new id and gives up all roles and assignments (rule *reset*). The
-    /// logs stay, but become suspect.
+    /// Switches this node to a new id and gives up all roles, assignments and logs (rule *reset*).
     ///
     /// The driver must store the resulting log changes, then the new id, then the rest, and only
     /// then let the node send. After a crash in between, the reset is simply triggered again.
     pub(crate) fn reset_node_identity(&mut self, id: NodeId, cause: IdentityResetCause) {
         let context = &mut self.node_context;
         for replica in &mut self.replicas {
-            replica.give_up_role(context);
-            let mut writes = vec![LogWrite::SetMayHaveLostEntries(true)];
+            replica.drop_assignment(context);
             if matches!(cause, IdentityResetCause::JoinedOtherCluster(_)) {
-                replica.mark_events_unconfirmed_after(0, &mut writes, context);
+                replica.mark_all_events_unconfirmed(context);
             }
-            // A log that was never used stays trusted, so that it can be the base of a slot without
-            // an assignment.
-            if replica.log.epoch_chain.last_epoch().is_some() {
-                replica.may_have_lost_entries = true;
-                context.store_log_writes(replica.slot, writes, None);
-            }
-            (
-                replica.replica_assignment,
-                replica.epoch_promised_this_boot,
-                replica.backfill,
-            ) = (None, None, None);
-            context.fsync_slot_promise(replica, WriteContinuation::Nothing);
+            replica.discard_log(context);
         }
         for (slot, subscriber) in std::mem::take(&mut self.feed_subscribers) {
             let rooms = subscriber.into_rooms();
