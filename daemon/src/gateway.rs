@@ -389,10 +389,8 @@ where
         shutdown_token.clone(),
         memory::enforce_budget(node.clone(), config.recovery.memory),
     ));
-    if cluster.is_some() || config.cluster.size > 1 {
-        let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
-        tasks.spawn(run_until_cancelled(shutdown_token.clone(), monitor));
-    }
+    let monitor = crate::http::health::monitor(node.clone(), cluster.clone());
+    tasks.spawn(run_until_cancelled(shutdown_token.clone(), monitor));
     if let Some(mongo) = mongo {
         tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
             mongo.run_health_pings().await;

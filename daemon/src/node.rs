@@ -51,8 +51,10 @@ pub struct Node {
 pub(crate) struct ClusterHealth {
     /// Whether fewer nodes than a quorum are alive.
     pub(crate) has_no_quorum: AtomicBool,
-    /// Whether recoverable events have failed to be committed by a quorum for several seconds.
+    /// Whether recoverable events were recently rejected or not kept, or would be.
     pub(crate) are_commits_failing: AtomicBool,
+    /// Whether a history was recently reset, or a room's feed interrupted.
+    pub(crate) was_history_interrupted: AtomicBool,
     /// Whether a live cluster peer has had no connection with this node for several seconds.
     pub(crate) has_disconnected_peer: AtomicBool,
 }

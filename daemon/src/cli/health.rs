@@ -21,8 +21,10 @@ pub(super) fn run(target: &TargetNodeArgs) -> Result<String, CliError> {
     if target.json {
         report = serde_json::from_str(&output).unwrap_or_default();
     }
+    let mut reasons = report["reasons"].as_array().into_iter().flatten();
+    let is_withdrawn = reasons.any(|it| it == crate::http::health::WITHDRAWN_REASON);
     match report["status"].as_str() {
-        Some("ok" | "degraded") => Ok(output),
+        Some("ok" | "degraded") if !is_withdrawn => Ok(output),
         _ => Err(UnhealthyError(format_health_summary(&report)).into()),
     }
 }

@@ -1,6 +1,7 @@
 //! `GET /health`, `/health/ready` and `/health/live`, on both listeners.
 
 mod monitor;
+mod recent;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -63,16 +64,16 @@ type DegradationCheck = (&'static str, fn(&Node) -> bool);
 /// Reason reported while the node is waiting to join its cluster.
 const CLUSTER_NOT_JOINED_REASON: &str = "not_joined";
 
+/// Reason reported while the node leaves its traffic to healthy peers, because its disk is bad.
+pub(crate) const WITHDRAWN_REASON: &str = "withdrawn";
+
 /// Reasons why a serving node can be degraded.
-const DEGRADATION_CHECKS: [DegradationCheck; 8] = [
+const DEGRADATION_CHECKS: [DegradationCheck; 10] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
     }),
     ("events_not_kept", |node| {
-        let failing = node.recovery_service.event_log().storage_failure();
-        let is_failing = failing.is_some_and(|it| it.failing_since.elapsed() >= FAULT_GRACE_PERIOD);
-        node.recovery_service.is_enabled()
-            && (is_failing || node.cluster_health.are_commits_failing.load(Relaxed))
+        node.recovery_service.is_enabled() && node.cluster_health.are_commits_failing.load(Relaxed)
     }),
     ("peer_unreachable", |node| {
         node.cluster_health.has_disconnected_peer.load(Relaxed)
@@ -93,6 +94,12 @@ const DEGRADATION_CHECKS: [DegradationCheck; 8] = [
         node.certificate.is_missing_or_invalid()
     }),
     ("memory", |node| node.memory_budget.is_shedding()),
+    ("history_interrupted", |node| {
+        node.cluster_health.was_history_interrupted.load(Relaxed)
+    }),
+    (WITHDRAWN_REASON, |node| {
+        node.recovery_service.event_log().is_withdrawn()
+    }),
 ];
 
 /// Returns the names of all reasons that a [`Report`] can have.
@@ -139,6 +146,9 @@ pub(crate) fn build_report(node: &Node) -> HealthReport {
 pub(crate) fn respond_to_probe(node: &Node, probe: HealthCheckKind) -> Response<Full<Bytes>> {
     let report = build_report(node);
     let code = match (report.current_status, probe) {
+        (_, HealthCheckKind::Readiness) if report.reasons.contains(&WITHDRAWN_REASON) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
         (Status::Ok | Status::Degraded, _)
         | (Status::Starting | Status::Draining, HealthCheckKind::Liveness) => StatusCode::OK,
         (Status::Stuck | Status::Failed, _)

@@ -6,8 +6,9 @@ use std::{
 };
 
 use tidings_cluster::{Cluster, aligned_timer};
+use tidings_storage::Health;
 
-use super::FAULT_GRACE_PERIOD;
+use super::{FAULT_GRACE_PERIOD, recent::RecentResults};
 use crate::node::{Node, NodePhase};
 
 /// Time between two samples.
@@ -16,23 +17,31 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps `Node::cluster_health` up to date until it is dropped.
 pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
     let (history, health) = (node.recovery_service.event_log(), &node.cluster_health);
-    let (mut not_committing, mut unlinked) = (FaultDebouncer::default(), FaultDebouncer::default());
-    let mut before = history.stats();
+    let [mut not_committing, mut unlinked, mut too_few_voters] = <[FaultDebouncer; 3]>::default();
+    let mut recent = RecentResults::default();
     let mut ticks = aligned_timer::aligned_interval(SAMPLE_INTERVAL);
     let mut is_logged = false;
     loop {
-        let (roster, counts) = (history.roster_status().await, history.stats());
-        let alive = 1 + cluster.as_ref().map_or(0, |it| it.live_peer_names().len()) as u64;
-        let counted = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
-        let only_failures = counts.emits_with_quorum == before.emits_with_quorum
-            && counts.emits_without_quorum + counts.requests_rejected
-                > before.emits_without_quorum + before.requests_rejected;
-        before = counts;
-
+        let store_health = node.recovery_service.store().health();
+        history.set_store_degraded(!matches!(store_health, Health::Ok));
+        let (roster, stats) = (history.roster_status().await, history.stats());
         let (now, is_ready) = (Instant::now(), node.phase() == NodePhase::Ready);
-        let has_no_quorum = alive < roster.quorum_size;
-        let is_failing = is_ready && (counted < roster.quorum_size || only_failures);
-        let is_not_committing = not_committing.update(is_failing, now) || has_no_quorum;
+        if is_ready {
+            recent.record(stats);
+        }
+        let alive = 1 + cluster.as_ref().map_or(0, |it| it.live_peer_names().len()) as u64;
+        let voters = roster.voters.iter().filter(|it| it.is_alive).count() as u64;
+        // Live nodes that are not voters usually become voters within seconds.
+        let lacks_voters = too_few_voters.update(is_ready && voters < roster.quorum_size, now);
+        let has_no_quorum = alive < roster.quorum_size || lacks_voters;
+        // Without emits there are no results, so also consider what an emit would get.
+        let would_fail = stats.under_replicated_slots > 0
+            || (history.storage_failure().is_some() && !history.is_withdrawn());
+        let is_not_committing =
+            not_committing.update(would_fail, now) || has_no_quorum || recent.are_emits_failing();
+        health
+            .was_history_interrupted
+            .store(recent.was_history_interrupted(), Relaxed);
         let is_unlinked = cluster.as_ref().is_some_and(Cluster::has_unlinked_peer);
         let has_unlinked_peer = unlinked.update(is_unlinked, now);
         health.has_no_quorum.store(has_no_quorum, Relaxed);
@@ -45,6 +54,12 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
             is_logged = has_no_quorum;
             let quorum = roster.quorum_size;
             match has_no_quorum {
+                true if cluster.is_none() && roster.voters.len() > 1 => tracing::warn!(
+                    quorum,
+                    "no quorum: this node runs standalone but still counts its former peers; restore \
+                     its [cluster] section, or run `tidings cluster forget ID` for each other node \
+                     that `tidings cluster slots` lists"
+                ),
                 true => tracing::warn!(
                     alive,
                     quorum,
