@@ -283,6 +283,9 @@ where
     // Peer requests are served once the node is attached to the relay, further down.
     let started = cluster::start(config, &store, generation, relay.clone()).await?;
     let (cluster, peer_tracking) = started.unzip();
+    let memory_budget = Arc::new(memory::create_budget(config));
+    crate::recovery::store_adapter::shrink_stored_history(&store, memory_budget.limit_bytes())
+        .await?;
     let rooms = history::start(
         config,
         channels.clone(),
@@ -295,7 +298,6 @@ where
     // A standalone node never sees ids from another boot.
     let boot = cluster.as_ref().map_or(0, |_| generation);
     let (shards, mailboxes) = create_shard_handles(config);
-    let memory_budget = Arc::new(memory::create_budget(config));
     let last_value_bytes = config
         .limits
         .effective_last_values(memory_budget.limit_bytes());

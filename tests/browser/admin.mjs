@@ -65,6 +65,7 @@ async function main(page) {
     await page.locator('#nodes tbody tr').nth(1).getByText(/\d ms/).waitFor();
     await page.locator('#limits').getByText('limits.events_per_minute_per_user').waitFor();
     await page.locator('#health').getByText('Disk free').waitFor();
+    await page.locator('#health').getByText('Memory', { exact: true }).waitFor();
     await page.locator('#health').getByText('of 64.0 MiB').waitFor();
   });
   await pictures(page, 'overview');

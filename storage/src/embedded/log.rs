@@ -12,6 +12,8 @@ use crate::{
 
 const ENTRIES_TABLE_NAME: &str = "log";
 const STATE_TABLE_NAME: &str = "log_state";
+/// Approximate memory of a loaded entry's indexes.
+const LOADED_ENTRY_OVERHEAD_BYTES: usize = 150;
 
 /// A set of changes to the room history log that is applied atomically.
 #[derive(Debug, Clone, Default)]
@@ -101,6 +103,46 @@ pub(crate) fn load_history_log(trees: &mut StoreTables) -> Result<HistoryLogDump
         .sort_unstable_by_key(|(slot, seq, _)| (*slot, *seq));
     dump.state_rows.sort_unstable();
     Ok(dump)
+}
+
+/// Returns the oldest entries of the largest slots, without which the rest fits in `max_bytes`.
+pub(crate) fn find_excess_entries(
+    trees: &StoreTables,
+    max_bytes: usize,
+) -> Result<Vec<(u8, u64)>, StoreError> {
+    let entries = || trees.history_index().entry_lengths();
+    let mut slot_bytes = [0; 256];
+    for (key, length) in entries() {
+        slot_bytes[usize::from(key[0])] += length + LOADED_ENTRY_OVERHEAD_BYTES;
+    }
+    let mut slot_limit = max_bytes;
+    while slot_bytes
+        .iter()
+        .map(|it| slot_limit.min(*it))
+        .sum::<usize>()
+        > max_bytes
+    {
+        slot_limit -= slot_limit.div_ceil(16);
+    }
+    let mut excess = Vec::new();
+    for (key, length) in entries() {
+        let bytes = &mut slot_bytes[usize::from(key[0])];
+        if *bytes > slot_limit {
+            *bytes -= length + LOADED_ENTRY_OVERHEAD_BYTES;
+            excess.push(parse_entry_key(key)?);
+        }
+    }
+    Ok(excess)
+}
+
+pub(crate) fn get_state(trees: &StoreTables, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    let row = trees.get_history_value(STATE_TABLE_ID, key)?;
+    row.map(|it| {
+        Ok(RowReader::new(STATE_TABLE_NAME, &it)?
+            .into_remaining()
+            .to_vec())
+    })
+    .transpose()
 }
 
 fn encode(bytes: &[u8]) -> Vec<u8> {

@@ -185,6 +185,10 @@ impl StoreTables {
         })
     }
 
+    pub(super) fn history_index(&self) -> &HistoryIndex {
+        self.history_journal.row_index()
+    }
+
     /// Returns the value of a history row.
     pub(super) fn get_history_value(
         &self,

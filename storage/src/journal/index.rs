@@ -39,6 +39,13 @@ impl HistoryIndex {
         }
     }
 
+    /// Returns the key and length of each entry, in order.
+    pub(crate) fn entry_lengths(&self) -> impl Iterator<Item = (&EntryKey, usize)> {
+        self.entry_locations
+            .iter()
+            .map(|(key, location)| (key, location.length as usize))
+    }
+
     /// Returns the first row of a table after the key `after`.
     pub(crate) fn first_row_after(
         &self,

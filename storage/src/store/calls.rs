@@ -336,6 +336,17 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the slot and sequence number, in order, of the oldest entries that must be removed
+    /// for the history to load into `max_bytes`. Reads no entry.
+    pub fn find_excess_history(&self, max_bytes: usize) -> StoreFuture<'_, Vec<(u8, u64)>> {
+        self.run_read_call(move |ctx| log::find_excess_entries(ctx.tables, max_bytes))
+    }
+
+    /// Returns one state row of the room history.
+    pub fn get_history_state(&self, key: Vec<u8>) -> StoreFuture<'_, Option<Vec<u8>>> {
+        self.run_read_call(move |ctx| log::get_state(ctx.tables, &key))
+    }
+
     /// Returns the stored slot table. A checksum mismatch is an error, not `None`.
     pub fn get_slot_table(&self) -> StoreFuture<'_, Option<Vec<u8>>> {
         self.run_read_call(|ctx| SLOT_TABLE_FILE.read(ctx.paths))

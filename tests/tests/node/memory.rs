@@ -288,6 +288,38 @@ async fn churn_levels_off_and_an_idle_client_still_recovers_after_a_restart() {
     assert_eq!(idle.expect_event("e").await.args[0], 7);
 }
 
+/// Compare nats-io/nats-server#5929, in which a server runs out of memory while it starts.
+#[tokio::test]
+async fn history_above_a_lowered_budget_is_evicted_before_it_is_loaded() {
+    let mut node = node_builder().start().await;
+    let mut tokens = Vec::new();
+    for room in ["busy", "quiet"] {
+        tokens.push(subscriber(&node, "feed", room).await.drop_connection());
+    }
+    node.emit(numbered_emit("feed:quiet".into(), 7, 0)).await;
+    emit_all(
+        &node,
+        (0..800).map(|n| numbered_emit("feed:busy".into(), n, 30_000)),
+    )
+    .await;
+    node.set_config_value("limits.memory", "16MiB");
+    node.restart().await;
+    node.wait_for_log("the stored history exceeds limits.memory")
+        .await;
+    let reconnect = async |token| {
+        let client = node
+            .client_builder()
+            .auth(json!({"userId": USER}))
+            .with_recovery_token(token);
+        client.connect().await.expect("the client connects")
+    };
+    assert!(!reconnect(&tokens[0]).await.is_recovered());
+    assert_eq!(
+        reconnect(&tokens[1]).await.expect_event("e").await.args[0],
+        7
+    );
+}
+
 #[tokio::test]
 async fn last_values_are_limited_in_bytes() {
     let node = node_builder()
@@ -352,6 +384,10 @@ async fn clients_furthest_behind_are_shed_and_lose_nothing_silently() {
         "caches go first"
     );
     node.wait_for_log("shedding load").await;
+    assert!(
+        !node.log_output().contains("limits.outbox"),
+        "the log blames the wrong limit"
+    );
     let tokens: Vec<_> = stalled.into_iter().map(|(_, token)| token).collect();
     for token in tokens {
         wait_until_queues_are_freed(&node).await;

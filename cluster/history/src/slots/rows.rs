@@ -201,6 +201,17 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, CorruptRowError> {
     })
 }
 
+/// Returns the key of the row with the sequence number above which a slot's log is complete.
+pub fn complete_above_key(slot: SlotNo) -> Vec<u8> {
+    vec![COMPLETE_ABOVE_SEQ_KEY_PREFIX, slot]
+}
+
+/// Returns the value of that row once the entries up to `seq` are removed. A corrupt row stays.
+pub fn raise_complete_above(row: Option<Vec<u8>>, seq: u64) -> Vec<u8> {
+    row.filter(|row| !decode_sequence_number(row.clone()).is_ok_and(|stored| stored < seq))
+        .unwrap_or_else(|| encode_row_value(&seq))
+}
+
 /// Decodes all slots from their entry rows, their state rows and the promise table.
 ///
 /// Any corrupt row fails the whole load. The node may then start only with a new id and an empty

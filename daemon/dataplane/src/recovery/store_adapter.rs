@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 /// Metadata key of this node's id.
 pub const NODE_ID_KEY: &str = "node_id";
+const MAX_DELETES_PER_CALL: usize = 10_000;
 
 /// The recovery state loaded from the store at startup.
 #[derive(Debug)]
@@ -75,6 +76,31 @@ pub async fn load_history(store: &Store, report: &OpenReport) -> Result<StoredHi
         cluster_membership: Membership::default(),
         had_unclean_shutdown: false,
     })
+}
+
+/// Evicts the oldest events of a stored history that exceeds `max_bytes`. A node whose memory limit
+/// was lowered would otherwise be killed at every start, while loading it.
+pub async fn shrink_stored_history(store: &Store, max_bytes: usize) -> Result<(), StoreError> {
+    let excess = store.find_excess_history(max_bytes).await?;
+    let slots = excess.chunk_by(|one, next| one.0 == next.0);
+    for entries in slots.flat_map(|it| it.chunks(MAX_DELETES_PER_CALL)) {
+        let (slot, seq) = entries[entries.len() - 1];
+        let key = rows::complete_above_key(slot);
+        let row = rows::raise_complete_above(store.get_history_state(key.clone()).await?, seq);
+        let batch = HistoryLogBatch {
+            entries_to_delete: entries.to_vec(),
+            state_changes: vec![(key, Some(row))],
+            ..HistoryLogBatch::default()
+        };
+        store.commit_history_batch(batch).await?;
+    }
+    if !excess.is_empty() {
+        tracing::warn!(
+            events = excess.len(),
+            "the stored history exceeds limits.memory; its oldest events were evicted"
+        );
+    }
+    Ok(())
 }
 
 /// Substitutes `fallback` for a corrupt file, which must not be mistaken for a missing one.

@@ -63,8 +63,16 @@ impl ShardState {
         }
     }
 
-    pub(super) fn close_slow_reader(&mut self, key: ConnectionKey) {
+    /// Counts and logs a client that is closed for exceeding `limits.outbox`.
+    pub(super) fn record_slow_reader(&mut self, key: ConnectionKey) {
         self.counters.slow_readers_closed += 1;
+        if let Some(connection) = self.connections.get(key) {
+            log_rejection(Cause::SlowReader, || connection.handshake.ip.to_string());
+        }
+    }
+
+    fn close_slow_reader(&mut self, key: ConnectionKey) {
+        self.record_slow_reader(key);
         self.close_connection(key, Reason::SlowReader);
     }
 

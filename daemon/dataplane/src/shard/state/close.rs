@@ -12,7 +12,7 @@ use super::ShardState;
 use crate::{
     event::AckReport,
     protocol::{reason::Reason, socket},
-    rejection_log::{self, Cause},
+    rejection_log,
     shard::{
         keys::{ConnectionKey, SocketIndex, SocketKey},
         metrics::ConnectOutcome,
@@ -60,12 +60,8 @@ impl ShardState {
         self.metrics.connection_count.fetch_sub(1, Relaxed);
         self.metrics.record_connection_close(reason);
         let ip = connection.handshake.ip;
-        match reason {
-            Reason::RateLimited => rejection_log::log_rate_limited_ip(ip),
-            Reason::SlowReader => {
-                rejection_log::log_rejection(Cause::SlowReader, || ip.to_string())
-            }
-            _ => {}
+        if reason == Reason::RateLimited {
+            rejection_log::log_rate_limited_ip(ip);
         }
         self.linked_clients
             .unbind_from_server(&mut connection, reason);

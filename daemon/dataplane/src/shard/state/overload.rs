@@ -6,6 +6,7 @@ use super::ShardState;
 use crate::{
     event::EncodedEmit,
     memory_budget::ShedAction,
+    protocol::reason::Reason,
     shard::{
         connections::MIN_LAG_BYTES,
         keys::{ConnectionKey, SocketIndex},
@@ -98,7 +99,7 @@ impl ShardState {
             self.data_plane
                 .memory_budget
                 .record(ShedAction::CloseClient);
-            self.close_slow_reader(client.key);
+            self.close_connection(client.key, Reason::SlowReader);
         }
     }
 }

@@ -85,7 +85,7 @@ impl ShardState {
             }
             if after > before && !self.accepts_pongs(key, via, before, after) {
                 // The client sends pings without reading the pongs.
-                self.counters.slow_readers_closed += 1;
+                self.record_slow_reader(key);
                 self.handle_stream_end(key, via, Reason::SlowReader);
                 return Poll::Ready(());
             }
