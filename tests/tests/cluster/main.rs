@@ -21,6 +21,7 @@ mod membership;
 mod mongo;
 mod network;
 mod online;
+mod operator;
 mod order;
 mod presence;
 mod recovery;
