@@ -173,3 +173,18 @@ async fn slots_fail_over_while_disk_fails() {
         "{receipt:?}"
     );
 }
+
+#[tokio::test]
+async fn node_with_hung_disk_withdraws_only_while_its_peers_are_healthy() {
+    let cluster = ThreeNodeCluster::start(3).await;
+    let at = cluster.slot_owner_index(slot_of_room("trades:u1")).await;
+    let (node, peer) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
+    let _hung = cluster.hosts[at].disk.write_gate.lock().await;
+    emit_until_receipt_matches(peer, "a", |receipt| receipt.quorum_committed).await;
+    assert!(node.history.is_withdrawn());
+
+    peer.history.set_store_degraded(true);
+    node.wait_for_stats("the node is ready again", |_| !node.history.is_withdrawn())
+        .await;
+    assert!(!peer.history.is_withdrawn());
+}
