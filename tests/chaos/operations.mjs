@@ -109,7 +109,7 @@ async function blackout({ fleet, checks, random }) {
   await fleet.start(...fleet.except(...late));
   if (late.length === 0) return;
 
-  await Promise.all([checks.expectSteady({ mayNotKeep: true }), sleep(LONG_FAULT_MS)]);
+  await Promise.all([checks.expectSteady({ mayNotKeep: late.length > 1 }), sleep(LONG_FAULT_MS)]);
   const isReplaced = random.chance(0.3);
   log(`  ${late} ${isReplaced ? "is replaced" : "returns"}`);
   if (isReplaced) fleet.remove(...late);

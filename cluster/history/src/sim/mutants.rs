@@ -14,7 +14,7 @@ use super::{run_with_default_faults, run_with_random_faults};
 use crate::slots::{EnabledRules, Rule};
 
 /// Number of seeds to search if the known seed no longer fails.
-const MAX_SEARCH_SEEDS: u64 = 1500;
+const MAX_SEARCH_SEEDS: u64 = 5000;
 
 /// Returns a seed that fails without `rule`, and the failure. Tries `known_seed` first.
 fn find_failing_seed(rule: Rule, known_seed: u64, run: SimulationFn) -> Option<(u64, String)> {
@@ -43,41 +43,40 @@ mutation_tests! {
     promise_is_synced_before_reply: FsyncPromiseBeforeReply 1,
     lower_epoch_is_rejected: RejectLowerEpoch 3,
     seal_closes_current_epoch: NewPromiseClosesOldEpoch 3,
-    base_contains_latest_assignment: BaseLogHasAssignedEpoch 13,
-    base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch 570,
-    install_requires_sealed_quorum: AssignmentNeedsQuorumPromise 367,
-    install_requires_sealed_replica: AssignmentNeedsReplicaPromise 40,
+    base_contains_latest_assignment: BaseLogHasAssignedEpoch 1,
+    base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch 551,
+    install_requires_sealed_quorum: AssignmentNeedsQuorumPromise 3262,
+    install_requires_sealed_replica: AssignmentNeedsReplicaPromise 48,
     assignment_is_installed_only_while_promised: AssignOnlyInPromisedEpoch 1366,
     quorum_stores_assignment_before_commit: CommitNeedsAssignmentQuorum 1366,
     follower_replicates_only_its_epoch: ReplicateOnlyFollowedEpoch 46,
     follower_replicates_without_gaps: ReplicateContiguously 17,
-    restart_ends_follower_role: RestartEndsFollowerRole 34,
     commit_waits_for_follower: CommitAwaitsFollower 4,
     follower_flushes_before_ack: FlushBeforeAck 56,
-    divergent_entries_are_truncated: TruncateDivergentEntries 77,
+    divergent_entries_are_truncated: TruncateDivergentEntries 9,
     unclean_shutdown_discards_logs: DistrustLogsAfterPowerLoss 18,
     emit_ids_survive_failover: DedupEmitsAcrossEpochs 1,
-    records_are_transferred: TransferRecoveryRecords 12,
-    read_position_must_be_on_branch: ReadPositionMustBeInOwnerLog 12,
+    records_are_transferred: TransferRecoveryRecords 9,
+    read_position_must_be_on_branch: ReadPositionMustBeInOwnerLog 1,
     read_position_must_not_be_trimmed: RejectTrimmedReadPosition 15,
-    read_waits_for_backfill: RejectReadBeforeCompleteLog 35,
+    read_waits_for_backfill: RejectReadBeforeCompleteLog 31,
     feed_carries_only_committed_entries: FeedOnlyCommittedEntries 1,
-    feed_resumes_from_its_position: ResumeFeedFromLastPosition 1,
+    feed_resumes_from_its_position: ResumeFeedFromLastPosition 4,
     feed_detects_missing_messages: DetectMissingFeedMessage 5,
     former_record_owner_cannot_write: RejectFormerRecordOwner 140,
-    records_are_rewritten_in_new_epoch: RewriteRecordsInNewEpoch 4,
-    cursor_continues_from_presented_offset: ResumeFromClientOffset 29,
+    records_are_rewritten_in_new_epoch: RewriteRecordsInNewEpoch 7,
+    cursor_continues_from_presented_offset: ResumeFromClientOffset 61,
     stale_offset_is_ignored: IgnoreStaleOffset 8,
-    leave_takes_effect_after_record_commit: LeaveRoomAfterRecordCommit 9,
-    record_must_contain_write_named_by_offset: TakeoverRejectsOutdatedRecord 192,
+    leave_takes_effect_after_record_commit: LeaveRoomAfterRecordCommit 38,
+    record_must_contain_write_named_by_offset: TakeoverRejectsOutdatedRecord 189,
 }
 
 mutation_tests! {
     run_with_random_faults:
-    owner_stores_pending_entries_on_close: StoreAppendsBeforeClose 1244,
+    owner_stores_pending_entries_on_close: StoreAppendsBeforeClose 198,
     sealed_replica_must_contain_assignment: ReplicaMustHaveAssignedEpoch 150,
     read_starts_at_later_of_record_and_cursor: ReadFromLaterOfJoinAndCursor 5,
-    lower_epoch_is_not_followed: FollowOnlyPromisedEpoch 70,
+    lower_epoch_is_not_followed: FollowOnlyPromisedEpoch 2,
     record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog 825,
     client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed 825,
     restarted_node_does_not_serve_base: RestartInvalidatesPromise 1064,

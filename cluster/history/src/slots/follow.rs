@@ -150,11 +150,7 @@ impl SlotReplica {
         entries: Vec<Arc<Entry>>,
         context: &mut NodeContext,
     ) {
-        let follows = matches!(self.role, ReplicaRole::Following(own) if own == epoch)
-            || (!context
-                .enabled_rules
-                .is_enabled(Rule::RestartEndsFollowerRole)
-                && self.log.epoch_chain.last_epoch() == Some(epoch));
+        let follows = matches!(self.role, ReplicaRole::Following(own) if own == epoch);
         let strict = context
             .enabled_rules
             .is_enabled(Rule::ReplicateOnlyFollowedEpoch);

@@ -43,8 +43,6 @@ pub(crate) enum Rule {
     ReplicateOnlyFollowedEpoch,
     /// A follower accepts only contiguous entries.
     ReplicateContiguously,
-    /// A follower loses its role when it restarts.
-    RestartEndsFollowerRole,
     /// A promise from an earlier boot is used only to reject epochs.
     RestartInvalidatesPromise,
     /// An entry is committed only once the follower has it.
