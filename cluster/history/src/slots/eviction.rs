@@ -13,7 +13,7 @@ use super::requests::REQUEST_TIMEOUT_MS;
 use super::{Room, SlotProtocol};
 
 /// Age below which an id may still have to deduplicate a node's own retry of its emit.
-const RECENT_EMIT_ID_MS: u64 = REQUEST_TIMEOUT_MS + 1000;
+pub(super) const RECENT_EMIT_ID_MS: u64 = REQUEST_TIMEOUT_MS + 1000;
 
 /// Numbers of items that were evicted before they expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,7 @@
 //! stores atomically and in order.
 
 mod adopt;
+mod arrivals;
 mod catch_up;
 mod checkpoint;
 mod entries;
@@ -51,6 +52,7 @@ pub(super) struct SlotLog {
     /// Whether a room has got its first watermark since the watermarks were last compacted.
     has_new_watermarks: bool,
     watermarks_compacted_up_to: u64,
+    arrival_marks: Option<arrivals::ArrivalMarks>,
     pub(super) recovery_records: RecordTable,
 }
 

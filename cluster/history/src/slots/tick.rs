@@ -51,6 +51,7 @@ impl SlotReplica {
             return;
         };
         let mut writes = Vec::new();
+        self.log.mark_arrivals(context.now.monotonic_ms);
         let (settings, wall_clock_ms) = (&context.settings, context.now.wall_clock_ms);
         self.log
             .trim(&settings.log_limits, wall_clock_ms, up_to, &mut writes);

@@ -91,8 +91,11 @@ impl World {
                     if let LogWrite::PutEntry(entry) = write {
                         let id_ttl_ms = self.emit_id_ttl_ms();
                         let now_ms = self.now_ms;
-                        self.slot_oracles[usize::from(slot)]
-                            .record_stored_entry(entry, now_ms, id_ttl_ms)?;
+                        self.slot_oracles[usize::from(slot)].record_stored_entry(
+                            entry,
+                            now_ms,
+                            Some(id_ttl_ms),
+                        )?;
                     }
                 }
                 let up_to_batch_no = self.hosts[host].disk.queue_batch(slot, writes);
@@ -240,12 +243,11 @@ impl World {
         Ok(())
     }
 
-    /// Returns the time for which emit ids must be deduplicated, or `None` if clocks jump.
-    fn emit_id_ttl_ms(&self) -> Option<u64> {
+    /// Returns the time for which emit ids must be deduplicated.
+    fn emit_id_ttl_ms(&self) -> u64 {
         match self.fault_profile {
-            FaultProfile::ClockSkew => None,
-            FaultProfile::TightLogLimits => Some(2500),
-            _ => Some(super::EMIT_ID_TTL_MS - 1000),
+            FaultProfile::ClockSkew | FaultProfile::TightLogLimits => 2500,
+            _ => super::EMIT_ID_TTL_MS - 1000,
         }
     }
 

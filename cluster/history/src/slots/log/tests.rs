@@ -482,3 +482,16 @@ fn entries_trimmed_during_transfer_are_trimmed_on_replica() {
     assert_eq!(two.readable_seqs("a"), [5, 6]);
     two.assert_reload_matches();
 }
+
+#[test]
+fn id_outlasts_resends_even_if_the_wall_clock_jumps() {
+    let mut it = TestLog::new(limits_keeping_newest(0));
+    it.open_epoch(1);
+    it.log.mark_arrivals(0);
+    it.append("a", 0, "x");
+    for (monotonic_ms, id_count) in [(100, 1), (4000, 1), (7900, 1), (8000, 0)] {
+        it.log.mark_arrivals(monotonic_ms);
+        it.log.trim(&LIMITS, 900_000, u64::MAX, &mut it.writes);
+        assert_eq!(known_id_count(&it.log), id_count, "at {monotonic_ms}");
+    }
+}

@@ -62,6 +62,7 @@ impl SlotLog {
         }
         while let Some(seq) = self.entries.oldest_stub_seq()
             && is_expired(self, seq, limits.emit_id_ttl_ms)
+            && !self.may_be_recent(seq)
         {
             self.drop_entry(seq, writes);
         }
