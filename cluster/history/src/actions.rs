@@ -211,6 +211,7 @@ impl Driver {
                 }));
             }
             (ResponseSender::AppendReceipt(tx), _) => {
+                self.shared_state.metrics.lock().emits_unavailable += 1;
                 let _ = tx.send(Err(HistoryError::SlotUnavailable));
             }
             (ResponseSender::SlotResponse(tx), response) => drop(tx.send(response)),

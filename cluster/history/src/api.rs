@@ -94,7 +94,9 @@ impl History {
             () => None,
         };
         if let Some(error) = error {
-            self.shared_state.metrics.lock().requests_rejected += 1;
+            let mut metrics = self.shared_state.metrics.lock();
+            metrics.requests_rejected += 1;
+            metrics.emits_unavailable += u64::from(error == HistoryError::SlotUnavailable);
             let _ = tx.send(Err(error));
             return rx;
         }
@@ -271,6 +273,11 @@ impl History {
     /// rejected for as long as it lasts, unless the node [has withdrawn](Self::is_withdrawn).
     pub fn storage_failure(&self) -> Option<StorageFailure> {
         self.shared_state.disk_health.oldest_failure()
+    }
+
+    /// Returns whether the disk is failing and no peer can store events instead.
+    pub fn rejects_writes(&self) -> bool {
+        self.shared_state.rejects_writes()
     }
 
     /// Reports whether the disk hangs or is nearly full, which the history may not have noticed yet.

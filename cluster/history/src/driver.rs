@@ -402,8 +402,9 @@ impl Driver {
         permit: OwnedSemaphorePermit,
     ) {
         let is_write = is_write_request(&request);
-        let is_rejected =
-            is_write && (self.disk_write_queue.is_full() || self.shared_state.rejects_writes());
+        let is_full =
+            self.disk_write_queue.is_full() && !self.shared_state.is_withdrawn.load(Relaxed);
+        let is_rejected = is_write && (is_full || self.shared_state.rejects_writes());
         if is_rejected || self.close_done_tx.is_some() {
             return self.reject_request(responder);
         }
@@ -424,6 +425,7 @@ impl Driver {
         self.shared_state.metrics.lock().requests_rejected += 1;
         match responder {
             ResponseSender::AppendReceipt(responder) => {
+                self.shared_state.metrics.lock().emits_unavailable += 1;
                 let _ = responder.send(Err(HistoryError::SlotUnavailable));
             }
             ResponseSender::SlotResponse(responder) => {

@@ -66,6 +66,8 @@ pub struct HistoryStats {
     pub room_feeds_interrupted: u64,
     /// Emits and record changes from this node that timed out or were rejected.
     pub requests_rejected: u64,
+    /// Emits from this node that no slot owner stored in time.
+    pub emits_unavailable: u64,
     /// Emits from this node that were acknowledged as quorum-committed.
     pub emits_with_quorum: u64,
     /// Emits from this node that were acknowledged without a quorum.

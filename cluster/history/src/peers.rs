@@ -304,12 +304,12 @@ impl Peers {
     ) {
         let (id, boot) = (node.id, node.boot_number);
         self.live_peers.insert(id, (other.name.clone(), boot));
+        update.cluster_view.boot_number_by_node.insert(id, boot);
         if node.availability == Availability::DiskFailing {
             // Treat it as dead: it cannot store a promise, so an opener need not wait for it.
             return;
         }
         update.cluster_view.live_nodes.insert(id);
-        update.cluster_view.boot_number_by_node.insert(id, boot);
         update
             .cluster_view
             .roster_by_node

@@ -17,7 +17,7 @@ pub(crate) struct ClusterView {
     pub live_nodes: BTreeSet<NodeId>,
     /// Live nodes that are ready to hold slots, including this one if it is.
     pub ready_nodes: BTreeSet<NodeId>,
-    /// Current boot of each live node, including this one.
+    /// Current boot of each running node, including this one and those with a bad disk.
     pub boot_number_by_node: BTreeMap<NodeId, u64>,
     /// Nodes that support [`SlotMessage::EarlyNotify`].
     pub peers_supporting_early_notify: BTreeSet<NodeId>,
@@ -336,7 +336,12 @@ impl NodeContext {
 
     /// Returns whether this particular boot of a node is alive.
     pub(super) fn is_boot_alive(&self, node: NodeId, boot: u64) -> bool {
-        self.is_node_alive(node) && self.cluster_view.boot_number_by_node.get(&node) == Some(&boot)
+        self.is_node_alive(node) && self.is_boot_running(node, boot)
+    }
+
+    /// Returns whether this boot of a node can still have clients, even if it counts as dead.
+    pub(super) fn is_boot_running(&self, node: NodeId, boot: u64) -> bool {
+        self.cluster_view.boot_number_by_node.get(&node) == Some(&boot)
     }
 
     /// Replaces the cluster view, and recomputes the placement if it has changed.

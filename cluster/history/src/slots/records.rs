@@ -335,7 +335,7 @@ impl SlotReplica {
         }
         owner_state.last_record_sweep_at_ms = now_ms;
         let mut gone = std::mem::take(&mut owner_state.dead_since_ms_by_node_boot);
-        gone.retain(|(node, boot), _| !context.is_boot_alive(*node, *boot));
+        gone.retain(|(node, boot), _| !context.is_boot_running(*node, *boot));
         let mut expired = Vec::new();
         for (pid, client) in self.log.recovery_records.clients() {
             let is_expired = match client {
@@ -343,7 +343,7 @@ impl SlotReplica {
                     self.has_recovery_window_passed(at_ms, context)
                 }
                 RecordClient::Connected(owner)
-                    if context.is_boot_alive(owner.node, owner.boot_number) =>
+                    if context.is_boot_running(owner.node, owner.boot_number) =>
                 {
                     false
                 }

@@ -35,8 +35,7 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
         let lacks_voters = too_few_voters.update(is_ready && voters < roster.quorum_size, now);
         let has_no_quorum = alive < roster.quorum_size || lacks_voters;
         // Without emits there are no results, so also consider what an emit would get.
-        let would_fail = stats.under_replicated_slots > 0
-            || (history.storage_failure().is_some() && !history.is_withdrawn());
+        let would_fail = stats.under_replicated_slots > 0 || history.rejects_writes();
         let is_not_committing =
             not_committing.update(would_fail, now) || has_no_quorum || recent.are_emits_failing();
         health

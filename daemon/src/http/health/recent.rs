@@ -23,9 +23,9 @@ impl RecentResults {
         self.samples.push_back(stats);
     }
 
-    /// Returns whether a notable share of the writes was rejected or not kept.
+    /// Returns whether a notable share of the emits was rejected or not kept.
     pub(super) fn are_emits_failing(&self) -> bool {
-        let failed = self.increase(|it| it.requests_rejected + it.emits_without_quorum);
+        let failed = self.increase(|it| it.emits_unavailable + it.emits_without_quorum);
         failed * EMITS_PER_TOLERATED_FAILURE > self.increase(|it| it.emits_with_quorum)
     }
 
@@ -56,8 +56,8 @@ mod tests {
     #[test]
     fn one_failing_slot_is_reported_but_not_a_rare_timeout() {
         assert!(after(|it| it.emits_without_quorum = 10).are_emits_failing());
-        assert!(after(|it| it.requests_rejected = 10).are_emits_failing());
-        assert!(!after(|it| it.requests_rejected = 1).are_emits_failing());
+        assert!(after(|it| it.emits_unavailable = 10).are_emits_failing());
+        assert!(!after(|it| it.emits_unavailable = 1).are_emits_failing());
         assert!(!after(|it| it.emits_with_quorum = 0).are_emits_failing());
     }
 
