@@ -355,6 +355,9 @@ where
         .reconnect_limit_exemptions()
         .load_reconnect_deadline(&store)
         .await?;
+    node.recovery_service
+        .load_room_classes(&*plane.client_handler, now_ms())
+        .await?;
     let public_state = Arc::new(public_state);
     let serve: ServeStreamFn = Arc::new(move |shard, stream, peer, way| {
         public_state.spawn_connection_task(shard, stream, peer, way)

@@ -1,7 +1,9 @@
 //! Tests of nodes that give the same rooms different classes, as during a rollout.
 
 use serde_json::{Value, json};
-use tidings_tests::{ClusterBuilder, EXPECT_NOTHING_DURATION, RunningCluster, SioClient};
+use tidings_tests::{
+    ClusterBuilder, EXPECT_NOTHING_DURATION, NodeBuilder, RunningCluster, SioClient,
+};
 
 /// Each node is named after the class that it gives the channel `x`.
 const CLASSES: [&str; 3] = ["live", "conflated", "recoverable"];
@@ -42,6 +44,36 @@ async fn no_event_is_missed_silently_while_classes_differ() {
     cluster.wait_for_slot_owners(&CLASSES).await;
     assert_events_arrive_once(&cluster).await;
     assert_recovery_is_complete_or_fails(&cluster).await;
+}
+
+#[tokio::test]
+async fn client_does_not_recover_across_a_change_that_was_rolled_back() {
+    let mut node = NodeBuilder::new()
+        .toml_tables(&channels("recoverable"))
+        .start()
+        .await;
+    let session = node.create_session("ann").await;
+    let mut tokens = Vec::new();
+    for room in ["x", "z"] {
+        let mut client = node.connect_client(&session).await;
+        client.subscribe(room, Value::Null).await;
+        tokens.push(client.drop_connection());
+    }
+    for class in ["live", "recoverable"] {
+        node.replace_toml_tables(&channels(class));
+        node.restart().await;
+    }
+    assert!(
+        !node
+            .reconnect_client(&session, &tokens[0])
+            .await
+            .is_recovered()
+    );
+    assert!(
+        node.reconnect_client(&session, &tokens[1])
+            .await
+            .is_recovered()
+    );
 }
 
 async fn assert_events_arrive_once(cluster: &RunningCluster) {

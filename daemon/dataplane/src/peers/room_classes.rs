@@ -83,8 +83,16 @@ impl PeerRoomClasses {
         self.groups.iter().flat_map(|group| &group.peers)
     }
 
-    /// Returns whether a live peer disagrees with `is_recoverable`.
+    /// Returns whether a peer disagrees with `is_recoverable`. A peer that had the room as
+    /// recoverable still counts after it has gone, because it may return with its clients.
     pub(crate) fn is_disputed(&self, namespace: &str, room: &str, is_recoverable: bool) -> bool {
+        match is_recoverable {
+            true => self.has_differing_peer(namespace, room, true),
+            false => self.was_recoverable_since(namespace, room, 0),
+        }
+    }
+
+    fn has_differing_peer(&self, namespace: &str, room: &str, is_recoverable: bool) -> bool {
         self.groups.iter().any(|group| {
             let mut templates = group.templates.iter();
             templates.any(|(name, it)| name == namespace && it.matches(room)) != is_recoverable
@@ -93,7 +101,7 @@ impl PeerRoomClasses {
 
     /// Returns whether a room has been recoverable on a peer at any time since `since_ms`.
     pub(crate) fn was_recoverable_since(&self, namespace: &str, room: &str, since_ms: u64) -> bool {
-        self.is_disputed(namespace, room, false)
+        self.has_differing_peer(namespace, room, false)
             || self.former.iter().any(|((name, _), (template, until_ms))| {
                 *until_ms >= since_ms && name == namespace && template.matches(room)
             })
@@ -111,14 +119,16 @@ mod tests {
     }
 
     #[test]
-    fn room_is_disputed_while_a_live_peer_differs() {
+    fn room_is_disputed_while_a_peer_differs_or_may_return() {
         let mut classes = with_recoverable_orders();
         assert!(classes.is_disputed("/", "orders:ann", false));
         assert!(!classes.is_disputed("/", "orders:ann", true));
         assert!(!classes.is_disputed("/other", "orders:ann", false));
         classes.set_peer(&"b".into(), Vec::new(), 0);
         assert!(classes.is_disputed("/", "orders:ann", true));
-        classes.set_peer(&"a".into(), Vec::new(), 0);
+        classes.remove_peer("a", 0);
+        assert!(classes.is_disputed("/", "orders:ann", false));
+        classes.merge_former_patterns(Vec::new(), 1);
         assert!(!classes.is_disputed("/", "orders:ann", false));
     }
 

@@ -76,6 +76,7 @@ pub struct RecoveryService {
     /// a record that appears to be in use never expires.
     record_releases_to_retry: Mutex<Vec<RecoveryRecordRelease>>,
     reconnect_limit_exemptions: ReconnectLimitExemptions,
+    pub(super) dropped_patterns: std::sync::OnceLock<super::classes::DroppedPatterns>,
     /// Counts clients' attempts to recover.
     pub metrics: RecoveryMetrics,
 }
@@ -99,6 +100,7 @@ impl RecoveryService {
             ended_private_session_ids: Mutex::default(),
             record_releases_to_retry: Mutex::default(),
             reconnect_limit_exemptions: ReconnectLimitExemptions::default(),
+            dropped_patterns: Default::default(),
             metrics: RecoveryMetrics::default(),
         }
     }
@@ -263,7 +265,7 @@ impl RecoveryService {
         let taken = match taken {
             Ok(taken) => taken,
             // The log will not recover soon, so admit the client without recovery.
-            Err(HistoryError::SlotUnavailable) if self.event_log.storage_failure().is_some() => {
+            Err(HistoryError::SlotUnavailable) if self.event_log.rejects_writes() => {
                 self.metrics.record(AttemptResult::StorageFailed);
                 return Ok(None);
             }

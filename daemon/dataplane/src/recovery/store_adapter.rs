@@ -142,7 +142,7 @@ async fn create_node_id(store: &Store) -> Result<NodeId, StoreError> {
 /// `HistoryStore` implementation on top of the node's store.
 pub struct HistoryStoreAdapter {
     store: Store,
-    /// Whether the logs have been marked suspect after an unclean stop, or need no mark. Writing
+    /// Whether the logs have been discarded after an unclean stop, or need not be. Writing
     /// the slot table clears the store's own unclean flag, so it waits for this.
     unclean_shutdown_recorded: watch::Sender<bool>,
 }
@@ -158,7 +158,7 @@ impl HistoryStoreAdapter {
         })
     }
 
-    /// Records that the logs are marked suspect, which unblocks slot table writes.
+    /// Records that the logs are discarded, which unblocks slot table writes.
     pub fn on_unclean_shutdown_recorded(&self) {
         self.unclean_shutdown_recorded.send_replace(true);
     }
@@ -189,10 +189,8 @@ impl HistoryStore for HistoryStoreAdapter {
         table: Arc<[u8]>,
     ) -> BoxFuture<'_, Result<(), HistoryStoreError>> {
         Box::pin(async move {
-            let mut suspect_marked = self.unclean_shutdown_recorded.subscribe();
-            let _ = suspect_marked
-                .wait_for(|suspect_marked| *suspect_marked)
-                .await;
+            let mut is_recorded = self.unclean_shutdown_recorded.subscribe();
+            let _ = is_recorded.wait_for(|is_recorded| *is_recorded).await;
             to_history_result(self.store.put_slot_table(table.to_vec()).await)
         })
     }
