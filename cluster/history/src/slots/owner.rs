@@ -391,11 +391,11 @@ impl SlotReplica {
         let id_ttl_ms = context.settings.log_limits.emit_id_ttl_ms;
         let own = self.owned_epoch();
         let known = self.log.find_by_emit_id(&room, &emit_id).filter(|entry| {
-            context
+            let age_ms = context
                 .now
                 .wall_clock_ms
-                .saturating_sub(entry.appended_at_ms)
-                <= id_ttl_ms
+                .saturating_sub(entry.appended_at_ms);
+            (age_ms <= id_ttl_ms || self.log.may_be_recent(entry.position.seq))
                 && (context
                     .enabled_rules
                     .is_enabled(Rule::DedupEmitsAcrossEpochs)

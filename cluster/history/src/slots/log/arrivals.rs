@@ -31,7 +31,7 @@ impl SlotLog {
 
     /// Returns whether an entry may be so new that its request is still being resent. Its timestamp
     /// cannot tell, because it may come from a clock that is behind.
-    pub(super) fn may_be_recent(&self, seq: u64) -> bool {
+    pub(in super::super) fn may_be_recent(&self, seq: u64) -> bool {
         self.arrival_marks
             .is_some_and(|ArrivalMarks { previous, .. }| {
                 seq > previous.seq || !self.epoch_chain.contains_position(previous, self.end_seq)

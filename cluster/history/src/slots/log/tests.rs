@@ -485,7 +485,10 @@ fn entries_trimmed_during_transfer_are_trimmed_on_replica() {
 
 #[test]
 fn id_outlasts_resends_even_if_the_wall_clock_jumps() {
-    let mut it = TestLog::new(limits_keeping_newest(0));
+    let mut it = TestLog::new(RoomLimits {
+        retention_ms: 1000,
+        ..RoomLimits::UNLIMITED
+    });
     it.open_epoch(1);
     it.log.mark_arrivals(0);
     it.append("a", 0, "x");
