@@ -44,7 +44,7 @@ mutation_tests! {
     lower_epoch_is_rejected: RejectLowerEpoch 3,
     seal_closes_current_epoch: NewPromiseClosesOldEpoch 3,
     base_contains_latest_assignment: BaseLogHasAssignedEpoch 1,
-    base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch 551,
+    base_is_served_only_while_promised: ServeLogOnlyToPromisedEpoch 999,
     install_requires_sealed_quorum: AssignmentNeedsQuorumPromise 3262,
     install_requires_sealed_replica: AssignmentNeedsReplicaPromise 48,
     assignment_is_installed_only_while_promised: AssignOnlyInPromisedEpoch 1366,
@@ -73,10 +73,10 @@ mutation_tests! {
 
 mutation_tests! {
     run_with_random_faults:
-    owner_stores_pending_entries_on_close: StoreAppendsBeforeClose 198,
+    owner_stores_pending_entries_on_close: StoreAppendsBeforeClose 482,
     sealed_replica_must_contain_assignment: ReplicaMustHaveAssignedEpoch 150,
     read_starts_at_later_of_record_and_cursor: ReadFromLaterOfJoinAndCursor 5,
-    lower_epoch_is_not_followed: FollowOnlyPromisedEpoch 2,
+    lower_epoch_is_not_followed: FollowOnlyPromisedEpoch 19,
     record_and_cursor_must_share_branch: JoinAndCursorMustBeInOwnerLog 825,
     client_must_not_be_ahead_of_feed: RetryClientAheadOfFeed 825,
     restarted_node_does_not_serve_base: RestartInvalidatesPromise 1064,

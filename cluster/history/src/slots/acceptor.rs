@@ -59,12 +59,14 @@ impl SlotReplica {
             {
                 self.give_up_role(context);
             }
-            if from != context.node_id || context.live_nodes().len() > 1 {
-                self.mark_provisional_events_unconfirmed(context);
-            }
         } else if !matches!(self.role, ReplicaRole::None) && !own {
             // A late duplicate: this node already has a role in that epoch.
             return;
+        }
+        // A request may be the first sign of a new peer.
+        let is_from_stranger = from != context.node_id && !context.is_in_roster(from);
+        if is_from_stranger || context.live_nodes().len() > 1 {
+            self.mark_provisional_events_unconfirmed(context);
         }
         let log_report = SealedLogReport {
             assignment: self.replica_assignment.clone(),

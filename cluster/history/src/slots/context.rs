@@ -168,12 +168,11 @@ impl NodeContext {
             > counted.len() / 2
     }
 
-    /// Whether some nodes are ready, but too few to change the roster without the other voters, even
+    /// Whether `ready` has a voter, but too few nodes to change the roster without the other voters, even
     /// once all of them vote.
-    pub(super) fn are_ready_nodes_a_minority(&self) -> bool {
-        let ready = &self.cluster_view.ready_nodes & &self.live_nodes();
+    pub(super) fn is_minority(&self, ready: &BTreeSet<NodeId>) -> bool {
         ready.iter().any(|node| self.is_in_roster(*node))
-            && ready.len() <= self.membership.voters.union(&ready).count() / 2
+            && ready.len() <= self.membership.voters.union(ready).count() / 2
             && self.enabled_rules.is_enabled(Rule::LeaveMajorityBehind)
     }
 

@@ -280,8 +280,8 @@ impl SlotHandover {
         let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
         // The wait is limited, because earlier releases never go below the configured size.
-        let takes_majority = context.are_ready_nodes_a_minority()
-            && context.now.monotonic_ms < self.forced_leave_at_ms;
+        let takes_majority =
+            context.is_minority(ready) && context.now.monotonic_ms < self.forced_leave_at_ms;
         can_agree
             && (voters > size || takes_majority)
             && context

@@ -129,6 +129,8 @@ impl SlotReplica {
     pub(super) fn mark_provisional_events_unconfirmed(&mut self, context: &mut NodeContext) {
         if context.membership.agreed_roster.is_none()
             && self.has_assigned_log()
+            // Releases without agreed rosters cannot confirm events.
+            && context.live_nodes().iter().all(|it| context.supports_agreed_rosters(*it))
             && context
                 .enabled_rules
                 .is_enabled(Rule::TrackProvisionalEvents)

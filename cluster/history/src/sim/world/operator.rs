@@ -109,10 +109,10 @@ impl World {
         }
     }
 
-    /// Starts a random majority of the hosts, or more.
+    /// Starts all hosts but a random minority of the roster.
     fn start_majority(&mut self) -> CheckResult {
         let hosts = self.shuffled_hosts();
-        let down = self.rng.next_below(hosts.len().div_ceil(2) as u64) as usize;
+        let down = self.rng.next_below(self.voters().len().div_ceil(2) as u64) as usize;
         hosts[down..]
             .iter()
             .try_for_each(|host| self.start_host(*host))

@@ -211,7 +211,7 @@ impl RosterChangePlanner {
         self.leaving_nodes
             .keys()
             .any(|node| context.is_in_roster(*node))
-            && context.are_ready_nodes_a_minority()
+            && context.is_minority(&self.ready_since_ms.keys().copied().collect())
     }
 
     /// Returns the voters that have been dead for [`LAST_REPLICA_GRACE_MS`].
