@@ -1,6 +1,6 @@
 //! A clock that orders what happens on different nodes, whatever their system clocks say.
 //!
-//! It starts at the system time and then runs monotonically. Whenever a peer's clock is ahead, it
+//! The clock starts at the system time and runs monotonically. Whenever a peer's clock is ahead, it
 //! jumps forward and runs on from there, so linked nodes agree to within their network latency.
 
 use std::{

@@ -16,7 +16,7 @@ use crate::{
     locks::lock,
 };
 
-/// What is forwarded along with an emit.
+/// Options for forwarding an emit to peers.
 #[derive(Clone, Copy)]
 pub(crate) struct ForwardOptions<'a> {
     pub(crate) id: &'a str,

@@ -30,7 +30,7 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// is detected.
 const LOSS_DETECTION_MARGIN: Duration = Duration::from_secs(300);
 
-/// What a node tells one peer about itself.
+/// State that a node reports to one peer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct NodeSummary {
     clock_ns: u64,

@@ -1,4 +1,4 @@
-//! What happens to a deployment over its life: it grows from separate nodes, loses power, suffers
+//! Simulates the life of a deployment: it grows from separate nodes, loses power, suffers
 //! bad disks and has its nodes replaced. The hosts, the order and the delays are random.
 
 use tidings_test_support::sim::SimRng;
