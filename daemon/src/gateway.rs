@@ -356,7 +356,7 @@ where
         .load_reconnect_deadline(&store)
         .await?;
     node.recovery_service
-        .load_room_classes(&*plane.client_handler, now_ms())
+        .record_room_classes(&*plane.client_handler, now_ms())
         .await?;
     let public_state = Arc::new(public_state);
     let serve: ServeStreamFn = Arc::new(move |shard, stream, peer, way| {

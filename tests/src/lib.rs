@@ -51,6 +51,7 @@ pub mod raw_http;
 pub mod relay;
 pub mod script;
 pub mod sio;
+mod small_disk;
 pub mod tls;
 pub mod tools;
 pub mod trader;

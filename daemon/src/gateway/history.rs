@@ -1,8 +1,6 @@
 //! Startup of recoverable rooms: loads their stored state and starts the history driver.
 
-use std::{
-    collections::BTreeMap, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration,
-};
+use std::{collections::BTreeMap, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
 use tidings_cluster::Cluster;
 use tidings_history::{
@@ -41,12 +39,19 @@ pub(super) async fn start(
         cluster_membership,
         had_unclean_shutdown,
     } = load_history(store, report).await?;
-    let previous_boot_number =
-        swap_stored_number(store, PREVIOUS_BOOT_GENERATION_KEY, boot_number).await?;
+    let previous_boot_number = load_number(store, PREVIOUS_BOOT_GENERATION_KEY).await?;
+    store_number(store, PREVIOUS_BOOT_GENERATION_KEY, boot_number).await?;
     // A copy of a store that was in use lacks its latest writes, just like a store after a power
     // failure.
-    let is_copy = detect_copied_store_dir(store, &config.node.store_dir()).await?;
+    let inode = config.node.store_dir().metadata().map(|it| it.ino()).ok();
+    let last_inode = load_number(store, DIRECTORY_INODE_STORE_KEY).await?;
+    let is_copy = inode.zip(last_inode).is_some_and(|(now, last)| now != last);
     let had_unclean_shutdown = had_unclean_shutdown || (is_copy && !report.was_closed_cleanly);
+    // A copy must be recognized again if the node crashes before it has discarded its logs.
+    let deferred_inode = inode.filter(|_| is_copy && had_unclean_shutdown);
+    if let (Some(inode), None) = (inode, deferred_inode) {
+        store_number(store, DIRECTORY_INODE_STORE_KEY, inode).await?;
+    }
     let disk = HistoryStoreAdapter::new(store.clone(), had_unclean_shutdown);
     let settings = HistoryConfig {
         node_id,
@@ -69,7 +74,12 @@ pub(super) async fn start(
         room_to_slot: default_room_to_slot_fn(),
     };
     let (history, event_rx) = History::start(settings, disk.clone(), cluster);
-    tokio::spawn(clear_unclean_shutdown_flag(history.clone(), disk));
+    tokio::spawn(clear_unclean_shutdown_flag(
+        history.clone(),
+        disk,
+        store.clone(),
+        deferred_inode,
+    ));
     let id = format!("{:016x}", node_id.0);
     tracing::info!(
         node = node_id.0,
@@ -103,33 +113,29 @@ const VOTER_PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 const PREVIOUS_BOOT_GENERATION_KEY: &str = "history_boot";
 const DIRECTORY_INODE_STORE_KEY: &str = "history_inode";
 
-/// Stores a number under `key` and returns the previous value.
-async fn swap_stored_number(
-    store: &Store,
-    key: &'static str,
-    value: u64,
-) -> Result<Option<u64>, StoreError> {
-    let last = store.get_metadata(key).await?;
-    store
-        .put_metadata(key, value.to_be_bytes().to_vec())
-        .await?;
-    Ok(last.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
+async fn load_number(store: &Store, key: &'static str) -> Result<Option<u64>, StoreError> {
+    let row = store.get_metadata(key).await?;
+    Ok(row.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
 }
 
-/// Records the inode of the store's directory, and returns whether it differs from the one
-/// recorded at the last start.
-async fn detect_copied_store_dir(store: &Store, dir: &Path) -> Result<bool, StoreError> {
-    let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
-        return Ok(false);
-    };
-    let last = swap_stored_number(store, DIRECTORY_INODE_STORE_KEY, inode).await?;
-    Ok(last.is_some_and(|last| last != inode))
+async fn store_number(store: &Store, key: &'static str, value: u64) -> Result<(), StoreError> {
+    store.put_metadata(key, value.to_be_bytes().to_vec()).await
 }
 
 /// Clears the store's unclean-shutdown flag once the history has recorded which events may be
 /// missing.
-async fn clear_unclean_shutdown_flag(history: History, disk: Arc<HistoryStoreAdapter>) {
+async fn clear_unclean_shutdown_flag(
+    history: History,
+    disk: Arc<HistoryStoreAdapter>,
+    store: Store,
+    inode_of_copy: Option<u64>,
+) {
     history.wait_for_startup_flush().await;
+    if let Some(inode) = inode_of_copy
+        && let Err(error) = store_number(&store, DIRECTORY_INODE_STORE_KEY, inode).await
+    {
+        tracing::warn!(%error, "failed to record the store's new location");
+    }
     disk.on_unclean_shutdown_recorded();
 }
 

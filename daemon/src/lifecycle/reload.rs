@@ -18,6 +18,7 @@ use crate::{
         channel_summary::summarize_channels,
         cookie::CookieKeyring,
     },
+    clock::now_ms,
     config::{self, Channel, Config, ConfigError, ReloadPlan, Secret},
     gateway,
     http::{
@@ -154,7 +155,12 @@ impl ConfigReloader {
     async fn reload(&mut self) -> Result<ReloadReport, ReloadError> {
         let prepared = tokio::time::timeout(RELOAD_TIMEOUT, self.prepare_reload());
         let prepared = prepared.await.map_err(|_| ReloadError::Timeout)??;
-        Ok(self.commit_reload(prepared))
+        let report = self.commit_reload(prepared);
+        let (recovery, handler) = (&self.node.recovery_service, &*self.node.client_handler);
+        if let Err(error) = recovery.record_room_classes(handler, now_ms()).await {
+            tracing::warn!(%error, "failed to store which rooms are recoverable");
+        }
+        Ok(report)
     }
 
     async fn prepare_reload(&self) -> Result<PreparedReload, ReloadError> {

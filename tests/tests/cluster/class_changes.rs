@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tidings_tests::{
-    ClusterBuilder, EXPECT_NOTHING_DURATION, NodeBuilder, RunningCluster, SioClient,
+    ClusterBuilder, EXPECT_NOTHING_DURATION, NodeBuilder, RunningCluster, RunningNode, SioClient,
 };
 
 /// Each node is named after the class that it gives the channel `x`.
@@ -48,10 +48,20 @@ async fn no_event_is_missed_silently_while_classes_differ() {
 
 #[tokio::test]
 async fn client_does_not_recover_across_a_change_that_was_rolled_back() {
-    let mut node = NodeBuilder::new()
-        .toml_tables(&channels("recoverable"))
-        .start()
-        .await;
+    let node = NodeBuilder::new().toml_tables(&channels("recoverable"));
+    assert_rollback_fails_recovery(node.start().await).await;
+}
+
+#[tokio::test]
+async fn rollback_is_detected_for_a_channel_that_a_reload_added() {
+    let node = NodeBuilder::new().toml_tables("[channels.y]\nrooms = ['y']\n");
+    let mut node = node.start().await;
+    node.replace_toml_tables(&channels("recoverable"));
+    assert!(node.reload_config().0.success());
+    assert_rollback_fails_recovery(node).await;
+}
+
+async fn assert_rollback_fails_recovery(mut node: RunningNode) {
     let session = node.create_session("ann").await;
     let mut tokens = Vec::new();
     for room in ["x", "z"] {

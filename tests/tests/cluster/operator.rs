@@ -1,4 +1,4 @@
-//! Tests of the manual's procedures for growing from one node and for returning to one.
+//! Tests of growing from one node, returning to one, and disks that fill up or are lost.
 
 use serde_json::{Value, json};
 use tidings_tests::{ClusterBuilder, NodeBuilder, RunningNode, eventually, port};
@@ -110,4 +110,49 @@ async fn last_member_keeps_events_standalone_and_another_names_the_remedy() {
         first.run_cli_expecting_success(&["cluster", "forget", id.as_str().expect("an id")], "");
     }
     wait_until_events_are_kept(&first).await;
+}
+
+#[tokio::test]
+async fn node_with_a_full_disk_is_not_ready_but_keeps_its_clients() {
+    let trades = "[channels.trades]\nrooms = ['trades:{user}']\nclass = 'recoverable'\n";
+    let mut cluster = ClusterBuilder::with_nodes(["a", "b"])
+        .with_toml_tables(trades)
+        .start()
+        .await;
+    let small = cluster
+        .new_member_builder("c")
+        .toml_tables(trades)
+        .on_small_disk()
+        .start()
+        .await;
+    cluster.add_node("c", small);
+    cluster.wait_until_nodes_synced().await;
+    cluster.wait_for_slot_owners(&["a", "b", "c"]).await;
+    let node = &cluster["c"];
+    let session = node.create_session("ann").await;
+    let mut ann = node.connect_client(&session).await;
+    ann.emit_and_await_reply("subscribe:trades", Value::Null)
+        .await;
+
+    node.fill_disk();
+    eventually("`tidings health` fails", async || {
+        let (status, _, error) = node.run_cli(&["health"], "");
+        !status.success() && error.contains("withdrawn")
+    })
+    .await;
+    cluster.wait_for_slot_owners(&["a", "b"]).await;
+    wait_until_events_are_kept(node).await;
+    assert_eq!(emit_trade(node, 0).await["kept"], true);
+    assert_eq!(ann.expect_event("e").await.args[0], 0);
+    let token = ann.drop_connection();
+    assert_eq!(emit_trade(&cluster["a"], 1).await["kept"], true);
+    let mut ann = cluster["b"].reconnect_client(&session, &token).await;
+    assert!(ann.is_recovered());
+    assert_eq!(ann.expect_event("e").await.args[0], 1);
+
+    node.free_disk_space();
+    eventually("`tidings health` succeeds", async || {
+        node.run_cli(&["health"], "").0.success()
+    })
+    .await;
 }

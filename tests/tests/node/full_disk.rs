@@ -1,7 +1,7 @@
 //! Tests with a temporarily full disk. Emits to recoverable rooms are retried until they are
 //! persisted, and members of the emit's other rooms must not get duplicates.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tidings_tests::{
@@ -25,14 +25,6 @@ rooms = ['kept', 'other:kept']
 class = 'recoverable'
 ";
 
-/// Shell wrapper that mounts a small tmpfs on the store directory, visible only to the node.
-const MOUNT_SMALL_DISK_SCRIPT: &str =
-    "mkdir -p data/store && mount -t tmpfs -o size=100m none data/store &&
-                          exec \"$0\" \"$@\"";
-
-/// Minimum free space below which the store stops writing.
-const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
-
 /// A node whose disk is full, with one subscriber each in a live, a conflated and a recoverable
 /// room.
 struct FullDiskFixture {
@@ -44,11 +36,9 @@ struct FullDiskFixture {
 
 impl FullDiskFixture {
     async fn start(node: NodeBuilder) -> Self {
-        let unshare = ["unshare", "-m", "--propagation", "private"];
-        let wrapper = [&unshare[..], &["bash", "-c", MOUNT_SMALL_DISK_SCRIPT]].concat();
         let node = node
             .toml_tables(CHANNELS_TOML)
-            .wrapper_command(&wrapper)
+            .on_small_disk()
             .start()
             .await;
         let (live_room_client, conflated_room_client, recoverable_room_client) = (
@@ -62,29 +52,13 @@ impl FullDiskFixture {
             conflated_room_client,
             recoverable_room_client,
         };
-        fixture.fill_disk();
+        fixture.node.fill_disk();
         eventually("health reports a full disk", async || {
             let health = fixture.node.fetch_health_report().await;
             health["storage"].to_string().contains("full")
         })
         .await;
         fixture
-    }
-
-    /// Returns the path of the filler file as seen from outside the node's mount namespace.
-    fn filler_file_path(&self) -> PathBuf {
-        let store = self.node.data_dir().join("store/filler");
-        let store = store.strip_prefix("/").expect("absolute path");
-        PathBuf::from(format!("/proc/{}/root", self.node.pid())).join(store)
-    }
-
-    fn fill_disk(&self) {
-        let bytes = vec![0; (MIN_FREE_DISK_BYTES - (8 << 20)) as usize];
-        fs::write(self.filler_file_path(), bytes).expect("write filler file");
-    }
-
-    fn free_disk_space(&self) {
-        fs::remove_file(self.filler_file_path()).expect("remove filler file");
     }
 
     /// Asserts that each subscriber receives `event` exactly once.
@@ -136,7 +110,7 @@ async fn retried_http_emit_is_delivered_once() {
             .await;
         assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     }
-    fixture.free_disk_space();
+    fixture.node.free_disk_space();
     eventually("the emit is persisted", async || {
         let (status, _) = fixture
             .node
@@ -158,7 +132,7 @@ async fn redis_emit_is_delivered_once() {
     let script = ClientScript::javascript("redis/once.mjs").env("REDIS_URL", &url);
     let (response, ()) = tokio::join!(script.run(), async {
         sleep(Duration::from_secs(1)).await;
-        fixture.free_disk_space();
+        fixture.node.free_disk_space();
     });
     assert_eq!(response.trim(), "1");
     fixture.expect_event_once_per_client("e").await;
@@ -192,7 +166,7 @@ async fn redis_emit_after_late_auth_gets_reply() {
             .log_output()
             .contains("timed out committing the event")
     );
-    fixture.free_disk_space();
+    fixture.node.free_disk_space();
 }
 
 #[tokio::test]
@@ -204,7 +178,7 @@ async fn emitter_retries_are_delivered_once() {
         .start();
     emitter.wait_for_line("trouble").await;
     sleep(Duration::from_secs(1)).await;
-    fixture.free_disk_space();
+    fixture.node.free_disk_space();
     emitter.wait_for_line("all there true").await;
     fixture.expect_event_once_per_client("e").await;
 }
@@ -235,5 +209,5 @@ async fn full_disk_does_not_block_live_events() {
         .assert_no_event_for(EXPECT_NOTHING_DURATION)
         .await;
     // Free the disk, so that the node can shut down cleanly.
-    fixture.free_disk_space();
+    fixture.node.free_disk_space();
 }

@@ -41,8 +41,9 @@ impl DroppedPatterns {
 }
 
 impl RecoveryService {
-    /// Compares the recoverable rooms with those of the node's last run. Call once, at startup.
-    pub async fn load_room_classes(
+    /// Compares the recoverable rooms with the stored ones, and stores them. Call at startup and
+    /// after a reload, which can add some but drops none.
+    pub async fn record_room_classes(
         &self,
         handler: &dyn ApplicationHandler,
         now_ms: u64,
@@ -52,8 +53,15 @@ impl RecoveryService {
             .get_metadata(PATTERNS_STORE_KEY)
             .await?
             .unwrap_or_default();
-        let (previous, mut dropped): (Vec<RoomPattern>, DroppedPatterns) =
-            serde_json::from_slice(&stored).unwrap_or_default();
+        let (previous, mut dropped): (Vec<RoomPattern>, DroppedPatterns) = serde_json::from_slice(
+            &stored,
+        )
+        .unwrap_or_else(|error| {
+            if !stored.is_empty() {
+                tracing::warn!(%error, "failed to decode the recoverable rooms of the last run");
+            }
+            Default::default()
+        });
         let current = handler.recoverable_room_templates().unwrap_or_default();
         let retention = self.recovery_window() + DROPPED_PATTERN_MARGIN;
         dropped
