@@ -204,6 +204,8 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     cluster.hosts.push(late);
     cluster.nodes.push(late_node);
     cluster.wait_until_slots_balanced(3).await;
+    // `gone.id` may already be the new id when the start returns.
+    let old_id = gone.id;
     let back = gone
         .start_in_cluster(&cluster.cluster_key_pem, &seeds)
         .await;
@@ -215,7 +217,7 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     let expected = || {
         (
             nodes().map(|it| it.history.node_id()).collect(),
-            [gone.id].into(),
+            [old_id].into(),
         )
     };
     for (host, node) in cluster.hosts.iter().zip(&cluster.nodes) {
@@ -225,7 +227,7 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
         .await;
     }
     let new_id = back.history.node_id();
-    assert_ne!(new_id, gone.id);
+    assert_ne!(new_id, old_id);
     // The new id survives a restart.
     back.history.close().await;
     assert_eq!(gone.start(None).history.node_id(), new_id);
