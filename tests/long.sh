@@ -4,7 +4,7 @@
 # An upgrade starts from the commit in its name: d454573 is the last with a fixed roster, and ee9443e is 0.1.0.
 all_parts=(
     short builds simulated-faults simulations unit sled-1 sled-2 node trading cluster reconnects failover churn
-    upgrade-d454573 upgrade-ee9443e chaos latency deploy system
+    upgrade-d454573 upgrade-ee9443e chaos differential differential-redis latency deploy system
 )
 
 # Tests outside the short set are marked `#[ignore]`. These filters move some into parts of their own. The parts `unit`,
@@ -43,6 +43,13 @@ run_part() {
             TIDINGS_PREVIOUS=$program step "upgrade from $commit" soak cluster "${upgrade_filters[@]}"
             ;;
         chaos) step 'chaos test with 30 seeds' chaos --seeds 1-30 --seconds 120 --jobs 5 ;;
+        differential)
+            DIFFERENTIAL_PROGRAMS=2000 step '2,000 programs against Socket.IO' nodes node 1 differential::random
+            ;;
+        differential-redis)
+            TIDINGS_BINARY=$target/ci/tidings step '2,000 programs against Redis' \
+                node tests/clients/differential/processes/main.mjs --count 2000
+            ;;
         latency) step 'latency limits' bench/latency ;;
         deploy) step 'rollouts with Helm and Compose' as_root env TIDINGS="$target/ci/tidings" tests/deploy/long ;;
         system)

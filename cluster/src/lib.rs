@@ -302,6 +302,12 @@ impl Cluster {
         }
     }
 
+    /// Returns whether each peer's send queue is empty, or at most half full with `bytes` more.
+    pub fn has_forward_capacity(&self, bytes: usize) -> bool {
+        let limit = self.core.config.max_peer_queue_bytes / 2;
+        self.core.longest_forward_queue_bytes() <= limit.saturating_sub(bytes)
+    }
+
     /// Returns a value that changes whenever frames forwarded to `peer` may have been lost: the id of
     /// the link to it, and the number of frames that the link has dropped.
     pub fn forwarding_epoch(&self, peer: &str) -> Option<(u64, u64)> {

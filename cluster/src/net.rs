@@ -403,6 +403,15 @@ impl ClusterCore {
         self.read_lock_links().by_id.values().map(link_bytes).sum()
     }
 
+    pub(crate) fn longest_forward_queue_bytes(&self) -> usize {
+        let links = self.read_lock_links();
+        let queues = links.links_in_peer_mask(u64::MAX);
+        queues
+            .map(|link| link.forwarded_frame_queue.queued_bytes())
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Queues an application frame for forwarding to each peer in `mask`.
     pub(crate) fn forward_frame(&self, mask: u64, frame: &Bytes) {
         let links = self.read_lock_links();

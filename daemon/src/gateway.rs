@@ -194,6 +194,9 @@ pub struct Gateway {
     /// history is closed.
     history_delivery_task: tokio::task::JoinHandle<()>,
     shutdown_token: CancellationToken,
+    /// Tasks that need only the links to peers, and stop just before those.
+    late_tasks: TaskTracker,
+    late_shutdown_token: CancellationToken,
     drain: crate::config::DrainSettings,
     channels: Reloadable<BTreeMap<String, Channel>>,
     access_policy: Reloadable<AccessPolicy>,
@@ -358,6 +361,9 @@ where
     node.recovery_service
         .record_room_classes(&*plane.client_handler, now_ms())
         .await?;
+    let server_directory = relay
+        .start_server_directory(store.clone(), config.cluster.size)
+        .await?;
     let public_state = Arc::new(public_state);
     let serve: ServeStreamFn = Arc::new(move |shard, stream, peer, way| {
         public_state.spawn_connection_task(shard, stream, peer, way)
@@ -412,6 +418,10 @@ where
         shutdown_token.clone(),
         link::run_failover_loop(local.clone()),
     ));
+    tasks.spawn(run_until_cancelled(
+        shutdown_token.clone(),
+        server_directory,
+    ));
     let presence = (relay.clone(), local.clone());
     tasks.spawn(run_until_cancelled(shutdown_token.clone(), async move {
         presence.0.run_presence_sync(presence.1).await;
@@ -451,6 +461,8 @@ where
         tasks,
         history_delivery_task,
         shutdown_token,
+        late_tasks: TaskTracker::new(),
+        late_shutdown_token: CancellationToken::new(),
         drain,
         channels,
         access_policy,
@@ -488,6 +500,15 @@ impl Gateway {
     /// return once [`Gateway::shutdown_token`] is cancelled.
     pub fn spawn_graceful_shutdown_task(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(box_future(work));
+    }
+
+    /// Spawns a server task whose token is cancelled only when the node has handed over its data.
+    pub(crate) fn spawn_late_shutdown_task<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        serve: impl FnOnce(CancellationToken) -> F,
+    ) {
+        let work = serve(self.late_shutdown_token.clone());
+        self.late_tasks.spawn(box_future(work));
     }
 
     /// Returns a token that is cancelled once clients have been moved away and emits are no longer

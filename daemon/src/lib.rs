@@ -32,6 +32,7 @@
 //! | `handler` | dataplane | the `ApplicationHandler` trait for application logic |
 //! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
 //! | `peers` | dataplane | outbound traffic to other nodes |
+//! | `pubsub` | dataplane | publish and subscribe for opaque messages |
 //! | `recovery` | dataplane | recoverable rooms: event history and socket records |
 //! | `admin_events` | dataplane | events that shards record for the Admin UI |
 //! | `linked_servers` | dataplane | linked Socket.IO servers and their queues |
@@ -49,7 +50,7 @@
 //! | `admin_ui` | daemon | the Socket.IO Admin UI namespace |
 //! | `backup`, `acme` | daemon | extra files in backups; automatic certificates |
 //! | `streams` | daemon | MongoDB change streams turned into events |
-//! | `redis` | daemon | Redis protocol for Socket.IO emitters |
+//! | `redis` | daemon | Redis protocol, for Socket.IO emitters and for pub/sub |
 //! | `node` | daemon | handle to a whole node |
 //! | `http` | daemon | public and private routes |
 //! | `gateway` | daemon | `Config` → build → spawn → drain |
@@ -82,7 +83,7 @@ pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 use tidings_dataplane::{
     admin_events, compression, connection_options, ids, link, linked_servers, memory_budget, peers,
-    room_index, transport,
+    pubsub, room_index, transport,
 };
 pub use tidings_dataplane::{cursor, event, handler, hub, limits, login, recovery, relay, shard};
 pub use tidings_protocol as protocol;

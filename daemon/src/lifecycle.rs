@@ -17,6 +17,7 @@ mod control;
 mod joining;
 mod log_filter;
 mod log_format;
+mod redis_listeners;
 pub(crate) mod reload;
 mod shutdown;
 mod socket_activation;
@@ -58,13 +59,13 @@ use crate::{
         site::BuiltinPublicRoutes, webtransport::WebTransportListener,
     },
     limits::RateLimiter,
-    redis::RedisServer,
     relay::ClusterRelay,
     reloadable::Reloadable,
     streams,
     tls::ServerCert,
 };
 use log_format::LineWriter;
+use redis_listeners::RedisListeners;
 use reload::ConfigReloader;
 use shutdown::ShutdownCause;
 use socket_activation::SystemdActivatedSockets;
@@ -197,18 +198,7 @@ async fn run_node(
     if let Some(quic) = quic {
         gateway.spawn_graceful_shutdown_task(quic.serve(gateway.shutdown_token()));
     }
-    if let Some(redis) = redis {
-        let node = gateway.node();
-        let emitters = RedisServer::new(
-            accounts.api_keys().clone(),
-            node.local_node.clone(),
-            node.relay().clone(),
-            config.limits.api_body,
-        );
-        gateway.spawn_graceful_shutdown_task(
-            Arc::new(emitters).serve(redis, gateway.shutdown_token()),
-        );
-    }
+    redis.start(&gateway, accounts.api_keys(), &config);
     gateway.node().certificate.warn_if_invalid();
     spawn_mongo_change_streams(&config, &gateway);
     // Started only now, because the CA validates through the public listener.
@@ -379,7 +369,7 @@ fn wrap_with_admin_ui(
 struct BoundListeners {
     public_listeners: Vec<TcpListener>,
     private_listeners: Vec<TcpListener>,
-    redis_listener: Option<TcpListener>,
+    redis_listeners: RedisListeners,
     webtransport: Option<WebTransportListener>,
     admin_socket: UnixListener,
     /// Certificate of the private listener, if it uses TLS.
@@ -401,10 +391,8 @@ async fn bind_listeners(
     let private_listeners =
         inherit_or_bind_tcp_listeners("listen.private", private, activated.private_listeners)
             .await?;
-    let redis_listener = match config.listen.redis {
-        Some(address) => Some(gateway::bind("listen.redis", address).await?),
-        None => None,
-    };
+    let redis_listeners = RedisListeners::bind(config).await?;
+    let [redis, pubsub] = redis_listeners.addresses();
     let webtransport = match config.listen.quic {
         Some(address) => Some(bind_quic(address, activated.quic_socket, gateway).await?),
         None if activated.quic_socket.is_some() => {
@@ -422,9 +410,8 @@ async fn bind_listeners(
     let addresses = ListenAddresses {
         public: address(&public_listeners, config.listen.public),
         private: address(&private_listeners, config.listen.private),
-        redis: redis_listener
-            .as_ref()
-            .and_then(|redis| redis.local_addr().ok()),
+        redis,
+        pubsub,
         quic: webtransport
             .as_ref()
             .and_then(|quic| quic.local_address().ok()),
@@ -435,7 +422,7 @@ async fn bind_listeners(
     Ok(BoundListeners {
         public_listeners,
         private_listeners,
-        redis_listener,
+        redis_listeners,
         webtransport,
         admin_socket,
         private_listener_certificate: tls.filter(|_| config.private_listener_uses_tls()),
@@ -500,7 +487,7 @@ impl BoundListeners {
         api: &Arc<PrivateApi>,
     ) -> (
         Vec<TcpListener>,
-        Option<TcpListener>,
+        RedisListeners,
         Option<WebTransportListener>,
     ) {
         for private in self.private_listeners {
@@ -513,7 +500,7 @@ impl BoundListeners {
         );
         (
             self.public_listeners,
-            self.redis_listener,
+            self.redis_listeners,
             self.webtransport,
         )
     }
@@ -552,17 +539,19 @@ fn announce_ready(
         public,
         private,
         redis,
+        pubsub,
         quic,
         ..
     } = *listening;
     let redis = redis.map(tracing::field::display);
+    let pubsub = pubsub.map(tracing::field::display);
     let quic = quic.map(tracing::field::display);
     let dir = &config.node.data_dir;
     listening
         .write_file(dir)
         .map_err(data_dir_error_mapper(&config.node.data_dir))?;
     let files = gateway::open_file_limit();
-    tracing::info!(%public, %private, redis, quic, files, version = env!("CARGO_PKG_VERSION"), "ready");
+    tracing::info!(%public, %private, redis, pubsub, quic, files, version = env!("CARGO_PKG_VERSION"), "ready");
     if let Some(plan) = demo {
         demo::print_welcome(public, private, dir, plan);
     }

@@ -1,11 +1,14 @@
-//! A Redis-compatible port for Socket.IO emitters. An emitter's `REDIS_URL` points here, and what
-//! it publishes is delivered to clients. `docs/emitters.md` lists the supported emitters.
+//! The Redis-compatible ports. On `listen.redis`, what Socket.IO emitters publish is delivered to
+//! clients; `docs/emitters.md` lists the supported emitters. `listen.pubsub` has plain publish and
+//! subscribe.
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `client` | serves one connection |
+//! | `client` | serves one connection of an emitter |
+//! | `pubsub` | serves `listen.pubsub` |
+//! | `session` | authentication and protocol version of a connection |
 //! | `resp` | PURE: the RESP wire format |
-//! | `commands` | PURE: parsing of the supported Redis commands |
+//! | `commands` | PURE: parsing of the commands that both ports support |
 //! | `message_pack` | PURE: conversion of MessagePack to JSON |
 //! | `emitter_message` | PURE: parsing of the messages that emitters publish |
 
@@ -13,7 +16,9 @@ mod client;
 mod commands;
 mod emitter_message;
 mod message_pack;
+mod pubsub;
 mod resp;
+mod session;
 
 use std::{
     sync::{Arc, Mutex},
@@ -37,6 +42,7 @@ use crate::{
     utf8::truncate_utf8,
 };
 use client::{ClientConnection, MAX_CONCURRENT_LARGE_COMMANDS};
+pub(crate) use pubsub::PubSubServer;
 use resp::Reply;
 
 /// Idle time before TCP keepalive probes are sent.
@@ -102,15 +108,6 @@ impl RedisServer {
 
     /// Serves emitters until `shutdown`.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, shutdown: CancellationToken) {
-        let accept = async || {
-            let (stream, _) = listener.accept().await?;
-            let _ = stream.set_nodelay(true);
-            // Without keepalive, a peer whose machine vanished would hold its connection permit
-            // forever.
-            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_IDLE_TIME);
-            let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-            Ok(stream)
-        };
         let serve = |stream: TcpStream, permit: ConnectionPermit| {
             let client = ClientConnection::new(self.clone()).serve(stream, permit);
             let shutdown = shutdown.clone();
@@ -118,6 +115,15 @@ impl RedisServer {
                 shutdown.run_until_cancelled(client).await;
             }
         };
-        accept_loop("redis", accept, serve, &shutdown).await;
+        accept_loop("redis", || accept(&listener), serve, &shutdown).await;
     }
+}
+
+async fn accept(listener: &TcpListener) -> std::io::Result<TcpStream> {
+    let (stream, _) = listener.accept().await?;
+    let _ = stream.set_nodelay(true);
+    // Without keepalive, a peer whose machine vanished would hold its connection permit forever.
+    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_IDLE_TIME);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
+    Ok(stream)
 }

@@ -18,7 +18,7 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 pub(super) fn check_setting_conflicts(config: &Config, problems: &mut ProblemCollector) {
     check_data_dir(config, problems);
     check_listeners(config, problems);
-    check_redis_listener(config, problems);
+    check_redis_listeners(config, problems);
     check_quic_listener(config, problems);
     check_tls(config, problems);
     check_acme(config, problems);
@@ -103,24 +103,34 @@ fn check_quic_listener(config: &Config, problems: &mut ProblemCollector) {
     }
 }
 
-fn check_redis_listener(config: &Config, problems: &mut ProblemCollector) {
+fn check_redis_listeners(config: &Config, problems: &mut ProblemCollector) {
     let listen = &config.listen;
-    let Some(redis) = listen.redis else { return };
-    let others = [
+    let mut others = vec![
         ("listen.public", listen.public),
         ("listen.private", listen.private),
     ];
-    for (key, other) in others {
-        if addresses_collide(redis, other) {
-            let message = format!("conflicts with {key} = {}", quote_as_toml(other));
-            problems.add_conflict("listen.redis", quote_as_toml(redis), &[key], message);
+    for (key, address) in [
+        ("listen.redis", listen.redis),
+        ("listen.pubsub", listen.pubsub),
+    ] {
+        let Some(address) = address else { continue };
+        for &(other_key, other) in &others {
+            if addresses_collide(address, other) {
+                let message = format!("conflicts with {other_key} = {}", quote_as_toml(other));
+                problems.add_conflict(key, quote_as_toml(address), &[other_key], message);
+            }
         }
-    }
-    if !is_loopback(redis) && !listen.insecure_private {
-        let message = "API keys would be sent unencrypted, as this port does not support TLS; a \
-             non-loopback address requires listen.insecure_private = true";
-        let others = ["listen.insecure_private"];
-        problems.add_conflict("listen.redis", quote_as_toml(redis), &others, message);
+        if !is_loopback(address) && !listen.insecure_private {
+            let message = "API keys would be sent unencrypted, as this port does not support TLS; \
+                 a non-loopback address requires listen.insecure_private = true";
+            problems.add_conflict(
+                key,
+                quote_as_toml(address),
+                &["listen.insecure_private"],
+                message,
+            );
+        }
+        others.push((key, address));
     }
 }
 

@@ -247,6 +247,9 @@ settings! {
         /// Address of the Redis-compatible port for existing Socket.IO Redis emitters. Point their
         /// REDIS_URL at it, with an API key as the password.
         redis: Option<SocketAddr> = None, OPTIONAL_SOCKET_ADDRESS_TYPE;
+        /// Address of a port with Redis's publish and subscribe, for servers that keep their Redis
+        /// adapter. Point their REDIS_URL at it, with a backend API key as the password.
+        pubsub: Option<SocketAddr> = None, OPTIONAL_SOCKET_ADDRESS_TYPE;
         /// UDP address for WebTransport, which suits browsers on mobile networks. Browsers expect
         /// it on the same port number at which they reach the public listener. Requires [tls] or
         /// [acme].
@@ -258,7 +261,7 @@ settings! {
         /// /socket.io/socket.io.js and so on.
         client_dir: Option<PathBuf> = None, OPTIONAL_DIR_PATH_TYPE;
         /// Allow API keys to be sent unencrypted over the network: permits a non-loopback
-        /// listen.private without TLS, and a non-loopback listen.redis.
+        /// listen.private without TLS, and a non-loopback listen.redis or listen.pubsub.
         insecure_private: bool = false, BOOLEAN_TYPE;
     }
 
@@ -443,7 +446,8 @@ settings! {
         patience: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Memory limit for client events queued for one linked server; a single client may use an
         /// eighth of it. At the limit, the node stops reading from the client until there is space
-        /// (backpressure).
+        /// (backpressure). A server or a subscriber of listen.pubsub for which this many bytes of
+        /// broadcasts wait is disconnected.
         queue: usize = 64 * MIB, BYTE_SIZE_TYPE;
         /// Largest maxHttpBufferSize that a linked server may set for its clients in place of
         /// limits.payload; at most 256MB.

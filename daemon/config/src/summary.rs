@@ -177,7 +177,11 @@ fn describe_private_listener(config: &Config) -> Vec<String> {
     ];
     let redis = config.listen.redis.iter();
     let redis = redis.map(|redis| format!("redis://{redis} for Redis emitters"));
-    lines.into_iter().chain(redis).collect()
+    let pubsub = config
+        .listen
+        .pubsub
+        .map(|it| format!("redis://{it} for publish and subscribe"));
+    lines.into_iter().chain(redis).chain(pubsub).collect()
 }
 
 fn describe_authentication(config: &Config) -> String {

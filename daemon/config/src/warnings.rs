@@ -35,6 +35,13 @@ impl Config {
              sent unencrypted",
         );
         warn(
+            self.listen
+                .pubsub
+                .is_some_and(|pubsub| !is_loopback(pubsub)),
+            "listen.pubsub is reachable from other machines and does not support TLS: API keys are \
+             sent unencrypted",
+        );
+        warn(
             self.http.origins.contains(&AllowedOrigin::Any),
             "http.origins contains \"*\": any web page can connect with its visitor's cookie",
         );

@@ -141,6 +141,11 @@ pub trait ApplicationHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether `cede_namespaces_to_linked_server` would hand the namespaces over.
+    fn can_cede_namespaces(&self) -> bool {
+        false
+    }
+
     /// Called when a server links. Returns `true` if the handler hands its own namespaces over to
     /// linked servers as a result.
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {

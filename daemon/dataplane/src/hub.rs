@@ -9,6 +9,7 @@ mod disputed_rooms;
 pub mod feed;
 pub mod linked_servers;
 mod local_node;
+mod namespace_events;
 pub mod order;
 pub mod publish;
 pub mod query;
@@ -190,6 +191,10 @@ impl Hub {
         // Volatile, node-local and forwarded emits bypass the log.
         let skips_history = request.volatile || request.local_only;
         let mut rooms = RoomsByDeliveryClass::default();
+        if linked_servers::skips_own_clients(plane, &request.excluded_rooms) {
+            rooms.live_rooms = unique_rooms_or_broadcast(&request.rooms);
+            return rooms;
+        }
         for room in unique_rooms_or_broadcast(&request.rooms) {
             let class = plane.client_handler.room_class(&request.namespace, &room);
             if !skips_history {
@@ -231,12 +236,15 @@ impl Hub {
         // A server that holds its own clients may use namespaces that the node does not serve.
         if rules.is_none()
             && reserved_rooms::find_sender(&request.excluded_rooms).is_none()
-            && !plane.linked_servers.subscriptions.has_namespace(name)
+            && !linked_servers::may_use_namespace(plane, name)
         {
             return Err(unknown());
         }
         let known = &self.room_index.namespaces;
         let namespace = match rules.is_some_and(|rules| rules.is_configured_by_name) {
+            _ if linked_servers::skips_own_clients(plane, &request.excluded_rooms) => {
+                UNKNOWN_NAMESPACE_ID
+            }
             true => known.get_or_create_id(name).ok_or_else(unknown)?,
             false => known.id_of(name).unwrap_or(UNKNOWN_NAMESPACE_ID),
         };

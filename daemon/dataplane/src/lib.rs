@@ -16,6 +16,7 @@ pub mod linked_servers;
 pub mod login;
 pub mod memory_budget;
 pub mod peers;
+pub mod pubsub;
 pub mod recovery;
 pub mod relay;
 pub mod room_index;

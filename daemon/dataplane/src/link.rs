@@ -6,11 +6,13 @@
 //! | `wire` | PURE: the MessagePack encoding |
 //! | `read_buffer` | frees the read buffer after a large message |
 //! | `subscriptions` | the rooms that a server has subscribed to |
+//! | `roster` | tells a server of the application's other servers, and of a drain |
 //! | `commands` | executes a server's requests in order |
 //! | `streams` | a second WebSocket, which multiplexes the clients that a server proxies |
 
 mod commands;
 mod read_buffer;
+mod roster;
 mod streams;
 mod subscriptions;
 mod wire;
@@ -84,6 +86,9 @@ const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Size at which a batch of outbound messages is sent.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
+/// The `path` by which an adapter identifies itself. No client can request it.
+const ADAPTER_PATH: &str = "adapter";
+
 /// The reason why a link ended.
 #[derive(Debug, thiserror::Error)]
 enum CloseReason {
@@ -101,6 +106,8 @@ enum CloseReason {
     ApiKeyRevoked,
     #[error("this node is shutting down")]
     NodeDraining,
+    #[error("this node has not joined its cluster yet")]
+    NodeJoining,
 }
 
 impl CloseReason {
@@ -109,7 +116,9 @@ impl CloseReason {
         let code = match self {
             Self::ConnectionEnded => return None,
             Self::ServerLeft => CloseCode::Normal,
-            Self::TimedOut(_) | Self::QueueOverflowed | Self::NodeDraining => CloseCode::Again,
+            Self::TimedOut(_) | Self::QueueOverflowed | Self::NodeDraining | Self::NodeJoining => {
+                CloseCode::Again
+            }
             Self::ProtocolError(_) => CloseCode::Protocol,
             Self::ApiKeyRevoked => CloseCode::Policy,
         };
@@ -186,26 +195,28 @@ impl ServerLink {
         let socket =
             WebSocketStream::from_partially_read(stream, read_ahead, role, Some(config)).await;
         let (mut out, mut incoming) = socket.split();
-        // Do this first: clients may connect as soon as the server knows that it is linked.
-        local_node
-            .hub
-            .cede_namespaces_to_linked_servers(&local_node)
-            .await;
         let handshake_guard = local_node.linked_servers.begin_link_handshake();
         let handshake = async {
+            // A node that is still joining would have to drop the server's emits.
+            let started = timeout(HANDSHAKE_TIMEOUT, local_node.wait_for_startup()).await;
+            started.map_err(|_| CloseReason::NodeJoining)?;
+            if local_node.linked_servers.handover_started.is_cancelled() {
+                return Err(CloseReason::NodeDraining);
+            }
+            // The socket's buffer is empty, so this does not block.
             out.send(Message::Binary(wire::encode_hello(&hello_message)))
                 .await
                 .map_err(|_| CloseReason::ConnectionEnded)?;
-            read_ready_message(&mut incoming).await
+            let ready = timeout(HANDSHAKE_TIMEOUT, read_ready_message(&mut incoming)).await;
+            ready.unwrap_or(Err(CloseReason::TimedOut(HANDSHAKE_TIMEOUT)))
         };
-        let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
-            .await
-            .unwrap_or(Err(CloseReason::TimedOut(HANDSHAKE_TIMEOUT)));
-        let (mut ready, mut rest) = match handshake {
+        let (mut ready, mut rest) = match handshake.await {
             Ok(handshake) => handshake,
             Err(reason) => {
                 drop(handshake_guard);
-                tracing::warn!(why = %reason, "link handshake failed");
+                if !matches!(reason, CloseReason::NodeDraining) {
+                    tracing::warn!(why = %reason, "link handshake failed");
+                }
                 let _ = timeout(
                     HANDSHAKE_TIMEOUT,
                     out.send(Message::Close(reason.close_frame())),
@@ -226,9 +237,14 @@ impl ServerLink {
         let options = std::mem::take(&mut ready.options);
         let idle_timeout =
             Duration::from_millis(ready.idle_timeout_ms).clamp(MIN_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT);
-        let server = local_node
-            .linked_servers
-            .register(server_info_from_ready(ready));
+        let info = server_info_from_ready(ready);
+        if !info.is_adapter {
+            local_node
+                .hub
+                .cede_namespaces_to_linked_servers(&local_node)
+                .await;
+        }
+        let server = local_node.linked_servers.register(info);
         local_node.linked_servers.configure(&server, &options);
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
         // A separate task, so that these conditions are not polled for every message.
@@ -274,6 +290,7 @@ impl ServerLink {
                 return CloseReason::ServerLeft;
             }
             drop(handshake_guard);
+            handler.wait_until_announced().await;
             let mut buffer_shrinker = ReadBufferShrinker::default();
             loop {
                 let Some(Ok(message)) = incoming.next().await else {
@@ -380,6 +397,7 @@ async fn read_ready_message<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Extracts the server's identity and configuration from its `ready` message.
 fn server_info_from_ready(ready: ReadyMessage) -> ServerInfo {
+    let is_adapter = ready.path.as_deref() == Some(ADAPTER_PATH);
     let url_path = ready.path.map(|path| path.trim_end_matches('/').into());
     ServerInfo {
         id: ready.id.into(),
@@ -388,6 +406,8 @@ fn server_info_from_ready(ready: ReadyMessage) -> ServerInfo {
         url_path,
         supports_failover: ready.supports_failover,
         delivers_events: ready.delivers_events,
+        is_adapter,
+        wants_roster: ready.wants_roster,
     }
 }
 

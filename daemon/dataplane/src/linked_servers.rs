@@ -17,7 +17,9 @@
 //! | `subscriptions` | the rooms in which servers hold members themselves |
 //! | `reports` | pending requests about those members |
 //! | `reserved_rooms` | PURE: room names with a special meaning |
+//! | `application` | PURE: the rooms of named applications |
 
+pub mod application;
 mod client_options;
 mod linking;
 pub mod message;
@@ -43,6 +45,7 @@ use std::{
 use bytes::Bytes;
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     connection_options::ConnectionOptions,
@@ -102,6 +105,10 @@ pub struct ServerInfo {
     pub supports_failover: bool,
     /// Whether the server forwards live events to the sockets in `SERVER_DELIVERY_ROOM` itself.
     pub delivers_events: bool,
+    /// Whether the server holds all of its clients itself, and never takes any from the node.
+    pub is_adapter: bool,
+    /// Whether the server is told of the other servers, and of this node's drain.
+    pub wants_roster: bool,
 }
 
 /// The linked server timed out or was lost before it returned a verdict.
@@ -160,6 +167,10 @@ pub struct LinkedServers {
     next_client_number: AtomicU64,
     /// Notified when a server starts accepting clients or is lost.
     pub availability_changed: Notify,
+    /// Cancelled when the servers must move to other nodes.
+    pub(crate) handover_started: CancellationToken,
+    /// What a drain waits for: servers that have not moved, and their pending acknowledgements.
+    pub(crate) handover_blockers: TaskTracker,
 }
 
 impl LinkedServer {
@@ -338,6 +349,8 @@ impl LinkedServers {
             next_server_id: AtomicU64::new(1),
             next_client_number: AtomicU64::new(1),
             availability_changed: Notify::new(),
+            handover_started: CancellationToken::new(),
+            handover_blockers: TaskTracker::new(),
         }
     }
 

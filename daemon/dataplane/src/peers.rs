@@ -11,6 +11,8 @@
 //! | `changed_values` | conflated rooms whose older values peers must drop |
 //! | `room_classes` | PURE: which rooms are recoverable on peers |
 //! | `clock` | the time that nodes agree on |
+//! | `server_directory` | the linked servers of all nodes |
+//! | `sequence` | numbers what is sent to linked servers |
 
 pub(crate) mod changed_values;
 mod clock;
@@ -19,14 +21,16 @@ mod forward;
 pub(crate) mod frame;
 pub(crate) mod recent_commits;
 pub(crate) mod room_classes;
+pub mod sequence;
+pub mod server_directory;
 
 use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tidings_cluster::{
@@ -49,6 +53,8 @@ pub(crate) use first_members::NamespacedRoom;
 pub(crate) use forward::ForwardOptions;
 use recent_commits::RecentCommits;
 use room_classes::{PeerRoomClasses, RoomPattern};
+use sequence::Sequencer;
+use server_directory::ServerDirectory;
 
 /// Maximum time that a client waits for peers to acknowledge its rooms. A healthy peer takes
 /// milliseconds; gossip detects a dead or partitioned one within twice this time.
@@ -64,8 +70,13 @@ pub struct Peers {
     room_classes: RwLock<PeerRoomClasses>,
     /// Orders conflated values and hook events across nodes.
     pub clock: ClusterClock,
+    /// The linked servers of all nodes.
+    pub server_directory: ServerDirectory,
+    pub(crate) sequencer: Sequencer,
     pub(crate) changed_values: ChangedValues,
     pub(crate) latest_value_fetch_queue: LatestValueFetchQueue,
+    /// Whether `wait_for_forward_capacity` has timed out, and there has been no capacity since.
+    is_forwarding_congested: AtomicBool,
     recent_commits: Mutex<RecentCommits>,
     /// Notified when peers acknowledge more interest announcements.
     notify_room_announcement_acked: Notify,
@@ -233,6 +244,8 @@ impl Peers {
     /// Registers a live peer, replacing any earlier boot of it. Returns a token that is cancelled
     /// when it goes down.
     pub(crate) fn on_peer_up(&self, peer: Peer) -> CancellationToken {
+        self.server_directory
+            .update(|it| it.add_peer(&peer, Instant::now()));
         let mut live = self
             .live_peers
             .write()
@@ -273,6 +286,8 @@ impl Peers {
 
     /// Removes a peer that went down.
     pub(crate) fn on_peer_down(&self, name: &str) {
+        self.server_directory
+            .update(|it| it.remove_peer(name, Instant::now()));
         let mut live = self
             .live_peers
             .write()

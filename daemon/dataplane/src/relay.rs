@@ -5,8 +5,11 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `emit` | applies forwarded emits |
+//! | `emit` | applies forwarded frames |
 //! | `linked_servers` | messages between linked servers |
+//! | `server_directory` | exchanges the lists of linked servers |
+//! | `barrier` | waits until peers have applied what was forwarded |
+//! | `pubsub` | counts pub/sub subscribers across nodes |
 //! | `acks` | collects acknowledgements across nodes |
 //! | `latest_values` | fetches, invalidates and hands over the values of conflated rooms |
 //! | `node_summary` | exchanges clocks and room classes, and detects lost forwards |
@@ -25,6 +28,7 @@
 
 mod acks;
 mod admin_watchers;
+mod barrier;
 mod client_proxy;
 mod emit;
 mod latest_values;
@@ -32,11 +36,13 @@ pub mod linked_servers;
 mod node_summary;
 mod presence;
 mod proxied_request;
+mod pubsub;
 mod query;
 mod removals;
 mod replication;
 mod revocation;
 mod rpc;
+mod server_directory;
 mod sessions;
 mod transport_options;
 mod tunnel_header;
@@ -45,8 +51,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use tidings_cluster::{ApplicationCallbacks, BoxFuture, ClientTunnel, Cluster, ClusterEvent, Peer};
+use tokio::sync::watch;
 
-use crate::{clock::now_ms, hub::LocalNode, peers::Peers};
+use crate::{clock::now_ms, hub::LocalNode, peers::Peers, pubsub::PubSub};
 use acks::PeerAckCollector;
 pub use acks::PendingClusterAcks;
 pub use admin_watchers::AdminUiView;
@@ -72,7 +79,10 @@ pub struct ClusterRelay {
     local_node: OnceLock<Weak<LocalNode>>,
     /// The Admin UI's view of this node, if it is enabled.
     admin_view: OnceLock<Weak<dyn AdminUiView>>,
+    /// The channels of `listen.pubsub`.
+    pub pubsub: Arc<PubSub>,
     ack_collector: PeerAckCollector,
+    flushes: watch::Sender<barrier::Flushes>,
     session_lookups: SessionLookups,
     replication: ReplicationState,
     proxy_counters: ProxyCounters,
@@ -84,7 +94,9 @@ impl ClusterRelay {
     pub fn new(peers: Arc<Peers>) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
+            pubsub: Arc::new(PubSub::new(peers.clone())),
             peers,
+            flushes: watch::Sender::default(),
             local_node: OnceLock::new(),
             admin_view: OnceLock::new(),
             ack_collector: PeerAckCollector::default(),
@@ -142,7 +154,9 @@ impl ApplicationCallbacks for ClusterRelay {
         match change {
             ClusterEvent::PeerUp(peer) => {
                 let name = peer.name.clone();
-                let down = self.peers.on_peer_up(peer);
+                let down = self.peers.on_peer_up(peer.clone());
+                let lists = server_directory::run_list_exchange(self.peers.clone(), peer);
+                tokio::spawn(down.clone().run_until_cancelled_owned(lists));
                 let exchange =
                     node_summary::run_summary_exchange(self.weak_self.clone(), name.clone());
                 tokio::spawn(down.run_until_cancelled_owned(exchange));
@@ -150,6 +164,7 @@ impl ApplicationCallbacks for ClusterRelay {
             }
             ClusterEvent::PeerDown(name) => {
                 self.peers.on_peer_down(&name);
+                self.flushes.send_modify(|it| it.remove_peer(&name));
                 self.stop_replicating_with(&name);
                 self.refresh_admin_view_after_peer_loss();
                 if let Some(local) = self.local_node() {

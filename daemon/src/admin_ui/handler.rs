@@ -238,6 +238,10 @@ impl ApplicationHandler for AdminUiHandler {
         self.inner_handler.has_linked_namespaces()
     }
 
+    fn can_cede_namespaces(&self) -> bool {
+        self.inner_handler.can_cede_namespaces()
+    }
+
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
         self.inner_handler.cede_namespaces_to_linked_server()
     }

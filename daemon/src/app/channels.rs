@@ -365,6 +365,10 @@ impl ApplicationHandler for ChannelHandler {
         self.linked_namespaces.has_linked_namespace()
     }
 
+    fn can_cede_namespaces(&self) -> bool {
+        self.linked_namespaces.can_hand_over(&self.channels.load())
+    }
+
     fn cede_namespaces_to_linked_server(&self) -> BoxFuture<bool> {
         self.linked_namespaces
             .hand_over_to_linked_server(&self.channels.load())

@@ -58,6 +58,8 @@ impl Gateway {
             tasks,
             history_delivery_task,
             shutdown_token,
+            late_tasks,
+            late_shutdown_token,
             drain,
             channels: _,
             access_policy: _,
@@ -85,6 +87,9 @@ impl Gateway {
         node.webhooks
             .hand_over_disconnects(&node.relay, &store, handover_deadline(deadline))
             .await;
+        node.relay
+            .hand_over_linked_servers(&node, handover_deadline(deadline))
+            .await;
         // New emits are rejected from here on. Accepted ones are still committed and delivered.
         node.advance_phase(NodePhase::Closed);
         shutdown_token.cancel();
@@ -105,6 +110,9 @@ impl Gateway {
         .await;
         // Peers have had until now to pull any state that they lack.
         let is_state_replicated = state.await.unwrap_or(false);
+        late_shutdown_token.cancel();
+        late_tasks.close();
+        let _ = timeout_at(deadline, late_tasks.wait()).await;
         if let Some(cluster) = &cluster {
             cluster.stop().await;
         }
@@ -129,8 +137,8 @@ impl Gateway {
 /// Time that hooks get to process the events that clients sent before they moved.
 const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Maximum time to hand over disconnects or last values. It lets a disconnect that no peer takes
-/// become due and be reported.
+/// Maximum time to hand over disconnects, linked servers or last values. It lets a disconnect that
+/// no peer takes become due and be reported.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the deadline of such a hand-over, which leaves half of the remaining time to later steps.

@@ -45,6 +45,9 @@ pub struct ListenAddresses {
     /// Redis protocol listener, for Socket.IO emitters.
     #[serde(default)]
     pub redis: Option<SocketAddr>,
+    /// Redis protocol listener, for publish and subscribe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pubsub: Option<SocketAddr>,
     /// UDP address for WebTransport clients.
     #[serde(default)]
     pub quic: Option<SocketAddr>,

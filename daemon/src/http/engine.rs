@@ -123,7 +123,8 @@ impl EngineIoQuery {
             match name {
                 "EIO" => parsed.protocol_version = Some(value.into_owned()),
                 "transport" => parsed.transport = Some(value.into_owned()),
-                "sid" => parsed.sid = Some(value.into_owned()),
+                // As in Engine.IO, an empty one means none.
+                "sid" if !value.is_empty() => parsed.sid = Some(value.into_owned()),
                 "recovery" => parsed.wants_state_recovery = value != "0",
                 _ => {}
             }

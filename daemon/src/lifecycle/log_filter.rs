@@ -16,8 +16,8 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_dataplane",
         "admin_events byte_permits compression connection_options cursor event handler hub ids \
-         limits link linked_servers login memory_budget peers recovery relay room_index shard \
-         transport",
+         limits link linked_servers login memory_budget peers pubsub recovery relay room_index \
+         shard transport",
     ),
 ];
 

@@ -12,28 +12,19 @@ use tokio::{
 
 use super::{
     RedisServer,
-    commands::{self, Command, RequestedProtocol},
+    commands::{self, Command, Port},
     emitter_message::{self, EmitterAction},
-    resp::{self, CommandLimits, ParsedCommand, Reply, SkippedCommand},
+    resp::{self, ParsedCommand, Reply, SkippedCommand},
+    session::{AUTH_TIMEOUT, Session},
 };
 use crate::{
     accept_limit::ConnectionPermit,
-    app::keys::{Scope, Scopes},
-    clock::now_ms,
+    app::keys::Scope,
     event::EmitRequest,
     hub::{EmitError, LocalNode, order::EmitOrderTracker, publish::PendingEmit},
+    linked_servers::application::ApplicationName,
     random,
     relay::linked_servers::InterServerMessage,
-};
-
-/// Time that a client has to authenticate.
-const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Limits on commands before authentication.
-const UNAUTHENTICATED_LIMITS: CommandLimits = CommandLimits {
-    max_args: 10,
-    max_arg_bytes: 1 << 10,
-    skip_oversized: false,
 };
 
 /// Maximum number of arguments in a command. No supported command has more.
@@ -67,10 +58,7 @@ const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// State of one connection to the Redis port.
 pub(super) struct ClientConnection {
     server: Arc<RedisServer>,
-    /// The API key, once the client has authenticated.
-    api_key: Option<String>,
-    api_key_scopes: Scopes,
-    uses_resp3: bool,
+    session: Session,
     /// Keeps this connection's emits in order.
     emit_order_tracker: EmitOrderTracker,
     /// Retry deadline for the most recently read commands.
@@ -88,10 +76,8 @@ enum CommandOutcome {
 impl ClientConnection {
     pub(super) fn new(server: Arc<RedisServer>) -> Self {
         Self {
+            session: Session::new(Port::Emitters, server.api_keys.clone()),
             server,
-            api_key: None,
-            api_key_scopes: Scopes::NONE,
-            uses_resp3: false,
             emit_order_tracker: EmitOrderTracker::default(),
             emit_retry_deadline: Instant::now(),
         }
@@ -101,7 +87,7 @@ impl ClientConnection {
     pub(super) async fn serve(mut self, mut stream: TcpStream, mut permit: ConnectionPermit) {
         let mut buffer = resp::CommandBuffer::default();
         let authenticated = timeout(AUTH_TIMEOUT, async {
-            while self.api_key.is_none() {
+            while !self.session.is_authenticated() {
                 if !self.read_and_reply(&mut stream, &mut buffer, None).await {
                     return false;
                 }
@@ -187,7 +173,7 @@ impl ClientConnection {
         }
         let mut bytes = Vec::new();
         for reply in replies {
-            reply.encode_into(self.uses_resp3, &mut bytes);
+            reply.encode_into(self.session.uses_resp3, &mut bytes);
         }
         let written = timeout(READ_WRITE_TIMEOUT, stream.write_all(&bytes)).await;
         matches!(written, Ok(Ok(()))) && !is_last
@@ -200,19 +186,20 @@ impl ClientConnection {
         buffer: &mut resp::CommandBuffer,
     ) -> (Vec<Reply>, bool) {
         let mut replies = Vec::new();
-        let was_unauthenticated = self.api_key.is_none();
+        let was_unauthenticated = !self.session.is_authenticated();
         self.emit_retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
         // The key may have been revoked since the last read.
-        if let Some(api_key) = self.api_key.clone()
-            && let Err(reason) = self.authenticate(api_key).await
-        {
-            return (vec![Reply::Error(reason)], true);
+        if let Err(reply) = self.session.recheck_key().await {
+            return (vec![reply], true);
         }
         loop {
             let mut pipeline = Vec::new();
             let mut has_more = true;
             while pipeline.len() < MAX_PIPELINED_COMMANDS && has_more {
-                match buffer.next_command(self.command_limits()) {
+                match buffer.next_command(
+                    self.session
+                        .command_limits(MAX_ARGS, self.server.max_event_bytes),
+                ) {
                     Ok(Some(ParsedCommand::NameAndArgs(args))) if args.is_empty() => {}
                     Ok(Some(ParsedCommand::NameAndArgs(args))) => {
                         pipeline.push(self.execute_command(&args).await)
@@ -228,7 +215,7 @@ impl ClientConnection {
                 if matches!(pipeline.last(), Some(CommandOutcome::ReplyAndClose(_))) {
                     break;
                 }
-                if was_unauthenticated && self.api_key.is_some() {
+                if was_unauthenticated && self.session.is_authenticated() {
                     has_more = false;
                 }
                 if pipeline.len() % COMMANDS_PER_YIELD == 0 {
@@ -260,17 +247,6 @@ impl ClientConnection {
         }
     }
 
-    fn command_limits(&self) -> CommandLimits {
-        match self.api_key {
-            None => UNAUTHENTICATED_LIMITS,
-            Some(_) => CommandLimits {
-                max_args: MAX_ARGS,
-                max_arg_bytes: self.server.max_event_bytes,
-                skip_oversized: true,
-            },
-        }
-    }
-
     /// Returns the reply to a command that was skipped. A PUBLISH is only logged, so that emitters
     /// that crash on errors continue with their next event.
     fn reply_to_skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
@@ -296,37 +272,22 @@ impl ClientConnection {
     }
 
     async fn execute_command(&mut self, args: &[Bytes]) -> CommandOutcome {
-        CommandOutcome::ReplyReady(match commands::parse(args, self.api_key.is_some()) {
-            Command::ImmediateReply(reply) => reply,
-            Command::Quit => return CommandOutcome::ReplyAndClose(Reply::SimpleString("OK")),
-            Command::Hello(hello) => self.handle_hello(hello),
-            Command::Auth {
-                password,
-                requested_protocol,
-            } => match (self.authenticate(password).await, requested_protocol) {
-                (Err(reason), _) => Reply::Error(reason),
-                (Ok(()), None) => Reply::SimpleString("OK"),
-                (Ok(()), Some(hello)) => self.handle_hello(hello),
+        CommandOutcome::ReplyReady(
+            match commands::parse(Port::Emitters, args, self.session.is_authenticated()) {
+                Command::ImmediateReply(reply) => reply,
+                Command::Quit => return CommandOutcome::ReplyAndClose(Reply::SimpleString("OK")),
+                Command::Hello(hello) => self.session.hello(hello),
+                Command::Auth {
+                    password,
+                    requested_protocol,
+                } => self.session.auth(password, requested_protocol).await,
+                Command::Publish { channel, message } => {
+                    return self
+                        .publish(&String::from_utf8_lossy(&channel), &message)
+                        .await;
+                }
             },
-            Command::Publish { channel, message } => {
-                return self.publish(&channel, &message).await;
-            }
-        })
-    }
-
-    fn handle_hello(&mut self, RequestedProtocol(resp3): RequestedProtocol) -> Reply {
-        self.uses_resp3 = resp3.unwrap_or(self.uses_resp3);
-        commands::hello_reply(self.uses_resp3)
-    }
-
-    async fn authenticate(&mut self, password: String) -> Result<(), String> {
-        let caller = self.server.api_keys.verify(&password, now_ms()).await;
-        let caller = caller.map_err(|reason| format!("WRONGPASS {reason}"))?;
-        caller
-            .require_scope(Scope::Emit)
-            .map_err(|reason| format!("NOPERM {reason}"))?;
-        (self.api_key, self.api_key_scopes) = (Some(password), caller.scopes);
-        Ok(())
+        )
     }
 
     async fn publish(&mut self, channel: &str, message: &Bytes) -> CommandOutcome {
@@ -349,8 +310,12 @@ impl ClientConnection {
             }
             Err(reason) => return report_failure(&reason),
         };
+        let application = select_application(local_node, emitter_message::key_of_channel(channel));
         match action {
-            EmitterAction::EmitToClients(request) => {
+            EmitterAction::EmitToClients(mut request) => {
+                if let Some(application) = application {
+                    application.restrict(&mut request.rooms, &mut request.excluded_rooms);
+                }
                 match begin_emit(
                     local_node,
                     &mut self.emit_order_tracker,
@@ -363,10 +328,13 @@ impl ClientConnection {
                     Err(reason) => report_failure(&reason),
                 }
             }
-            EmitterAction::SocketAction(..) if !self.api_key_scopes.contains(Scope::Admin) => {
+            EmitterAction::SocketAction(..) if !self.session.scopes.contains(Scope::Admin) => {
                 report_failure("to act on sockets, the API key also needs the scope `admin`")
             }
-            EmitterAction::SocketAction(target, act) => {
+            EmitterAction::SocketAction(mut target, mut act) => {
+                if let Some(application) = application {
+                    target.restrict(&mut act, application);
+                }
                 // Deliver earlier emits first, so that a client receives them before it is removed.
                 local_node
                     .hub
@@ -385,11 +353,22 @@ impl ClientConnection {
             EmitterAction::ServerSideEmit(namespace, args) => {
                 cluster_relay.send_to_linked_servers(
                     local_node,
-                    &encode_server_side_emit(&namespace, &args),
+                    &encode_server_side_emit(application, &namespace, &args),
                 );
                 CommandOutcome::ReplyReady(Reply::Integer(1))
             }
         }
+    }
+}
+
+/// Returns the application that an emitter's key selects. A default key selects none.
+fn select_application<'a>(local: &LocalNode, key: &'a str) -> Option<ApplicationName<'a>> {
+    const DEFAULT_KEYS: [&str; 3] = ["socket.io", "socketio", "flask-socketio"];
+    let directory = &local.peers.server_directory;
+    match ApplicationName::new(key) {
+        Some(name) if directory.knows_application(key) => Some(name),
+        _ if DEFAULT_KEYS.contains(&key) || !directory.knows_named_application() => None,
+        _ => Some(ApplicationName::UNNAMED),
     }
 }
 
@@ -452,12 +431,17 @@ async fn commit_emit_with_retry(local: &LocalNode, retryable: RetryableEmit) -> 
 }
 
 /// Encodes a `serverSideEmit` in the format that linked servers use among themselves.
-fn encode_server_side_emit(namespace: &str, args: &[Box<RawValue>]) -> InterServerMessage {
+fn encode_server_side_emit(
+    application: Option<ApplicationName<'_>>,
+    namespace: &str,
+    args: &[Box<RawValue>],
+) -> InterServerMessage {
     /// Message type in Socket.IO's cluster adapter.
     const SERVER_SIDE_EMIT_MESSAGE_TYPE: u8 = 9;
     const SENDER_ID: &str = "redis";
     let message = json!({
         "uid": SENDER_ID, "nsp": namespace, "type": SERVER_SIDE_EMIT_MESSAGE_TYPE, "data": { "packet": args },
+        "application": application.map_or("", ApplicationName::as_str),
     });
     InterServerMessage {
         sender_id: SENDER_ID.to_owned(),

@@ -1,15 +1,48 @@
-//! PURE: parses the Redis commands that emitters use, and replies to those that need no state.
+//! PURE: parses the commands of both Redis ports, and replies to those that need no state.
 
 use bytes::Bytes;
 
 use super::resp::Reply;
-
-/// Explanation appended to errors about unsupported commands.
-const UNSUPPORTED_COMMAND_HINT: &str =
-    "this is Tidings, which accepts only PUBLISH from Socket.IO emitters";
+use crate::app::keys::Scope;
 
 /// Redis version to report. Some clients check it.
 const REDIS_VERSION: &str = "7.2.0";
+
+/// The listener that a connection came to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Port {
+    /// `listen.redis`.
+    Emitters,
+    /// `listen.pubsub`.
+    PubSub,
+}
+
+impl Port {
+    /// Returns the scope that an API key needs.
+    pub(super) fn scope(self) -> Scope {
+        match self {
+            Self::Emitters => Scope::Emit,
+            Self::PubSub => Scope::Backend,
+        }
+    }
+
+    /// Returns the explanation for errors about unsupported commands.
+    fn hint(self) -> &'static str {
+        match self {
+            Self::Emitters => "this is Tidings, which accepts only PUBLISH from Socket.IO emitters",
+            Self::PubSub => {
+                "this is Tidings, which has publish and subscribe, but no keys or streams"
+            }
+        }
+    }
+
+    fn no_auth_error(self, problem: &str) -> Command {
+        let scope = self.scope();
+        Command::ImmediateReply(Reply::Error(format!(
+            "NOAUTH {problem}: the password is an API key with the scope {scope}"
+        )))
+    }
+}
 
 /// A parsed command.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,8 +56,8 @@ pub(super) enum Command {
     },
     /// HELLO without credentials, which asks for server information.
     Hello(RequestedProtocol),
-    /// PUBLISH, which carries an emitter's message.
-    Publish { channel: String, message: Bytes },
+    /// PUBLISH.
+    Publish { channel: Bytes, message: Bytes },
     /// QUIT, which closes the connection.
     Quit,
 }
@@ -35,7 +68,8 @@ pub(super) enum Command {
 pub(super) struct RequestedProtocol(pub(super) Option<bool>);
 
 /// Parses a command. Before authentication, only AUTH, HELLO and QUIT are allowed.
-pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
+pub(super) fn parse(port: Port, args: &[Bytes], is_authenticated: bool) -> Command {
+    let hint = port.hint();
     let text = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg));
     let name = text(0).unwrap_or_default().to_ascii_uppercase();
     let error = |message: String| Command::ImmediateReply(Reply::Error(message));
@@ -49,54 +83,49 @@ pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
             },
             _ => arity(),
         },
-        "HELLO" => parse_hello(args, is_authenticated),
+        "HELLO" => parse_hello(port, args, is_authenticated),
         "QUIT" => Command::Quit,
-        _ if !is_authenticated => {
-            let message =
-                "NOAUTH Authentication required: the password is an API key with the scope emit";
-            error(message.to_owned())
-        }
+        _ if !is_authenticated => port.no_auth_error("Authentication required"),
         "PUBLISH" => match args {
             [_, channel, message] => Command::Publish {
-                channel: String::from_utf8_lossy(channel).into_owned(),
+                channel: channel.clone(),
                 message: message.clone(),
             },
             _ => arity(),
         },
-        "PING" => Command::ImmediateReply(match text(1) {
-            Some(text) => Reply::BulkString(text.into_owned()),
+        "PING" => Command::ImmediateReply(match args.get(1) {
+            Some(text) => Reply::BulkString(text.clone()),
             None => Reply::SimpleString("PONG"),
         }),
         "ECHO" => {
-            Command::ImmediateReply(Reply::BulkString(text(1).unwrap_or_default().into_owned()))
+            Command::ImmediateReply(Reply::BulkString(args.get(1).cloned().unwrap_or_default()))
         }
         "SELECT" | "READONLY" | "READWRITE" => Command::ImmediateReply(Reply::SimpleString("OK")),
         "COMMAND" => Command::ImmediateReply(Reply::Array(Vec::new())),
-        "INFO" => Command::ImmediateReply(Reply::BulkString(format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
+        "INFO" => Command::ImmediateReply(Reply::BulkString(
+            format!(
+                "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
              # Persistence\r\nloading:0\r\n# Replication\r\nrole:master\r\n"
-        ))),
+            )
+            .into(),
+        )),
         "CLIENT" => {
             Command::ImmediateReply(match &*text(1).unwrap_or_default().to_ascii_uppercase() {
                 "SETINFO" | "SETNAME" | "NO-EVICT" | "NO-TOUCH" => Reply::SimpleString("OK"),
                 "ID" => Reply::Integer(1),
-                other => Reply::Error(format!(
-                    "ERR unknown subcommand '{other:.40}': {UNSUPPORTED_COMMAND_HINT}"
-                )),
+                other => Reply::Error(format!("ERR unknown subcommand '{other:.40}': {hint}")),
             })
         }
         "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" => error(format!(
-            "ERR {UNSUPPORTED_COMMAND_HINT}: clients connect to it directly, so no server needs to \
-             subscribe"
+            "ERR {hint}: clients connect to it directly, so no server needs to subscribe. For a \
+             Redis adapter, set listen.pubsub and use that port"
         )),
-        other => error(format!(
-            "ERR unknown command '{other:.40}': {UNSUPPORTED_COMMAND_HINT}"
-        )),
+        other => error(format!("ERR unknown command '{other:.40}': {hint}")),
     }
 }
 
 /// Parses `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
-fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
+fn parse_hello(port: Port, args: &[Bytes], is_authenticated: bool) -> Command {
     let error = |message: &str| Command::ImmediateReply(Reply::Error(message.to_owned()));
     let version = match args.get(1).map(|arg| &arg[..]) {
         None => None,
@@ -122,23 +151,22 @@ fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
             requested_protocol: Some(RequestedProtocol(version)),
         },
         None if is_authenticated => Command::Hello(RequestedProtocol(version)),
-        None => {
-            error("NOAUTH HELLO needs AUTH here: the password is an API key with the scope emit")
-        }
+        None => port.no_auth_error("HELLO needs AUTH here"),
     }
 }
 
 /// Returns the error for an oversized command other than PUBLISH.
 pub(super) fn oversized_command_error(name: &str, arg_count: usize, bytes: usize) -> String {
+    let hint = Port::Emitters.hint();
     format!(
         "ERR unsupported command '{name}' with {arg_count} arguments and {bytes} bytes: \
-         {UNSUPPORTED_COMMAND_HINT}"
+         {hint}"
     )
 }
 
 /// Returns the server information that HELLO replies with.
 pub(super) fn hello_reply(resp3: bool) -> Reply {
-    let text = |text: &str| Reply::BulkString(text.to_owned());
+    let text = |text: &'static str| Reply::BulkString(text.into());
     Reply::Map(vec![
         ("server", text("redis")),
         ("version", text(REDIS_VERSION)),
@@ -156,7 +184,7 @@ mod tests {
 
     fn parse_line(line: &str, is_authenticated: bool) -> Command {
         let args = line.split(' ').map(|arg| Bytes::from(arg.to_owned()));
-        parse(&args.collect::<Vec<_>>(), is_authenticated)
+        parse(Port::Emitters, &args.collect::<Vec<_>>(), is_authenticated)
     }
 
     #[test]
@@ -185,6 +213,7 @@ mod tests {
     fn unsupported_commands_get_explanatory_errors() {
         for (line, part) in [
             ("SUBSCRIBE a", "no server needs to subscribe"),
+            ("PSUBSCRIBE a", "set listen.pubsub"),
             ("GET a", "unknown command 'GET': this is Tidings"),
             ("PUBLISH a", "wrong number of arguments"),
             ("HELLO 4", "NOPROTO"),

@@ -29,6 +29,14 @@ pub(super) enum EmitterAction {
     ServerSideEmit(String, Vec<Box<RawValue>>),
 }
 
+/// Returns the emitter's option `key`, which is `channel` in python-socketio.
+pub(super) fn key_of_channel(channel: &str) -> &str {
+    match channel.split_once('#') {
+        Some((prefix, _)) => prefix.strip_suffix("-request").unwrap_or(prefix),
+        None => channel,
+    }
+}
+
 /// Parses a message published on `channel`.
 pub(super) fn parse_emitter_message(
     channel: &str,

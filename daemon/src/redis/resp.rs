@@ -2,7 +2,7 @@
 
 mod skip;
 
-use std::ops::Range;
+use std::{fmt::Display, io::Write, ops::Range};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tidings_common::memory::{MemoryCharge, MemoryUse};
@@ -253,7 +253,10 @@ pub(super) enum Reply {
     /// An error code followed by a message.
     Error(String),
     Integer(i64),
-    BulkString(String),
+    BulkString(Bytes),
+    Null,
+    /// Out-of-band data, which is an array in RESP2.
+    Push(Vec<Reply>),
     Array(Vec<Reply>),
     Map(Vec<(&'static str, Reply)>),
 }
@@ -261,34 +264,54 @@ pub(super) enum Reply {
 impl Reply {
     /// Appends the encoded reply to `into`. RESP2 has no maps, so they become flat arrays.
     pub(super) fn encode_into(&self, resp3: bool, into: &mut Vec<u8>) {
-        let mut line = |head: char, text: &str| {
-            into.extend(format!("{head}{text}\r\n").bytes());
-        };
         match self {
-            Self::SimpleString(arg) => line('+', arg),
-            Self::Error(message) => line('-', &message.replace(['\r', '\n'], " ")),
-            Self::Integer(number) => line(':', &number.to_string()),
-            Self::BulkString(text) => {
-                line('$', &text.len().to_string());
-                into.extend(text.bytes());
-                into.extend(b"\r\n");
-            }
-            Self::Array(items) => {
-                line('*', &items.len().to_string());
+            Self::SimpleString(arg) => write_line('+', arg, into),
+            Self::Error(message) => write_line('-', message.replace(['\r', '\n'], " "), into),
+            Self::Integer(number) => write_line(':', number, into),
+            Self::BulkString(bytes) => write_bulk_string(bytes, into),
+            Self::Null if resp3 => write_line('_', "", into),
+            Self::Null => write_line('$', -1, into),
+            Self::Array(items) | Self::Push(items) => {
+                let is_push = resp3 && matches!(self, Self::Push(_));
+                write_line(if is_push { '>' } else { '*' }, items.len(), into);
                 items.iter().for_each(|item| item.encode_into(resp3, into));
             }
             Self::Map(pairs) => {
                 match resp3 {
-                    true => line('%', &pairs.len().to_string()),
-                    false => line('*', &(pairs.len() * 2).to_string()),
+                    true => write_line('%', pairs.len(), into),
+                    false => write_line('*', pairs.len() * 2, into),
                 }
                 for (name, value) in pairs {
-                    Self::BulkString((*name).to_owned()).encode_into(resp3, into);
+                    write_bulk_string(name.as_bytes(), into);
                     value.encode_into(resp3, into);
                 }
             }
         }
     }
+}
+
+/// Encodes a push of bulk strings, up to the content of the last one. That and a CRLF must follow.
+pub(super) fn write_push_header(
+    fields: &[&[u8]],
+    last_len: usize,
+    resp3: bool,
+    into: &mut Vec<u8>,
+) {
+    write_line(if resp3 { '>' } else { '*' }, fields.len() + 1, into);
+    fields
+        .iter()
+        .for_each(|field| write_bulk_string(field, into));
+    write_line('$', last_len, into);
+}
+
+fn write_bulk_string(bytes: &[u8], into: &mut Vec<u8>) {
+    write_line('$', bytes.len(), into);
+    into.extend_from_slice(bytes);
+    into.extend(b"\r\n");
+}
+
+fn write_line(kind: char, content: impl Display, into: &mut Vec<u8>) {
+    write!(into, "{kind}{content}\r\n").expect("writing to a Vec cannot fail");
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ export interface Options {
   key?: string;
   /** A PEM file with the authorities that may vouch for a node at `https://`; else those that Node.js trusts may. */
   ca?: string;
+  /** The `application` of the Socket.IO servers whose clients get the events. */
+  application?: string;
   /** Events that may wait for the node: 10,000. */
   queue?: number;
   /** How long each may, in milliseconds: 100,000. The node knows repeats for 120 s. */
@@ -47,7 +49,7 @@ export class Emitter extends Target {
     super((event, fields) => {
       let json: string;
       try {
-        json = JSON.stringify({ ...fields, id: newId() });
+        json = JSON.stringify({ ...fields, application: options.application, id: newId() });
       } catch (error) {
         return this.dropped({ event, reason: `it is no JSON: ${(error as Error).message}` });
       }

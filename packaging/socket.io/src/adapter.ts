@@ -5,6 +5,7 @@ import { type AdapterContext, Broadcaster } from "./broadcaster";
 import { type Cluster, RequestTimeout } from "./cluster";
 import { type Message, MessageType } from "./cluster-messages";
 import { inside } from "./internals";
+import type { Link } from "./link";
 import type { Links } from "./links";
 import { forEachSocket, LocalDelivery } from "./local-delivery";
 import { Memberships } from "./memberships";
@@ -46,26 +47,39 @@ interface SocketDetails {
 export class LinkAdapter extends Adapter {
   readonly memberships: Memberships;
   readonly broadcaster: Broadcaster;
+  readonly subscriptions: Subscriptions;
   /** Callbacks for the acknowledgements of events that go from server to server. */
   readonly ackRequests = new Map<number, (...args: unknown[]) => void>();
   /** Whether a socket that a node serves has a listener for `onAnyOutgoing`. */
   private hasOutgoingListeners = false;
   private readonly context: AdapterContext;
-  private readonly subscriptions: Subscriptions;
   private readonly recovery: Recovery | undefined;
 
   constructor(nsp: Namespace, links: Links, cluster: Cluster) {
     super(nsp);
     const names = new RoomNames(links);
     const codec = new PacketCodec(nsp);
-    this.subscriptions = new Subscriptions(links, nsp.name, () => cluster.trackSubscription());
+    this.subscriptions = new Subscriptions(links, nsp.name);
     const local = new LocalDelivery(nsp, names, codec, this.subscriptions);
     this.context = { nsp, links, cluster, names, codec, local };
     const recovery = nsp.server._opts?.connectionStateRecovery;
     this.recovery = recovery ? new Recovery(nsp.name, cluster, this.subscriptions, codec, recovery.maxDisconnectionDuration) : undefined;
     this.memberships = new Memberships(nsp.name, names, local, this.recovery !== undefined);
     this.broadcaster = new Broadcaster(this.context, this.recovery?.log);
+    if (links.isAdapter || recovery) void this.subscriptions.activate();
+    // An emit elsewhere that follows a connect must reach the socket.
+    nsp.use(({ id }, next) => {
+      const confirmed = this.memberships.deliveryOf(id) === "node" ? undefined : this.subscriptions.activate();
+      if (confirmed) void confirmed.then(() => next());
+      else next();
+    });
     cluster.announce(nsp.name);
+  }
+
+  /** Socket.IO calls this after the namespace's `disconnect` handlers, which may have sent requests. */
+  override async close(): Promise<void> {
+    this.subscriptions.close();
+    await Promise.all([this.context.cluster.finishRequests(), this.context.links.ackRequests.finish()]);
   }
 
   /** The pending requests to other servers. */
@@ -81,6 +95,7 @@ export class LinkAdapter extends Adapter {
   override addAll(id: SocketId, rooms: Set<Room>): void {
     for (const room of rooms) {
       if (this.sids.get(id)?.has(room)) continue;
+      this.broadcaster.onRoomsChanged();
       this.memberships.join(id, [room]);
       void super.addAll(id, new Set([room]));
     }
@@ -139,7 +154,7 @@ export class LinkAdapter extends Adapter {
   override addSockets(options: BroadcastOptions, rooms: Room[]): void {
     const keys = rooms.map((room) => this.context.names.key(room));
     super.addSockets(options, rooms);
-    if (this.changeRemoteSockets(MessageType.SocketsJoin, options, { join: keys }, rooms)) this.broadcaster.trackRemoteJoin(keys);
+    this.changeRemoteSockets(MessageType.SocketsJoin, options, { join: keys }, rooms);
   }
 
   override delSockets(options: BroadcastOptions, rooms: Room[]): void {
@@ -187,15 +202,16 @@ export class LinkAdapter extends Adapter {
 
   override async restoreSession(pid: string, offset: string): Promise<Session> {
     const { links, cluster } = this.context;
+    await this.subscriptions.activate();
     // Older nodes do not send this server the events of other servers.
     const isLogComplete = links.hasSubscriptions || cluster.size === 0;
     return (isLogComplete ? await this.recovery?.restore(pid, offset) : null) as Session;
   }
 
-  /** Subscribes again on a new primary link. Events of other servers may have been missed meanwhile. */
-  onPrimaryChanged(hadOtherServers: boolean): void {
-    if (hadOtherServers) this.recovery?.log.clear();
-    this.subscriptions.resend();
+  /** Handles a gap in the subscription, in which events of other servers may have been missed. */
+  onInterrupted(): void {
+    if (this.context.cluster.size > 0) this.recovery?.log.clear();
+    this.subscriptions.confirm();
   }
 
   /** Prepares for a socket's listeners of `onAnyOutgoing`. */
@@ -205,8 +221,8 @@ export class LinkAdapter extends Adapter {
   }
 
   /** Handles an event that another server or a backend has sent to a subscribed room. */
-  receive(event: RoomEvent): void {
-    this.broadcaster.receive(event);
+  receive(link: Link, event: RoomEvent): void {
+    this.broadcaster.receive(link, event);
     if (!this.hasOutgoingListeners) return;
     const { codec, local } = this.context;
     let packet: DataPacket | undefined;
@@ -217,14 +233,14 @@ export class LinkAdapter extends Adapter {
   }
 
   /** Applies a backend's action to the sockets that this process holds. */
-  applyAction({ q, join, leave, disconnect, ...target }: RoomAction): void {
-    const { links, local, names } = this.context;
+  applyAction(link: Link, { q, join, leave, disconnect, ...target }: RoomAction): void {
+    const { local, names } = this.context;
     const sids = local.forEach(target, (socket) => {
       if (join) void socket.join(names.rooms(join));
       for (const room of names.rooms(leave ?? [])) void socket.leave(room);
       if (disconnect) socket.disconnect(disconnect === "connection");
     });
-    links.sendToPrimary({ recipients: { q, sids } });
+    link.say({ recipients: { q, sids } });
   }
 
   /** Handles a message from another server. */
@@ -294,24 +310,24 @@ export class LinkAdapter extends Adapter {
     super.broadcastWithAck(packet, decodeSelection(opts), (count) => respond({ count }), onAck);
   }
 
-  /**
-   * Changes the selected sockets of other servers, and returns whether there may be any. Nodes change those that they
-   * serve before this server's next broadcast.
-   */
-  private changeRemoteSockets(type: MessageType, options: BroadcastOptions, change: SocketChange, rooms: Room[]): boolean {
+  /** Changes the selected sockets of other servers. Nodes change those that they serve before this server's next broadcast. */
+  private changeRemoteSockets(type: MessageType, options: BroadcastOptions, change: SocketChange, rooms: Room[]): void {
     const { cluster, links, names, nsp } = this.context;
-    if (options.flags?.local || (cluster.isAlone && change.join)) return false;
-    const isAppliedByNodes = links.hasSubscriptions && rooms.every((room) => names.isReversible(room));
-    if (isAppliedByNodes) {
+    if (options.flags?.local || (links.isClosed && cluster.isAlone)) return;
+    if (!links.isQueueing && !links.hasLegacyNode && !cluster.servers.isComplete) {
+      links.reportLoss("the nodes have not all met yet, so a change of sockets may miss other servers");
+    }
+    const isAppliedByNodes = (links.hasSubscriptions || !links.primary) && rooms.every((room) => names.isReversible(room));
+    if (isAppliedByNodes && !(cluster.isAlone && change.join)) {
       const { rooms: selected, except } = names.target(options);
       // A single server has changed all connected sockets, but a removal must also reach the clients that are offline.
       const done = cluster.isAlone ? ALL_CONNECTED : SERVER_DELIVERY;
-      links.sendToPrimary({ action: { nsp: nsp.name, rooms: selected, except: [...except, done], ...change } });
+      links.send({ action: { nsp: nsp.name, rooms: selected, except: [...except, done], ...change } });
     }
-    if (cluster.isAlone) return false;
     const close = change.disconnect === "connection";
-    this.send(type, { opts: encodeSelection(options), rooms: rooms.map(encodeRoom), close, isAppliedByNodes });
-    return true;
+    // Sent even without other servers: the news of one may be waiting to be read.
+    const data = { opts: encodeSelection(options), rooms: rooms.map(encodeRoom), close };
+    this.send(type, { ...data, isAppliedByNodes: isAppliedByNodes && !cluster.isAlone });
   }
 
   private forEachSelected({ opts, isAppliedByNodes }: MessageData, action: (socket: Socket) => void): void {

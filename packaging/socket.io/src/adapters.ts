@@ -14,16 +14,20 @@ export class Adapters {
     requestTimeout?: number,
   ) {
     const namespaces = (): Iterable<string> => inside(server)._nsps.keys();
-    // Before the cluster's own listener, which forgets the other servers.
-    links.on("primary", () => {
-      for (const nsp of namespaces()) this.find(nsp)?.onPrimaryChanged(this.cluster.size > 0);
-    });
+    const forEach = (action: (adapter: LinkAdapter) => void): void => {
+      for (const { adapter } of inside(server)._nsps.values()) if (adapter instanceof LinkAdapter) action(adapter);
+    };
+    // Before the cluster's own listeners, which announce this server and forget the others.
+    links.on("subscribe", (link) => forEach(({ subscriptions }) => subscriptions.resend(link)));
+    links.on("primary", () => forEach((adapter) => adapter.onInterrupted()));
+    links.on("roster", () => forEach((adapter) => adapter.subscriptions.adaptToNodes() && adapter.onInterrupted()));
+    links.on("failed", () => links.primary ?? forEach(({ subscriptions }) => subscriptions.confirm()));
     links.on("word", (link, { event, action }) => {
       const message = event ?? action;
-      if (!message || (event && this.cluster.answerRollCall(event))) return;
+      if (!message || (event && this.cluster.servers.rollCall.respond(link, event))) return;
       const adapter = this.find(message.nsp);
-      if (adapter && event) adapter.receive(event);
-      else if (adapter && action) adapter.applyAction(action);
+      if (adapter && event) adapter.receive(link, event);
+      else if (adapter && action) adapter.applyAction(link, action);
       else if (typeof message.q === "number") link.say({ recipients: { q: message.q, sids: [] } });
     });
     const handle: ConstructorParameters<typeof Cluster>[2] = (message, respond) => {

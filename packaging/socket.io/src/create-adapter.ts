@@ -1,8 +1,11 @@
+import { setImmediate } from "node:timers/promises";
 import type { Adapter } from "socket.io-adapter";
 import type { Namespace, Server } from "socket.io-stock";
 import { Adapters } from "./adapters";
+import { addExitHook, removeExitHook } from "./drain";
 import { Links } from "./links";
 import { busyTimeout, key, nodes, type TidingsOptions } from "./options";
+import { ADAPTER_PATH } from "./words";
 
 /** Options of `createAdapter`. */
 export interface AdapterOptions extends Pick<TidingsOptions, "tidings" | "key" | "ca"> {
@@ -48,17 +51,16 @@ export function isTidingsAdapter(value: unknown): boolean {
 function linkServer(server: Server, urls: string[], options: AdapterOptions): (nsp: Namespace) => Adapter {
   // The method came with 4.4. Version 4.0 fails at the first broadcast, and 4.1 loses binary events.
   if (!Reflect.has(server, "attachApp")) throw new Error("createAdapter needs Socket.IO 4.4 or later; upgrade socket.io");
-  // No client can request this path.
-  const role = { path: "adapter", survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
+  const role = { path: ADAPTER_PATH, survive: false, delivers: false, timeout: busyTimeout(server._opts ?? {}) };
   const links = new Links(urls, key(options), role, options.application ?? "", options.ca);
   const adapters = new Adapters(server, links, options.requestsTimeout);
   const reported = new Set<string>();
-  const report = (error: Error): void => {
+  const report = (error: Error, subject = "not linked to Tidings"): void => {
     if (reported.has(error.message)) return;
     reported.add(error.message);
     const adapter = adapters.find("/");
     if (adapter && adapter.listenerCount("error") > 0) adapter.emit("error", error);
-    else process.emitWarning(`not linked to Tidings: ${error.message}`, { code: "TIDINGS_LINK" });
+    else process.emitWarning(`${subject}: ${error.message}`, { code: "TIDINGS_LINK" });
   };
   // The application has no client that it could close, so the link must not outlive the HTTP server. The first
   // attempt keeps the process alive, which may wait for it before it listens.
@@ -67,17 +69,29 @@ function linkServer(server: Server, urls: string[], options: AdapterOptions): (n
     releaseIfAttached();
     report(error);
   });
-  links.on("up", (link) => {
-    releaseIfAttached();
+  links.on("dropped", (error) => report(error, "Tidings"));
+  links.on("up", async (link) => {
     reported.clear();
+    await link.barrier();
+    releaseIfAttached();
     if (link.hasSubscriptions) adapters.find("/")?.emit("linked", link.url);
-    else report(new Error(`the node at ${new URL(link.url).origin} is too old for the adapter; upgrade it`));
+    else if (link.node) report(new Error(`the node at ${new URL(link.url).origin} is too old for the adapter; upgrade it`));
   });
+  const flush = (): void => links.flushBeforeExit();
+  addExitHook(flush);
   links.open();
   return (nsp) => {
     const adapter = adapters.create(nsp);
-    // `io.close()` closes every adapter. Other namespaces can also be closed one by one.
-    if (nsp.name === "/") adapter.close = () => links.close();
+    // `io.close()` closes every adapter, and this one first. Other namespaces can also be closed one by one.
+    if (nsp.name !== "/") return adapter;
+    const closeNamespace = adapter.close.bind(adapter);
+    adapter.close = async () => {
+      // The `disconnect` handlers of the other namespaces run meanwhile.
+      await setImmediate();
+      await closeNamespace();
+      removeExitHook(flush);
+      await links.close();
+    };
     return adapter;
   };
 }

@@ -77,6 +77,7 @@ export class Engine extends EventEmitter {
     });
     links.on("down", (link) => this.down(link));
     links.on("failed", (error) => this.failed(error, "not linked to Tidings"));
+    links.on("dropped", (error) => this.failed(error, "Tidings"));
   }
 
   /** Returns the id of a new client. Applications may replace it. */
@@ -217,7 +218,7 @@ export class Engine extends EventEmitter {
   private readonly flushBeforeExit = (): void => {
     for (const link of this.links.linked) link.revise(withoutLateDisconnects);
     this.closeProxiedClients();
-    this.links.flush();
+    this.links.flushBeforeExit();
     this.proxy.drainBeforeExit();
   };
 

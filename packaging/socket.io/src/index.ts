@@ -9,8 +9,9 @@
  * | `broadcaster` | broadcasts to and from the nodes |
  * | `memberships` | mirrors a socket's rooms to its node or to `local-delivery` |
  * | `local-delivery` | the sockets to which this process writes broadcasts |
- * | `subscriptions` | the rooms whose events this process needs |
- * | `cluster`, `cluster-messages` | the application's other servers, and requests to them |
+ * | `subscriptions` | the subscription to a namespace's events |
+ * | `cluster`, `cluster-messages` | requests to the application's other servers |
+ * | `server-set`, `rejoin`, `roll-call` | which servers there are; after an outage; with older nodes |
  * | `room-names`, `packet-codec` | rooms and packets as nodes need them |
  * | `sockets` | a client that comes, or that another server had |
  * | `engine` | what Socket.IO takes for Engine.IO: clients come from the links |
@@ -28,6 +29,8 @@
  * | `forwarding` | what a node is told of who they are |
  * | `applications` | what keeps several servers of one process apart |
  * | `links` | all nodes: whom an emit reaches by which |
+ * | `primary-link` | the link for messages between servers, and the move to another |
+ * | `offline-queue`, `ack-requests` | messages that wait for a link; broadcasts that wait for acknowledgements |
  * | `link` | the way to one node |
  * | `machine` | the key of a node on this machine |
  * | `words` | what is said on it |

@@ -7,10 +7,13 @@ import type { NodeOptions } from "./node-options";
 import type { TidingsOptions } from "./options";
 import { BROKEN, type Listener, WebSocket } from "./websocket";
 import { read, write } from "./wire";
-import { type FromNode, type Hello, type Part, PROTOCOL, type ToNode } from "./words";
+import { type FromNode, type Hello, type Part, PROTOCOL, type Roster, type ToNode } from "./words";
 
 /** How long to wait before the first and the latest try to be linked again, in milliseconds. */
-const AGAIN = { first: 50, latest: 2000 };
+const AGAIN = { first: 50, latest: 500 };
+
+/** Delay after a node has rejected the key, in milliseconds. */
+const REJECTED_RETRY_DELAY_MS = 2000;
 
 /** How long a node may be silent, which says something every 2.5 s. */
 const SILENCE = 12_000;
@@ -41,6 +44,8 @@ export interface Identity extends Part, Seat {
 }
 
 interface Events {
+  /** Messages that are sent now take effect together with `ready`. */
+  opening: [];
   /** The node takes part from here on. */
   up: [Hello];
   word: [FromNode];
@@ -54,6 +59,14 @@ interface Events {
 export class Link extends EventEmitter<Events> {
   /** What the node said of itself, while it is there. */
   node: Hello | undefined;
+  /** The latest `servers` of this connection. */
+  roster: Roster | undefined;
+  /** Whether the node has sent `drain` on this connection. */
+  isDraining = false;
+  /** Whether another link to the same address has replaced this one, which therefore does not reconnect. */
+  isReplaced = false;
+  private isPaused = false;
+  private isFlushQueued = false;
   private socket: WebSocket | undefined;
   private out: ToNode[] = [];
   /** Characters and bytes of the packets in `out`. */
@@ -138,6 +151,8 @@ export class Link extends EventEmitter<Events> {
 
   /** Says something, together with all else of this turn. */
   say(word: ToNode): void {
+    // It was queued before the node was known. Servers then apply the change themselves.
+    if (!this.hasSubscriptions && "action" in word) return;
     this.out.push(word);
     this.outLength += packetLength(word);
     if (this.out.length >= MANY || this.outLength >= MAX_BATCH_LENGTH) {
@@ -154,9 +169,35 @@ export class Link extends EventEmitter<Events> {
   /** Resolves once the node has applied everything that was sent before, or the link is lost. */
   sync(): Promise<void> {
     if (!this.hasSubscriptions) return Promise.resolve(this.flush());
+    return this.requestSynced((q) => ({ sync: { q } }));
+  }
+
+  /** Like `sync`, but for all nodes. What they had sent for this link by then has also arrived. */
+  barrier(): Promise<void> {
+    return this.protocol < 4 ? this.sync() : this.requestSynced((q) => ({ barrier: { q } }));
+  }
+
+  private requestSynced(request: (q: number) => ToNode): Promise<void> {
     const q = (this.lastSyncId += 1);
-    this.say({ sync: { q } });
+    this.say(request(q));
     return new Promise((resolve) => this.pendingSyncs.set(q, resolve));
+  }
+
+  /** Holds back all messages, or sends those that were held back. */
+  setPaused(isPaused: boolean): void {
+    this.isPaused = isPaused;
+    this.flush();
+  }
+
+  /** Flushes after the running callback and its promises, ahead of the other callbacks of this turn. */
+  flushSoon(): void {
+    if (this.isFlushQueued) return;
+    this.isFlushQueued = true;
+    const flush = (): void => {
+      this.isFlushQueued = false;
+      this.flush();
+    };
+    queueMicrotask(() => process.nextTick(flush));
   }
 
   /** From here on the process may end though there is this link. */
@@ -186,7 +227,7 @@ export class Link extends EventEmitter<Events> {
     if (this.node) {
       this.settle();
       this.say({ bye: {} });
-      this.flush();
+      this.setPaused(false);
     }
     this.node = undefined;
     this.identity.linked.delete(this.url);
@@ -207,6 +248,7 @@ export class Link extends EventEmitter<Events> {
 
   /** Writes what is waiting for the end of this turn. */
   flush(): void {
+    if (this.isPaused) return;
     const words = this.out;
     this.out = [];
     this.outLength = 0;
@@ -228,6 +270,8 @@ export class Link extends EventEmitter<Events> {
         this.pendingSyncs.get(word.synced.q)?.();
         this.pendingSyncs.delete(word.synced.q);
       } else {
+        if (word.servers) this.roster = word.servers;
+        if (word.drain) this.isDraining = true;
         this.emit("word", word);
       }
     }
@@ -258,10 +302,14 @@ export class Link extends EventEmitter<Events> {
     this.outLength = 0;
     this.dealt = 0;
     this.node = node;
+    this.roster = undefined;
+    this.isDraining = this.isPaused = false;
     const part: Partial<Part> = this.protocol < 2 ? {} : { application, path, survive, takes };
     if (this.protocol >= 3) Object.assign(part, { delivers, timeout, options });
+    if (this.protocol >= 4) part.roster = this.identity.roster;
     this.say({ ready: { protocol: this.protocol, id, name, ...part } });
     if (judges && this.protocol >= 2) this.say({ judge: {} });
+    this.emit("opening");
     // Requests that waited for the link are forwarded in this turn, and must not overtake the options.
     this.flush();
     if (waits && this.protocol >= 2) this.takeLater(node);
@@ -298,15 +346,16 @@ export class Link extends EventEmitter<Events> {
   private lost(socket: WebSocket, code: number, reason: string): void {
     if (socket !== this.socket) return;
     clearTimeout(this.silence);
-    if (this.node) {
-      this.node = undefined;
-      this.identity.linked.delete(this.url);
+    const wasLinked = this.node !== undefined;
+    this.node = undefined;
+    if (reason) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
+    if (wasLinked) {
+      if (!this.isReplaced) this.identity.linked.delete(this.url);
       this.resolveSyncs();
-      if (reason && !this.closed) this.fail(socket, new Error(`${this.place}: ${reason} (${code})`));
       this.emit("down");
     }
     this.socket = undefined;
-    if (this.closed) return;
+    if (this.closed || this.isReplaced) return;
     // Not all at once when a node comes back.
     this.timer = setTimeout(() => this.open(), this.pause * (0.5 + Math.random() / 2));
     if (!this.keeps) this.timer.unref();
@@ -323,13 +372,14 @@ export class Link extends EventEmitter<Events> {
       why += `; or ${(error as Error).message}`;
     }
     this.fail(socket, new Error(why));
+    if (statusCode < 500) this.pause = REJECTED_RETRY_DELAY_MS;
     this.lost(socket, BROKEN, "");
   }
 
   /** What to write where a node, or something else, answers so. */
   private advice(status: number): string {
     if (status === 401 || status === 403) {
-      const what = this.identity.key ? "this key does not have the scope `backend`" : "there is no key";
+      const what = this.identity.key ? "this key is unknown, or does not have the scope `backend`" : "there is no key";
       return `: ${what}. Write TIDINGS_API_KEY=… with what \`tidings key create app --scope backend\` says`;
     }
     if (status < 400 || status >= 500) return "";
@@ -339,18 +389,19 @@ export class Link extends EventEmitter<Events> {
   }
 
   private unreached(error: NodeJS.ErrnoException): Error {
+    if (error.code?.startsWith("HPE_")) return new Error(`${this.place} does not speak HTTP${this.advice(400)}`);
     if (error.code !== "ECONNREFUSED") return error;
     return new Error(`nothing listens at ${this.place}. Start the node, or write TIDINGS_URL=… with its private address`);
   }
 }
 
-/** Returns the characters and bytes of the packet in a message, or 0 if it has none. */
-function packetLength(message: ToNode): number {
+/** Returns the characters and bytes of the packet or body in a message, or 0 if it has none. */
+export function packetLength(message: ToNode): number {
   let holder;
   if ("packet" in message) holder = message.packet;
   else if ("emit" in message) holder = message.emit;
   else if ("ask" in message) holder = message.ask.emit;
-  else return 0;
+  else return "relay" in message ? message.relay.body.length : 0;
   let length = 0;
   for (const part of holder.p) length += part.length;
   return length;

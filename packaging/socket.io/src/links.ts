@@ -1,33 +1,31 @@
 import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
+import { type AckListener, AckRequests } from "./ack-requests";
 import { claim, give, rise, sit } from "./applications";
 import { type Identity, Link } from "./link";
 import type { NodeOptions } from "./node-options";
+import { OfflineQueue } from "./offline-queue";
 import type { TidingsOptions } from "./options";
-import type { Emit, FromNode, Packet, Part, Reach, ToNode } from "./words";
+import { PrimaryLink } from "./primary-link";
+import { Rejoin } from "./rejoin";
+import { ADAPTER_PATH, type ClusterMessage, type Emit, type FromNode, type Part, type Reach, type Roster, type ToNode } from "./words";
 
-/** Words for all that are said before a node is there. */
-const EARLY = 1000;
-
-/** How long acknowledgements are waited for if nobody says, in milliseconds. */
-const ANSWERS = 60_000;
-
-interface Question {
-  counts: number;
-  clients: number;
-  counted(clients: number): void;
-  answered(packet: Packet): void;
-  timer: NodeJS.Timeout;
-}
+/** Time after a node's graceful stop in which its absence is no error, as long as there is another link. */
+const RESTART_GRACE_MS = 60_000;
 
 interface Events {
   up: [Link];
   down: [Link];
   word: [Link, FromNode];
   failed: [Error];
-  /** The primary link has changed, or the last link is gone. */
+  /** Messages have been dropped, or may have been. */
+  dropped: [Error];
+  /** A link needs all subscriptions. */
+  subscribe: [Link];
+  /** The primary link has changed or the last link is gone, and messages may have been missed. */
   primary: [Link | undefined];
+  roster: [Roster];
 }
 
 /**
@@ -37,40 +35,52 @@ interface Events {
 export class Links extends EventEmitter<Events> {
   /** Tells this server from all others. */
   readonly id = randomBytes(9).toString("base64url");
-  /** The link for subscriptions and for messages between servers. It changes only when it is lost. */
-  primary: Link | undefined;
-  private readonly all: Link[];
-  private readonly questions = new Map<number, Question>();
-  private question = 0;
-  private early: ToNode[] = [];
+  isClosed = false;
+  /** Whether there has been no link yet, and some first attempt is still running. */
+  isStarting = true;
+  private all: Link[];
+  private readonly failedAtStart = new Set<Link>();
+  /** When the node at each URL last announced a graceful stop. */
+  private readonly drainTimes = new Map<string, number>();
+  readonly ackRequests = new AckRequests();
+  private readonly queue = new OfflineQueue((problem) => this.reportLoss(problem));
+  private readonly rejoin = new Rejoin(() => this.applyRoster());
+  private readonly primaryLink = new PrimaryLink({
+    findUsable: () => this.linked.find((link) => !link.isDraining),
+    replace: (link) => this.replace(link),
+    subscribe: (link) => this.emit("subscribe", link),
+    onChanged: (isSeamless) => this.onPrimaryChanged(isSeamless),
+    onInterrupted: ({ url }) => this.reportLoss(`the link to ${new URL(url).origin} has failed or ended; messages between servers may be lost`),
+    onMessage: (link, message) => this.emit("word", link, message),
+  });
+  /** Resolves when the messages of a closed server have been sent. */
+  private closing: Promise<unknown> = Promise.resolve();
+  /** Whether queued messages have been sent since the last roster. */
+  private hasSentQueue = false;
+  private isReleased = false;
   private readonly identity: Identity;
   private isNamed = false;
   private isWithheld = false;
 
   /** `given` names the application, if somebody has. */
   constructor(
-    urls: string[],
+    private readonly urls: string[],
     key: string,
-    role: Omit<Part, "application" | "takes">,
+    role: Omit<Part, "application" | "takes" | "roster">,
     private readonly given?: string,
-    ca?: TidingsOptions["ca"],
+    private readonly ca?: TidingsOptions["ca"],
   ) {
     super();
     const name = `${process.title} on ${hostname()}, process ${process.pid}`;
-    const part = { application: "", takes: false, ...role };
+    const part = { application: "", takes: false, roster: true, ...role };
     const seat = { nodes: urls.join(" "), isApart: false, linked: new Set<string>() };
     this.identity = { id: this.id, name, key, ...part, ...seat, judges: false, options: {} };
     this.claim();
-    this.all = urls.map((url) => new Link(url, this.identity, ca));
-    for (const link of this.all) {
-      link.on("up", () => this.up(link));
-      link.on("down", () => this.down(link));
-      link.on("failed", (error) => this.emit("failed", error));
-      link.on("word", (word) => this.heard(link, word));
-    }
+    this.all = urls.map((url) => this.createLink(url));
   }
 
   open(): void {
+    this.isClosed = false;
     this.claim();
     for (const link of this.all) link.open();
   }
@@ -81,12 +91,14 @@ export class Links extends EventEmitter<Events> {
     if (this.isNamed && this.given === undefined) give(nodes, application);
     rise(nodes, this.identity);
     this.isNamed = false;
-    const closed = this.all.map((link) => link.close());
-    for (const question of this.questions.values()) clearTimeout(question.timer);
-    this.questions.clear();
-    this.early = [];
-    this.setPrimary(undefined);
-    await Promise.all(closed);
+    this.rejoin.cancel();
+    this.sendQueued();
+    this.isClosed = true;
+    this.closing = Promise.all([this.closing, ...this.all.map((link) => link.close())]);
+    this.all = this.all.filter((link) => !link.isReplaced);
+    this.ackRequests.clear();
+    this.primaryLink.close();
+    await this.sendAfterClose();
   }
 
   /** Has nodes that are linked from here on answer at this path, where clients of the application's port go. */
@@ -148,14 +160,43 @@ export class Links extends EventEmitter<Events> {
     return this.identity.timeout;
   }
 
+  get isAdapter(): boolean {
+    return this.identity.path === ADAPTER_PATH;
+  }
+
+  /** The link for subscriptions and for messages between servers. */
+  get primary(): Link | undefined {
+    return this.primaryLink.receiver;
+  }
+
+  /** Whether a node older than protocol 4 takes part. Servers then subscribe to single rooms, and find each other. */
+  get hasLegacyNode(): boolean {
+    const { primary } = this;
+    return primary !== undefined && (primary.protocol < 4 || primary.roster?.legacy === true);
+  }
+
+  /** Whether a message to other servers would be queued. */
+  get isQueueing(): boolean {
+    return !this.primaryLink.sender || this.rejoin.isHolding;
+  }
+
   /** Whether the primary link's node supports subscriptions to rooms. */
   get hasSubscriptions(): boolean {
     return this.primary?.hasSubscriptions ?? false;
   }
 
-  /** Sends a message of protocol 3 on the primary link, or drops it if there is none that supports it. */
-  sendToPrimary(message: ToNode): void {
-    if (this.hasSubscriptions) this.primary?.say(message);
+  /** Sends `subscribe` or `unsubscribe`. Without a link, the event `subscribe` makes up for it later. */
+  updateSubscription(message: ToNode): void {
+    for (const link of this.primaryLink.subscribedLinks) if (link.hasSubscriptions) link.say(message);
+  }
+
+  reportLoss(problem: string): void {
+    this.emit("dropped", new Error(problem));
+  }
+
+  /** Like `flush`, but also writes what a move to another link holds back. */
+  flushBeforeExit(): void {
+    for (const link of this.all) link.setPaused(false);
   }
 
   /** Writes what is waiting for the end of this turn. */
@@ -170,6 +211,7 @@ export class Links extends EventEmitter<Events> {
 
   /** From here on the process may end though there are links. */
   release(): void {
+    this.isReleased = true;
     for (const link of this.all) link.release();
   }
 
@@ -183,37 +225,29 @@ export class Links extends EventEmitter<Events> {
     return this.linked[0]?.protocol ?? 0;
   }
 
-  /** Sends an event to rooms, on all nodes. */
-  broadcast(emit: Emit): void {
-    const linked = this.linked;
-    if (linked.length === 0) return this.later({ emit: { ...emit, near: false, skip: [] } });
-    this.reach(linked, (link, reach) => link.say({ emit: { ...emit, ...reach } }));
+  /** Sends a message to all nodes, or queues it until there is a link. */
+  send(message: ClusterMessage): void {
+    const { sender } = this.primaryLink;
+    // The clients that nodes hold wait for other servers only to keep the order.
+    if (!sender || (this.rejoin.isHolding && (this.isAdapter || "relay" in message || !this.queue.isEmpty))) {
+      if (this.isClosed && this.queue.isEmpty) void this.sendAfterClose();
+      return this.queue.push(message);
+    }
+    const others = this.all.length > 1 ? this.linksForCopies(sender, message) : [];
+    if (others.length === 0) return sender.say(message);
+    sender.say(withReach(message, { near: false, skip: others.map((link) => link.node?.node ?? "") }));
+    for (const link of others) {
+      if ("ask" in message) this.ackRequests.addCopy(message.ask.q);
+      link.say(withReach(message, { near: true, skip: [] }));
+    }
   }
 
-  /** The same, and collects the acknowledgements. */
-  ask(
-    emit: Emit,
-    timeout: number | undefined,
-    counted: (clients: number) => void,
-    answered: (packet: Packet) => void,
-  ): void {
-    const linked = this.linked;
-    if (linked.length === 0) return counted(0);
-    const q = (this.question += 1);
-    const end = (): boolean => this.questions.delete(q);
-    const timer = setTimeout(end, timeout ?? ANSWERS);
+  /** Sends an event to rooms, and collects the acknowledgements. */
+  ask(emit: Emit, timeout: number | undefined, listener: AckListener): void {
+    const q = this.ackRequests.add(listener, timeout);
     // The node reads only whole, non-negative numbers.
     timeout = timeout === undefined ? undefined : Math.min(Math.max(Math.ceil(timeout) || 0, 0), 2 ** 31 - 1);
-    timer.unref();
-    this.questions.set(q, { counts: linked.length, clients: 0, counted, answered, timer });
-    this.reach(linked, (link, reach) => link.say({ ask: { q, timeout, emit: { ...emit, ...reach } } }));
-  }
-
-  /** Says something to another server, or to all others. */
-  relay(to: string | null, body: Uint8Array): void {
-    const word: ToNode = { relay: { to, body } };
-    if (this.primary) this.primary.say(word);
-    else this.later(word);
+    this.send({ ask: { q, timeout, emit } });
   }
 
   private claim(): void {
@@ -224,50 +258,88 @@ export class Links extends EventEmitter<Events> {
     sit(nodes, this.identity);
   }
 
-  private reach(linked: Link[], say: (link: Link, reach: Reach) => void): void {
-    for (const link of linked) {
-      const near = link !== this.primary;
-      const others = near ? [] : linked.filter((other) => other !== link);
-      say(link, { near, skip: others.map((other) => other.node?.node ?? "") });
-    }
+  private linksForCopies(sender: Link, message: ClusterMessage): Link[] {
+    if ("relay" in message || this.isAdapter || ("action" in message && this.hasLegacyNode)) return [];
+    return this.linked.filter((link) => link !== sender && !link.isDraining);
   }
 
-  private later(word: ToNode): void {
-    if (this.early.length < EARLY) this.early.push(word);
+  private createLink(url: string): Link {
+    const link = new Link(url, this.identity, this.ca);
+    if (this.isReleased) link.release();
+    link.on("opening", () => this.primaryLink.onOpening(link));
+    link.on("up", () => this.emit("up", link));
+    link.on("down", () => this.down(link));
+    link.on("failed", (error) => {
+      if (this.isStarting && this.failedAtStart.add(link).size === this.all.length) {
+        this.isStarting = false;
+        this.rejoin.onOutage();
+      }
+      const isRestarting = performance.now() - (this.drainTimes.get(url) ?? -Infinity) < RESTART_GRACE_MS;
+      if (!isRestarting || !this.primary) this.emit("failed", error);
+    });
+    return link.on("word", (word) => this.heard(link, word));
   }
 
-  private up(link: Link): void {
-    if (!this.primary) this.setPrimary(link);
-    for (const word of this.early.splice(0)) link.say(word);
-    this.emit("up", link);
+  private replace(old: Link): void {
+    const link = this.createLink(old.url);
+    old.isReplaced = true;
+    this.all.unshift(link);
+    link.open();
   }
 
   private down(link: Link): void {
-    if (link === this.primary) this.setPrimary(this.linked[0]);
+    if (link.isReplaced) this.all = this.all.filter((other) => other !== link);
+    this.primaryLink.onDown(link);
     this.emit("down", link);
   }
 
-  private setPrimary(link: Link | undefined): void {
-    this.primary = link;
-    this.emit("primary", link);
+  private onPrimaryChanged(isSeamless: boolean): void {
+    this.isStarting = false;
+    if (this.isClosed || this.hasLegacyNode) this.rejoin.cancel();
+    else if (this.primary) this.rejoin.onLinked();
+    else this.rejoin.onOutage();
+    if (!isSeamless || this.hasLegacyNode) this.emit("primary", this.primary);
+    this.applyRoster();
+  }
+
+  private applyRoster(): void {
+    const roster = this.primary?.roster;
+    const others = (ids: string[]): string[] => ids.filter((id) => id !== this.id);
+    const result = roster && this.rejoin.apply({ ...roster, linked: others(roster.linked), missing: others(roster.missing) });
+    this.sendQueued();
+    if (!result) return;
+    if (this.hasSentQueue && !result.complete) this.reportLoss("the nodes have not all met yet, so queued messages may miss other servers");
+    this.hasSentQueue = false;
+    this.emit("roster", result);
+  }
+
+  private sendQueued(): void {
+    if (this.isQueueing || this.queue.isEmpty) return;
+    this.hasSentQueue = true;
+    for (const message of this.queue.take()) this.send(message);
+  }
+
+  /** Sends on a link of its own what a short job or a late `disconnect` handler has emitted. */
+  private sendAfterClose(): Promise<unknown> {
+    const identity = { ...this.identity, takes: false, judges: false, roster: false, linked: new Set<string>() };
+    return (this.closing = this.closing.then(async () => {
+      if (this.isClosed && !this.queue.isEmpty) await this.queue.sendOnce(this.urls.map((url) => new Link(url, identity, this.ca)));
+    }));
   }
 
   private heard(link: Link, word: FromNode): void {
-    if (word.count) {
-      this.counted(word.count.q, word.count.n);
-    } else if (word.ack) {
-      this.questions.get(word.ack.q)?.answered(word.ack.p);
-    } else if (!(word.relay ?? word.lost) || link === this.primary) {
-      // What servers say to one another comes by each link.
-      this.emit("word", link, word);
-    }
+    if (word.drain) this.drainTimes.set(link.url, performance.now());
+    if (word.event ?? word.relay ?? word.action ?? word.lost) this.primaryLink.receive(link, word);
+    else if (word.count ?? word.ack) this.ackRequests.receive(word);
+    else if (word.drain) this.primaryLink.onDrain(link, word.drain.peers);
+    else if (!word.servers) this.emit("word", link, word);
+    else if (link === this.primary) this.applyRoster();
+    else if (word.servers.missing.includes(this.id)) void this.primaryLink.failOverIfHung(link);
   }
+}
 
-  private counted(q: number, clients: number): void {
-    const question = this.questions.get(q);
-    if (!question) return;
-    question.clients += clients;
-    question.counts -= 1;
-    if (question.counts === 0) question.counted(question.clients);
-  }
+function withReach(message: ClusterMessage, reach: Reach): ClusterMessage {
+  if ("emit" in message) return { emit: { ...message.emit, ...reach } };
+  if ("ask" in message) return { ask: { ...message.ask, emit: { ...message.ask.emit, ...reach } } };
+  return "action" in message ? { action: { ...message.action, ...reach } } : message;
 }

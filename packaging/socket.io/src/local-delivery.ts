@@ -26,8 +26,7 @@ interface SocketInternals {
 type PreparedPacket = DataPacket & { encoded?: EncodedPacket };
 
 /**
- * The sockets of one namespace whose broadcasts pass through this process, indexed by room key. Each room with members
- * is subscribed to.
+ * The sockets of one namespace whose broadcasts pass through this process, indexed by room key.
  */
 export class LocalDelivery {
   /** Socket.IO's in-memory adapter, which selects recipients and shares one WebSocket frame among them. */

@@ -50,7 +50,11 @@ export class Memberships {
     const joined = keys.filter((key) => key !== id || !socket.hasNodeId);
     if (!socket.hasJoined) joined.push(...this.names.implicitKeys, ...(socket.delivery === "link" ? [SERVER_DELIVERY] : []));
     socket.hasJoined = true;
-    if (joined.length > 0) socket.connection.link.say({ join: { c: socket.connection.opened.c, nsp: this.nsp, rooms: joined } });
+    if (joined.length === 0) return;
+    const { link, opened } = socket.connection;
+    link.say({ join: { c: opened.c, nsp: this.nsp, rooms: joined } });
+    // The application may tell another process of the join by other means than this link.
+    link.flushSoon();
   }
 
   leave(id: SocketId, room: Room): void {

@@ -163,7 +163,7 @@ export class Proxy {
     const { inProcess, links } = this.engine;
     const feature = inProcess.featureFor(request);
     if (inProcess.owns(request) || (feature && inProcess.permits(feature))) return to.serveInProcess();
-    const [link] = links.linked;
+    const link = links.linked.find(({ isDraining }) => !isDraining);
     if (!link && mayWait) return this.engine.whenLinked(() => this.dispatch(request, rules, to, isAbandoned, false));
     const route = link && this.carrier.route(request, link, rules.trusts);
     if (!route) return to.unavailable();

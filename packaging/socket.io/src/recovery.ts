@@ -59,7 +59,7 @@ export class Recovery {
 
   async restore(pid: string, offset: string): Promise<Session | null> {
     // A server that does not respond leaves the client unrecovered, which it must be able to handle.
-    if (!this.sessions.has(pid) && !this.cluster.isAlone) await this.claim(pid, offset).catch(() => undefined);
+    if (!this.sessions.has(pid) && this.cluster.canReachOthers) await this.claim(pid, offset).catch(() => undefined);
     return this.restoreLocally(pid, offset);
   }
 

@@ -22,6 +22,9 @@ export const ALL_CONNECTED = "";
 /** The node's room of the sockets to which their server forwards live events itself. */
 export const SERVER_DELIVERY = `${RESERVED}server-delivery`;
 
+/** A subscription to this key covers all of the application's events in a namespace. */
+export const ALL_EVENTS = `${RESERVED}all`;
+
 /** An exclusion that names no sockets, but asks not to compress the event. */
 export const UNCOMPRESSED = `${RESERVED}emit:uncompressed`;
 

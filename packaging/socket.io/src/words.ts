@@ -72,6 +72,21 @@ export interface RoomEvent extends Emit {
   q: number | null;
   /** The emit's id, which is the same on every node. */
   id: string;
+  seq?: SequenceNumber | null;
+}
+
+/** Identifies an event or a relayed message on every link. The number increases for each origin. Since protocol 4. */
+export type SequenceNumber = [origin: number, number: number];
+
+/** The servers of this application, by their ids. */
+export interface Roster {
+  linked: string[];
+  /** Servers whose node has gone, and which may still be running. */
+  missing: string[];
+  /** Whether every node has reported its servers. */
+  complete: boolean;
+  /** Whether some nodes are older than protocol 4. */
+  legacy: boolean;
 }
 
 /** What an action does to the sockets that it selects. */
@@ -101,11 +116,13 @@ export interface FromNode {
   close?: { c: ClientNumber; reason: string };
   count?: { q: number; n: number };
   ack?: { q: number; p: Packet };
-  relay?: { from: string; body: Uint8Array };
+  relay?: { from: string; body: Uint8Array; seq?: SequenceNumber | null };
   lost?: { id: string };
   event?: RoomEvent;
   action?: RoomAction;
   synced?: { q: number };
+  servers?: Roster;
+  drain?: { peers: boolean };
 }
 
 /** An event for rooms; for everybody in the namespace, if there are none. */
@@ -137,7 +154,16 @@ export interface Part {
   delivers: boolean;
   /** How long it may be too busy to answer the node, in milliseconds. */
   timeout: number;
+  /** Whether it responds to other servers, and wants `servers` and `drain`. Since protocol 4. */
+  roster: boolean;
 }
+
+/** A message that concerns all nodes. */
+export type ClusterMessage =
+  | { emit: Emit & Partial<Reach> }
+  | { ask: { q: number; timeout?: number; emit: Emit & Partial<Reach> } }
+  | { action: Action & Partial<Reach> }
+  | { relay: { to: string | null; body: Uint8Array } };
 
 /** What is said to the node. */
 export type ToNode =
@@ -151,20 +177,22 @@ export type ToNode =
   | { join: { c: ClientNumber; nsp: string; rooms: string[] } }
   | { leave: { c: ClientNumber; nsp: string; rooms: string[] } }
   | { data: { c: ClientNumber; nsp: string; data: Uint8Array } }
-  | { emit: Emit & Reach }
-  | { ask: { q: number; timeout?: number; emit: Emit & Reach } }
-  | { relay: { to: string | null; body: Uint8Array } }
+  | ClusterMessage
   | { subscribe: { nsp: string; rooms: string[] } }
   | { unsubscribe: { nsp: string; rooms: string[] } }
   | { recipients: { q: number; sids: string[] } }
   | { ack: { q: number; sid: string; p: Packet } }
-  | { action: Action }
   | { sync: { q: number } }
+  | { barrier: { q: number } }
+  | { drained: Record<string, never> }
   | { done: { n: number } }
   | { bye: Record<string, never> };
 
 /** The protocol that is spoken here. */
-export const PROTOCOL = 3;
+export const PROTOCOL = 4;
+
+/** The `path` by which nodes recognize an adapter. No client can request it. */
+export const ADAPTER_PATH = "adapter";
 
 /** Bytes as Socket.IO hands them to applications, without a copy. */
 export function buffer(bytes: Uint8Array): Buffer {

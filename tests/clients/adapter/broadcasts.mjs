@@ -9,7 +9,7 @@ import * as support from "./support.mjs";
 
 const { connectClient, eventsUntilEnd, nodeUrls, roundTrip, startPair, startServer, startTap, WAYS } = support;
 
-check("a process gets only the broadcasts of rooms in which it has members", async (cleanup) => {
+check("a process gets only the broadcasts of other processes in its application and namespaces", async (cleanup) => {
   const tap = await startTap(cleanup, nodeUrls[1]);
   const [a, b] = await startPair(cleanup, "adapter", { urls: [nodeUrls[0], tap.url] });
   const member = await connectClient(cleanup, b);
@@ -17,7 +17,11 @@ check("a process gets only the broadcasts of rooms in which it has members", asy
   member.socket.leave("left");
   await roundTrip(b);
   a.io.to("kept").emit("wanted");
-  a.io.to("left").to("empty").emit("unwanted");
+  a.io.to("left").to("empty").emit("for nobody");
+  a.io.of("/room-1").emit("unwanted");
+  const [stranger] = await startPair(cleanup, "adapter");
+  stranger.io.emit("unwanted");
+  await roundTrip(stranger);
   b.io.to("kept").emit("echoed");
   await roundTrip(b);
   assert.deepEqual((await eventsUntilEnd(a, member)).flat().sort(), ["echoed", "wanted"]);
@@ -83,6 +87,42 @@ for (const ways of [...WAYS.map((way) => [way]), WAYS, [...WAYS].reverse()]) {
 }
 
 for (const way of WAYS) {
+  check(`${way}: an emit elsewhere reaches the first socket of a dynamic namespace`, async (cleanup) => {
+    const [a, b] = await startPair(cleanup, way);
+    b.io.of(/^\/room-\d+$/).on("connection", (socket) => {
+      socket.join("room");
+      b.io.serverSideEmit("joined", socket.nsp.name);
+    });
+    a.io.on("joined", (name) => a.io.of(name).to("room").emit("welcome"));
+    for (let nth = 0; nth < 5; nth += 1) {
+      const client = connect(`${b.url}/room-${nth}`, { forceNew: true, transports: ["websocket"] });
+      cleanup(() => client.close());
+      await once(client, "welcome");
+    }
+  });
+
+  check(`${way}: a timeout has the acknowledgements so far`, async (cleanup) => {
+    const [a, b] = await startPair(cleanup, way);
+    const [{ client }] = [await connectClient(cleanup, b), await connectClient(cleanup, b)];
+    client.on("question", (ack) => ack("answer"));
+    await assert.rejects(a.io.timeout(5000).emitWithAck("question"), { responses: ["answer"] });
+  });
+
+  check(`${way}: volatile events for different members of a room do not displace each other`, async (cleanup) => {
+    const [a, b] = await startPair(cleanup, way);
+    const players = [await connectClient(cleanup, a), await connectClient(cleanup, b)];
+    for (const { socket } of players) socket.join("match");
+    await Promise.all([a, b].map((server) => roundTrip(server)));
+    for (const { socket } of players) a.io.to("match").except(socket.id).volatile.emit("position");
+    for (const player of players) assert.deepEqual(await eventsUntilEnd(a, player), [["position"]]);
+  });
+
+  // engine.io 6.6, lib/server.ts: `verify` and `handleRequest` test whether `sid` is truthy.
+  check(`${way}: a request with an empty sid is a handshake`, async (cleanup) => {
+    const { url } = await startServer(cleanup, way, { tidings: nodeUrls[0], application: support.newApplication() });
+    assert.match(await (await fetch(`${url}/socket.io/?EIO=4&sid=&transport=polling`)).text(), /^0\{/);
+  });
+
   check(`${way}: a socket stays in the room of its id when others join that room`, async (cleanup) => {
     // Only in the unnamed application do nodes find a socket by its id.
     const server = await startServer(cleanup, way, { tidings: nodeUrls[0], application: "" });

@@ -13,6 +13,9 @@ export const nodeUrls = process.argv.slice(2, 4);
 /** The two ways to use Tidings: the package's `Server`, and its adapter on a stock server. */
 export const WAYS = ["server", "adapter"];
 
+// Each copy of the package listens for the exit.
+process.setMaxListeners(0);
+
 const require = createRequire(`${folder}/package.json`);
 
 /** Loads a new copy of the package, which shares no state with earlier ones, as in another process. */
@@ -36,11 +39,12 @@ export async function startServer(cleanup, way, settings) {
       ? new from.Server(http, { ...options, tidings, application })
       : new StockServer(http, { ...options, adapter: from.createAdapter({ tidings, application, requestsTimeout }) });
   const events = way === "server" ? io.engine : io.of("/").adapter;
-  events.on(way === "server" ? "link_error" : "error", () => undefined);
-  const linked = once(events, "linked");
+  const errors = [];
+  events.on(way === "server" ? "link_error" : "error", ({ message }) => errors.push(message));
+  const linked = new Promise((resolve) => events.once("linked", resolve));
   await onceEvent(http.listen(0, "127.0.0.1"), "listening");
   cleanup(() => io.close());
-  return { io, events, linked, url: `http://127.0.0.1:${http.address().port}` };
+  return { io, events, errors, linked, url: `http://127.0.0.1:${http.address().port}` };
 }
 
 /** Starts one server on each node, and waits until they know each other. */
@@ -76,11 +80,11 @@ export async function eventsUntilEnd(sender, { received, socket }) {
 
 /** Relays TCP to a node. Records what the node sends, and can cut the connections. */
 export async function startTap(cleanup, url) {
-  const { hostname, port } = new URL(url);
   const streams = new Set();
-  const tap = { fromNode: "", isOpen: true, cut: () => streams.forEach((stream) => stream.destroy()) };
+  const tap = { target: url, fromNode: "", isOpen: true, cut: () => streams.forEach((stream) => stream.destroy()) };
   const listener = net.createServer((near) => {
     if (!tap.isOpen) return void near.destroy();
+    const { hostname, port } = new URL(tap.target);
     const far = net.connect(port, hostname);
     for (const stream of [near, far]) streams.add(stream.on("error", () => undefined));
     near.pipe(far).pipe(near);

@@ -9,7 +9,6 @@ import { sourceOf } from "./program.mjs";
 export const KNOWN_DIFFERENCES = [
   { key: "`parse error`", explains: isParseError },
   { key: "can be overtaken", explains: isOvertakenBroadcast },
-  { key: "before it joined", explains: isReplayFromBeforeJoin },
   { key: "only in its own process", explains: isAckedEmitToIdRoom },
   { key: "`socket.leave(socket.id)`", explains: isOwnRoomLeft },
   { key: "`socketsJoin` or `socketsLeave` of a room", explains: isOvertakenJoin },
@@ -30,22 +29,6 @@ function isOvertakenBroadcast({ program, differences }) {
   const isReordered = ({ expected, actual }) => actual.every((entry) => expected.includes(entry));
   const hasOddName = includes(sources, /\.emit\((""|"e"\.repeat\(2000\)|"\\ud800")/);
   return program.servers === 2 && hasOddName && differences.every(isReordered);
-}
-
-/** Socket.IO replays all that a room got since the client's last event, even before the client was in it. */
-function isReplayFromBeforeJoin({ program, history, differences }) {
-  const { kind, client, nsp } = program.steps.at(-1) ?? {};
-  const observer = `client ${client}`;
-  const isRecoverable = (entry) => entry.startsWith(`${nsp} event(`) && entry.endsWith("Symbol(offset))");
-  const earlier = history.slice(0, -1);
-  const lastEvent = earlier.findLastIndex((step) => step.get(observer)?.some(isRecoverable));
-  const joins = (step) => [...step].some(([name, all]) => name.endsWith(`${observer}>`) && includes(all, /^join-room/));
-  const connects = (step) => step.get(observer)?.some((entry) => entry.startsWith(`${nsp} connect(`));
-  const joinedLater = lastEvent >= 0 && earlier.slice(lastEvent).some((step) => joins(step) && !connects(step));
-  const rest = (entries) => entries.filter((entry) => !isRecoverable(entry)).join();
-  const lacksOnlyEvents = (it) =>
-    it.observer === observer && it.actual.length < it.expected.length && rest(it.actual) === rest(it.expected);
-  return program.servers === 2 && kind === "connect" && joinedLater && differences.every(lacksOnlyEvents);
 }
 
 /** With recovery, Socket.IO sends `socket.emit` to the room of the socket's id, which others can join. */

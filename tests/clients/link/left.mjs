@@ -28,7 +28,7 @@ const EXPECTED_FAILURES = {
 };
 
 const [mode, report] = process.argv.slice(2);
-const reasons = EXPECTED_FAILURES[mode];
+const reasons = EXPECTED_FAILURES[mode] ?? {};
 const { passes, failures, pending } = JSON.parse(readFileSync(report, "utf8"));
 // A case can pass and then fail, for example by calling `done` twice.
 const failed = new Map(failures.map((test) => [test.fullTitle, test]));

@@ -26,6 +26,7 @@ mod order;
 mod presence;
 mod recovery;
 mod recovery_soak;
+mod redis_replacement;
 mod relayed;
 mod restored;
 mod routing;

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     EmitError, Hub,
     order::{EmitOrderTracker, RecipientMasks},
-    publish::PendingEmit,
+    publish::{EmitSource, PendingEmit},
 };
 use crate::{
     event::{EmitRequest, RoomClass},
@@ -182,8 +182,13 @@ impl Hub {
             request.rooms = others;
             request.excluded_rooms.extend(recoverable);
         }
-        let pending =
-            self.publish_skipping_nodes(plane, Some(order), request, &scope.excluded_nodes, None);
+        let pending = self.publish_skipping_nodes(
+            plane,
+            Some(order),
+            request,
+            &scope.excluded_nodes,
+            EmitSource::Local,
+        );
         pending.await.map(Some)
     }
 
@@ -236,12 +241,40 @@ impl Hub {
     }
 }
 
+/// Returns whether an emit or action is an adapter's, and this node's clients belong to another
+/// application: that of the default settings, which no linked server has replaced.
+pub(crate) fn skips_own_clients(plane: &DataPlane, excluded_rooms: &[String]) -> bool {
+    excluded_rooms
+        .iter()
+        .any(|it| it == reserved_rooms::ADAPTER_MARKER)
+        && plane.client_handler.can_cede_namespaces()
+}
+
+/// Returns whether a linked server may hold sockets in a namespace that this node does not serve.
+pub(super) fn may_use_namespace(plane: &DataPlane, namespace: &str) -> bool {
+    let peers = &plane.peers;
+    plane.linked_servers.subscriptions.has_namespace(namespace)
+        || peers.server_directory.knows_any_application()
+            && (plane.client_handler.can_cede_namespaces()
+                || peers.room_has_remote_members(namespace, reserved_rooms::ALL_EVENTS_ROOM))
+}
+
+/// Returns whether linked servers may have joined sockets to an emit's live rooms. They do not wait
+/// until peers know of a join, so the emit must reach every node with sockets in the namespace.
+pub(crate) fn is_namespace_wide(plane: &DataPlane, request: &EmitRequest) -> bool {
+    let (handler, directory) = (&plane.client_handler, &plane.peers.server_directory);
+    directory.may_have_servers()
+        && (handler.is_namespace_linked(&request.namespace)
+            || reserved_rooms::find_sender(&request.excluded_rooms).is_some()
+            || handler.can_cede_namespaces() && directory.read().has_servers())
+}
+
 /// Adds to a backend's room names the rooms that linked servers name by the same numbers.
 pub(crate) fn add_numeric_aliases(plane: &DataPlane, namespace: &str, rooms: &mut Vec<String>) {
     let handler = &plane.client_handler;
     let alias_of = |room: &String| {
         reserved_rooms::numeric_alias(room).filter(|_| {
-            handler.has_linked_namespaces()
+            (handler.has_linked_namespaces() || plane.peers.server_directory.read().has_servers())
                 && handler.room_class(namespace, room) == RoomClass::Live
         })
     };

@@ -14,11 +14,12 @@ use tidings_history::HistoryError;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
-    AckResponses, CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByDeliveryClass,
+    CommitInfo, EmitError, EmitReceipt, Hub, RoomTarget, RoomsByDeliveryClass,
     conflated::ConflatedValue,
     dedup::{self, EmitOrigin},
     disputed_rooms::{exclude_logged_rooms, exclude_rooms, mark_logged_rooms},
-    linked_servers::add_numeric_aliases_to_emit,
+    linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide},
+    namespace_events::NamespaceEvent,
     order::{EmitOrderTracker, PendingLogAppend},
     subscribers::EmitPart,
     unique_room_names,
@@ -65,6 +66,16 @@ pub enum AckProgress {
     ClientAcked(ClientAck),
 }
 
+/// Where an emit has entered the cluster.
+#[derive(Clone, Copy)]
+pub(super) enum EmitSource {
+    Local,
+    /// A peer, which may have given it a version as a conflated value.
+    Peer {
+        value_version: Option<u64>,
+    },
+}
+
 impl Hub {
     /// Publishes an emit, waiting while shards are overloaded. Later emits follow it in each of its
     /// rooms.
@@ -73,7 +84,7 @@ impl Hub {
         plane: &DataPlane,
         request: EmitRequest,
     ) -> Result<PendingEmit, EmitError> {
-        self.publish_skipping_nodes(plane, None, request, &[], None)
+        self.publish_skipping_nodes(plane, None, request, &[], EmitSource::Local)
             .await
     }
 
@@ -85,7 +96,7 @@ impl Hub {
         order: &mut EmitOrderTracker,
         request: EmitRequest,
     ) -> Result<PendingEmit, EmitError> {
-        self.publish_skipping_nodes(plane, Some(order), request, &[], None)
+        self.publish_skipping_nodes(plane, Some(order), request, &[], EmitSource::Local)
             .await
     }
 
@@ -102,21 +113,36 @@ impl Hub {
         let Some(request) = exclude_logged_rooms(request, &*plane.client_handler) else {
             return Ok(());
         };
-        self.publish_skipping_nodes(plane, None, request, &[], value_version)
-            .await
-            .map(drop)
+        self.publish_skipping_nodes(
+            plane,
+            None,
+            request,
+            &[],
+            EmitSource::Peer { value_version },
+        )
+        .await
+        .map(drop)
     }
 
     /// Publishes an emit without forwarding it to `skip_nodes`, which receive it another way. A
-    /// conflated value without a `value_version` gets a new one.
+    /// conflated value without a version gets a new one.
     pub(super) async fn publish_skipping_nodes(
         &self,
         plane: &DataPlane,
         mut order: Option<&mut EmitOrderTracker>,
         mut request: EmitRequest,
         skip_nodes: &[String],
-        mut value_version: Option<u64>,
+        source: EmitSource,
     ) -> Result<PendingEmit, EmitError> {
+        let (is_copy, mut value_version) = match source {
+            // A server that is linked to several nodes sends a copy to each.
+            EmitSource::Local => (
+                request.local_only
+                    && reserved_rooms::find_sender(&request.excluded_rooms).is_some(),
+                None,
+            ),
+            EmitSource::Peer { value_version } => (true, value_version),
+        };
         let namespace_id = self.validate_emit(plane, &request)?;
         add_numeric_aliases_to_emit(plane, &mut request);
         let started_at = Instant::now();
@@ -162,6 +188,15 @@ impl Hub {
             }
             _ => Vec::new(),
         };
+        if !is_copy && plane.peers.server_directory.may_have_servers() {
+            let is_retryable = request.idempotency_key.is_some() && !logged_rooms.is_empty();
+            let event = NamespaceEvent {
+                request: &request,
+                emit_id: &emit_id,
+                needs_dedup: is_retryable || is_database_change_emit_id(&emit_id),
+            };
+            self.publish_namespace_event(plane, event);
+        }
         let part = dedup::dedup_key(&emit_id, is_mixed, request.local_only);
         let first_sender = part.as_ref().and_then(|part| {
             let origin = match request.local_only {
@@ -246,6 +281,7 @@ impl Hub {
                 skip_nodes,
                 after: has_live.then_some(&after[..]),
                 value_version,
+                is_namespace_wide: has_live && is_namespace_wide(plane, &request),
             };
             let mut served_peers = 0;
             if has_disputed_room {
@@ -370,16 +406,16 @@ impl PendingEmit {
 }
 
 impl PendingAcks {
-    /// Collects acknowledgements until all have arrived or the deadline passes.
-    pub async fn collect(self) -> AckResponses {
-        let mut collected = AckResponses::default();
-        let missing = self.for_each_ack(|ack| match ack {
-            AckProgress::RecipientCount(_) => {}
-            AckProgress::ClientAcked(ack) => collected.responses.push(ack),
-        });
-        let missing = missing.await;
-        collected.unacked_socket_ids = missing;
-        collected
+    pub(super) fn new(
+        report_rx: mpsc::UnboundedReceiver<AckReport>,
+        delivering_shard_count: usize,
+        timeout: Duration,
+    ) -> Self {
+        Self {
+            report_rx,
+            delivering_shard_count,
+            deadline: Instant::now() + timeout,
+        }
     }
 
     /// Reports progress until all acknowledgements have arrived or the deadline passes. Returns the

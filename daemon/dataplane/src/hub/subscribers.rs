@@ -22,6 +22,7 @@ use crate::{
     },
     linked_servers::{
         LinkedServer,
+        application::{split_key, subscriber_rooms},
         message::{MessageToServer, Packet, RoomAction, RoomChange, RoomEvent},
         reserved_rooms,
         subscriptions::FeedTask,
@@ -107,11 +108,24 @@ impl<'a> EmitPart<'a> {
             true => subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]),
             false => subscriptions.subscribers(self.namespace, self.rooms),
         };
+        // The packages of protocol 3 subscribe to a room only after a join, which may be too late.
+        for server in subscriptions.subscribers(self.namespace, &[BROADCAST_ROOM]) {
+            let info = &server.info;
+            if (info.is_adapter || info.delivers_events)
+                && self
+                    .rooms
+                    .iter()
+                    .any(|key| *split_key(key).0 == *info.application_name)
+                && !servers.iter().any(|it| Arc::ptr_eq(it, &server))
+            {
+                servers.push(server);
+            }
+        }
         servers.retain(|it| Some(&*it.info.id) != reserved_rooms::find_sender(self.excluded_rooms));
         servers
     }
 
-    fn to_room_event(&self) -> RoomEvent {
+    pub(super) fn to_room_event(&self) -> RoomEvent {
         let options = reserved_rooms::encoding_options(self.excluded_rooms);
         let attachments = &self.event.attachments;
         let mut data = format!("[{}", options.name_as_json(&self.event.name));
@@ -125,6 +139,7 @@ impl<'a> EmitPart<'a> {
             excluded_rooms: self.excluded_rooms.to_vec(),
             volatile: self.volatile,
             emit_id: self.emit_id.to_owned(),
+            sequence: None,
             packet: Packet {
                 text: socket::encode_event_text(self.namespace, None, attachments.len(), &data),
                 // Those of a peer's emit are slices, which would keep its read buffer alive.
@@ -154,9 +169,22 @@ pub(super) async fn apply_socket_action(
     let Some(namespace) = target.namespace.as_ref().filter(|_| selects_rooms) else {
         return 0;
     };
-    let rooms = unique_rooms_or_broadcast(if target.everybody { &[] } else { &target.rooms });
-    let subscriptions = &plane.linked_servers.subscriptions;
-    let servers = subscriptions.subscribers(namespace, &rooms);
+    let names = if target.everybody {
+        &[]
+    } else {
+        &target.rooms[..]
+    };
+    let rooms = unique_rooms_or_broadcast(names);
+    let mut subscribed = rooms.clone();
+    subscribed.extend(
+        subscriber_rooms(names, &target.except)
+            .into_iter()
+            .map(Arc::from),
+    );
+    let servers = plane
+        .linked_servers
+        .subscriptions
+        .subscribers(namespace, &subscribed);
     let action = Arc::new(RoomAction {
         namespace: namespace.clone(),
         rooms,

@@ -7,11 +7,12 @@ use std::{
 };
 
 use super::{
+    roster::DirectoryEntry,
     subscriptions::LinkSubscriptions,
     wire::{ActionMessage, DisconnectScope, EmitMessage, LinkedServerRequest},
 };
 use crate::{
-    event::{AckReport, EmitRequest, Event, RoomName},
+    event::{AckReport, BROADCAST_ROOM, EmitRequest, Event, RoomClass, RoomName},
     hub::{
         LocalNode,
         linked_servers::{EmitNodeScope, LinkThread},
@@ -24,13 +25,11 @@ use crate::{
         reserved_rooms,
         verdict::ConnectVerdict,
     },
+    peers::ROOM_ANNOUNCEMENT_ACK_TIMEOUT,
     protocol::socket,
     relay::{ClusterRelay, linked_servers::InterServerMessage},
     shard::target::{SocketAction, SocketSelector},
 };
-
-/// Time reserved for acknowledgements to travel from a peer to the server.
-const PEER_ACK_TRANSIT_MARGIN: Duration = Duration::from_millis(200);
 
 /// Executes the requests of one linked server.
 pub(super) struct RequestHandler<H> {
@@ -38,6 +37,7 @@ pub(super) struct RequestHandler<H> {
     relay: Arc<ClusterRelay>,
     linked_server: Arc<LinkedServer>,
     subscriptions: LinkSubscriptions,
+    directory_entry: DirectoryEntry,
     /// The thread that serves the link.
     link_thread: H,
     /// Time of the last warning, for throttling the log.
@@ -60,6 +60,7 @@ impl<H: LinkThread> RequestHandler<H> {
     ) -> Self {
         Self {
             subscriptions: LinkSubscriptions::new(local_node.clone(), linked_server.clone()),
+            directory_entry: DirectoryEntry::new(local_node.clone(), linked_server.clone()),
             local_node,
             relay,
             linked_server,
@@ -127,6 +128,7 @@ impl<H: LinkThread> RequestHandler<H> {
                 } => {
                     // The recipient may respond with an emit to a room that was just joined.
                     self.flush_client_commands().await;
+                    self.relay.peers.wait_for_forward_capacity(body.len()).await;
                     let message = InterServerMessage {
                         sender_id: self.linked_server.info.id.to_string(),
                         recipient_id,
@@ -136,10 +138,18 @@ impl<H: LinkThread> RequestHandler<H> {
                         .send_to_linked_servers(&self.local_node, &message);
                 }
                 LinkedServerRequest::Subscribe { nsp, rooms } => {
+                    // Other servers can reach this one only on a link with subscriptions.
+                    if self.linked_server.info.wants_roster
+                        || rooms
+                            .iter()
+                            .any(|room| reserved_rooms::is_roll_call_room(room))
+                    {
+                        self.directory_entry.list();
+                    }
                     self.subscriptions.subscribe(&nsp, rooms)
                 }
                 LinkedServerRequest::Unsubscribe { nsp, rooms } => {
-                    self.subscriptions.unsubscribe(&nsp, &rooms)
+                    self.subscriptions.unsubscribe(&nsp, rooms)
                 }
                 LinkedServerRequest::Recipients {
                     request_id,
@@ -159,13 +169,14 @@ impl<H: LinkThread> RequestHandler<H> {
                     self.apply_socket_action(action).await;
                 }
                 LinkedServerRequest::Sync { request_id } => {
-                    self.flush_client_commands().await;
-                    let hub = &self.local_node.hub;
-                    hub.wait_for_local_delivery(&mut self.emit_order_tracker)
-                        .await;
-                    hub.query_shards(|_| ()).await;
+                    self.wait_until_applied().await;
                     self.linked_server.send(MessageToServer::Synced(request_id));
                 }
+                LinkedServerRequest::Barrier { request_id } => {
+                    self.wait_until_applied().await;
+                    self.start_barrier(request_id);
+                }
+                LinkedServerRequest::Drained {} => self.directory_entry.end_handover(),
                 LinkedServerRequest::AckMessages { count } => {
                     // Apply the server's replies before releasing the messages that caused them.
                     self.flush_client_commands().await;
@@ -209,6 +220,36 @@ impl<H: LinkThread> RequestHandler<H> {
         ControlFlow::Continue(())
     }
 
+    /// Waits until peers know of the server, so that a request elsewhere finds its first client.
+    pub(super) async fn wait_until_announced(&mut self) {
+        if self.linked_server.info.wants_roster {
+            let known = self.relay.wait_until_peers_know_servers();
+            let _ = tokio::time::timeout(ROOM_ANNOUNCEMENT_ACK_TIMEOUT, known).await;
+        }
+    }
+
+    async fn wait_until_applied(&mut self) {
+        self.flush_client_commands().await;
+        let hub = &self.local_node.hub;
+        hub.wait_for_local_delivery(&mut self.emit_order_tracker)
+            .await;
+        hub.query_shards(|_| ()).await;
+    }
+
+    /// Responds in the background, so that a failing peer delays no later request.
+    fn start_barrier(&self, request_id: u64) {
+        let (relay, server) = (self.relay.clone(), self.linked_server.clone());
+        tokio::spawn(async move {
+            if !relay.wait_for_barrier().await {
+                tracing::warn!(
+                    backend = &*server.info.name,
+                    "a node has not confirmed a barrier in time; the linked server may miss its events"
+                );
+            }
+            server.send(MessageToServer::Synced(request_id));
+        });
+    }
+
     async fn flush_client_commands(&mut self) {
         if !self.batched_client_commands.is_empty() {
             let commands = std::mem::take(&mut self.batched_client_commands);
@@ -224,7 +265,16 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     /// Applies an action on all nodes, in order with the server's emits.
-    async fn apply_socket_action(&mut self, message: ActionMessage) {
+    async fn apply_socket_action(&mut self, mut message: ActionMessage) {
+        if self.linked_server.info.is_adapter {
+            message
+                .except
+                .push(reserved_rooms::ADAPTER_MARKER.to_owned());
+        }
+        let scope = EmitNodeScope {
+            local_only: message.local_only,
+            excluded_nodes: message.skip_nodes,
+        };
         let action = match message.disconnect {
             Some(scope) => SocketAction::Disconnect {
                 close: scope == DisconnectScope::Connection,
@@ -242,7 +292,9 @@ impl<H: LinkThread> RequestHandler<H> {
         let node = &self.local_node;
         let order = &mut self.emit_order_tracker;
         node.hub.wait_for_local_delivery(order).await;
-        self.relay.apply_server_action(node, target, action).await;
+        self.relay
+            .apply_server_action(node, target, action, &scope)
+            .await;
     }
 
     /// Passes on the acknowledgement of a socket that the server holds itself.
@@ -266,15 +318,23 @@ impl<H: LinkThread> RequestHandler<H> {
         /// millisecond.
         const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
         let peers = &self.relay.peers;
-        let joins = requests.iter().filter_map(|requests| match requests {
-            LinkedServerRequest::JoinRooms { nsp, rooms, .. }
-            | LinkedServerRequest::Subscribe { nsp, rooms } => Some((nsp, rooms)),
-            _ => None,
-        });
-        let rooms = joins.flat_map(|(nsp, rooms)| rooms.iter().map(move |room| (nsp, room)));
-        let interest_seq = rooms
-            .map(|(nsp, room)| peers.announce_upcoming_room_join(nsp, room))
-            .max();
+        let mut interest_seq = None;
+        for request in requests {
+            let (nsp, rooms, is_join) = match request {
+                LinkedServerRequest::JoinRooms { nsp, rooms, .. } => (nsp, rooms, true),
+                LinkedServerRequest::Subscribe { nsp, rooms } => (nsp, rooms, false),
+                _ => continue,
+            };
+            let is_namespace_wide = is_join && !peers.server_directory.read().has_legacy_peer();
+            for room in rooms {
+                // Emits to live rooms reach every node with sockets in the namespace.
+                let room = match self.local_node.client_handler.room_class(nsp, room) {
+                    RoomClass::Live if is_namespace_wide => BROADCAST_ROOM,
+                    _ => room,
+                };
+                interest_seq = interest_seq.max(Some(peers.announce_upcoming_room_join(nsp, room)));
+            }
+        }
         if let Some(interest_seq) = interest_seq
             && self
                 .unacked_room_announcement_seq
@@ -290,6 +350,10 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn emit(&mut self, emit: EmitMessage) {
+        self.relay
+            .peers
+            .wait_for_forward_capacity(emit.packet.byte_len())
+            .await;
         let Some((request, scope)) = self.build_emit_request(emit) else {
             return;
         };
@@ -310,18 +374,19 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 
     async fn emit_with_ack(&mut self, request_id: u64, emit: EmitMessage, ack_timeout: Duration) {
+        self.relay
+            .peers
+            .wait_for_forward_capacity(emit.packet.byte_len())
+            .await;
         let Some((mut request, scope)) = self.build_emit_request(emit) else {
             return;
         };
         request.local_only = scope.local_only;
-        // The server enforces the timeout itself, so peers must finish early enough to report back.
-        let peer_timeout = ack_timeout - (ack_timeout / 10).min(PEER_ACK_TRANSIT_MARGIN);
         let pending = self.relay.emit_with_ack_skipping_nodes(
             &self.local_node,
             &mut self.emit_order_tracker,
             request,
             ack_timeout,
-            peer_timeout,
             &scope.excluded_nodes,
         );
         let pending = match pending.await {
@@ -329,19 +394,26 @@ impl<H: LinkThread> RequestHandler<H> {
             Err(error) => return self.warn_request_rejected(&error),
         };
         let server = self.linked_server.clone();
-        tokio::spawn(async move {
-            let on_progress = |progress| match progress {
-                AckProgress::RecipientCount(clients) => {
-                    server.send(MessageToServer::EmitRecipientCount(request_id, clients))
-                }
-                AckProgress::ClientAcked((_, data, attachments)) => {
-                    let text = socket::encode_ack_text("/", request_id, attachments.len(), &data);
-                    let packet = Packet { text, attachments };
-                    server.send(MessageToServer::ClientAck(request_id, packet));
-                }
-            };
-            pending.for_each_ack(on_progress).await;
-        });
+        self.local_node
+            .linked_servers
+            .handover_blockers
+            .spawn(async move {
+                let on_progress = |progress| match progress {
+                    AckProgress::RecipientCount(clients) => {
+                        server.send(MessageToServer::EmitRecipientCount(request_id, clients))
+                    }
+                    AckProgress::ClientAcked((_, data, attachments)) => {
+                        let text =
+                            socket::encode_ack_text("/", request_id, attachments.len(), &data);
+                        let packet = Packet { text, attachments };
+                        server.send(MessageToServer::ClientAck(request_id, packet));
+                    }
+                };
+                // Servers without the roster find each other by such emits, which must always end.
+                pending
+                    .for_each_ack(!server.info.wants_roster, on_progress)
+                    .await;
+            });
     }
 
     /// Converts a server's emit for the hub. Returns `None` if its packet is not an event.
@@ -367,6 +439,9 @@ impl<H: LinkThread> RequestHandler<H> {
             excluded_rooms.push(reserved_rooms::NUMERIC_NAME_MARKER.to_owned());
         }
         excluded_rooms.push(reserved_rooms::sender_marker(&self.linked_server.info.id));
+        if self.linked_server.info.is_adapter {
+            excluded_rooms.push(reserved_rooms::ADAPTER_MARKER.to_owned());
+        }
         let request = EmitRequest {
             namespace: nsp,
             rooms,

@@ -7,7 +7,10 @@ use std::{
 
 use crate::{
     hub::{LocalNode, subscribers::start_room_feed},
-    linked_servers::LinkedServer,
+    linked_servers::{
+        LinkedServer,
+        reserved_rooms::{ALL_EVENTS_ROOM, application_events_room},
+    },
 };
 
 /// The rooms that one server has subscribed to on this node. Peers know of each as this node's
@@ -28,6 +31,7 @@ impl LinkSubscriptions {
     }
 
     pub(super) fn subscribe(&mut self, namespace: &str, rooms: Vec<String>) {
+        let rooms = self.with_application_room(rooms);
         let namespaces = &mut self.rooms_by_namespace;
         let subscribed = namespaces.entry(namespace.to_owned()).or_default();
         for room in rooms.into_iter().map(Arc::<str>::from) {
@@ -40,7 +44,8 @@ impl LinkSubscriptions {
         }
     }
 
-    pub(super) fn unsubscribe(&mut self, namespace: &str, rooms: &[String]) {
+    pub(super) fn unsubscribe(&mut self, namespace: &str, rooms: Vec<String>) {
+        let rooms = self.with_application_room(rooms);
         let Some(subscribed) = self.rooms_by_namespace.get_mut(namespace) else {
             return;
         };
@@ -54,6 +59,13 @@ impl LinkSubscriptions {
         for room in removed {
             self.withdraw(namespace, &room);
         }
+    }
+
+    fn with_application_room(&self, mut rooms: Vec<String>) -> Vec<String> {
+        if rooms.iter().any(|room| room == ALL_EVENTS_ROOM) {
+            rooms.push(application_events_room(&self.server.info.application_name));
+        }
+        rooms
     }
 
     fn withdraw(&self, namespace: &str, room: &str) {

@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::{
     handler::Handshake,
+    peers::{sequence::SequenceNumber, server_directory::ServerRoster},
     protocol::reason::{Reason, Transport},
 };
 
@@ -44,7 +45,7 @@ pub struct Packet {
 
 impl Packet {
     /// Returns the size of the text and the attachments.
-    pub(super) fn byte_len(&self) -> usize {
+    pub(crate) fn byte_len(&self) -> usize {
         self.text.len() + self.attachments.iter().map(Bytes::len).sum::<usize>()
     }
 }
@@ -96,6 +97,8 @@ pub struct RoomEvent {
     pub volatile: bool,
     /// The emit's id, which is the same on every node.
     pub emit_id: String,
+    /// Present in the events of a namespace subscription, unless only this node has the event.
+    pub sequence: Option<SequenceNumber>,
     /// The event, without an acknowledgement id.
     pub packet: Packet,
 }
@@ -169,7 +172,7 @@ pub enum MessageToServer {
     /// A client acknowledged the emit with this request id.
     ClientAck(u64, Packet),
     /// A message from another linked server, with that server's id.
-    RelayedFromServer(Arc<str>, Bytes),
+    RelayedFromServer(Arc<str>, Bytes, Option<SequenceNumber>),
     /// The linked server with this id was lost.
     ServerLost(Arc<str>),
     /// An event for subscribed rooms, with a request id if acknowledgements are requested.
@@ -178,6 +181,13 @@ pub enum MessageToServer {
     RoomAction(Arc<RoomAction>, u64),
     /// The node has applied everything that the server sent before the `sync` with this request id.
     Synced(u64),
+    /// The servers of the application have changed.
+    Roster(ServerRoster),
+    /// The node will close the link.
+    Drain {
+        /// Whether the cluster has other nodes to move to.
+        has_peers: bool,
+    },
 }
 
 impl MessageToServer {
@@ -199,6 +209,8 @@ impl MessageToServer {
             | Self::ServerLost(_)
             | Self::RoomEvent(..)
             | Self::RoomAction(..)
+            | Self::Roster(_)
+            | Self::Drain { .. }
             | Self::Synced(_) => None,
         }
     }

@@ -31,11 +31,15 @@ pub(super) fn message_bytes(message: &MessageToServer) -> usize {
         } => last_socket_info.as_deref().map_or(0, socket_bytes),
         Message::ClientPacket(_, packet) | Message::ClientAck(_, packet) => packet_bytes(packet),
         Message::RoomsJoined(_, _, rooms) | Message::RoomsLeft(_, _, rooms) => list_bytes(rooms),
-        Message::RelayedFromServer(id, body) => id.len() + body.len(),
+        Message::RelayedFromServer(id, body, _) => id.len() + body.len(),
         Message::ServerLost(id) => id.len(),
         Message::RoomEvent(event, _) => room_event_bytes(event),
         Message::RoomAction(action, _) => room_action_bytes(action),
-        Message::TransportUpgraded(..) | Message::EmitRecipientCount(..) | Message::Synced(_) => 0,
+        Message::Roster(roster) => list_bytes(&roster.linked) + list_bytes(&roster.missing),
+        Message::Drain { .. }
+        | Message::TransportUpgraded(..)
+        | Message::EmitRecipientCount(..)
+        | Message::Synced(_) => 0,
     };
     MESSAGE_OVERHEAD_BYTES + content_bytes
 }

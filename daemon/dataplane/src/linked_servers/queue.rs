@@ -363,6 +363,7 @@ mod tests {
                 excluded_rooms: Vec::new(),
                 volatile,
                 emit_id: String::new(),
+                sequence: None,
                 packet: crate::linked_servers::message::Packet {
                     text: "x".repeat(1000),
                     attachments: Vec::new(),
@@ -394,7 +395,7 @@ mod tests {
         let (mut queue, text) = (MessageQueue::default(), "x".repeat(1000));
         for message in [
             MessageToServer::RoomsJoined(1, "/".into(), vec![text.as_str().into()]),
-            MessageToServer::RelayedFromServer("a".into(), text.into()),
+            MessageToServer::RelayedFromServer("a".into(), text.into(), None),
         ] {
             queue.push(Arc::new(message), Instant::now());
         }

@@ -1,8 +1,10 @@
 //! Forwards emits to the peers that have members in their rooms.
 
-use std::time::Instant;
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
-use bytes::Bytes;
 use tidings_cluster::Cluster;
 
 use super::{
@@ -26,6 +28,8 @@ pub(crate) struct ForwardOptions<'a> {
     pub(crate) after: Option<&'a [EmitDependency]>,
     /// The emit's version as a value of conflated rooms.
     pub(crate) value_version: Option<u64>,
+    /// Whether the emit goes to every peer with sockets in its namespace, whatever their rooms.
+    pub(crate) is_namespace_wide: bool,
 }
 
 impl Peers {
@@ -47,7 +51,7 @@ impl Peers {
             return;
         };
         let peers = peer_mask
-            & self.interested_peer_mask(cluster, request)
+            & self.interested_peer_mask(cluster, request, options.is_namespace_wide)
             & !peer_mask_from_names(cluster, options.skip_nodes);
         let send = |after: &[EmitDependency]| {
             let mut bytes = frame::encode(request, options.id, None, after);
@@ -70,13 +74,12 @@ impl Peers {
         cluster: &Cluster,
         request: &EmitRequest,
         call: RemoteAckRequest,
-        skip_nodes: &[String],
-        after: &[EmitDependency],
+        options: ForwardOptions<'_>,
     ) -> u64 {
-        let peers = self.interested_peer_mask(cluster, request)
-            & !peer_mask_from_names(cluster, skip_nodes);
+        let peers = self.interested_peer_mask(cluster, request, options.is_namespace_wide)
+            & !peer_mask_from_names(cluster, options.skip_nodes);
         if peers != 0 {
-            let id = request.idempotency_key.as_deref().unwrap_or_default();
+            let (id, after) = (options.id, options.after.unwrap_or_default());
             self.send_with_emit_dependencies(peers, after, |after| {
                 cluster.forward_frame(peers, &frame::encode(request, id, Some(call), after));
             });
@@ -109,20 +112,63 @@ impl Peers {
         send(&dependencies);
     }
 
-    /// Forwards an encoded message between linked servers to all peers. Never blocks.
-    pub(crate) fn forward_linked_server_message(&self, message: &Bytes) {
+    /// Forwards an encoded message between linked servers to all other peers. Never blocks.
+    pub(crate) fn forward_linked_server_message(&self, message: &[u8], skip_nodes: &[String]) {
         if let Some(cluster) = self.cluster() {
             let peers = peer_mask_from_names(cluster, &cluster.live_peer_names());
-            if peers != 0 {
-                cluster.forward_frame(peers, message);
-            }
+            cluster.forward_frame(peers & !peer_mask_from_names(cluster, skip_nodes), message);
         }
+    }
+
+    /// Forwards a frame to the peers that are interested in any of `rooms`, and returns their
+    /// bitmask. Never blocks.
+    pub(crate) fn forward_to_rooms(
+        &self,
+        namespace: &str,
+        rooms: &[impl AsRef<str>],
+        encode: impl FnOnce() -> Vec<u8>,
+    ) -> u64 {
+        let Some(cluster) = self.cluster() else {
+            return 0;
+        };
+        let keys = rooms.iter().map(|room| room_hash(namespace, room.as_ref()));
+        let peers = cluster.interested_peer_mask(&keys.collect::<Vec<_>>());
+        if peers != 0 {
+            cluster.forward_frame(peers, &encode());
+        }
+        peers
+    }
+
+    /// Waits until `bytes` can be forwarded without dropping earlier frames, which slows a burst
+    /// down. A peer that stays behind delays the senders only once.
+    pub(crate) async fn wait_for_forward_capacity(&self, bytes: usize) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        const TIMEOUT: Duration = Duration::from_secs(3);
+        let Some(cluster) = self.cluster() else {
+            return;
+        };
+        let started_at = Instant::now();
+        while !cluster.has_forward_capacity(bytes) {
+            if self.is_forwarding_congested.load(Relaxed) {
+                return;
+            }
+            if started_at.elapsed() >= TIMEOUT {
+                self.is_forwarding_congested.store(true, Relaxed);
+                return tracing::warn!(
+                    "a node does not keep up; messages for it that exceed cluster.queue are dropped"
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.is_forwarding_congested.store(false, Relaxed);
     }
 
     /// Returns the bitmask of peers that may have members in an emit's rooms.
     pub(crate) fn peer_mask_for_emit(&self, request: &EmitRequest) -> u64 {
         let cluster = self.cluster();
-        cluster.map_or(0, |cluster| self.interested_peer_mask(cluster, request))
+        cluster.map_or(0, |cluster| {
+            self.interested_peer_mask(cluster, request, false)
+        })
     }
 
     /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.
@@ -134,11 +180,17 @@ impl Peers {
     }
 
     /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
-    fn interested_peer_mask(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
-        let is_everywhere = request
-            .excluded_rooms
-            .iter()
-            .any(|it| it == EVERYWHERE_MARKER);
+    fn interested_peer_mask(
+        &self,
+        cluster: &Cluster,
+        request: &EmitRequest,
+        is_namespace_wide: bool,
+    ) -> u64 {
+        let is_everywhere = is_namespace_wide
+            || request
+                .excluded_rooms
+                .iter()
+                .any(|it| it == EVERYWHERE_MARKER);
         let everybody = (request.rooms.is_empty() || is_everywhere).then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
         let key = |room: &str| room_hash(&request.namespace, room);

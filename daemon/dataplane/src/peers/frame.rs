@@ -8,8 +8,16 @@ use tidings_codec::{Decode, Encode};
 
 use crate::event::{EmitRequest, Event};
 
-/// Format version, the first byte of a frame.
-const FORMAT_VERSION: u8 = 1;
+/// The first byte of each kind of forwarded frame.
+pub(crate) mod tag {
+    pub(crate) const EMIT: u8 = 1;
+    pub(crate) const SERVER_MESSAGE: u8 = 2;
+    pub(crate) const NAMESPACE_EVENT: u8 = 3;
+    pub(crate) const FLUSH_REQUEST: u8 = 4;
+    pub(crate) const FLUSH_RESPONSE: u8 = 5;
+    pub(crate) const PUBSUB_MESSAGE: u8 = 6;
+}
+
 const FLAG_VOLATILE: u8 = 1;
 const FLAG_ACK_REQUESTED: u8 = 2;
 
@@ -49,7 +57,7 @@ pub(crate) struct RemoteAckRequest {
 #[error("the forwarded emit is corrupt or has an unknown version")]
 pub(crate) struct FrameDecodeError;
 
-/// Encodes an emit: version, flags, the optional ack request (id and milliseconds), then namespace,
+/// Encodes an emit: tag, flags, the optional ack request (id and milliseconds), then namespace,
 /// id, rooms, exclusions and event, each with a length or count (32 bits, big-endian).
 ///
 /// Dependencies follow as pairs of room and sequence number, which earlier versions ignore.
@@ -63,7 +71,7 @@ pub(crate) fn encode(
     const TYPICAL_HEADER_BYTES: usize = 128;
     let event_len = request.event.serialized_len();
     let mut bytes = Vec::with_capacity(TYPICAL_HEADER_BYTES + event_len);
-    bytes.put_u8(FORMAT_VERSION);
+    bytes.put_u8(tag::EMIT);
     let flags = if request.volatile { FLAG_VOLATILE } else { 0 };
     bytes.put_u8(
         flags
@@ -103,7 +111,7 @@ pub(crate) fn decode(mut bytes: Bytes) -> Result<ForwardedEmit, FrameDecodeError
 }
 
 fn read_forwarded_emit(rest: &mut Bytes) -> Option<ForwardedEmit> {
-    if rest.try_get_u8() != Ok(FORMAT_VERSION) {
+    if rest.try_get_u8() != Ok(tag::EMIT) {
         return None;
     }
     let flags = rest.try_get_u8().ok()?;

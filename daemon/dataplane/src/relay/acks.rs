@@ -1,179 +1,45 @@
 //! Emits with acknowledgements across nodes.
 //!
 //! The emit is forwarded like any other, which preserves its order. Each peer collects its own
-//! clients' acknowledgements and returns them in response to a separate request, which may arrive
-//! before the emit.
+//! clients' acknowledgements, and returns them in response to separate requests.
+
+mod collector;
 
 use std::{
-    collections::HashMap,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use tidings_cluster::Peer;
-use tokio::{sync::oneshot, task::JoinHandle};
+use futures_util::future::join_all;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::{
     ClusterRelay,
-    rpc::{PeerRequest, request_peers},
+    rpc::{PeerRequest, encode_json},
 };
 use crate::{
-    event::{ClientAck, EmitRequest},
+    event::EmitRequest,
     hub::{
-        AckResponses, EmitError, LocalNode, linked_servers::add_numeric_aliases_to_emit,
-        order::EmitOrderTracker, publish::AckProgress,
+        AckResponses, EmitError, LocalNode,
+        linked_servers::{add_numeric_aliases_to_emit, is_namespace_wide},
+        order::EmitOrderTracker,
+        publish::{AckProgress, PendingAcks},
     },
     locks::lock,
-    peers::frame::RemoteAckRequest,
+    peers::{ForwardOptions, frame::RemoteAckRequest},
 };
+pub(super) use collector::PeerAckCollector;
+use collector::{CollectedAcks, PEER_ACK_GRACE_PERIOD};
 
-/// Time that a peer is allowed beyond the emit's own timeout.
-const PEER_ACK_GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-/// The acknowledgements that this node is collecting for peers.
-#[derive(Default)]
-pub(super) struct PeerAckCollector(Arc<Mutex<PendingAckCollections>>);
-
-/// Acknowledgement collections in progress, keyed by the requesting peer and its collection id.
-type PendingAckCollections = HashMap<(Arc<str>, u64), PendingAckCollection>;
-
-/// Pairs a forwarded emit with the request for its acknowledgements, whichever arrives first.
-enum PendingAckCollection {
-    /// The emit arrived first; the receiver yields its acknowledgements.
-    EmitArrivedFirst(oneshot::Receiver<CollectedAcks>),
-    /// The request arrived first and is waiting.
-    AwaitingEmit(oneshot::Sender<CollectedAcks>),
-}
-
-/// Removes a collection when its request ends, even by cancellation.
-struct CollectionGuard<'a> {
-    collections: &'a Mutex<PendingAckCollections>,
-    key: (Arc<str>, u64),
-}
-
-impl Drop for CollectionGuard<'_> {
-    fn drop(&mut self) {
-        lock(self.collections).remove(&self.key);
-    }
-}
-
-/// Wire format of the acknowledgements that one node collected.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct CollectedAcks {
-    responses: Vec<(String, String, Vec<Vec<u8>>)>,
-    #[serde(rename = "missing")]
-    unacked_socket_ids: Vec<String>,
-}
-
-impl PeerAckCollector {
-    /// Delivers a peer's emit to this node's clients, and collects their acknowledgements in the
-    /// background.
-    pub(super) async fn emit_and_collect_acks(
-        &self,
-        local: &Arc<LocalNode>,
-        from: &Peer,
-        request: EmitRequest,
-        call: RemoteAckRequest,
-    ) {
-        let Ok(pending) = local
-            .hub
-            .publish_with_ack(local, request, call.timeout)
-            .await
-        else {
-            return;
-        };
-        let key = (from.name.clone(), call.ack_collection_id);
-        let sender = {
-            let mut calls = lock(&self.0);
-            match calls.remove(&key) {
-                Some(PendingAckCollection::AwaitingEmit(waiting)) => waiting,
-                _ => {
-                    let (sender, receiver) = oneshot::channel();
-                    calls.insert(
-                        key.clone(),
-                        PendingAckCollection::EmitArrivedFirst(receiver),
-                    );
-                    sender
-                }
-            }
-        };
-        let calls = self.0.clone();
-        tokio::spawn(async move {
-            let _ = sender.send(pending.collect().await.into());
-            tokio::time::sleep(PEER_ACK_GRACE_PERIOD).await;
-            lock(&calls).remove(&key);
-        });
-    }
-
-    /// Waits for the acknowledgements that a peer requests. Returns an empty set on timeout.
-    pub(super) async fn wait_for_collected_acks(
-        &self,
-        from: &str,
-        id: u64,
-        ack_timeout: Duration,
-    ) -> CollectedAcks {
-        let key = (Arc::from(from), id);
-        let receiver = {
-            let mut calls = lock(&self.0);
-            match calls.remove(&key) {
-                Some(PendingAckCollection::EmitArrivedFirst(receiver)) => receiver,
-                _ => {
-                    let (sender, receiver) = oneshot::channel();
-                    calls.insert(key.clone(), PendingAckCollection::AwaitingEmit(sender));
-                    receiver
-                }
-            }
-        };
-        let _guard = CollectionGuard {
-            collections: &self.0,
-            key,
-        };
-        let collected = tokio::time::timeout(ack_timeout + PEER_ACK_GRACE_PERIOD, receiver).await;
-        collected.ok().and_then(Result::ok).unwrap_or_default()
-    }
-}
-
-impl From<AckResponses> for CollectedAcks {
-    fn from(responses: AckResponses) -> Self {
-        let owned = |(socket, data, attachments): ClientAck| {
-            let attachments = attachments.into_iter().map(Vec::from).collect();
-            (socket.to_string(), data, attachments)
-        };
-        Self {
-            responses: responses.responses.into_iter().map(owned).collect(),
-            unacked_socket_ids: responses
-                .unacked_socket_ids
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-        }
-    }
-}
-
-impl CollectedAcks {
-    fn merge_into(self, responses: &mut AckResponses) {
-        for (socket, data, attachments) in self.responses {
-            let attachments = attachments.into_iter().map(Bytes::from).collect();
-            responses.responses.push((socket.into(), data, attachments));
-        }
-        let missing = self.unacked_socket_ids.into_iter().map(Arc::from);
-        responses.unacked_socket_ids.extend(missing);
-    }
-}
-
-/// The acknowledgements from each responding peer, and the names of the unresponsive ones.
-type PeerAcks = (Vec<CollectedAcks>, Vec<Arc<str>>);
+/// Some of a peer's acknowledgements, or the name of a peer that did not respond.
+type PeerAcks = Result<AckResponses, Arc<str>>;
 
 /// A cluster-wide emit whose acknowledgements are pending.
 #[must_use = "the acknowledgements must be collected"]
 pub struct PendingClusterAcks {
-    local_acks: crate::hub::publish::PendingAcks,
-    peer_acks: Option<JoinHandle<PeerAcks>>,
+    local_acks: Vec<PendingAcks>,
+    /// Bounded by the number of recipients. Closes when all peers have finished.
+    peer_acks: UnboundedReceiver<PeerAcks>,
 }
 
 impl ClusterRelay {
@@ -184,147 +50,169 @@ impl ClusterRelay {
         local: &LocalNode,
         order: &mut EmitOrderTracker,
         request: EmitRequest,
-        ack_timeout: Duration,
+        timeout: Duration,
     ) -> Result<PendingClusterAcks, EmitError> {
-        self.emit_with_ack_skipping_nodes(local, order, request, ack_timeout, ack_timeout, &[])
+        self.emit_with_ack_skipping_nodes(local, order, request, timeout, &[])
             .await
     }
 
-    /// Emits to the cluster except `skip_nodes`, and requests acknowledgements. Peers wait
-    /// `peer_timeout` for their clients, and this node waits `ack_timeout`.
+    /// Like `emit_with_ack`, but leaves out the clients of `skip_nodes`.
     pub async fn emit_with_ack_skipping_nodes(
         &self,
         local: &LocalNode,
         order: &mut EmitOrderTracker,
         mut request: EmitRequest,
-        ack_timeout: Duration,
-        peer_timeout: Duration,
+        timeout: Duration,
         skip_nodes: &[String],
     ) -> Result<PendingClusterAcks, EmitError> {
         add_numeric_aliases_to_emit(local, &mut request);
-        let after = local
-            .hub
-            .wait_for_earlier_emits(local, order, &request)
-            .await;
-        let Some(cluster) = self.cluster().filter(|_| !request.local_only) else {
-            let local_acks = local
-                .hub
-                .publish_with_ack(local, request, ack_timeout)
-                .await?;
-            return Ok(PendingClusterAcks {
-                local_acks,
-                peer_acks: None,
-            });
-        };
-        let local_acks = local
-            .hub
-            .publish_with_ack(local, request.clone(), ack_timeout)
-            .await?;
-        let call = RemoteAckRequest {
+        let hub = &local.hub;
+        let after = hub.wait_for_earlier_emits(local, order, &request).await;
+        let mut local_acks = vec![
+            hub.publish_with_ack(local, request.clone(), timeout)
+                .await?,
+        ];
+        let (peer_acks_tx, peer_acks) = mpsc::unbounded_channel();
+        let new_call = || RemoteAckRequest {
             ack_collection_id: u64::from_ne_bytes(crate::random::bytes()),
-            timeout: peer_timeout,
+            timeout,
         };
-        let peers = self
-            .peers
-            .forward_emit_with_ack(cluster, &request, call, skip_nodes, &after);
-        let names = cluster.peer_names_in_mask(peers);
-        if names.is_empty() {
-            return Ok(PendingClusterAcks {
-                local_acks,
-                peer_acks: None,
-            });
+        if !request.local_only && self.peers.server_directory.may_have_servers() {
+            let call = new_call();
+            let (acks, peers) = hub.publish_namespace_event_with_ack(local, &request, call);
+            local_acks.push(acks);
+            self.request_peer_acks(peers, call, &peer_acks_tx);
         }
-        let collect_request = PeerRequest::CollectAcks {
-            from: local.node_name().to_owned(),
-            collection_id: call.ack_collection_id,
-            timeout_ms: peer_timeout.as_millis() as u64,
-        };
-        let cluster = cluster.clone();
-        let peer_acks = tokio::spawn(async move {
-            request_peers(
-                &cluster,
-                &names,
-                &collect_request,
-                ack_timeout + 2 * PEER_ACK_GRACE_PERIOD,
-            )
-            .await
-        });
+        if let Some(cluster) = self.cluster().filter(|_| !request.local_only) {
+            let call = new_call();
+            let options = ForwardOptions {
+                id: request.idempotency_key.as_deref().unwrap_or_default(),
+                skip_nodes,
+                after: Some(&after),
+                value_version: None,
+                is_namespace_wide: is_namespace_wide(local, &request),
+            };
+            let peers = self
+                .peers
+                .forward_emit_with_ack(cluster, &request, call, options);
+            self.request_peer_acks(peers, call, &peer_acks_tx);
+        }
         Ok(PendingClusterAcks {
             local_acks,
-            peer_acks: Some(peer_acks),
+            peer_acks,
         })
+    }
+
+    /// Fetches a collection from each peer in the background.
+    fn request_peer_acks(
+        &self,
+        peer_mask: u64,
+        call: RemoteAckRequest,
+        acks_tx: &UnboundedSender<PeerAcks>,
+    ) {
+        let Some(cluster) = self.cluster() else {
+            return;
+        };
+        for name in cluster.peer_names_in_mask(peer_mask) {
+            if self.peers.server_directory.read().is_peer_stopping(&name) {
+                continue;
+            }
+            let request = encode_json(&PeerRequest::CollectAcks {
+                from: cluster.node_name().to_string(),
+                collection_id: call.ack_collection_id,
+                timeout_ms: call.timeout.as_millis() as u64,
+                allows_partial: true,
+            });
+            let (cluster, acks_tx) = (cluster.clone(), acks_tx.clone());
+            tokio::spawn(async move {
+                let timeout = call.timeout + 2 * PEER_ACK_GRACE_PERIOD;
+                loop {
+                    let response = cluster.request_peer(&name, request.clone(), timeout).await;
+                    let acks = response
+                        .ok()
+                        .and_then(|it| serde_json::from_slice::<CollectedAcks>(&it).ok());
+                    let has_more = acks.as_ref().is_some_and(|it| it.has_more);
+                    let _ = acks_tx.send(acks.map(AckResponses::from).ok_or_else(|| name.clone()));
+                    if !has_more {
+                        return;
+                    }
+                }
+            });
+        }
     }
 }
 
 impl PendingClusterAcks {
-    /// Reports local acknowledgements as they arrive, the peers' in one batch, and finally the
-    /// total number of recipients.
-    pub async fn for_each_ack(self, on_progress: impl Fn(AckProgress)) {
-        let Some(peer_acks) = self.peer_acks else {
-            self.local_acks.for_each_ack(on_progress).await;
-            return;
-        };
-        let recipient_count = AtomicUsize::new(0);
-        let own = self.local_acks.for_each_ack(|progress| match progress {
-            AckProgress::RecipientCount(count) => drop(recipient_count.fetch_add(count, Relaxed)),
+    /// Reports acknowledgements as they arrive, and the number of recipients once it is known. If a
+    /// peer does not respond, the number is reported only with `allows_partial_count`.
+    ///
+    /// Returns the sockets that did not acknowledge, and the names of the unresponsive peers.
+    pub async fn for_each_ack(
+        mut self,
+        allows_partial_count: bool,
+        on_progress: impl Fn(AckProgress),
+    ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+        // The peers together report one count.
+        let counts = Mutex::new((self.local_acks.len() + 1, 0));
+        let report = |progress| match progress {
+            AckProgress::RecipientCount(count) => {
+                let (awaited, total) = &mut *lock(&counts);
+                (*awaited, *total) = (*awaited - 1, *total + count);
+                if *awaited == 0 {
+                    on_progress(AckProgress::RecipientCount(*total));
+                }
+            }
             progress => on_progress(progress),
-        });
+        };
+        let own: Vec<_> = self
+            .local_acks
+            .into_iter()
+            .map(|it| it.for_each_ack(&report))
+            .collect();
+        let (mut unacked, mut unresponsive) = (Vec::new(), Vec::new());
         let of_peers = async {
-            let (collected, _) = peer_acks.await.unwrap_or_default();
-            for collected in collected {
-                let mut responses = AckResponses::default();
-                collected.merge_into(&mut responses);
-                let count = responses.responses.len() + responses.unacked_socket_ids.len();
-                recipient_count.fetch_add(count, Relaxed);
-                let acks = responses
-                    .responses
-                    .into_iter()
-                    .map(AckProgress::ClientAcked);
-                acks.for_each(&on_progress);
+            let mut count = 0;
+            while let Some(result) = self.peer_acks.recv().await {
+                match result {
+                    Ok(acks) => {
+                        count += acks.responses.len() + acks.unacked_socket_ids.len();
+                        unacked.extend(acks.unacked_socket_ids);
+                        acks.responses
+                            .into_iter()
+                            .map(AckProgress::ClientAcked)
+                            .for_each(&report);
+                    }
+                    Err(name) => unresponsive.push(name),
+                }
+            }
+            if allows_partial_count || unresponsive.is_empty() {
+                report(AckProgress::RecipientCount(count));
             }
         };
-        // Run both concurrently, so that a slow local client does not delay the peers'
-        // acknowledgements.
-        tokio::join!(own, of_peers);
-        on_progress(AckProgress::RecipientCount(recipient_count.into_inner()));
+        let ((), own_unacked) = tokio::join!(of_peers, join_all(own));
+        unacked.extend(own_unacked.into_iter().flatten());
+        unresponsive.sort();
+        unresponsive.dedup();
+        (unacked, unresponsive)
     }
 
     /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
     /// names of unresponsive peers.
     pub async fn collect(self) -> (AckResponses, Vec<Arc<str>>) {
-        let mut responses = self.local_acks.collect().await;
-        let Some(peer_acks) = self.peer_acks else {
-            return (responses, Vec::new());
+        let responses = Mutex::new(Vec::new());
+        let on_progress = |progress| {
+            if let AckProgress::ClientAcked(ack) = progress {
+                lock(&responses).push(ack);
+            }
         };
-        let (collected, unresponsive) = peer_acks.await.unwrap_or_default();
-        for collected in collected {
-            collected.merge_into(&mut responses);
-        }
-        (responses, unresponsive)
-    }
-}
-
-#[cfg(test)]
-mod golden {
-    use tidings_test_support::golden::GoldenSamples;
-
-    use super::*;
-
-    #[test]
-    fn wire_format_is_unchanged() {
-        GoldenSamples::load("cluster", "acks").assert_round_trip::<CollectedAcks>();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn cancelled_request_leaves_no_collection() {
-        let collector = PeerAckCollector::default();
-        let request = collector.wait_for_collected_acks("peer", 1, Duration::from_secs(60));
-        assert!(futures_util::FutureExt::now_or_never(request).is_none());
-        assert!(lock(&collector.0).is_empty());
+        let (unacked_socket_ids, unresponsive) = self.for_each_ack(true, on_progress).await;
+        let responses = std::mem::take(&mut *lock(&responses));
+        (
+            AckResponses {
+                responses,
+                unacked_socket_ids,
+            },
+            unresponsive,
+        )
     }
 }

@@ -8,13 +8,14 @@ use tidings_codec::{Decode, Encode};
 
 use super::ClusterRelay;
 use crate::{
-    hub::LocalNode,
+    hub::{
+        LocalNode,
+        linked_servers::{EmitNodeScope, skips_own_clients},
+    },
     linked_servers::{LinkedServers, message::MessageToServer},
+    peers::{frame::tag, sequence::SequenceNumber},
     shard::target::{SocketAction, SocketSelector},
 };
-
-/// First byte of an encoded `InterServerMessage`. Forwarded emits start with a smaller one.
-const SERVER_MESSAGE_TAG: u8 = 2;
 
 /// Recipient of a message whose body is a socket action for the node itself. Older nodes find no
 /// server with this id, and ignore the message.
@@ -32,40 +33,39 @@ pub struct InterServerMessage {
 }
 
 impl InterServerMessage {
-    /// Returns whether `bytes` start with `SERVER_MESSAGE_TAG`, without validating the rest.
-    pub(super) fn has_server_message_tag(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&SERVER_MESSAGE_TAG)
-    }
-
     /// Encodes the tag, a flag for the body's presence, and a length-prefixed list of sender,
-    /// recipient and body. Absent fields are empty.
-    fn encode(&self) -> Bytes {
+    /// recipient and body. Absent fields are empty. Earlier releases ignore the sequence number
+    /// at the end.
+    fn encode(&self, sequence: Option<SequenceNumber>) -> Bytes {
         let to = self.recipient_id.as_deref().unwrap_or_default();
         let body = self.body.as_deref().unwrap_or_default();
         let mut bytes = BytesMut::with_capacity(32 + self.sender_id.len() + to.len() + body.len());
-        bytes.put_u8(SERVER_MESSAGE_TAG);
+        bytes.put_u8(tag::SERVER_MESSAGE);
         bytes.put_u8(u8::from(self.body.is_some()));
         let parts = [self.sender_id.as_bytes(), to.as_bytes(), body];
         bytes.put_list(parts.into_iter());
+        if let Some(sequence) = sequence {
+            sequence.write_to(&mut bytes);
+        }
         bytes.freeze()
     }
 
-    fn decode(bytes: &Bytes) -> Option<Self> {
+    fn decode(bytes: &Bytes) -> Option<(Self, Option<SequenceNumber>)> {
         let has_body = *bytes.get(1)? != 0;
-        let parts = bytes
-            .slice(2..)
-            .take_list(Bytes::take_length_prefixed::<u32>)?;
+        let mut rest = bytes.slice(2..);
+        let parts = rest.take_list(Bytes::take_length_prefixed::<u32>)?;
         let [from, to, body] = <[Bytes; 3]>::try_from(parts).ok()?;
         let into_string = |part: Bytes| String::from_utf8(part.into()).ok();
-        Some(Self {
+        let message = Self {
             sender_id: into_string(from)?,
             recipient_id: into_string(to).map(|to| Some(to).filter(|to| !to.is_empty()))?,
             body: has_body.then_some(body),
-        })
+        };
+        Some((message, SequenceNumber::read_from(&mut rest)))
     }
 
     /// Queues the message for its recipients that are linked to this node.
-    fn deliver_locally(&self, servers: &LinkedServers) {
+    fn deliver_locally(&self, servers: &LinkedServers, sequence: Option<SequenceNumber>) {
         let linked = servers.connected_servers();
         let is_here = linked.iter().any(|it| *it.info.id == *self.sender_id);
         if self.body.is_none() && is_here {
@@ -79,7 +79,7 @@ impl InterServerMessage {
             }
             let from = self.sender_id.as_str().into();
             server.send(match &self.body {
-                Some(body) => MessageToServer::RelayedFromServer(from, body.clone()),
+                Some(body) => MessageToServer::RelayedFromServer(from, body.clone(), sequence),
                 None => MessageToServer::ServerLost(from),
             });
         }
@@ -89,8 +89,11 @@ impl InterServerMessage {
 impl ClusterRelay {
     /// Sends a local server's message to its recipients on this node and on peers. Never blocks.
     pub fn send_to_linked_servers(&self, local: &LocalNode, message: &InterServerMessage) {
-        message.deliver_locally(&local.linked_servers);
-        self.peers.forward_linked_server_message(&message.encode());
+        self.peers.sequencer.send(|sequence| {
+            message.deliver_locally(&local.linked_servers, Some(sequence));
+            self.peers
+                .forward_linked_server_message(&message.encode(Some(sequence)), &[]);
+        });
     }
 
     /// Applies a local server's action to the sockets of all nodes. Unlike a request to peers, a
@@ -100,8 +103,14 @@ impl ClusterRelay {
         local: &LocalNode,
         target: SocketSelector,
         action: SocketAction,
+        scope: &EmitNodeScope,
     ) {
-        self.store_server_removals(local, &target, &action).await;
+        if scope.local_only {
+            return apply_in_shards(local, target, action).await;
+        }
+        if !skips_own_clients(local, &target.except) {
+            self.store_server_removals(local, &target, &action).await;
+        }
         let message = InterServerMessage {
             sender_id: local.node_name().to_owned(),
             recipient_id: Some(NODE_RECIPIENT_ID.to_owned()),
@@ -109,19 +118,20 @@ impl ClusterRelay {
                 .ok()
                 .map(Bytes::from),
         };
-        self.peers.forward_linked_server_message(&message.encode());
+        self.peers
+            .forward_linked_server_message(&message.encode(None), &scope.excluded_nodes);
         apply_in_shards(local, target, action).await;
     }
 
     /// Delivers a server message that a peer forwarded.
     pub(super) async fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
-        let Some(message) = InterServerMessage::decode(bytes) else {
+        let Some((message, sequence)) = InterServerMessage::decode(bytes) else {
             return tracing::warn!(
                 "failed to decode a linked server's message forwarded by a peer"
             );
         };
         if message.recipient_id.as_deref() != Some(NODE_RECIPIENT_ID) {
-            return message.deliver_locally(&local.linked_servers);
+            return message.deliver_locally(&local.linked_servers, sequence);
         }
         match serde_json::from_slice(&message.body.unwrap_or_default()) {
             Ok((target, action)) => apply_in_shards(local, target, action).await,
@@ -133,6 +143,9 @@ impl ClusterRelay {
 }
 
 async fn apply_in_shards(local: &LocalNode, target: SocketSelector, action: SocketAction) {
+    if skips_own_clients(local, &target.except) {
+        return;
+    }
     let shared = Arc::new((target, action));
     local
         .hub
@@ -155,18 +168,20 @@ mod tests {
             body in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..20)),
         ) {
             let message = InterServerMessage { sender_id, recipient_id, body: body.map(Bytes::from) };
-            let bytes = message.encode();
-            assert!(InterServerMessage::has_server_message_tag(&bytes));
+            let bytes = message.encode(None);
+            prop_assert_eq!(bytes[0], tag::SERVER_MESSAGE);
             for len in 0..bytes.len() {
                 prop_assert_eq!(InterServerMessage::decode(&bytes.slice(..len)), None);
             }
-            prop_assert_eq!(InterServerMessage::decode(&bytes), Some(message));
+            prop_assert_eq!(InterServerMessage::decode(&bytes), Some((message.clone(), None)));
+            let sequence = crate::peers::sequence::Sequencer::default().send(Some);
+            prop_assert_eq!(InterServerMessage::decode(&message.encode(sequence)), Some((message, sequence)));
         }
 
         #[test]
         fn decode_memory_is_bounded(
             bytes in with_random_mutations(("[a-z]{0,9}", "[a-z]{0,9}").prop_map(|(sender_id, body)| {
-                InterServerMessage { sender_id, recipient_id: None, body: Some(body.into()) }.encode().into()
+                InterServerMessage { sender_id, recipient_id: None, body: Some(body.into()) }.encode(None).into()
             })),
         ) {
             assert_memory_bound(60, &bytes, || InterServerMessage::decode(&Bytes::copy_from_slice(&bytes)).is_some());
@@ -186,6 +201,6 @@ mod tests {
             body: Some("xy".into()),
         };
         let expected = b"\x02\x01\0\0\0\x03\0\0\0\x01s\0\0\0\0\0\0\0\x02xy";
-        assert_eq!(&message.encode()[..], expected);
+        assert_eq!(&message.encode(None)[..], expected);
     }
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     hub::LocalNode,
-    peers::NamespacedRoom,
+    peers::{NamespacedRoom, server_directory::ServerList},
     room_index::PresenceChangePage,
     shard::target::{SocketAction, SocketSelector},
 };
@@ -111,6 +111,16 @@ pub(super) enum PeerRequest {
         collection_id: u64,
         #[serde(rename = "patience_ms")]
         timeout_ms: u64,
+        /// Whether the response may have only the acknowledgements so far.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        allows_partial: bool,
+    },
+    /// Carries the requester's linked servers, and returns the peer's.
+    ExchangeServerLists(ServerList),
+    /// Returns the number of pub/sub subscribers of each channel.
+    CountSubscribers {
+        is_sharded: bool,
+        channels: Vec<Vec<u8>>,
     },
 }
 
@@ -122,6 +132,17 @@ impl ClusterRelay {
             (Ok(PeerRequest::Replication(request)), _) => {
                 self.respond_to_sync_request(&from.name, request).await
             }
+            // An empty response would make this node count as one of an earlier release.
+            (Ok(PeerRequest::ExchangeServerLists(list)), _) => {
+                encode_json(&self.exchange_server_lists(from, list))
+            }
+            (
+                Ok(PeerRequest::CountSubscribers {
+                    is_sharded,
+                    channels,
+                }),
+                _,
+            ) => encode_json(&self.pubsub.count_subscribers(is_sharded, &channels)),
             (Ok(request), Some(local)) => self.dispatch_rpc(local, from, request).await,
             // An empty response makes the peer count this node as unresponsive.
             _ => Bytes::new(),
@@ -136,7 +157,10 @@ impl ClusterRelay {
     ) -> Bytes {
         let hub = &local.hub;
         match request {
-            PeerRequest::Replication(_) => Bytes::new(),
+            PeerRequest::Replication(_)
+            | PeerRequest::ExchangeServerLists(_)
+            | PeerRequest::CountSubscribers { .. } => Bytes::new(),
+
             PeerRequest::ListSockets(target) => encode_json(&hub.list_sockets(target).await),
             PeerRequest::ListSocketsPage {
                 target,
@@ -201,12 +225,13 @@ impl ClusterRelay {
                 from,
                 collection_id,
                 timeout_ms,
+                allows_partial,
             } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 encode_json(
                     &self
                         .ack_collector
-                        .wait_for_collected_acks(&from, collection_id, timeout)
+                        .wait_for_acks((from.into(), collection_id), timeout, allows_partial)
                         .await,
                 )
             }

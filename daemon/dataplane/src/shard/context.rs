@@ -10,6 +10,7 @@ use std::{
 };
 
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     event::EmitRequest,
@@ -87,6 +88,8 @@ pub struct DataPlane {
 pub struct NodeStatus {
     started_at: Instant,
     phase: AtomicU8,
+    /// Cancelled when the node leaves `NodePhase::Starting`.
+    startup_ended: CancellationToken,
     /// Whether a shard or the control plane is unresponsive.
     is_unresponsive: AtomicBool,
 }
@@ -96,6 +99,7 @@ impl Default for NodeStatus {
         Self {
             started_at: Instant::now(),
             phase: AtomicU8::new(NodePhase::Starting as u8),
+            startup_ended: CancellationToken::new(),
             is_unresponsive: AtomicBool::new(false),
         }
     }
@@ -125,6 +129,14 @@ impl DataPlane {
     /// Advances to `phase`. Never moves back to an earlier one.
     pub fn advance_phase(&self, phase: NodePhase) {
         self.status.phase.fetch_max(phase as u8, Ordering::AcqRel);
+        if phase > NodePhase::Starting {
+            self.status.startup_ended.cancel();
+        }
+    }
+
+    /// Waits until the node is ready, or has begun to stop.
+    pub(crate) async fn wait_for_startup(&self) {
+        self.status.startup_ended.cancelled().await;
     }
 
     /// Returns whether new clients are rejected.

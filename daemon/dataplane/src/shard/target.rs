@@ -4,7 +4,9 @@ use std::{collections::HashMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{handler::Handshake, protocol::reason::Transport};
+use crate::{
+    handler::Handshake, linked_servers::application::ApplicationName, protocol::reason::Transport,
+};
 
 /// Ended session ids, each with its new user, if any. An application can reassign a session to
 /// another user.
@@ -88,6 +90,22 @@ impl SocketSelector {
         Self {
             users: vec![user.to_owned()],
             ..Self::default()
+        }
+    }
+
+    /// Restricts the selection, and the rooms of its action, to one application.
+    pub fn restrict(&mut self, action: &mut SocketAction, application: ApplicationName<'_>) {
+        if application != ApplicationName::UNNAMED {
+            // Users belong to the node. An emit to a user means this room too.
+            self.rooms
+                .extend(self.users.drain(..).map(|user| format!("user:{user}")));
+        }
+        if self.everybody || !self.rooms.is_empty() || !self.users.is_empty() {
+            application.restrict(&mut self.rooms, &mut self.except);
+            self.everybody &= self.rooms.is_empty();
+        }
+        if let SocketAction::Join(rooms) | SocketAction::Leave(rooms) = action {
+            application.qualify(rooms);
         }
     }
 

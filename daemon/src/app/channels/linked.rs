@@ -95,6 +95,13 @@ impl LinkedNamespaces {
                 .any(|namespace| namespace.matches(name))
     }
 
+    /// Returns whether no server has taken over yet, and one still can. A reload may have
+    /// configured other channels since startup.
+    pub(super) fn can_hand_over(&self, channels: &BTreeMap<String, Channel>) -> bool {
+        let defaults = self.replaceable_builtin_channels.as_ref();
+        !self.has_linked_namespace() && defaults.is_some_and(|it| it.channels == *channels)
+    }
+
     /// Hands the main namespace over to a Socket.IO server that has just linked, if `channels` are
     /// still the built-in ones. Resolves to `true` if this call caused the takeover.
     pub(super) fn hand_over_to_linked_server(
@@ -102,8 +109,7 @@ impl LinkedNamespaces {
         channels: &BTreeMap<String, Channel>,
     ) -> BoxFuture<bool> {
         let defaults = self.replaceable_builtin_channels.clone();
-        // A reload may have configured other channels since startup.
-        let defaults = defaults.filter(|defaults| defaults.channels == *channels);
+        let defaults = defaults.filter(|_| self.can_hand_over(channels));
         let defaults = defaults.filter(|_| !self.are_unknown_namespaces_linked.swap(true, Relaxed));
         Box::pin(async move {
             let Some(defaults) = defaults else {

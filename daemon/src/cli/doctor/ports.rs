@@ -20,6 +20,9 @@ pub(super) fn check_ports(context: &CheckContext) -> Vec<Finding> {
     if let Some(redis) = config.listen.redis {
         configured.push(("listen.redis", "redis", redis));
     }
+    if let Some(pubsub) = config.listen.pubsub {
+        configured.push(("listen.pubsub", "pubsub", pubsub));
+    }
     if let Some(quic) = config.listen.quic {
         configured.push(("listen.quic", "quic", quic));
     }
@@ -104,6 +107,7 @@ fn bound_listener_address(listening: &ListenAddresses, name: &str) -> Option<(So
         "public" => Some(listening.public),
         "private" => Some(listening.private),
         "redis" => listening.redis,
+        "pubsub" => listening.pubsub,
         "quic" => listening.quic,
         _ => listening.cluster,
     };

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     app::accounts::is_valid_user_id,
     event::{EmitRequest, Event},
+    linked_servers::application::ApplicationName,
 };
 
 /// Maximum number of rooms, users or exclusions in one emit.
@@ -29,9 +30,9 @@ const RECIPIENT_FIELD_NAMES: [&str; 5] = ["room", "rooms", "user", "users", "bro
 
 /// Fields allowed in an emit that stands for a request to the trading route named by its `path`
 /// field.
-const FIELDS_ALLOWED_WITH_PATH: [&str; 3] = ["path", "data", "id"];
+const FIELDS_ALLOWED_WITH_PATH: [&str; 4] = ["path", "data", "id", "application"];
 
-const ALLOWED_EMIT_FIELDS: [&str; 14] = [
+const ALLOWED_EMIT_FIELDS: [&str; 15] = [
     "room",
     "rooms",
     "user",
@@ -46,6 +47,7 @@ const ALLOWED_EMIT_FIELDS: [&str; 14] = [
     "id",
     "ack",
     "path",
+    "application",
 ];
 
 /// An emit request parsed from the HTTP API.
@@ -65,20 +67,33 @@ impl EmitCommand {
         parse_path_form: impl FnOnce(&str, &[u8]) -> Result<Self, ApiError>,
     ) -> Result<Self, ApiError> {
         let fields = JsonBodyFields::parse(body, &ALLOWED_EMIT_FIELDS)?;
-        let Some(path) = fields.optional_string("path")? else {
-            return Self::from_fields(&fields);
+        let mut command = match fields.optional_string("path")? {
+            None => Self::from_fields(&fields)?,
+            Some(path) => Self::from_path_form(&fields, |data| parse_path_form(&path, data))?,
         };
+        if let Some(name) = fields.optional_string("application")? {
+            let request = &mut command.request;
+            parse_application(&name)?.restrict(&mut request.rooms, &mut request.excluded_rooms);
+        }
+        Ok(command)
+    }
+
+    fn from_path_form(
+        fields: &JsonBodyFields<'_>,
+        parse_data: impl FnOnce(&[u8]) -> Result<Self, ApiError>,
+    ) -> Result<Self, ApiError> {
         let mut others = ALLOWED_EMIT_FIELDS
             .iter()
             .filter(|name| !FIELDS_ALLOWED_WITH_PATH.contains(name));
         if let Some(other) = others.find(|name| fields.has_non_null_field(name)) {
-            let message =
-                format!("`path` can be combined only with `data` and `id`, not with `{other}`");
+            let message = format!(
+                "`path` can be combined only with `data`, `id` and `application`, not with `{other}`"
+            );
             return Err(ApiError::invalid_params(message));
         }
         let data = fields.raw_value("data").map_or("null", RawValue::get);
-        let mut command = parse_path_form(&path, data.as_bytes())?;
-        command.request.idempotency_key = parse_idempotency_key(&fields)?;
+        let mut command = parse_data(data.as_bytes())?;
+        command.request.idempotency_key = parse_idempotency_key(fields)?;
         Ok(command)
     }
 
@@ -109,6 +124,11 @@ impl EmitCommand {
             ack_timeout,
         })
     }
+}
+
+pub(super) fn parse_application(name: &str) -> Result<ApplicationName<'_>, ApiError> {
+    ApplicationName::new(name)
+        .ok_or_else(|| ApiError::invalid_params("`application` must not have control characters"))
 }
 
 /// Validates a user id, and returns the room that contains all of the user's sockets.
@@ -357,7 +377,7 @@ mod tests {
             {"broadcast":1,"event":"e"} => `broadcast` is a number; it must be true or false
             {"room":"a"} => `event` is missing; it must be a string
             {"room":"a","event":7} => `event` is a number; it must be a string
-            {"path":"/a","event":"e"} => `path` can be combined only with `data` and `id`, not with `event`
+            {"path":"/a","event":"e"} => `path` can be combined only with `data`, `id` and `application`, not with `event`
             "#,
         ) {
             assert_eq!(error_of(body.as_bytes()), message, "{body}");

@@ -1,13 +1,20 @@
-//! Status and Prometheus metrics of linked Socket.IO servers.
+//! Status and Prometheus metrics of Socket.IO servers, which are linked or use pub/sub.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
 use super::PrivateApi;
 use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
 
-/// Returns the status of each linked server, or `null` if no namespace is linked.
+fn uses_linked_servers(api: &PrivateApi) -> bool {
+    api.node.client_handler.has_linked_namespaces()
+        || api.node.peers.server_directory.knows_any_application()
+}
+
+/// Returns the status of each linked server, or `null` if the node expects none.
 pub(super) fn status_json(api: &PrivateApi) -> Value {
-    if !api.node.client_handler.has_linked_namespaces() {
+    if !uses_linked_servers(api) {
         return Value::Null;
     }
     let servers = &api.node.linked_servers;
@@ -29,7 +36,8 @@ pub(super) fn status_json(api: &PrivateApi) -> Value {
 
 /// Adds the metrics of linked servers to `page`.
 pub(super) fn write_metrics(api: &PrivateApi, page: &mut MetricsPage) {
-    if !api.node.client_handler.has_linked_namespaces() {
+    write_pubsub_metrics(api, page);
+    if !uses_linked_servers(api) {
         return;
     }
     let servers = &api.node.linked_servers;
@@ -54,4 +62,26 @@ pub(super) fn write_metrics(api: &PrivateApi, page: &mut MetricsPage) {
     let latency = HistogramSnapshot::merge(linked.iter().map(|server| &server.ack_latency));
     let help = "Time that a linked server takes to handle a message.";
     page.add_histogram("backend_seconds", help, &latency);
+}
+
+fn write_pubsub_metrics(api: &PrivateApi, page: &mut MetricsPage) {
+    let pubsub = &api.node.relay().pubsub;
+    let help = "Subscriptions to channels and patterns on listen.pubsub.";
+    page.add_metric(
+        "pubsub_subscriptions",
+        help,
+        pubsub.subscription_count() as f64,
+    );
+    let help = "Messages published on listen.pubsub.";
+    page.add_metric(
+        "pubsub_messages_total",
+        help,
+        pubsub.published_count.load(Relaxed) as f64,
+    );
+    let help = "Connections to listen.pubsub that were closed for reading too slowly.";
+    page.add_metric(
+        "pubsub_slow_subscribers_total",
+        help,
+        pubsub.slow_subscriber_count.load(Relaxed) as f64,
+    );
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{
     PrivateApi,
     emit::ApiResult,
-    emit_command::MAX_TARGETS_PER_EMIT,
+    emit_command::{MAX_TARGETS_PER_EMIT, parse_application},
     error::ApiError,
     fields::{JsonBodyFields, format_backticked_list},
     response::{JsonResponse, with_unreachable_nodes},
@@ -47,22 +47,14 @@ pub(super) async fn disconnect_user(api: &PrivateApi, user: &str, body: &[u8]) -
 /// Adds the selected sockets to a room.
 pub(super) async fn join_room(api: &PrivateApi, room: &str, body: &[u8]) -> ApiResult {
     RoomName::validate(room).map_err(|error| ApiError::invalid_params(error.to_string()))?;
-    apply_socket_action(
-        api,
-        parse_socket_selector(body)?,
-        SocketAction::Join(vec![room.to_owned()]),
-    )
-    .await
+    let (target, action) = parse_room_action(body, SocketAction::Join(vec![room.to_owned()]))?;
+    apply_socket_action(api, target, action).await
 }
 
 /// Removes the selected sockets from a room.
 pub(super) async fn leave_room(api: &PrivateApi, room: &str, body: &[u8]) -> ApiResult {
-    apply_socket_action(
-        api,
-        parse_socket_selector(body)?,
-        SocketAction::Leave(vec![room.to_owned()]),
-    )
-    .await
+    let (target, action) = parse_room_action(body, SocketAction::Leave(vec![room.to_owned()]))?;
+    apply_socket_action(api, target, action).await
 }
 
 async fn apply_socket_action(
@@ -89,8 +81,22 @@ fn parse_disconnect_action(body: &[u8]) -> Result<SocketAction, ApiError> {
     })
 }
 
-fn parse_socket_selector(body: &[u8]) -> Result<SocketSelector, ApiError> {
-    let fields = JsonBodyFields::parse(body, &["users", "sockets", "rooms", "namespace"])?;
+fn parse_room_action(
+    body: &[u8],
+    mut action: SocketAction,
+) -> Result<(SocketSelector, SocketAction), ApiError> {
+    let fields = JsonBodyFields::parse(
+        body,
+        &["users", "sockets", "rooms", "namespace", "application"],
+    )?;
+    let mut target = parse_socket_selector(&fields)?;
+    if let Some(name) = fields.optional_string("application")? {
+        target.restrict(&mut action, parse_application(&name)?);
+    }
+    Ok((target, action))
+}
+
+fn parse_socket_selector(fields: &JsonBodyFields<'_>) -> Result<SocketSelector, ApiError> {
     if !SOCKET_SELECTOR_FIELDS
         .iter()
         .any(|name| fields.has_non_null_field(name))
@@ -129,8 +135,8 @@ mod tests {
 
     #[test]
     fn socket_selector_must_name_users_sockets_or_rooms() {
-        let target =
-            parse_socket_selector(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
+        let parse = |body| parse_room_action(body, SocketAction::CloseTransport);
+        let (target, _) = parse(br#"{"users":["a"],"sockets":["s"],"rooms":["r"]}"#).unwrap();
         assert_eq!(
             (target.users, target.rooms),
             (vec!["a".into()], vec!["s".into(), "r".into()])
@@ -142,15 +148,10 @@ mod tests {
             {} => at least one of `users`, `sockets`, `rooms` must be given
             {"users":[]} => `users` has 0 items; it must have 1 to 1000
             {"users":"a"} => `users` is a string; it must be a list of strings
-            {"user":"a"} => unknown field `user`; allowed fields: `users`, `sockets`, `rooms`, `namespace`
+            {"user":"a"} => unknown field `user`; allowed fields: `users`, `sockets`, `rooms`, `namespace`, `application`
             "#,
         ) {
-            assert_eq!(
-                parse_socket_selector(body.as_bytes())
-                    .unwrap_err()
-                    .to_string(),
-                message
-            );
+            assert_eq!(parse(body.as_bytes()).unwrap_err().to_string(), message);
         }
     }
 

@@ -32,6 +32,8 @@ class Emitter(Target):
     is an API key with the scope `emit`; else `TIDINGS_API_KEY`. `ca` is a PEM file with the authorities that may
     vouch for a node at `https://`; else the system's may. Raises `ValueError` if the address or the file is none.
 
+    With `application`, events reach only the clients of the Socket.IO servers that have this name.
+
     Up to `queue` events may wait for the node, each for `patience` seconds; the node knows repeats for 120. Each
     process that this one forks has a queue and a connection of its own.
 
@@ -45,6 +47,7 @@ class Emitter(Target):
         key: str | None = None,
         *,
         ca: str | os.PathLike[str] | None = None,
+        application: str | None = None,
         queue: int = 10_000,
         patience: float = 100.0,
         on_dropped: Callable[[Dropped], None] | None = None,
@@ -57,6 +60,7 @@ class Emitter(Target):
         # No header can carry the end of a line. Quotes count for the node, too.
         self._key = (key or os.environ.get("TIDINGS_API_KEY") or "").strip("\r\n")
         self._ca = None if ca is None else _readable(os.fspath(ca))
+        self._common_fields = {} if application is None else {"application": application}
         self._limits = (queue, patience)
         self._on_dropped = on_dropped or _warn_of_dropped
         self._on_trouble = on_trouble or log.warning
@@ -114,7 +118,7 @@ class Emitter(Target):
     def _push(self, event: str, fields: Mapping[str, Any]) -> None:
         # An id that has nothing from before cannot be another process's, whatever that was copied from.
         try:
-            text = json.dumps({**fields, "id": secrets.token_urlsafe(12)}, allow_nan=False)
+            text = json.dumps({**fields, **self._common_fields, "id": secrets.token_urlsafe(12)}, allow_nan=False)
         except (TypeError, ValueError, RecursionError) as error:
             return self._dropped(Dropped(event, f"it is no JSON: {error}"))
         self._queue.get().push(event, text)

@@ -134,6 +134,13 @@ pub(in crate::link) enum LinkedServerRequest {
         #[serde(rename = "q")]
         request_id: u64,
     },
+    /// Like `Sync`, but also waits for the other nodes.
+    Barrier {
+        #[serde(rename = "q")]
+        request_id: u64,
+    },
+    /// The server has reacted to `drain`, and no longer needs this link.
+    Drained {},
     /// The server has processed `count` more of the node's messages.
     #[serde(rename = "done")]
     AckMessages {
@@ -167,6 +174,9 @@ pub(in crate::link) struct ReadyMessage {
     /// Whether the server forwards live events to some of the node's clients itself.
     #[serde(default, rename = "delivers")]
     pub(in crate::link) delivers_events: bool,
+    /// Whether the server wants the messages `servers` and `drain`.
+    #[serde(default, rename = "roster")]
+    pub(in crate::link) wants_roster: bool,
     /// How long the server may be busy, and therefore silent.
     #[serde(default, rename = "timeout")]
     pub(in crate::link) idle_timeout_ms: u64,
@@ -218,6 +228,10 @@ pub(in crate::link) struct ActionMessage {
     pub(in crate::link) leave: Vec<String>,
     #[serde(default)]
     pub(in crate::link) disconnect: Option<DisconnectScope>,
+    #[serde(default, rename = "near")]
+    pub(in crate::link) local_only: bool,
+    #[serde(default, rename = "skip")]
+    pub(in crate::link) skip_nodes: Vec<String>,
 }
 
 /// Maximum nesting of arrays and maps. Known messages have five levels; unknown fields may have

@@ -149,14 +149,15 @@ impl Serialize for OutboundMessage<'_> {
             MessageToServer::ClientAck(request_id, packet) => {
                 message!(to, "ack", "q" => request_id, "p" => PacketParts(packet))
             }
-            MessageToServer::RelayedFromServer(from, body) => {
-                message!(to, "relay", "from" => from, "body" => MessagePackBinary(body))
+            MessageToServer::RelayedFromServer(from, body, sequence) => {
+                message!(to, "relay", "from" => from, "body" => MessagePackBinary(body), "seq" => sequence)
             }
             MessageToServer::ServerLost(id) => message!(to, "lost", "id" => id),
             MessageToServer::RoomEvent(it, request_id) => message!(
                 to, "event",
                 "q" => request_id,
                 "id" => it.emit_id,
+                "seq" => it.sequence,
                 "nsp" => it.namespace,
                 "rooms" => it.rooms,
                 "except" => it.excluded_rooms,
@@ -167,6 +168,14 @@ impl Serialize for OutboundMessage<'_> {
                 serialize_room_action(to, *request_id, action)
             }
             MessageToServer::Synced(request_id) => message!(to, "synced", "q" => request_id),
+            MessageToServer::Roster(it) => message!(
+                to, "servers",
+                "linked" => it.linked,
+                "missing" => it.missing,
+                "complete" => it.is_complete,
+                "legacy" => it.has_legacy_node
+            ),
+            MessageToServer::Drain { has_peers } => message!(to, "drain", "peers" => has_peers),
         }
     }
 }

@@ -41,6 +41,7 @@ fn decodes_server_requests() {
             supports_failover: true,
             accepts_clients: true,
             delivers_events: false,
+            wants_roster: false,
             idle_timeout_ms: 0,
             options: Box::default(),
         }),

@@ -1,0 +1,66 @@
+//! The two optional listeners that speak the Redis protocol.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use tokio::net::TcpListener;
+
+use crate::{
+    app::keys::ApiKeys,
+    config::Config,
+    gateway::{self, Gateway, StartError},
+    redis::{PubSubServer, RedisServer},
+};
+
+pub(super) struct RedisListeners {
+    emitters: Option<TcpListener>,
+    pubsub: Option<TcpListener>,
+}
+
+impl RedisListeners {
+    pub(super) async fn bind(config: &Config) -> Result<Self, StartError> {
+        Ok(Self {
+            emitters: bind_if_set("listen.redis", config.listen.redis).await?,
+            pubsub: bind_if_set("listen.pubsub", config.listen.pubsub).await?,
+        })
+    }
+
+    /// Returns the bound addresses of `listen.redis` and `listen.pubsub`.
+    pub(super) fn addresses(&self) -> [Option<SocketAddr>; 2] {
+        [&self.emitters, &self.pubsub].map(|it| it.as_ref()?.local_addr().ok())
+    }
+
+    pub(super) fn start(self, gateway: &Gateway, api_keys: &ApiKeys, config: &Config) {
+        let (local_node, relay) = (&gateway.node().local_node, gateway.node().relay());
+        if let Some(listener) = self.emitters {
+            let server = RedisServer::new(
+                api_keys.clone(),
+                local_node.clone(),
+                relay.clone(),
+                config.limits.api_body,
+            );
+            gateway.spawn_graceful_shutdown_task(
+                Arc::new(server).serve(listener, gateway.shutdown_token()),
+            );
+        }
+        if let Some(listener) = self.pubsub {
+            let server = PubSubServer {
+                api_keys: api_keys.clone(),
+                relay: relay.clone(),
+                memory_budget: local_node.memory_budget.clone(),
+                max_backlog_bytes: config.link.queue,
+            };
+            // Redis clients cannot move to another node, so their outage must be short.
+            gateway.spawn_late_shutdown_task(|token| Arc::new(server).serve(listener, token));
+        }
+    }
+}
+
+async fn bind_if_set(
+    key: &'static str,
+    address: Option<SocketAddr>,
+) -> Result<Option<TcpListener>, StartError> {
+    match address {
+        Some(address) => gateway::bind(key, address).await.map(Some),
+        None => Ok(None),
+    }
+}

@@ -1,0 +1,19 @@
+//! Tests of Tidings in the place of Redis. The scripts start and stop their own nodes.
+
+use tidings_tests::{ClientScript, cases, node::tidings_binary_path};
+
+async fn run(script: &str, args: &[&str]) {
+    let script = ClientScript::javascript(script).args(args.iter().copied());
+    script
+        .env("TIDINGS_BINARY", &tidings_binary_path().to_string_lossy())
+        .run()
+        .await;
+}
+
+cases! {
+    pubsub_replies_as_redis_does: run("pubsub/protocol.mjs", &[]),
+    python_servers_share_clients_across_a_restart: run("pubsub/python.mjs", &[]),
+    servers_lose_nothing_silently_when_they_or_nodes_stop: run("adapter/outages.mjs", &[]),
+    applications_stay_apart: run("adapter/applications.mjs", &[]),
+    three_processes_behave_as_on_redis: run("differential/processes/main.mjs", &["--count=6"]),
+}
