@@ -169,7 +169,7 @@ export class LinkAdapter extends Adapter {
 
   override fetchSockets(options: BroadcastOptions): Promise<unknown[]> {
     const own = super.fetchSockets(options);
-    if (options.flags?.local || this.context.cluster.isAlone) return own;
+    if (options.flags?.local || this.context.cluster.respondsLocally) return own;
     const data = { opts: encodeSelection(options) };
     const others = this.request<{ sockets: SocketDetails[] }>(MessageType.FetchSockets, data, options.flags?.timeout);
     const decodeSocket = (socket: SocketDetails): object => ({ ...socket, rooms: socket.rooms.map(decodeRoom) });

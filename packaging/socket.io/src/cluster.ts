@@ -30,6 +30,8 @@ interface RequestOptions<Data> {
 
 interface PendingRequest extends RequestOptions<object> {
   missing: Set<string>;
+  /** Whether the node has yet to confirm which servers get the request. */
+  awaitsRoster?: boolean;
   responses: Response<object>[];
   /** The servers that have responded, also those without the namespace. */
   responded: Set<string>;
@@ -78,6 +80,11 @@ export class Cluster {
     return this.size === 0 && this.servers.isComplete;
   }
 
+  /** Whether a request needs no round trip. A single `Server` responds at once, as Socket.IO does without an adapter. */
+  get respondsLocally(): boolean {
+    return this.isAlone && !(this.links.isAdapter && this.links.rosterLink);
+  }
+
   /** Whether there may be other servers, and a link to them or its first attempt. */
   get canReachOthers(): boolean {
     return !this.isAlone && (this.links.primary !== undefined || this.links.isStarting);
@@ -95,10 +102,13 @@ export class Cluster {
 
   /** Returns the responses of the servers that have the namespace. Rejects with a `RequestTimeout`. */
   request<Data>(nsp: string, type: MessageType, data: object, options: RequestOptions<Data> = {}): Promise<Response<Data>[]> {
-    if (this.isAlone) return Promise.resolve([]);
+    if (this.respondsLocally) return Promise.resolve([]);
     const requestId = String((this.lastRequestId += 1));
+    const link = options.to === undefined ? this.links.rosterLink : undefined;
+    // The news of a server may be on its way, or waiting to be read.
+    link?.afterSync(() => this.onRosterConfirmed(requestId));
     this.send(nsp, type, { ...data, requestId }, options.to);
-    return this.awaitResponses(requestId, options.to === undefined ? this.servers.ids : [options.to], options);
+    return this.awaitResponses(requestId, options.to === undefined ? this.servers.ids : [options.to], options, link !== undefined);
   }
 
   /** Calls `callback` once it is certain that what has been sent so far went to all servers, or never. */
@@ -119,8 +129,8 @@ export class Cluster {
     return { relay: { to: to ?? null, body: encodeMessage({ type, uid: this.links.id, nsp, application, data }) } };
   }
 
-  private awaitResponses<Data>(requestId: string, ids: Iterable<string>, options: RequestOptions<Data>): Promise<Response<Data>[]> {
-    const request = { ...options, missing: new Set(ids), responses: [], responded: new Set() } as unknown as PendingRequest;
+  private awaitResponses<Data>(requestId: string, ids: Iterable<string>, options: RequestOptions<Data>, awaitsRoster = false): Promise<Response<Data>[]> {
+    const request = { ...options, awaitsRoster, missing: new Set(ids), responses: [], responded: new Set() } as unknown as PendingRequest;
     this.requests.set(requestId, request);
     request.result = new Promise((resolve, reject) => {
       request.resolve = resolve;
@@ -150,6 +160,14 @@ export class Cluster {
     if (type === MessageType.Ping || !this.handle(message, respond)) respond({ isAbsent: true, sockets: [] });
   }
 
+  private onRosterConfirmed(requestId: string): void {
+    const request = this.requests.get(requestId);
+    if (!request) return;
+    request.awaitsRoster = false;
+    for (const id of this.servers.ids) if (!request.responded.has(id)) request.missing.add(id);
+    this.resolveIfComplete(requestId, request);
+  }
+
   private onServersChanged(found: string[]): void {
     const { ids, isComplete } = this.servers;
     for (const [requestId, request] of this.requests) {
@@ -172,7 +190,7 @@ export class Cluster {
   }
 
   private resolveIfComplete(id: string, request: PendingRequest): void {
-    if (request.missing.size === 0 && this.servers.isComplete) this.resolve(id, request);
+    if (request.missing.size === 0 && !request.awaitsRoster && this.servers.isComplete) this.resolve(id, request);
   }
 
   private resolve(id: string, request: PendingRequest): void {

@@ -169,18 +169,23 @@ export class Link extends EventEmitter<Events> {
   /** Resolves once the node has applied everything that was sent before, or the link is lost. */
   sync(): Promise<void> {
     if (!this.hasSubscriptions) return Promise.resolve(this.flush());
-    return this.requestSynced((q) => ({ sync: { q } }));
+    return new Promise((resolve) => this.afterSync(resolve));
+  }
+
+  /** Like `sync`, but calls back before the node's next message is handled. */
+  afterSync(callback: () => void): void {
+    this.requestSynced((q) => ({ sync: { q } }), callback);
   }
 
   /** Like `sync`, but for all nodes. What they had sent for this link by then has also arrived. */
   barrier(): Promise<void> {
-    return this.protocol < 4 ? this.sync() : this.requestSynced((q) => ({ barrier: { q } }));
+    return this.protocol < 4 ? this.sync() : new Promise((resolve) => this.requestSynced((q) => ({ barrier: { q } }), resolve));
   }
 
-  private requestSynced(request: (q: number) => ToNode): Promise<void> {
+  private requestSynced(request: (q: number) => ToNode, callback: () => void): void {
     const q = (this.lastSyncId += 1);
     this.say(request(q));
-    return new Promise((resolve) => this.pendingSyncs.set(q, resolve));
+    this.pendingSyncs.set(q, callback);
   }
 
   /** Holds back all messages, or sends those that were held back. */

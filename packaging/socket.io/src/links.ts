@@ -180,6 +180,12 @@ export class Links extends EventEmitter<Events> {
     return !this.primaryLink.sender || this.rejoin.isHolding;
   }
 
+  /** The link that both takes the next message and brings rosters, if there is one. */
+  get rosterLink(): Link | undefined {
+    const { primary } = this;
+    return primary === this.primaryLink.sender && !this.isQueueing && !this.hasLegacyNode ? primary : undefined;
+  }
+
   /** Whether the primary link's node supports subscriptions to rooms. */
   get hasSubscriptions(): boolean {
     return this.primary?.hasSubscriptions ?? false;

@@ -53,6 +53,19 @@ check("graceful restarts lose, repeat and reorder nothing", async (cleanup) => {
   }
 });
 
+check("a request includes a server whose news has not arrived yet", async (cleanup) => {
+  const [tap, application] = [await startTap(cleanup, shared.url), newApplication()];
+  const asker = await startServer(cleanup, "adapter", { tidings: tap.url, application });
+  await asker.linked;
+  for (const count of [1, 2]) {
+    tap.hold();
+    await connectClient(cleanup, await startServer(cleanup, "adapter", { tidings: shared.url, application }));
+    const sockets = asker.io.fetchSockets();
+    tap.release();
+    assert.equal((await sockets).length, count);
+  }
+});
+
 check("requests are complete or fail, from a cold start to the end of a node's outage", async (cleanup) => {
   const nodes = createCluster(3);
   const start = (way) => nodes.slice(0, 2).map(({ url }) => startServer(cleanup, way, { tidings: url, application: way }));

@@ -170,6 +170,7 @@ impl<H: LinkThread> RequestHandler<H> {
                 }
                 LinkedServerRequest::Sync { request_id } => {
                     self.wait_until_applied().await;
+                    self.directory_entry.send_roster_if_changed();
                     self.linked_server.send(MessageToServer::Synced(request_id));
                 }
                 LinkedServerRequest::Barrier { request_id } => {

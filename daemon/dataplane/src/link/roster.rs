@@ -1,20 +1,26 @@
 //! A link's entry in the directory of servers, and the updates that its server gets.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio_util::task::{AbortOnDropHandle, task_tracker::TaskTrackerToken};
 
 use crate::{
     hub::LocalNode,
     linked_servers::{LinkedServer, message::MessageToServer},
+    locks::lock,
     peers::server_directory::{ListedServer, ServerRoster},
 };
+
+/// The roster that a server was last sent.
+#[derive(Default)]
+struct SentRoster(Mutex<Option<ServerRoster>>);
 
 /// Keeps a link in the directory until it is dropped.
 pub(super) struct DirectoryEntry {
     node: Arc<LocalNode>,
     server: Arc<LinkedServer>,
     is_listed: bool,
+    sent_roster: Arc<SentRoster>,
     /// For a server that wants the roster: the task that sends it, and a token for which a drain
     /// waits.
     updates: Option<(AbortOnDropHandle<()>, TaskTrackerToken)>,
@@ -26,19 +32,15 @@ impl DirectoryEntry {
             node: node.clone(),
             server: server.clone(),
             is_listed: false,
+            sent_roster: Arc::default(),
             updates: None,
         };
         entry.publish();
         if server.info.wants_roster {
             // Not in the task: the roster must precede the responses to the server's first requests.
-            let roster = node
-                .peers
-                .server_directory
-                .read()
-                .roster(&server.info.application_name);
-            server.send(MessageToServer::Roster(roster.clone()));
+            entry.sent_roster.update(&node, &server);
             let token = node.linked_servers.handover_blockers.token();
-            let task = tokio::spawn(send_updates(node, server, roster));
+            let task = tokio::spawn(send_updates(node, server, entry.sent_roster.clone()));
             entry.updates = Some((AbortOnDropHandle::new(task), token));
         }
         entry
@@ -48,6 +50,13 @@ impl DirectoryEntry {
     pub(super) fn list(&mut self) {
         if !std::mem::replace(&mut self.is_listed, true) {
             self.publish();
+        }
+    }
+
+    /// Sends a change at once, which the task might do only after a later response.
+    pub(super) fn send_roster_if_changed(&self) {
+        if self.updates.is_some() {
+            self.sent_roster.update(&self.node, &self.server);
         }
     }
 
@@ -78,19 +87,28 @@ impl Drop for DirectoryEntry {
     }
 }
 
-async fn send_updates(node: Arc<LocalNode>, server: Arc<LinkedServer>, mut sent: ServerRoster) {
+impl SentRoster {
+    fn update(&self, node: &LocalNode, server: &LinkedServer) {
+        let mut sent = lock(&self.0);
+        let roster = node
+            .peers
+            .server_directory
+            .read()
+            .roster(&server.info.application_name);
+        if sent.as_ref() != Some(&roster) {
+            *sent = Some(roster.clone());
+            server.send(MessageToServer::Roster(roster));
+        }
+    }
+}
+
+async fn send_updates(node: Arc<LocalNode>, server: Arc<LinkedServer>, sent: Arc<SentRoster>) {
     let directory = &node.peers.server_directory;
     let rosters = async {
         let mut changes = directory.watch();
         changes.mark_changed();
         while changes.changed().await.is_ok() {
-            let roster = changes
-                .borrow_and_update()
-                .roster(&server.info.application_name);
-            if roster != sent {
-                sent = roster.clone();
-                server.send(MessageToServer::Roster(roster));
-            }
+            sent.update(&node, &server);
         }
     };
     let drain = async {
