@@ -105,8 +105,8 @@ export class Cluster {
     if (this.respondsLocally) return Promise.resolve([]);
     const requestId = String((this.lastRequestId += 1));
     const link = options.to === undefined ? this.links.rosterLink : undefined;
-    // The news of a server may be on its way, or waiting to be read.
-    link?.afterSync(() => this.onRosterConfirmed(requestId));
+    // The news of a server may be on its way, or waiting to be read. If the link is lost first, the request times out.
+    link?.afterSync(() => link.node && this.onRosterConfirmed(requestId));
     this.send(nsp, type, { ...data, requestId }, options.to);
     return this.awaitResponses(requestId, options.to === undefined ? this.servers.ids : [options.to], options, link !== undefined);
   }

@@ -286,11 +286,12 @@ export class Links extends EventEmitter<Events> {
     return link.on("word", (word) => this.heard(link, word));
   }
 
-  private replace(old: Link): void {
+  private replace(old: Link): Link {
     const link = this.createLink(old.url);
     old.isReplaced = true;
     this.all.unshift(link);
     link.open();
+    return link;
   }
 
   private down(link: Link): void {

@@ -2,8 +2,11 @@ import { setImmediate, setTimeout as sleep } from "node:timers/promises";
 import type { Link } from "./link";
 import type { FromNode, SequenceNumber } from "./words";
 
-/** Time for which a draining link is kept while a new one to the same address is tried. */
-const REPLACEMENT_TIMEOUT_MS = 1000;
+/** Time for which a new link to a draining node's address is retried. */
+const REPLACEMENT_RETRY_MS = 1000;
+
+/** Time after which an attempt is no longer awaited. The node waits 6 s, and a busy process needs some of them. */
+const REPLACEMENT_TIMEOUT_MS = 5000;
 
 /** Time in which a node must respond once another has declared it dead. */
 const PROBE_TIMEOUT_MS = 1000;
@@ -15,7 +18,7 @@ export interface PrimaryLinkOwner {
   /** Returns a link that is up and not draining. */
   findUsable(): Link | undefined;
   /** Opens another link to the same address, behind which a load balancer may have other nodes. */
-  replace(link: Link): void;
+  replace(link: Link): Link;
   /** Sends all subscriptions on a link. */
   subscribe(link: Link): void;
   /** The primary link has changed. Unless `isSeamless`, messages may have been lost. */
@@ -120,8 +123,9 @@ export class PrimaryLink {
   }
 
   private waitForReplacement(old: Link): Promise<void> {
-    this.owner.replace(old);
+    const retryUntil = performance.now() + REPLACEMENT_RETRY_MS;
     return new Promise((resolve) => {
+      this.owner.replace(old).on("failed", () => performance.now() >= retryUntil && resolve());
       this.endReplacementWait = resolve;
       setTimeout(resolve, REPLACEMENT_TIMEOUT_MS).unref();
     });

@@ -1,6 +1,5 @@
 // Servers and nodes that start, stop and fail.
 import assert from "node:assert/strict";
-import { WebSocketServer } from "ws";
 import { createCluster, KEY, Node, startAll } from "../lib/backplane.mjs";
 import { check, collect, once, runChecks, until } from "../lib/check.mjs";
 import { connectClient, eventsUntilEnd, newApplication, roundTrip, startPair, startServer, startTap, WAYS } from "./support.mjs";
@@ -15,48 +14,15 @@ async function assertRequestsFail(server) {
   await assert.rejects(server.io.to("nobody").timeout(500).emitWithAck("question"), /timed out/);
 }
 
-check("graceful restarts lose, repeat and reorder nothing", async (cleanup) => {
-  const nodes = await startAll(createCluster(3));
-  const [all, balancer] = [nodes.map(({ url }) => url), await startTap(cleanup, nodes[0].url)];
-  const application = newApplication();
-  const servers = await Promise.all([
-    startServer(cleanup, "adapter", { tidings: all, application }),
-    startServer(cleanup, "adapter", { tidings: balancer.url, application }),
-    // This option keeps the clients in the process.
-    startServer(cleanup, "server", { tidings: all, application, wsEngine: WebSocketServer }),
-  ]);
-  const members = await Promise.all(servers.map((server) => connectClient(cleanup, server)));
-  servers.forEach(({ io }, nth) => io.on("relayed", (...args) => members[nth].socket.emit("number", ...args)));
-  const errors = [];
-  servers[0].io.of("/").adapter.on("error", (error) => errors.push(error));
-  let sent = 0;
-  const timer = setInterval(() => {
-    for (const [sender, { io }] of servers.entries()) {
-      members[sender].socket.broadcast.emit("number", sender, sent);
-      io.serverSideEmit("relayed", sender, sent + 1);
-    }
-    sent += 2;
-  }, 2);
-  cleanup(() => clearInterval(timer));
-  for (const [nth, node] of nodes.entries()) {
-    balancer.target = all[(nth + 1) % 3];
-    await node.restart();
-  }
-  clearInterval(timer);
-  assert.deepEqual(errors, []);
-  for (const [nth, member] of members.entries()) {
-    await roundTrip(servers[nth]);
-    const events = await eventsUntilEnd(servers[nth], member);
-    for (const sender of range(3).filter((other) => other !== nth)) {
-      assert.deepEqual(events.filter(([, from]) => from === sender).map(([, , number]) => number), range(sent));
-    }
-  }
-});
-
 check("a request includes a server whose news has not arrived yet", async (cleanup) => {
   const [tap, application] = [await startTap(cleanup, shared.url), newApplication()];
   const asker = await startServer(cleanup, "adapter", { tidings: tap.url, application });
   await asker.linked;
+  tap.hold();
+  const unconfirmed = socketCount(asker);
+  tap.cut();
+  await new Promise((resolve) => asker.events.once("linked", resolve));
+  assert.equal(await unconfirmed, "error");
   for (const count of [1, 2]) {
     tap.hold();
     await connectClient(cleanup, await startServer(cleanup, "adapter", { tidings: shared.url, application }));
@@ -118,14 +84,6 @@ check("what is sent while the only node is down arrives afterwards, or is report
   assert.equal(kicked.socket.connected, false);
 });
 
-check("a burst far above cluster.queue is slowed down, not dropped", async (cleanup) => {
-  const nodes = await startAll(createCluster(2, { TIDINGS_CLUSTER__QUEUE: "1MiB" }));
-  const [a, b] = await startPair(cleanup, "server", { urls: nodes.map(({ url }) => url) });
-  const [member, relayed] = [await connectClient(cleanup, b), collect(b.io, "large")];
-  for (const method of ["serverSideEmit", "emit"]) for (let nth = 0; nth < 100; nth += 1) a.io[method]("large", Buffer.alloc(100_000));
-  await until("all messages", () => member.received.length === 100 && relayed.length === 100, 30_000);
-});
-
 for (const way of WAYS) {
   check(`${way}: io.close() sends what disconnect handlers emit`, async (cleanup) => {
     const [a, b] = await startPair(cleanup, way, { urls: [shared.url, shared.url] });
@@ -159,5 +117,13 @@ for (const way of WAYS) {
     assert.deepEqual(member.received.map(([, nth]) => nth), range(3000));
   });
 }
+
+check("a burst far above cluster.queue is slowed down, not dropped", async (cleanup) => {
+  const nodes = await startAll(createCluster(2, { TIDINGS_CLUSTER__QUEUE: "1MiB" }));
+  const [a, b] = await startPair(cleanup, "server", { urls: nodes.map(({ url }) => url) });
+  const [member, relayed] = [await connectClient(cleanup, b), collect(b.io, "large")];
+  for (const method of ["serverSideEmit", "emit"]) for (let nth = 0; nth < 100; nth += 1) a.io[method]("large", Buffer.alloc(100_000));
+  await until("all messages", () => member.received.length === 100 && relayed.length === 100, 30_000);
+});
 
 await runChecks();

@@ -89,7 +89,7 @@ export async function startTap(cleanup, url) {
     const { hostname, port } = new URL(tap.target);
     const far = net.connect(port, hostname);
     for (const stream of [near, far]) streams.add(stream.on("error", () => undefined));
-    near.pipe(far).pipe(near);
+    setTimeout(() => near.pipe(far).pipe(near), tap.connectDelayMs);
     far.on("data", (bytes) => (tap.fromNode += bytes.toString("latin1")));
   });
   await onceEvent(listener.listen(0, "127.0.0.1"), "listening");
