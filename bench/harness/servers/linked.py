@@ -5,7 +5,7 @@ from pathlib import Path
 
 from .. import install
 from ..paths import BUILD, TARGET
-from .base import Peer, commit
+from .base import Peer, commit, free_port
 from .cluster import Several
 from .peers import SocketIo
 from .tidings import KEY, Tidings
@@ -93,6 +93,34 @@ class AdaptedSocketIoPair(LinkedSocketIo):
     @property
     def beside(self) -> list[int]:
         return [*super().beside, self.node.pid]
+
+
+class _PubSubNode(Tidings):
+    """A node with `listen.pubsub`."""
+
+    def _environment(self) -> dict[str, str]:
+        self.pubsub = f"127.0.0.1:{free_port()}"
+        return {**super()._environment(), "TIDINGS_LISTEN__PUBSUB": self.pubsub}
+
+
+class _RedisApplication(SocketIo):
+    """The application with the Redis adapter, whose URL names a node."""
+
+    node: _PubSubNode
+
+    def _environment(self) -> dict[str, str]:
+        return {**super()._environment(), "REDIS_URL": f"redis://:{KEY}@{self.node.pubsub}"}
+
+
+class PubSubSocketIoPair(AdaptedSocketIoPair):
+    """Two Socket.IO servers with the unmodified Redis adapter, and a node in the place of Redis."""
+
+    name = "socket.io, 2 nodes and listen.pubsub"
+
+    def gather(self) -> None:
+        self.node = self._stack.enter_context(_PubSubNode(self.setup, self.supplies))
+        for _ in range(2):
+            self.begin(_RedisApplication, node=self.node)
 
 
 class _Relay(Peer):

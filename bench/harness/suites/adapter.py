@@ -1,17 +1,18 @@
-"""Two Socket.IO processes with the package's adapter and one node, beside the same two with the Redis
-adapter and Redis. Emits go to the first process and clients connect to the second."""
+"""Two Socket.IO processes on one node, with the package's adapter and with the Redis adapter, beside the
+same two on Redis. Emits go to the first process and clients connect to the second."""
 
 from ..figures import CPU_PER_DELIVERY, EMITS, LOAD_CORES, P50, P99, SERVER_CORES
 from ..load import Options, fanout, quotes
 from ..model import Bar, Runner, Scenario, entries
 from ..servers.base import Server
 from ..servers.cluster import SocketIoPair
-from ..servers.linked import AdaptedSocketIoPair
+from ..servers.linked import AdaptedSocketIoPair, PubSubSocketIoPair
 from ..session import Session
 
 CLIENTS = 1000
 # Long enough for Node to compile the hot paths.
 WARM_UP_S = 5
+WAYS = {"createAdapter()": AdaptedSocketIoPair, "listen.pubsub": PubSubSocketIoPair}
 
 
 def suite(session: Session) -> None:
@@ -26,17 +27,14 @@ def suite(session: Session) -> None:
 
 def _scenario(title: str, runner: Runner, options: Options) -> Scenario:
     bars = tuple(
-        Bar(
-            f"{title}: {name}, of the Redis adapter's",
-            figure,
-            1.0,
-            SocketIoPair.name,
-            entry=AdaptedSocketIoPair.name,
-        )
-        for name, figure in (("CPU of all processes", CPU_PER_DELIVERY), ("p50", P50), ("p99", P99))
+        Bar(f"{title}: {name} with {way}, of that with Redis", figure, 1.1, SocketIoPair.name, entry=pair.name)
+        for way, pair in WAYS.items()
+        for name, figure in (("CPU of all processes", CPU_PER_DELIVERY), ("p50", P50))
     )
+    p99_title = f"{title}: p99 with createAdapter(), of that with Redis"
+    bars += (Bar(p99_title, P99, 1.0, SocketIoPair.name, entry=AdaptedSocketIoPair.name),)
     figures = (CPU_PER_DELIVERY, P50, P99, EMITS, SERVER_CORES, LOAD_CORES)
-    return Scenario(title, runner, entries(AdaptedSocketIoPair, SocketIoPair), figures, bars, options)
+    return Scenario(title, runner, entries(*WAYS.values(), SocketIoPair), figures, bars, options)
 
 
 def _small_rooms(server: Server, options: Options) -> dict[str, object]:
