@@ -56,15 +56,18 @@ try {
 
   await goOffline();
   await node.api("POST", "/users/ann/disconnect");
+  // Nothing from before may remain, because the user may have changed.
+  trades[0] = { orderId: "other" };
   await execute();
   balancer.switchTo(node);
   await waitForAllTrades();
   assert.equal(loads, 2, "without a recovery, the page loads again");
   await node.api("POST", "/quotes/AAPL", { price: 191 });
-  await waitForText("#figures", "Cash 1200, AAPL 191");
+  await waitForText("#figures", "Cash …, AAPL 191");
 
   await node.api("DELETE", "/users/ann/sessions");
   await waitForText("[role=status]", "logged out");
+  await waitForText("li", "");
   assert.deepEqual(errors, []);
 } finally {
   await closeBrowser();
