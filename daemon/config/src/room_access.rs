@@ -178,14 +178,14 @@ pub(super) fn room_access_warnings(config: &Config) -> Vec<String> {
                 Some(rule) => sample_value(rule, 1),
                 None => user.clone(),
             });
+            let channels = config.channels.values();
+            let channels = channels.filter(|other| other.namespace == channel.namespace);
             let permits = |has_claims: bool| {
                 let applicant = Applicant {
                     user: Some(&user),
                     has_claim: &|_, _| has_claims,
                 };
-                let channels = config.channels.values();
-                let channels = channels.filter(|other| other.namespace == channel.namespace);
-                is_room_permitted(channels, &user_id_rule, applicant, &room)
+                is_room_permitted(channels.clone(), &user_id_rule, applicant, &room)
             };
             let needs_claims = !channel.require.is_empty() || channel.has_claim_variable(template);
             let shadowed_user = room.strip_prefix("user:").filter(|id| {
@@ -203,6 +203,20 @@ pub(super) fn room_access_warnings(config: &Config) -> Vec<String> {
                 )
             } else if needs_claims && channel.client_events.is_empty() && permits(false) {
                 format!("another channel admits users to \"{template}\" without its claims")
+            } else if let Some(variable) = find_mistaken_user_variable(channel, template) {
+                format!(
+                    "users can join each other's \"{template}\", because the client chooses \
+                     {{{variable}}}; write {{user}} for the logged-in user"
+                )
+            } else if template.is_per_user()
+                && template.client_supplied_variables().next().is_some()
+                && let Some(owner) =
+                    possible_owners(channels, &user_id_rule, &room).find(|it| *it != user)
+            {
+                format!(
+                    "\"{template}\" lets the user {user:?} join {room:?}, which is also a room of the \
+                     user {owner:?}; rename it, or exclude its separator from auth.user_id_chars"
+                )
             } else {
                 continue;
             };
@@ -210,6 +224,37 @@ pub(super) fn room_access_warnings(config: &Config) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Returns a variable that is named like the user's id, but that nothing restricts.
+fn find_mistaken_user_variable<'a>(
+    channel: &Channel,
+    template: &'a RoomTemplate,
+) -> Option<&'a str> {
+    let mut variables = template.client_supplied_variables();
+    let variable = variables.find(|name| {
+        let is_free = channel
+            .params
+            .get(*name)
+            .is_some_and(|rule| rule.claim.is_none());
+        is_free && matches!(&*name.to_ascii_lowercase(), "userid" | "user_id" | "uid")
+    });
+    variable.filter(|_| !template.is_per_user() && channel.require.is_empty())
+}
+
+/// Returns the user of each reading of `room`.
+fn possible_owners<'a>(
+    channels: impl Iterator<Item = &'a Channel>,
+    user_id_rule: &'a ParamRule,
+    room: &'a str,
+) -> impl Iterator<Item = &'a str> {
+    let templates = channels.flat_map(|channel| channel.rooms.iter().map(move |it| (channel, it)));
+    templates.flat_map(move |(channel, template)| {
+        let splits = template.split_values(room).into_iter().flatten();
+        splits.filter_map(move |values| {
+            Reading::new(template, Some(channel), &values, user_id_rule)?.user
+        })
+    })
 }
 
 /// Returns the `nth` letter or digit that `rule` allows.

@@ -337,6 +337,17 @@ fn describe_channel_access(channel: &Channel) -> Vec<String> {
         let claim = rule.claim.iter();
         lines.extend(claim.map(|claim| format!("  {variable} must be in the claim {claim}")));
     }
+    let is_open = |room: &&RoomTemplate| !room.is_per_user() && !channel.has_claim_variable(room);
+    let open: Vec<_> = channel.rooms.iter().filter(is_open).collect();
+    if !open.is_empty() && !channel.guests && channel.require.is_empty() {
+        let rooms = comma_separated(&open);
+        lines.push(format!(
+            "  every user may join {rooms}, unless a hook refuses"
+        ));
+    }
+    if channel.rooms.iter().any(RoomTemplate::is_per_user) {
+        lines.push("  only its own user may join a room with {user}".to_owned());
+    }
     if !channel.client_events.is_empty() {
         let events = comma_separated(&channel.client_events);
         lines.push(format!("  members may send each other {events}"));

@@ -131,6 +131,11 @@ fn misleading_channels_cause_a_warning() {
             &channels_of(&["user:{user}:{topic}"]),
             "c0: \"user:{user}:{topic}\" takes the own room",
         ),
+        (&channels_of(&["inbox:{userId}"]), "write {user}"),
+        (
+            &channels_of(&["in:{user}", "in:{user}:{account}"]),
+            "also a room of the user \"1:2\"",
+        ),
         (open_and_restricted, "restricted: another channel admits"),
     ] {
         let warnings = room_access_warnings(&load(channels).unwrap());
