@@ -12,6 +12,7 @@
 //! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
 //! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
 //! | `memory` | common | counters of the memory in use, by purpose |
+//! | `backoff` | common | delays and queues for services that are overloaded |
 //! | `expiring_map` | common | a map with a TTL and a limit in bytes, for caches |
 //! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
 //! | `claims` | common | PURE: the JSON object that describes a logged-in user |

@@ -143,7 +143,7 @@ async fn run_node(
     })
     .await?;
     let (accounts, logins) = accounts.expect("a built gateway has opened its accounts");
-    gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
+    gateway.spawn_until_shutdown(logins.clone().run());
     let bound = bind_listeners(&config, &gateway, activated).await?;
     let created = accounts
         .api_keys()

@@ -81,10 +81,10 @@ impl<'a> ClaimSet<'a> {
     }
 
     /// Returns the value of a claim, or the items of its list, as text. Only strings, integers and
-    /// booleans count.
+    /// booleans count. Here a dot also leads into each object of a list.
     pub fn values(&self, name: &str) -> Vec<String> {
         let Some(value) = self.get(name) else {
-            return Vec::new();
+            return self.values_in_listed_objects(name);
         };
         match scalar_text(value) {
             Some(text) if SPACE_SEPARATED_CLAIMS.contains(&name) => {
@@ -96,6 +96,15 @@ impl<'a> ClaimSet<'a> {
                 items.into_iter().filter_map(scalar_text).collect()
             }
         }
+    }
+
+    fn values_in_listed_objects(&self, name: &str) -> Vec<String> {
+        let values = name.rmatch_indices('.').find_map(|(at, _)| {
+            let items: Vec<&RawValue> = serde_json::from_str(self.get(&name[..at])?.get()).ok()?;
+            let objects = items.iter().filter_map(|it| ClaimSet::parse(it.get()));
+            Some(objects.flat_map(|it| it.values(&name[at + 1..])).collect())
+        });
+        values.unwrap_or_default()
     }
 
     /// Returns whether `value` is among the values of a claim.
@@ -149,6 +158,8 @@ mod tests {
             ("scope", &["read", "write"]),
             ("name", &["Ann Lee"]),
             ("groups", &["a", "7"]),
+            ("groups.b", &["1"]),
+            ("groups.c", &[]),
             ("realm_access.roles", &["editor"]),
             ("https://shop.example/app.plan", &["pro"]),
             ("a.b", &["whole"]),

@@ -10,11 +10,11 @@
 //! response head and has neither, for callers that stream the body or upgrade the connection.
 //! Redirects are never followed, and a request that may have been sent is never retried.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{Response, body::Incoming};
+use hyper::{HeaderMap, Response, body::Incoming, header::RETRY_AFTER};
 
 mod connection;
 mod error;
@@ -44,4 +44,15 @@ pub async fn with_timeout<T>(
 ) -> Result<T, HttpError> {
     let result = tokio::time::timeout(timeout, operation).await;
     result.map_err(|_| HttpError::Timeout(timeout))?
+}
+
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3).
+pub fn parse_retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        // Saturate if the number overflows.
+        return (!text.is_empty()).then(|| Duration::from_secs(text.parse().unwrap_or(u64::MAX)));
+    }
+    let until = httpdate::parse_http_date(text).ok()?;
+    Some(until.duration_since(now).unwrap_or_default())
 }

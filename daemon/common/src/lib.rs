@@ -1,5 +1,6 @@
 //! Utilities shared by all Tidings crates. `daemon/src/lib.rs` describes the layering.
 
+pub mod backoff;
 pub mod claims;
 pub mod clock;
 pub mod cookies;

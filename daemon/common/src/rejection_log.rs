@@ -133,6 +133,8 @@ causes! {
         "rejected a subscription: the room's name can also be read as that of another user or \
          claim; see docs/auth.md",
         "channels";
+    /// Some values of a subscription were rejected, and the client may not learn why.
+    PartialSubscription: "rejected part of a subscription", "channels";
     /// A user exceeded the rate limit of events to other clients.
     ClientEventRate:
         "dropped client events: the user exceeded the rate limit",

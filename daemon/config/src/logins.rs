@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD};
 use hyper::header::{HeaderName, HeaderValue};
 
 use super::keys::settings;
@@ -15,6 +16,9 @@ use crate::tls;
 /// Largest tolerance for the difference between the clocks of a token's issuer and the node.
 const MAX_LEEWAY: Duration = Duration::from_secs(30);
 
+/// Minimum size of a decoded secret.
+const MIN_SECRET_BYTES: usize = 16;
+
 /// Size of key that HS256 calls for (RFC 7518, 3.2).
 const RECOMMENDED_SECRET_BYTES: usize = 32;
 
@@ -25,6 +29,8 @@ settings! {
         secret: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;
         /// File that contains the shared secret.
         secret_file: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Whether the secret is the base64 encoding of the key.
+        secret_base64: bool = false, BOOLEAN_TYPE;
         /// RSA, ECDSA or Ed25519 key that verifies the tokens.
         public_key: Option<String> = None, PUBLIC_KEY_TYPE;
         /// URL of the issuer's key set (JWKS). Without this, secret or public_key, the key set is
@@ -88,7 +94,7 @@ settings! {
         grace: Duration = Duration::from_secs(600), POSITIVE_DURATION_TYPE;
         /// Maximum number of concurrent requests from this node. The default is 32.
         concurrency: usize = 32, POSITIVE_INTEGER_TYPE;
-        /// Time limit of one check. The default is 3s.
+        /// Time limit of one request. The default is 3s.
         timeout: Duration = Duration::from_secs(3), POSITIVE_DURATION_TYPE;
         /// PEM file with the CA certificates used to verify the application's server. Defaults to
         /// the public root certificates.
@@ -107,6 +113,22 @@ impl JwtSettings {
     /// Returns whether the keys are fetched from the issuer.
     pub fn uses_key_set(&self) -> bool {
         self.secret.is_none() && self.secret_file.is_none() && self.public_key.is_none()
+    }
+
+    /// Returns the HMAC key, if there is a secret.
+    pub fn secret_bytes(&self) -> Option<Result<Vec<u8>, String>> {
+        let secret = self.secret.as_ref()?.expose();
+        if !self.secret_base64 {
+            return Some(Ok(secret.into()));
+        }
+        // `openssl rand -base64` wraps its lines.
+        let text = String::from_iter(secret.split_whitespace())
+            .replace('-', "+")
+            .replace('_', "/");
+        let key = BASE64_STANDARD_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .ok();
+        Some(key.filter(|it| it.len() >= MIN_SECRET_BYTES).ok_or_else(|| format!("with secret_base64, it must be the base64 of at least {MIN_SECRET_BYTES} bytes")))
     }
 
     /// Returns the URL that is fetched first for a key set.
@@ -196,15 +218,21 @@ fn check_ca_file(key: &str, file: Option<&Path>, problems: &mut ProblemCollector
     }
 }
 
-/// Returns warnings about weak secrets, and about keys that are fetched without TLS.
+/// Returns warnings about weak secrets, likely mistakes, and keys that are fetched without TLS.
 pub(super) fn login_warnings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     for jwt in &config.auth.jwt {
-        let secret = jwt.secret.as_ref().map(Secret::expose);
+        let secret = jwt.secret_bytes().and_then(Result::ok);
         if secret.is_some_and(|secret| secret.len() < RECOMMENDED_SECRET_BYTES) {
             warnings.push(format!(
                 "auth.jwt.secret is shorter than {RECOMMENDED_SECRET_BYTES} bytes: anyone with a \
                  token can try to guess it offline"
+            ));
+        }
+        if let Some(kind) = jwt.token_type.as_ref().filter(|it| !is_jose_media_type(it)) {
+            warnings.push(format!(
+                "auth.jwt.token_type checks the header typ, which is usually \"JWT\"; to check a \
+                 claim, write require = {{ token_type = {kind:?} }}"
             ));
         }
         if let Some(url) = jwt
@@ -219,6 +247,12 @@ pub(super) fn login_warnings(config: &Config) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn is_jose_media_type(name: &str) -> bool {
+    ["jwt", "jws", "jose"]
+        .iter()
+        .any(|it| name.to_ascii_lowercase().contains(it))
 }
 
 fn is_plain_http_to_other_host(url: &str) -> bool {

@@ -343,6 +343,8 @@ pub enum Effect {
     },
     /// Closes the connection of a client that awaits approval, so that it retries.
     CloseForRetry,
+    /// Closes the transport, so that the client returns with its current credentials.
+    ExpireLogin,
     /// Calls the function with an `EffectSender` for this socket.
     ProvideEffectSender(Box<dyn FnOnce(EffectSender) + Send>),
     /// Emits to rooms through the hub.

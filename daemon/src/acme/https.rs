@@ -127,17 +127,10 @@ impl CaResponseMetadata {
     }
 }
 
-/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3), into seconds.
+/// Returns `Retry-After` in seconds, up to a limit.
 fn parse_retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let seconds = if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // Saturate if the number overflows.
-        (!text.is_empty()).then(|| text.parse().unwrap_or(i64::MAX))?
-    } else {
-        let until = httpdate::parse_http_date(text).ok()?;
-        let wait = until.duration_since(now).unwrap_or_default();
-        wait.as_secs().try_into().unwrap_or(i64::MAX)
-    };
+    let wait = crate::http_client::parse_retry_after(headers, now)?;
+    let seconds = i64::try_from(wait.as_secs()).unwrap_or(i64::MAX);
     Some(seconds.min(MAX_RETRY_AFTER_SECS))
 }
 

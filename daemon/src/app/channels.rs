@@ -48,7 +48,7 @@ use reply::{error_event, error_reply};
 pub use snapshot::SnapshotReader;
 use subscribe::EventOutcome;
 
-use super::logins::{AUTHORIZATION_HEADER, Logins};
+use super::logins::Logins;
 use crate::{
     claims::Claims,
     clock::now_ms,
@@ -103,12 +103,7 @@ impl ChannelHandler {
             channels,
             configured_namespaces: Arc::new(namespaces.into_iter().collect()),
             recovery_enabled,
-            auth_header_names: Vec::from_iter(
-                logins
-                    .accepts_tokens()
-                    .then(|| AUTHORIZATION_HEADER.to_owned()),
-            )
-            .into(),
+            auth_header_names: logins.header_names().into(),
             logins,
             limits,
             quota_subscriptions: QuotaSubscriptions::default(),

@@ -3,7 +3,10 @@
 //! Clients with the same credentials share one request, an accepted login is cached briefly, and
 //! the number of concurrent requests is limited. A reconnect storm thus stays at the node.
 
+mod client;
+
 use std::{
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -13,28 +16,24 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::Shared};
-use http_body_util::Full;
-use hyper::{
-    Request, Response, StatusCode,
-    header::{ACCEPT, AUTHORIZATION, COOKIE, USER_AGENT},
-};
+use hyper::{Response, StatusCode, header::USER_AGENT};
 use tidings_common::expiring_map::{MapLimits, SharedExpiringMap};
 use tidings_storage::Store;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio::sync::{Semaphore, TryAcquireError};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 use super::accounts::is_valid_user_id;
 use crate::{
     claims::{ClaimSet, Claims},
     clock::now_ms,
     config::ForwardAuthSettings,
-    handler::BoxFuture,
-    http_client::{PoolConfig, PooledClient, format_error_chain, with_timeout},
+    handler::{BoxFuture, Handshake},
     login::{ExternalLogin, Recheck},
     random,
     rejection_log::{Cause, log_rejection},
-    tls,
 };
+use client::{ApplicationClient, QUEUE_TIMEOUT};
 
 /// Maximum size of a response. It stays in memory as the claims of the client's sockets.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -58,11 +57,14 @@ const MAX_PLAUSIBLE_EXPIRY_MS: u64 = 100_000_000_000_000;
 /// Longest delay before a failed check of a connected client is retried.
 const MAX_RECHECK_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// The headers that identify a client to the application.
+/// What identifies a client to the application, which may tie a session to an address or a browser.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct ForwardedCredentials {
     cookie: Option<String>,
     authorization: Option<Arc<str>>,
+    user_agent: Option<String>,
+    ip: IpAddr,
+    uses_tls: bool,
 }
 
 /// The reason why the application has not confirmed a login.
@@ -91,13 +93,14 @@ type Check = Shared<BoxFuture<Result<Confirmation, ForwardError>>>;
 /// The client of the application's route for the current user.
 pub(super) struct ForwardAuth {
     settings: ForwardAuthSettings,
-    http_client: PooledClient,
+    client: ApplicationClient,
     /// Knows when users have logged out.
     store: Store,
     checks: RecentChecks,
-    requests: Semaphore,
     waiting_clients: Semaphore,
     waiting_rechecks: Semaphore,
+    /// Ends the rechecks, for which a drain would otherwise wait.
+    pub(super) shutdown: CancellationToken,
     /// Requests that were accepted, were rejected, and failed.
     outcome_counts: [AtomicU64; 3],
 }
@@ -107,19 +110,14 @@ struct RecentChecks(SharedExpiringMap<Arc<ForwardedCredentials>, Check>);
 
 impl ForwardAuth {
     pub(super) fn new(settings: &ForwardAuthSettings, store: Store) -> Result<Arc<Self>, String> {
-        let http_client = PooledClient::new(PoolConfig {
-            trusted_root_certs: tls::trusted_roots(settings.ca.as_deref())?,
-            connect_timeout: settings.timeout,
-            retry_unsent_requests: true,
-        });
         Ok(Arc::new(Self {
             settings: settings.clone(),
-            http_client: http_client.map_err(|error| error.to_string())?,
+            client: ApplicationClient::new(settings)?,
             store,
-            checks: RecentChecks::new(settings.timeout.max(settings.cache)),
-            requests: Semaphore::new(settings.concurrency.min(MAX_WAITING_CLIENTS)),
+            checks: RecentChecks::new((QUEUE_TIMEOUT + settings.timeout).max(settings.cache)),
             waiting_clients: Semaphore::new(MAX_WAITING_CLIENTS),
             waiting_rechecks: Semaphore::new(MAX_WAITING_RECHECKS),
+            shutdown: CancellationToken::new(),
             outcome_counts: Default::default(),
         }))
     }
@@ -127,20 +125,34 @@ impl ForwardAuth {
     /// Returns the credentials to send, or `None` if the client has none.
     pub(super) fn credentials(
         &self,
-        cookie_header: Option<&str>,
+        handshake: &Handshake,
         authorization: Option<Arc<str>>,
+        excluded_cookies: &[&str],
     ) -> Option<ForwardedCredentials> {
         let names = &self.settings.cookies;
-        let pairs = cookie_header.unwrap_or_default().split(';').map(str::trim);
+        let pairs = handshake
+            .cookie
+            .as_deref()
+            .unwrap_or_default()
+            .split(';')
+            .map(str::trim);
         let is_listed = |pair: &&str| {
             let name = pair.split_once('=').map(|(name, _)| name);
-            name.is_some_and(|name| names.is_empty() || names.iter().any(|it| it == name))
+            name.filter(|name| !excluded_cookies.contains(name))
+                .is_some_and(|name| names.is_empty() || names.iter().any(|it| it == name))
         };
         let cookie = pairs.filter(is_listed).collect::<Vec<_>>().join("; ");
         let cookie = Some(cookie).filter(|it| !it.is_empty());
+        let user_agent = handshake
+            .auth_headers
+            .iter()
+            .find(|(name, _)| name == USER_AGENT.as_str());
         (cookie.is_some() || authorization.is_some()).then_some(ForwardedCredentials {
             cookie,
             authorization,
+            user_agent: user_agent.map(|(_, value)| value.clone()),
+            ip: handshake.ip,
+            uses_tls: handshake.secure,
         })
     }
 
@@ -183,7 +195,11 @@ impl ForwardAuth {
         credentials: ForwardedCredentials,
     ) -> Result<(String, ExternalLogin), ForwardError> {
         let _permit = self.waiting_rechecks.try_acquire().map_err(busy_error)?;
-        self.authenticate(credentials).await
+        let result = self
+            .shutdown
+            .run_until_cancelled(self.authenticate(credentials))
+            .await;
+        result.unwrap_or_else(|| Err(ForwardError::Unavailable("the node is stopping".to_owned())))
     }
 
     /// Returns the numbers of requests by outcome.
@@ -227,19 +243,12 @@ impl ForwardAuth {
         &self,
         credentials: &ForwardedCredentials,
     ) -> Result<Confirmation, ForwardError> {
+        // Before the wait in the queue, so that a logout during it revokes the login.
         let requested_at_ms = now_ms();
-        let request = self.build_request(credentials)?;
-        let timeout = self.settings.timeout;
-        let response = with_timeout(timeout, async {
-            let _permit = self.requests.acquire().await;
-            self.http_client
-                .fetch(request, timeout, MAX_RESPONSE_BYTES)
-                .await
+        let result = self.client.fetch(credentials).await.and_then(|response| {
+            parse_response(&response, &self.settings, requested_at_ms)
+                .inspect(|_| self.client.warn_if_cookie_is_set(&response))
         });
-        let result = match response.await {
-            Ok(response) => parse_response(&response, &self.settings, requested_at_ms),
-            Err(error) => Err(ForwardError::Unavailable(format_error_chain(&error))),
-        };
         let outcome = match result {
             Ok(_) => 0,
             Err(ForwardError::Rejected(_)) => 1,
@@ -248,34 +257,13 @@ impl ForwardAuth {
         self.outcome_counts[outcome].fetch_add(1, Relaxed);
         result
     }
-
-    fn build_request(
-        &self,
-        credentials: &ForwardedCredentials,
-    ) -> Result<Request<Full<Bytes>>, ForwardError> {
-        let mut request = Request::get(self.settings.url.expose())
-            .header(ACCEPT, "application/json")
-            .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")));
-        if let Some(cookie) = &credentials.cookie {
-            request = request.header(COOKIE, cookie.as_bytes());
-        }
-        if let Some(authorization) = &credentials.authorization {
-            request = request.header(AUTHORIZATION, authorization.as_bytes());
-        }
-        let request = request.body(Full::default());
-        let mut request =
-            request.map_err(|_| ForwardError::Rejected("the token has invalid characters"))?;
-        for (name, value) in &self.settings.headers {
-            request.headers_mut().insert(name, value.clone());
-        }
-        Ok(request)
-    }
 }
 
 impl ForwardedCredentials {
     fn byte_len(&self) -> usize {
         self.cookie.as_deref().map_or(0, str::len)
             + self.authorization.as_deref().map_or(0, str::len)
+            + self.user_agent.as_deref().map_or(0, str::len)
     }
 }
 
@@ -303,7 +291,7 @@ impl RecentChecks {
     }
 }
 
-fn busy_error(_: TryAcquireError) -> ForwardError {
+fn busy_error(_: impl std::error::Error) -> ForwardError {
     ForwardError::Unavailable("too many clients are waiting".to_owned())
 }
 
@@ -321,15 +309,14 @@ fn parse_response(
         300..=399 => return Err(ForwardError::Redirected(status)),
         _ => return Err(ForwardError::Unavailable(format!("it returned {status}"))),
     }
+    let not_json = || ForwardError::Unavailable("its response is not a JSON object".to_owned());
     let body = std::str::from_utf8(response.body())
-        .unwrap_or_default()
+        .map_err(|_| not_json())?
         .trim();
-    // Some frameworks describe a visitor who is not logged in by 204, `null`, or an object without
-    // a user.
-    let is_nobody = body == "null" || status == StatusCode::NO_CONTENT;
+    // Frameworks describe a visitor who is not logged in like this, or by an object without a user.
+    let is_nobody = matches!(body, "" | "null" | "false" | "\"\"" | "[]");
     let claims = ClaimSet::parse(if is_nobody { "{}" } else { body });
-    let claims = claims
-        .ok_or_else(|| ForwardError::Unavailable("its response is not a JSON object".to_owned()))?;
+    let claims = claims.ok_or_else(not_json)?;
     let user = claims
         .text(&settings.user_claim)
         .filter(|user| is_valid_user_id(user));
@@ -372,6 +359,9 @@ mod tests {
             let credentials = Arc::new(ForwardedCredentials {
                 cookie: Some(format!("id={number}")),
                 authorization: None,
+                user_agent: None,
+                ip: [127, 0, 0, 1].into(),
+                uses_tls: false,
             });
             let check = std::future::ready(result.clone()).boxed().shared();
             checks

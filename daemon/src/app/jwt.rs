@@ -5,6 +5,7 @@
 //! | `crypto` | signature checks with `ring` |
 //! | `key` | keys, and the algorithms that each allows |
 //! | `key_set` | fetches and caches an issuer's keys |
+//! | `token` | PURE: the parts of a token |
 //!
 //! **Invariant:** no error contains any part of a token, or a value from the settings that a client
 //! must not learn.
@@ -12,10 +13,11 @@
 mod crypto;
 mod key;
 mod key_set;
+mod token;
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
-use jsonwebtoken::{dangerous::insecure_decode_claims, errors::ErrorKind};
+use jsonwebtoken::{AlgorithmFamily, dangerous::insecure_decode_claims};
 use serde_json::value::RawValue;
 use tidings_storage::Store;
 
@@ -27,12 +29,16 @@ use crate::{
 };
 use key::VerificationKey;
 use key_set::KeySet;
+use token::SignedToken;
 
 /// Maximum size of a token. Those of Entra reach 10 KiB with many groups.
 pub(crate) const MAX_TOKEN_BYTES: usize = 32 << 10;
 
 /// Maximum number of keys that are tried for a token without a `kid`.
 const MAX_KEYS_TRIED: usize = 4;
+
+/// Claims in which libraries name a token's kind: Flask-JWT-Extended, Simple JWT, Keycloak and others.
+const TOKEN_KIND_CLAIMS: [&str; 5] = ["type", "token_type", "typ", "token_use", "tokenType"];
 
 /// The reason why a token is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +47,8 @@ pub(crate) enum TokenError {
         "the token is not a signed JWT; some providers issue one only if the login names an audience"
     )]
     Malformed,
+    #[error("the token is larger than {} KiB", MAX_TOKEN_BYTES >> 10)]
+    TooLarge,
     #[error("the token's header has an unsupported algorithm or extension")]
     UnsupportedHeader,
     #[error("the token's algorithm is not allowed for the key")]
@@ -86,6 +94,7 @@ pub(crate) struct JwtVerifier {
 struct Issuer {
     settings: JwtSettings,
     keys: IssuerKeys,
+    refresh_token_warning: Once,
 }
 
 enum IssuerKeys {
@@ -103,7 +112,11 @@ impl JwtVerifier {
                 None => IssuerKeys::Fetched(Box::new(KeySet::new(settings, store.cloned())?)),
             };
             let settings = settings.clone();
-            Ok(Issuer { settings, keys })
+            Ok(Issuer {
+                settings,
+                keys,
+                refresh_token_warning: Once::new(),
+            })
         };
         let issuers = settings.iter().map(load).collect::<Result<_, String>>()?;
         Ok(Self { issuers })
@@ -133,9 +146,13 @@ impl JwtVerifier {
         token: &str,
         now_ms: u64,
     ) -> Option<Result<VerifiedToken, TokenError>> {
+        let signed = match SignedToken::parse(token) {
+            Ok(signed) => signed,
+            Err(error) => return Some(Err(error)),
+        };
         let issuers = match &self.issuers[..] {
             // With one issuer, there is nothing to choose.
-            [only] if token.len() <= MAX_TOKEN_BYTES => vec![only],
+            [only] => vec![only],
             _ => match self.claimed_issuers(token) {
                 Ok((issuers, _)) => issuers,
                 Err(error) => return Some(Err(error)),
@@ -147,7 +164,7 @@ impl JwtVerifier {
             else {
                 return None;
             };
-            outcome = better_outcome(outcome, issuer.verify_with_key(token, key, now_ms));
+            outcome = better_outcome(outcome, issuer.verify_with_key(&signed, key, now_ms));
             if outcome.is_ok() {
                 break;
             }
@@ -161,10 +178,11 @@ impl JwtVerifier {
         token: &str,
         now_ms: u64,
     ) -> Result<VerifiedToken, TokenError> {
+        let signed = SignedToken::parse(token)?;
         let (issuers, issued_at_ms) = self.claimed_issuers(token)?;
         let mut outcome = Err(TokenError::InvalidSignature);
         for issuer in issuers {
-            outcome = better_outcome(outcome, issuer.verify(token, issued_at_ms, now_ms).await);
+            outcome = better_outcome(outcome, issuer.verify(&signed, issued_at_ms, now_ms).await);
             if outcome.is_ok() {
                 break;
             }
@@ -220,7 +238,7 @@ impl Issuer {
 
     async fn verify(
         &self,
-        token: &str,
+        token: &SignedToken<'_>,
         issued_at_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<VerifiedToken, TokenError> {
@@ -228,43 +246,51 @@ impl Issuer {
             IssuerKeys::Configured(key) => return self.verify_with_key(token, key, now_ms),
             IssuerKeys::Fetched(key_set) => key_set,
         };
-        // Only `kid` is used. Keys and URLs in the header are ignored (RFC 8725, 3.10).
-        let header =
-            jsonwebtoken::decode_header(token).map_err(|_| TokenError::UnsupportedHeader)?;
-        let id = header.kid.as_deref();
+        if token.algorithm.family() == AlgorithmFamily::Hmac {
+            return Err(TokenError::WrongAlgorithm);
+        }
         // `iat` is rounded down, and from another clock.
         let margin_ms = 1000 + self.settings.leeway.as_millis() as u64;
         let issued_by_ms = issued_at_ms.map(|at| at.saturating_add(margin_ms));
-        let fetched = key_set.keys_with_id(id, issued_by_ms).await?;
-        let keys = fetched.keys.iter();
-        let keys = keys
-            .filter(|key| key.matches_id(id) && key.validation.algorithms.contains(&header.alg));
-        let outcomes = keys
-            .take(MAX_KEYS_TRIED)
-            .map(|key| self.verify_with_key(token, key, now_ms));
-        outcomes
-            .reduce(better_outcome)
-            .unwrap_or(Err(TokenError::WrongAlgorithm))
+        let verify = |keys: &[VerificationKey]| {
+            let mut keys = keys
+                .iter()
+                .filter(|key| key.matches_id(token.key_id.as_deref()))
+                .peekable();
+            keys.peek().ok_or(TokenError::UnknownKey)?;
+            keys.filter(|key| key.algorithms.contains(&token.algorithm))
+                .take(MAX_KEYS_TRIED)
+                .map(|key| self.verify_with_key(token, key, now_ms))
+                .reduce(better_outcome)
+                .unwrap_or(Err(TokenError::WrongAlgorithm))
+        };
+        key_set.verify(verify, issued_by_ms).await
     }
 
     fn verify_with_key(
         &self,
-        token: &str,
+        token: &SignedToken<'_>,
         key: &VerificationKey,
         now_ms: u64,
     ) -> Result<VerifiedToken, TokenError> {
-        let decoded = jsonwebtoken::decode::<Box<RawValue>>(token, &key.key, &key.validation);
-        let decoded = decoded.map_err(|error| to_token_error(error.into_kind(), token))?;
-        let settings = &self.settings;
+        let (json, settings) = (token.verified_claims(key)?, &self.settings);
+        let claims = ClaimSet::parse(json).ok_or(TokenError::Malformed)?;
+        if !settings.audience.is_empty()
+            && !settings
+                .audience
+                .iter()
+                .any(|it| claims.contains("aud", it))
+        {
+            return Err(TokenError::WrongAudience);
+        }
         if let Some(expected) = &settings.token_type
-            && !decoded
-                .header
-                .typ
-                .is_some_and(|actual| is_same_media_type(&actual, expected))
+            && !token
+                .media_type
+                .as_ref()
+                .is_some_and(|actual| is_same_media_type(actual, expected))
         {
             return Err(TokenError::WrongType);
         }
-        let claims = ClaimSet::parse(decoded.claims.get()).ok_or(TokenError::Malformed)?;
         if !self.is_named_in(&claims) {
             return Err(TokenError::WrongIssuer);
         }
@@ -303,14 +329,43 @@ impl Issuer {
             return Err(TokenError::Expired);
         }
         let lifetime_ms = Some(settings.lifetime.as_millis() as u64).filter(|ms| *ms > 0);
-        let derived_ms = || expiry_ms?.checked_sub(lifetime_ms?);
+        // A time in the future shows that this token has a longer lifetime.
+        let derived_ms = || {
+            expiry_ms?
+                .checked_sub(lifetime_ms?)
+                .filter(|at| *at <= now_ms + leeway_ms)
+        };
         let login = ExternalLogin {
-            claims: Claims::from_json(Some(Arc::from(decoded.claims.get()))),
+            claims: Claims::from_json(Some(Arc::from(json))),
             issued_at_ms: issued_ms.or_else(derived_ms).or(not_before_ms).unwrap_or(0),
             expires_at_ms,
             recheck: None,
         };
+        self.warn_if_refresh_token(&claims);
         Ok(VerifiedToken { user, login })
+    }
+
+    fn warn_if_refresh_token(&self, claims: &ClaimSet<'_>) {
+        let says_refresh = |name: &&str| {
+            claims
+                .text(name)
+                .is_some_and(|it| it.to_ascii_lowercase().starts_with("refresh"))
+        };
+        if let Some(claim) = TOKEN_KIND_CLAIMS.into_iter().find(says_refresh) {
+            self.refresh_token_warning.call_once(|| {
+                tracing::warn!(claim, "accepted a refresh token as a login; set auth.jwt.require to the value that this claim has in access tokens");
+            });
+        }
+    }
+}
+
+impl TokenError {
+    /// Returns whether another key might verify the token.
+    fn is_key_mismatch(&self) -> bool {
+        matches!(
+            self,
+            Self::InvalidSignature | Self::WrongAlgorithm | Self::UnknownKey
+        )
     }
 }
 
@@ -343,28 +398,13 @@ fn better_outcome(
     first: Result<VerifiedToken, TokenError>,
     second: Result<VerifiedToken, TokenError>,
 ) -> Result<VerifiedToken, TokenError> {
-    let rank = |outcome: &Result<_, _>| match outcome {
+    let rank = |outcome: &Result<_, TokenError>| match outcome {
         Ok(_) => 3,
         Err(TokenError::KeysUnavailable(_)) => 2,
-        Err(TokenError::InvalidSignature | TokenError::WrongAlgorithm | TokenError::UnknownKey) => {
-            0
-        }
+        Err(error) if error.is_key_mismatch() => 0,
         Err(_) => 1,
     };
     std::cmp::max_by_key(first, second, rank)
-}
-
-fn to_token_error(kind: ErrorKind, token: &str) -> TokenError {
-    match kind {
-        ErrorKind::InvalidSignature => TokenError::InvalidSignature,
-        ErrorKind::InvalidAlgorithm => TokenError::WrongAlgorithm,
-        ErrorKind::InvalidAudience
-        | ErrorKind::MissingRequiredClaim(_)
-        | ErrorKind::InvalidClaimFormat(_) => TokenError::WrongAudience,
-        ErrorKind::Base64(_) => TokenError::Malformed,
-        _ if unverified_claims(token).is_some() => TokenError::UnsupportedHeader,
-        _ => TokenError::Malformed,
-    }
 }
 
 /// Compares two values of `typ`, which may omit `application/` (RFC 7515, 4.1.9).

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hyper::header::USER_AGENT;
 use serde_json::value::RawValue;
 use tidings_storage::{Store, json};
 
@@ -22,11 +23,14 @@ use crate::{
 };
 
 /// The header that may hold a token.
-pub(super) const AUTHORIZATION_HEADER: &str = "authorization";
+const AUTHORIZATION_HEADER: &str = "authorization";
 
 /// The schemes of that header that count. Browsers add others, such as `Basic`, by themselves, and
 /// also for a foreign page.
 const TOKEN_SCHEMES: [&str; 2] = ["bearer", "token"];
+
+/// Maximum number of a client's cookies that are verified as tokens.
+const MAX_COOKIE_TOKENS: usize = 4;
 
 /// All ways to log in that a node accepts. Cheap to clone.
 #[derive(Clone)]
@@ -46,16 +50,20 @@ enum Method {
     Session,
     Jwt(String),
     Forward(ForwardedCredentials),
-    /// The cookies may hold a session, or else a login of the application.
-    SessionOrForward(ForwardedCredentials),
+    /// The cookies may hold tokens, a session, or a login of the application. The first valid one
+    /// counts, because browsers also send outdated ones.
+    Cookies {
+        tokens: Vec<String>,
+        forwarded: Option<ForwardedCredentials>,
+    },
 }
 
 /// The outcome of checking a connected client's login again.
 pub(super) enum RecheckOutcome {
     Confirmed(ExternalLogin),
-    /// The user has logged out.
+    /// The credentials now belong to another user, or there are none.
     Ended,
-    /// The user has probably logged out. A new connect will tell.
+    /// The user has logged out, or has newer credentials. A new connect will tell.
     Doubtful,
     /// The application cannot be reached.
     Unknown,
@@ -81,9 +89,15 @@ impl Logins {
         })))
     }
 
-    /// Keeps the issuers' key sets up to date, for as long as the node runs.
-    pub async fn refresh_key_sets(self) {
+    /// Keeps the issuers' key sets up to date. Drop the future at shutdown, to end pending rechecks.
+    pub async fn run(self) {
+        let _shutdown = self
+            .0
+            .forward
+            .as_ref()
+            .map(|it| it.shutdown.clone().drop_guard());
         self.0.jwt.refresh_key_sets().await;
+        std::future::pending().await
     }
 
     /// Adds the metrics of key sets and of requests to the application.
@@ -111,6 +125,15 @@ impl Logins {
         self.0.jwt.is_enabled() || self.0.forward.is_some()
     }
 
+    /// Returns the request headers that a connection must retain for its login.
+    pub(super) fn header_names(&self) -> Vec<String> {
+        let token = self
+            .accepts_tokens()
+            .then(|| AUTHORIZATION_HEADER.to_owned());
+        let user_agent = self.0.forward.is_some().then(|| USER_AGENT.to_string());
+        token.into_iter().chain(user_agent).collect()
+    }
+
     pub(super) fn user_id_rule(&self) -> &ParamRule {
         &self.0.user_id_rule
     }
@@ -134,7 +157,11 @@ impl Logins {
                 let verified = self.0.jwt.verify_with_secret(&token, now_ms())?;
                 self.check_token(verified).map(admit_external)
             }
-            Method::Forward(_) | Method::SessionOrForward(_) => return None,
+            Method::Cookies { tokens, .. } => {
+                let verified = self.0.jwt.verify_with_secret(tokens.first()?, now_ms())?;
+                Ok(admit_external(self.check_token(verified).ok()?))
+            }
+            Method::Forward(_) => return None,
         };
         Some(result.and_then(|client| self.check_user_id(client)))
     }
@@ -144,24 +171,55 @@ impl Logins {
         &self,
         request: &ConnectRequest,
     ) -> Result<AdmittedClient, AuthError> {
-        let session = async || {
-            let (auth, cookie) = (auth_json(request), request.handshake.cookie.clone());
-            self.admit_session(self.0.sessions.authenticate(auth, cookie, now_ms()).await)
-        };
         let client = match self.choose_method(request) {
-            Method::Session => session().await?,
+            Method::Session => self.authenticate_session(request).await?,
             Method::Jwt(token) => admit_external(self.verify_token(&token).await?),
             Method::Forward(credentials) => {
                 admit_external(self.ask_application(credentials).await?)
             }
-            Method::SessionOrForward(credentials) => match session().await {
-                Err(AuthError::Rejected { .. }) => {
-                    admit_external(self.ask_application(credentials).await?)
-                }
-                result => result?,
-            },
+            Method::Cookies { tokens, forwarded } => {
+                self.authenticate_cookies(request, &tokens, forwarded)
+                    .await?
+            }
         };
         self.check_user_id(client)
+    }
+
+    async fn authenticate_session(
+        &self,
+        request: &ConnectRequest,
+    ) -> Result<AdmittedClient, AuthError> {
+        let (auth, cookie) = (auth_json(request), request.handshake.cookie.clone());
+        self.admit_session(self.0.sessions.authenticate(auth, cookie, now_ms()).await)
+    }
+
+    async fn authenticate_cookies(
+        &self,
+        request: &ConnectRequest,
+        tokens: &[String],
+        forwarded: Option<ForwardedCredentials>,
+    ) -> Result<AdmittedClient, AuthError> {
+        let mut token_error = None;
+        for token in tokens {
+            match self.verify_token(token).await {
+                Err(error @ AuthError::Rejected { .. }) => {
+                    token_error = token_error.or(Some(error))
+                }
+                // The token may be valid, so the client must not be rejected for good.
+                Err(error) => token_error = Some(error),
+                Ok(login) => return Ok(admit_external(login)),
+            }
+        }
+        let result = match (self.authenticate_session(request).await, forwarded) {
+            (Err(AuthError::Rejected { .. }), Some(credentials)) => {
+                self.ask_application(credentials).await.map(admit_external)
+            }
+            (result, _) => result,
+        };
+        match (result, token_error) {
+            (Err(AuthError::Rejected { .. }), Some(error)) => Err(error),
+            (result, _) => result,
+        }
     }
 
     /// Checks the new token of a connected client, and returns its user and login.
@@ -171,7 +229,10 @@ impl Logins {
         handshake: &Handshake,
     ) -> Result<(String, ExternalLogin), AuthError> {
         match self.method_for_token(token, handshake) {
-            Method::Forward(credentials) => self.ask_application(credentials).await,
+            Method::Forward(credentials) => {
+                let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
+                forward.recheck(credentials).await.map_err(to_auth_error)
+            }
             _ => self.verify_token(strip_bearer_scheme(token)).await,
         }
     }
@@ -186,8 +247,7 @@ impl Logins {
         let Some(forward) = &self.0.forward else {
             return RecheckOutcome::Unknown;
         };
-        let Some(credentials) = forward.credentials(handshake.cookie.as_deref(), authorization)
-        else {
+        let Some(credentials) = self.forwarded_credentials(handshake, authorization) else {
             return RecheckOutcome::Ended;
         };
         match forward
@@ -196,8 +256,10 @@ impl Logins {
             .inspect_err(log_forward_failure)
         {
             Ok((current, login)) if current == user => RecheckOutcome::Confirmed(login),
-            Ok(_) | Err(ForwardError::Rejected(_)) => RecheckOutcome::Ended,
-            Err(ForwardError::Redirected(_)) => RecheckOutcome::Doubtful,
+            Ok(_) => RecheckOutcome::Ended,
+            Err(ForwardError::Rejected(_) | ForwardError::Redirected(_)) => {
+                RecheckOutcome::Doubtful
+            }
             Err(ForwardError::Unavailable(_)) => RecheckOutcome::Unknown,
         }
     }
@@ -212,21 +274,38 @@ impl Logins {
             (false, Some(token)) => return self.method_for_token(&token, handshake),
             (false, None) => {}
         }
-        let cookie = handshake.cookie.as_deref();
-        let mut names = self.0.jwt.cookie_names();
-        let token = names.find_map(|name| {
-            cookies::cookie_values_by_name(cookie?, name).find(|it| !it.is_empty())
-        });
-        if let Some(token) = token {
-            // Express percent-encodes the space in `Bearer TOKEN`.
-            return Method::Jwt(strip_bearer_scheme(&token.replace("%20", " ")).to_owned());
-        }
-        let forwarded = self
+        let cookie = handshake.cookie.as_deref().unwrap_or_default();
+        let values = self
             .0
-            .forward
-            .as_ref()
-            .and_then(|it| it.credentials(cookie, None));
-        forwarded.map_or(Method::Session, Method::SessionOrForward)
+            .jwt
+            .cookie_names()
+            .flat_map(|name| cookies::cookie_values_by_name(cookie, name));
+        let tokens: Vec<_> = values
+            .filter(|it| !it.is_empty())
+            .take(MAX_COOKIE_TOKENS)
+            // Express percent-encodes the space in `Bearer TOKEN`.
+            .map(|it| strip_bearer_scheme(&it.replace("%20", " ")).to_owned())
+            .collect();
+        match self.forwarded_credentials(handshake, None) {
+            None if tokens.is_empty() => Method::Session,
+            forwarded => Method::Cookies { tokens, forwarded },
+        }
+    }
+
+    fn forwarded_credentials(
+        &self,
+        handshake: &Handshake,
+        authorization: Option<Arc<str>>,
+    ) -> Option<ForwardedCredentials> {
+        let forward = self.0.forward.as_ref()?;
+        // Without a token, the node has rejected these cookies, and the application must not overrule it.
+        let rejected = self
+            .0
+            .jwt
+            .cookie_names()
+            .filter(|_| authorization.is_none());
+        let rejected = Vec::from_iter(rejected);
+        forward.credentials(handshake, authorization, &rejected)
     }
 
     /// Sends a token to the application only if it is not from a configured issuer.
@@ -241,7 +320,7 @@ impl Logins {
                 true => bare.into(),
                 false => format!("Bearer {bare}").into(),
             };
-            forward.credentials(handshake.cookie.as_deref(), Some(authorization))
+            forward.credentials(handshake, Some(authorization), &[])
         });
         forwarded.map_or_else(|| Method::Jwt(bare.to_owned()), Method::Forward)
     }
@@ -307,17 +386,10 @@ impl Logins {
         credentials: ForwardedCredentials,
     ) -> Result<(String, ExternalLogin), AuthError> {
         let forward = self.0.forward.as_ref().ok_or(AuthError::Unavailable)?;
-        let result = forward.authenticate(credentials).await;
-        result
-            .inspect_err(log_forward_failure)
-            .map_err(|error| match error {
-                ForwardError::Rejected(message) => {
-                    rejection_error(RejectionCode::Unauthorized, message)
-                }
-                ForwardError::Unavailable(_) | ForwardError::Redirected(_) => {
-                    AuthError::Unavailable
-                }
-            })
+        forward
+            .authenticate(credentials)
+            .await
+            .map_err(to_auth_error)
     }
 
     /// Rejects a user whose id is outside the rule on which the ownership of rooms relies.
@@ -371,6 +443,14 @@ fn admit_external((user, login): (String, ExternalLogin)) -> AdmittedClient {
         user: Some(user.into()),
         login: Some(Box::new(Login::External(login))),
         ..AdmittedClient::default()
+    }
+}
+
+fn to_auth_error(error: ForwardError) -> AuthError {
+    log_forward_failure(&error);
+    match error {
+        ForwardError::Rejected(message) => rejection_error(RejectionCode::Unauthorized, message),
+        ForwardError::Unavailable(_) | ForwardError::Redirected(_) => AuthError::Unavailable,
     }
 }
 

@@ -139,7 +139,7 @@ fn hint(error: &TokenError, issuers: &[JwtSettings], claims: &Value) -> Option<S
             "it must be a number of seconds since 1970".to_owned()
         }
         TokenError::InvalidClaim(_) => expected("require", |it| json!(it.require.to_string())),
-        TokenError::InvalidSignature => "the token was signed with another secret or key, or was altered".to_owned(),
+        TokenError::InvalidSignature => "the token was signed with another secret or key, or was altered; see also auth.jwt.secret_base64".to_owned(),
         TokenError::WrongAlgorithm => {
             "HS256, HS384 and HS512 need auth.jwt.secret, and the others a public key; see also auth.jwt.algorithms".to_owned()
         }

@@ -8,6 +8,7 @@ use hyper::{
     Method, Request, StatusCode, Uri,
     header::{CONTENT_TYPE, USER_AGENT},
 };
+use tidings_common::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -21,11 +22,8 @@ use crate::{
     tls,
 };
 
-/// Initial delay of the exponential backoff between retries.
-const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(50);
-
-/// Maximum delay of the exponential backoff between retries.
-const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Delays between the retries of a request.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Maximum size of a response body, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 10 << 20;
@@ -138,7 +136,7 @@ impl HookClient {
         request_timeout: impl Fn() -> Duration,
     ) -> Result<ResponsesById, HookError> {
         let started_at = Instant::now();
-        let mut backoff = INITIAL_RETRY_BACKOFF;
+        let mut backoff = RETRY_BACKOFF;
         let mut any_delivered = false;
         loop {
             let mut error = match await_with_extendable_timeout(
@@ -161,11 +159,11 @@ impl HookClient {
             {
                 *maybe_delivered = any_delivered;
             }
-            if !error.is_retryable() || started_at.elapsed() + backoff >= self.timeout {
+            let delay = backoff.next_delay();
+            if !error.is_retryable() || started_at.elapsed() + delay >= self.timeout {
                 return Err(error);
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
+            tokio::time::sleep(delay).await;
         }
     }
 

@@ -9,7 +9,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_common",
-        "claims clock cookies dial expiring_map histogram http_client id json_object locks \
+        "backoff claims clock cookies dial expiring_map histogram http_client id json_object locks \
          log_line log_throttle memory passwords pem prometheus random rejection_log reloadable \
          secret shell_syntax text_file tls utf8",
     ),

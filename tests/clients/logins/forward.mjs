@@ -1,5 +1,6 @@
 // Logins that the node checks by asking the application, and credentials in the connect hook.
 import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { check, once, runChecks, until } from "../lib/check.mjs";
 import { docExample, outcomeOf, serveJson, spawnChild, startNode, subscribe } from "./node.mjs";
@@ -41,9 +42,9 @@ check("Django's session cookie logs in, and its logout closes the socket", async
   const socket = await node.connect({}, loggedIn);
   assert.equal(await node.userOf(socket), "1");
   assert.deepEqual(await subscribe(socket, "staff"), ["staff"]);
-  const disconnect = once(socket, "disconnect");
+  const outcome = outcomeOf(socket);
   assert.equal(await visit("/accounts/logout/", {}), 302);
-  assert.equal((await disconnect)[0], "io server disconnect");
+  assert.equal(await outcome, "login_expired");
   assert.equal(await node.tryLogin({}, loggedIn), "!unauthorized");
 });
 
@@ -53,7 +54,7 @@ check("401 and 403 reject for good, and other failures make the client retry", a
     [[200, { user: { id: 7 } }], "7"],
     [[401, {}], "!unauthorized"],
     [[403, ""], "!unauthorized"],
-    [[200, "null"], "!unauthorized"],
+    ...["null", "", "false", '""', "[]"].map((body) => [[200, body], "!unauthorized"]),
     [[204, ""], "!unauthorized"],
     [[200, { user: { id: 7 }, expires: Date.now() - 1000 }], "!unauthorized"],
     [[200, { user: { id: 7 }, expires: "tomorrow" }], "7"],
@@ -108,6 +109,78 @@ check("a reconnect storm causes one request per login, and few at a time", async
   assert.deepEqual(new Set(await outcomes), new Set(["connected"]));
   await node.connect({}, withCookie("sid=0"));
   assert.equal(app.requests.length, 5);
+});
+
+check("the wait in the queue does not count against the timeout", async (defer) => {
+  const { app, node } = await startWithApplication(defer, "concurrency = 1");
+  app.respond = () => sleep(200, [200, { id: 7 }]);
+  await Promise.all(Array.from({ length: 20 }, (_, index) => node.connect({}, withCookie(`sid=${index}`))));
+  assert.equal(app.requests.length, 20);
+});
+
+check("a logout revokes a login that waits in the queue", async (defer) => {
+  const { app, node } = await startWithApplication(defer, 'concurrency = 1\ntimeout = "30s"');
+  const socket = await node.connect({ token: "first" });
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  app.respond = () => released.then(() => [200, { id: 8 }]);
+  const sockets = [1, 2].map((id) => node.client({}, withCookie(`sid=${id}`)));
+  const outcomes = Promise.all(sockets.map(outcomeOf));
+  await until("both wait", () => app.requests.length === 2 && sockets.every(({ io }) => io.engine.readyState === "open"));
+  await subscribe(socket, "project");
+  await node.api("DELETE", "/users/8/sessions");
+  release();
+  assert.ok(!(await outcomes).includes("connected"));
+});
+
+check("a shutdown does not wait for queued rechecks", async (defer) => {
+  const { app, node } = await startWithApplication(defer, `${FAST_RECHECK}timeout = "1m"\n[drain]\nspread = "100ms"`);
+  await node.connect({}, withCookie("sid=1"));
+  await new Promise((resolve) => (app.respond = () => new Promise(() => resolve())));
+  await node.stop("SIGTERM");
+  assert.equal(node.child.exitCode, 0);
+});
+
+check("Retry-After holds for one address after a 429, and for all after a 503", async (defer) => {
+  const { app, node } = await startWithApplication(defer, 'cache = "0s"\n[http]\ntrusted_proxies = ["127.0.0.1"]');
+  const loginFrom = (host) => node.tryLogin({}, { extraHeaders: { cookie: "sid=1", "x-forwarded-for": `192.0.2.${host}` } });
+  const failures = { 1: [429, {}, { "retry-after": "900" }], 3: [503, {}, { "retry-after": "2" }] };
+  app.respond = (count) => failures[count] ?? [200, { id: 7 }];
+  assert.deepEqual([await loginFrom(1), await loginFrom(1), await loginFrom(2)], ["!unavailable", "!unavailable", "7"]);
+  const start = performance.now();
+  assert.deepEqual([await loginFrom(3), await loginFrom(4)], ["!unavailable", "7"]);
+  assert.ok(performance.now() - start >= 2000);
+  assert.deepEqual(app.requests.map((headers) => headers["x-forwarded-for"]), [1, 2, 3, 4].map((host) => `192.0.2.${host}`));
+});
+
+check("forwarding headers cannot be forged, and a route that sets cookies causes a warning", async (defer) => {
+  const { app, node } = await startWithApplication(defer);
+  app.respond = () => [200, { id: 7 }, { "set-cookie": "sid=renewed" }];
+  const sent = { "user-agent": "Browser/1", "x-forwarded-for": "192.0.2.1", "x-real-ip": "192.0.2.1", "x-forwarded-proto": "https" };
+  await node.connect({ token: "opaque" }, { extraHeaders: sent });
+  assert.deepEqual(Object.keys(sent).map((name) => app.requests[0][name]), ["Browser/1", "127.0.0.1", "127.0.0.1", "http"]);
+  await until("the warning", () => node.log.includes("sets a cookie"));
+});
+
+check("a client whose token is rejected at a recheck recovers with its next one", async (defer) => {
+  const { app, node } = await startWithApplication(defer, `${FAST_RECHECK}[channels.log]\nrooms = ["log"]\nclass = "recoverable"`);
+  let token = "first";
+  app.respond = () => [app.requests.at(-1).authorization === `Bearer ${token}` ? 200 : 401, { id: 7 }];
+  const socket = await node.connect((send) => send({ token }), { reconnection: true });
+  await subscribe(socket, "log");
+  token = "second";
+  assert.equal(await outcomeOf(socket), "login_expired");
+  await node.emit("log", "missed");
+  await until("the missed event", () => socket.notes.includes("missed"));
+});
+
+check("an expired cookie hides no valid one, and does not reach the application", async (defer) => {
+  const { app, node } = await startWithApplication(defer, `${JWT_CONFIG}cookie = "jwt"`);
+  const [expired, valid] = [-1, 600].map((expiresIn) => `jwt=${hs256({ sub: "ann" }, { expiresIn }).token}`);
+  for (const [other, expected] of [[valid, "ann"], ["sid=1", "7"], [expired, "!expired_token"]]) {
+    assert.equal(await node.tryLogin({}, withCookie(`${expired}; ${other}`)), expected);
+  }
+  assert.deepEqual(app.requests.map(({ cookie }) => cookie), ["sid=1"]);
 });
 
 check("a recheck applies new claims, and an outage disconnects nobody", async (defer) => {

@@ -4,7 +4,7 @@ import { createHmac, generateKeyPairSync, sign } from "node:crypto";
 import { symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { EncryptJWT } from "jose";
+import { EncryptJWT, SignJWT } from "jose";
 import { check, collect, latencyLimit, once, runChecks, until } from "../lib/check.mjs";
 import { docExample, prepareNode, spawnChild, startCluster, startNode, subscribe } from "./node.mjs";
 import { createKey, hs256, JWT_CONFIG, nowSeconds, SECRET, startIssuer } from "./tokens.mjs";
@@ -81,6 +81,42 @@ check("every algorithm works with its kind of key", async (defer) => {
   }
 });
 
+check("tokens that other libraries accept log in", async (defer) => {
+  const [key, bytes] = [createKey("EdDSA", 7), Buffer.alloc(64, 0xfb)];
+  const issuer = await startIssuer(defer, [{ ...key.jwk, alg: "Ed25519", x: Buffer.from(key.jwk.x, "base64url").toString("base64") }]);
+  const tables = [
+    `issuer = "${issuer.url}"\naudience = "shop"`,
+    ...["base64", "base64url"].map((name) => `issuer = "${name}"\nsecret = "${bytes.toString(name)}"\nsecret_base64 = true\nuser_claim = "sub.id"`),
+  ];
+  const node = await startNode(defer, tables.map((table) => `[[auth.jwt]]\n${table}\n`).join(""));
+  assert.equal(await node.tryLogin(await key.sign({ iss: issuer.url, aud: "shop", sub: "ann" }, { alg: "Ed25519" })), "ann");
+  for (const iss of ["base64", "base64url"]) {
+    const token = await new SignJWT({ iss, sub: { id: 7 } }).setProtectedHeader({ alg: "HS512", kid: 1 }).sign(bytes);
+    assert.equal(await node.tryLogin({ token }), "7");
+  }
+});
+
+check("refresh tokens cause one warning", async (defer) => {
+  const node = await startNode(defer, JWT_CONFIG);
+  for (const kind of [{ type: "access" }, { token_type: "refresh" }, { type: "refresh" }]) await node.connect(hs256({ ...ANN, ...kind }));
+  await node.stop("SIGTERM");
+  assert.deepEqual(node.log.match(/accepted a refresh token.*/g).map((line) => line.includes("token_type")), [true]);
+});
+
+for (const ways of [["renew", "renew"], ["renew", "recover"], ["recover", "recover"]]) {
+  check(`a member whom the backend added leaves once claims have granted and withdrawn the room: ${ways}`, async (defer) => {
+    const node = await startNode(defer, JWT_CONFIG + PROJECTS);
+    const socket = await node.connect(hs256({ sub: "ann" }));
+    for (const id of ["a", "b"]) await node.api("POST", `/rooms/project:${id}/join`, { users: ["ann"] });
+    for (const [nth, projects] of [["a"], []].entries()) {
+      socket.auth = hs256({ sub: "ann", projects });
+      if (ways[nth] === "renew") await socket.emitWithAck("auth:refresh", socket.auth);
+      else await node.takeOffline(socket).then(() => node.reconnect(socket));
+    }
+    assert.deepEqual(await node.roomsOf(socket), ["project:b"]);
+  });
+}
+
 // The sections are those of RFC 8725. 3.4 to 3.6 concern key agreement, passwords and compression; of these, only
 // the rule on passwords applies to signed tokens, and the next check covers it.
 check("each rule of RFC 8725 rejects a token", async (defer) => {
@@ -142,6 +178,7 @@ check("each rule of RFC 8725 rejects a token", async (defer) => {
     "3.11 no type": await changed({}, { typ: undefined }),
     "3.12 another kind of token": await changed({ use: "refresh" }),
     "RFC 7515, 4.1.11: an unknown extension": assemble({ alg: "HS256", crit: ["x"], x: 1 }, own),
+    "RFC 7797: an unencoded payload": assemble({ alg: "HS256", crit: ["b64"], b64: false }, own),
     "RFC 7519, 4: a claim twice": assemble({ alg: "HS256" }, '{"iss":"secret","sub":"ann","sub":"bob"}'),
     "RFC 7519, 4.1.4: exp as text": assemble({ alg: "HS256" }, { ...own, exp: "1" }),
     "RFC 7519, 4.1.5: not valid yet": await changed({ nbf: nowSeconds() + 600 }),
@@ -156,6 +193,7 @@ check("weak keys, and key sets that any application's token would pass, stop the
   const files = { "short.pem": generateKeyPairSync("rsa", { modulusLength: 1024 }).publicKey.export({ type: "spki", format: "pem" }) };
   for (const [table, problem] of [
     ['secret = "password"', /auth.jwt.secret/],
+    [`secret = "${SECRET}"\nsecret_base64 = true`, /base64 of at least 16 bytes/],
     ['public_key = "short.pem"', /2,048/],
     ['issuer = "http://127.0.0.1:1"', /audience/],
     ['jwks_url = "http://127.0.0.1:1"\naudience = "shop"', /issuer/],

@@ -148,6 +148,16 @@ check("a new key is fetched when a token names it", async (defer) => {
   assert.equal(issuer.fetches, 2);
 });
 
+check("a key that is replaced under the same id is fetched, and no token is rejected meanwhile", async (defer) => {
+  const { first, issuer, login } = await startWithIssuer(defer, 'jwks_cooldown = "500ms"');
+  assert.equal(await login(first), "ann");
+  for (const key of [createKey("ES256", "first"), createKey("EdDSA", "first")]) {
+    issuer.keys = [key.jwk];
+    assert.equal(await until("a decision", () => login(key).then((outcome) => outcome !== "!unavailable" && outcome)), "ann");
+  }
+  assert.equal(issuer.fetches, 3);
+});
+
 check("a withdrawn key is forgotten in the background", async (defer) => {
   const { first, second, issuer, login } = await startWithIssuer(defer, 'jwks_refresh = "200ms"');
   assert.equal(await login(first), "ann");

@@ -56,6 +56,22 @@ check("a session's claims reach every node, survive a restart, and can be replac
   }
 });
 
+check("check says who can join, and a rejection names its cause", async (defer) => {
+  const node = await startNode(defer, `${CONFIG}[channels.chat]\nrooms = ["chat:{id}", "seen:{user}:{id}"]`);
+  assert.match((await node.run(["check"])).stdout, /every user may join chat:\{id\}, unless.*\n.*only its own user/);
+  const ann = await node.connect(hs256({ sub: "ann", projects: ["a"] }));
+  for (const [event, argument, cause] of [
+    ["subscribe:org", { org: "a" }, /"org_id" is missing/],
+    ["subscribe:project", { id: "b" }, /not in the login's claim "projects"/],
+    ["subscribe:project", { id: ["a"] }, /a list goes in ids/],
+    ["auth:refresh", hs256({ sub: "ann", padding: "x".repeat(25_000) }), /larger than 32 KiB/],
+  ]) {
+    assert.match((await ann.emitWithAck(event, argument)).error.message, cause);
+  }
+  ann.emit("subscribe:project", { ids: ["a", "b"] });
+  await until("the log names it", () => node.log.includes("forbidden in subscribe:project for ann"));
+});
+
 check("a guest may join only channels for guests", async (defer) => {
   const node = await startNode(defer, CONFIG);
   const [guest, ann] = [await node.connect({}), await node.connect(hs256({ sub: "ann" }))];

@@ -134,3 +134,11 @@ fn risky_settings_load_with_a_warning() {
         assert!(warnings.contains(message), "{text}\n{warnings}");
     }
 }
+
+#[test]
+fn token_type_that_looks_like_a_claim_causes_a_warning() {
+    for (kind, count) in [("access", 1), ("Bearer", 1), ("JWT", 0), ("at+jwt", 0)] {
+        let config = load(&format!("[auth.jwt]\n{SECRET}\ntoken_type = '{kind}'"), &[]).unwrap();
+        assert_eq!(super::login_warnings(&config).len(), count, "{kind}");
+    }
+}

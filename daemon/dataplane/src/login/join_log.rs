@@ -18,7 +18,7 @@ pub struct JoinLog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Join {
     at_ms: u64,
-    /// Whether a backend put the socket into a room that its login does not entitle it to.
+    /// Whether a backend put the socket into a room that its login has not entitled it to since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_assigned: bool,
 }
@@ -42,6 +42,18 @@ impl JoinLog {
 
     pub(crate) fn record_join(&mut self, room: &Arc<str>, at_ms: u64, is_assigned: bool) {
         self.joins.insert(room.clone(), Join { at_ms, is_assigned });
+    }
+
+    /// Makes the assigned rooms that a new login permits depend on the claims from now on. Returns
+    /// whether there were any.
+    pub(crate) fn end_assignments(&mut self, is_permitted: impl Fn(&str) -> bool) -> bool {
+        let mut has_changed = false;
+        for (room, join) in &mut self.joins {
+            if join.is_assigned && is_permitted(room) {
+                (join.is_assigned, has_changed) = (false, true);
+            }
+        }
+        has_changed
     }
 
     pub(crate) fn record_leave(&mut self, room: &str) {

@@ -47,13 +47,14 @@ impl RecoveryService {
                 || removals.iter().any(|it| it.room.as_ref() == Some(room))
         };
         let lost: Vec<String> = returning.rooms.iter().filter(is_lost).cloned().collect();
+        let has_new_permissions = returning.join_log.end_assignments(is_permitted);
         for room in &lost {
             let key = room_log_key(&returning.namespace, room);
             returning.recovery_record.room_positions.remove(&key);
             returning.join_log.record_leave(room);
         }
         returning.rooms.retain(|room| !lost.contains(room));
-        returning.has_lost_rooms = !lost.is_empty();
+        returning.is_record_outdated = has_new_permissions || !lost.is_empty();
         Ok(RecoveryStartMode::ResumeFromRecord(returning))
     }
 

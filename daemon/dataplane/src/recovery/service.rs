@@ -304,7 +304,7 @@ impl RecoveryService {
             namespace: saved.namespace,
             rooms: saved.rooms,
             join_log: saved.join_log,
-            has_lost_rooms: false,
+            is_record_outdated: false,
             recovery_record: taken.recovery_record,
             record_takeover_receipt: RecordWriteReceipt {
                 log_position: taken.log_position,

@@ -55,8 +55,8 @@ pub(crate) struct ReturningClient {
     pub(crate) namespace: String,
     pub(crate) rooms: Vec<String>,
     pub(crate) join_log: JoinLog,
-    /// Whether rooms were dropped from the record, which must then be rewritten.
-    pub(crate) has_lost_rooms: bool,
+    /// Whether rooms or assignments were dropped from the record, which must then be rewritten.
+    pub(crate) is_record_outdated: bool,
     /// The recovery record as of the takeover.
     pub(crate) recovery_record: RecoveryRecord,
     pub(crate) record_takeover_receipt: RecordWriteReceipt,

@@ -159,9 +159,22 @@ pub(super) fn expand_subscriptions(
                 Some(text) if accepted.contains(&text) => {}
                 Some(text) => accepted.push(text),
                 None => {
+                    let cause = match &rule.claim {
+                        _ if id::from_json(&value).is_none() => {
+                            format!("it must be a string or an integer; a list goes in {name}s")
+                        }
+                        Some(claim) if granted.iter().all(Vec::is_empty) => {
+                            format!("the login's claim {claim:?} is missing or has no values")
+                        }
+                        Some(claim) => format!("it is not in the login's claim {claim:?}"),
+                        None => format!(
+                            "it must have 1 to {} of the channel's characters",
+                            rule.max_len
+                        ),
+                    };
                     let value = truncate_rejected_value(&value);
                     rejected_values.push(RejectedParamValue {
-                        message: format!("{name} {value} is not allowed"),
+                        message: format!("{name} {value} is not allowed: {cause}"),
                         value,
                         code: if granted.is_some() {
                             "forbidden"

@@ -95,7 +95,7 @@ impl ChannelHandler {
                     RecheckOutcome::Ended => vec![Effect::Disconnect {
                         close_connection: false,
                     }],
-                    RecheckOutcome::Doubtful => vec![Effect::CloseForRetry],
+                    RecheckOutcome::Doubtful => vec![Effect::ExpireLogin],
                     RecheckOutcome::Unknown => Vec::new(),
                 });
             }))]

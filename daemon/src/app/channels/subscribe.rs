@@ -25,6 +25,7 @@ use crate::{
     handler::{ClientEvent, Effect, SocketContext},
     ids::ANONYMOUS_USER_NAME,
     limits::RateLimiter,
+    rejection_log::{Cause, log_rejection},
 };
 
 /// Result of handling a client's event.
@@ -134,10 +135,16 @@ impl ChannelHandler {
                 }),
             }
         }
-        if let Some(first) = rejected_values.first()
-            && joined_values.is_empty()
-        {
-            return Err(EventError::new(first.code, first.message.clone()));
+        if let Some(first) = rejected_values.first() {
+            if joined_values.is_empty() {
+                return Err(EventError::new(first.code, first.message.clone()));
+            }
+            if ack.is_none() {
+                // The message would put the client's payload into the log.
+                log_rejection(Cause::PartialSubscription, || {
+                    format!("{} in subscribe:{channel_name} for {user}", first.code)
+                });
+            }
         }
         let reply = SubscribeReply {
             ok: true,

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jsonwebtoken::{
-    Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Validation,
+    Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind,
     jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
 };
 use serde_json::Value;
@@ -14,7 +14,7 @@ use x509_parser::{
     public_key::{PublicKey, RSAPublicKey},
 };
 
-use super::crypto::strip_leading_zeros;
+use super::{crypto::strip_leading_zeros, token::parse_algorithm};
 use crate::config::JwtSettings;
 
 /// Sizes of an RSA modulus that are accepted: 2,048 to 8,192 bits (RFC 7518, 3.3).
@@ -22,19 +22,19 @@ const RSA_MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
 const UNSUPPORTED_KEY: &str = "the key must be RSA of 2,048 to 8,192 bits, P-256, P-384 or Ed25519";
 
-/// A key, and the checks that tokens signed with it must pass.
+/// A key, and the algorithms that it may be used with.
 pub(super) struct VerificationKey {
     /// The `kid`, if the key has one.
     pub(super) id: Option<String>,
     pub(super) key: DecodingKey,
-    pub(super) validation: Validation,
+    pub(super) algorithms: Vec<Algorithm>,
 }
 
 impl VerificationKey {
     /// Returns the key in the settings, or `None` if the issuer has a key set.
     pub(super) fn from_settings(settings: &JwtSettings) -> Result<Option<Self>, String> {
-        let (setting, parsed) = match (&settings.secret, &settings.public_key) {
-            (Some(secret), _) => ("secret", from_secret(secret.expose())),
+        let (setting, parsed) = match (settings.secret_bytes(), &settings.public_key) {
+            (Some(secret), _) => ("secret", secret.and_then(|it| from_secret(&it))),
             (None, Some(public_key)) => ("public_key", from_pem(public_key)),
             (None, None) => return Ok(None),
         };
@@ -49,7 +49,7 @@ impl VerificationKey {
     /// with keys for encryption and of unknown types.
     pub(super) fn from_jwk(jwk: &Value, settings: &JwtSettings) -> Option<Self> {
         let declared = jwk.get("alg").and_then(Value::as_str);
-        let jwk: Jwk = serde_json::from_value(jwk.clone()).ok()?;
+        let jwk: Jwk = serde_json::from_value(normalize_jwk(jwk)?).ok()?;
         let common = &jwk.common;
         let mut operations = common.key_operations.iter();
         if common
@@ -75,7 +75,7 @@ impl VerificationKey {
             // Includes symmetric keys: with a published secret, anyone could sign.
             _ => return None,
         };
-        algorithms.retain(|it| declared.is_none_or(|name| name.parse().ok() == Some(*it)));
+        algorithms.retain(|it| declared.is_none_or(|name| parse_algorithm(name) == Some(*it)));
         Self::new(common.key_id.clone(), key, algorithms, settings)
     }
 
@@ -88,22 +88,15 @@ impl VerificationKey {
     ) -> Option<Self> {
         let allowed = &settings.algorithms;
         algorithms.retain(|it| {
-            allowed.is_empty() || allowed.iter().any(|name| name.parse().ok() == Some(*it))
+            allowed.is_empty()
+                || allowed
+                    .iter()
+                    .any(|name| parse_algorithm(name) == Some(*it))
         });
-        let mut validation = Validation::new(*algorithms.first()?);
-        validation.algorithms = algorithms;
-        // Times are checked against the caller's clock, in milliseconds.
-        validation.validate_exp = false;
-        validation.required_spec_claims.clear();
-        validation.validate_aud = !settings.audience.is_empty();
-        if validation.validate_aud {
-            validation.set_audience(&settings.audience);
-            validation.set_required_spec_claims(&["aud"]);
-        }
-        Some(Self {
+        (!algorithms.is_empty()).then_some(Self {
             id,
             key,
-            validation,
+            algorithms,
         })
     }
 
@@ -113,11 +106,29 @@ impl VerificationKey {
     }
 }
 
+/// Rewrites what some issuers publish and `Jwk` rejects: a numeric id, and ordinary base64.
+fn normalize_jwk(jwk: &Value) -> Option<Value> {
+    let mut members = jwk.as_object()?.clone();
+    members.remove("alg");
+    for (name, value) in &mut members {
+        *value = match (name.as_str(), &*value) {
+            ("kid", Value::Number(id)) => id.to_string().into(),
+            ("n" | "e" | "x" | "y", Value::String(text)) => text
+                .trim_end_matches('=')
+                .replace('+', "-")
+                .replace('/', "_")
+                .into(),
+            _ => continue,
+        };
+    }
+    Some(members.into())
+}
+
 /// A key and all algorithms that suit it.
 type ParsedKey = (DecodingKey, Vec<Algorithm>);
 
-fn from_secret(secret: &str) -> Result<ParsedKey, String> {
-    let key = DecodingKey::from_secret(secret.as_bytes()).map_err(|error| error.to_string())?;
+fn from_secret(secret: &[u8]) -> Result<ParsedKey, String> {
+    let key = DecodingKey::from_secret(secret).map_err(|error| error.to_string())?;
     Ok((key, AlgorithmFamily::Hmac.algorithms().to_vec()))
 }
 

@@ -1,11 +1,8 @@
-//! An issuer's key set (JWKS): fetched in the background and for unknown key ids, and kept while
+//! An issuer's key set (JWKS): fetched in the background and for unknown keys, and kept while
 //! the issuer is down, also across a restart.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -20,7 +17,7 @@ use serde_json::Value;
 use tidings_storage::Store;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::{TokenError, key::VerificationKey};
+use super::{TokenError, VerifiedToken, key::VerificationKey};
 use crate::{
     clock::now_ms,
     config::{JwtSettings, RedactedUrl},
@@ -54,8 +51,8 @@ pub(super) struct KeySet {
 
 /// The usable keys of one response.
 #[derive(Default)]
-pub(super) struct FetchedKeys {
-    pub(super) keys: Vec<VerificationKey>,
+struct FetchedKeys {
+    keys: Vec<VerificationKey>,
     /// Start of the request, in Unix milliseconds; 0 for stored keys.
     requested_at_ms: u64,
 }
@@ -99,35 +96,34 @@ impl KeySet {
         self.is_reachable.load(Relaxed)
     }
 
-    /// Returns keys among which one has this id, and fetches them first if necessary and allowed.
+    /// Verifies a token with the current keys. If none fits, tries again after a fetch, because the
+    /// issuer may have added a key, or replaced one under the same id.
     ///
-    /// An id is unknown only if the keys are newer than the token, or than this call. Otherwise a
+    /// A mismatch is final only if the keys are newer than the token, or than this call. Otherwise a
     /// stranger's token could use up the fetch, and have valid tokens rejected for good.
-    pub(super) async fn keys_with_id(
+    pub(super) async fn verify(
         &self,
-        id: Option<&str>,
+        verify_with: impl Fn(&[VerificationKey]) -> Result<VerifiedToken, TokenError>,
         issued_by_ms: Option<u64>,
-    ) -> Result<Arc<FetchedKeys>, TokenError> {
+    ) -> Result<VerifiedToken, TokenError> {
         let called_at_ms = now_ms();
-        let find = || {
-            Some(self.current.load_full()).filter(|it| it.keys.iter().any(|key| key.matches_id(id)))
-        };
-        if let Some(keys) = find() {
-            return Ok(keys);
+        let outcome = verify_with(&self.current.load().keys);
+        if !outcome.as_ref().is_err_and(TokenError::is_key_mismatch) {
+            return outcome;
         }
         let unavailable = |reason: &str| TokenError::KeysUnavailable(reason.to_owned());
         let permit = self.waiting_clients.try_acquire();
         let _permit = permit.map_err(|_| unavailable("too many clients are waiting for them"))?;
         let fetched = self.fetch_unless_recent(self.settings.jwks_cooldown).await;
         let needed_at_ms = issued_by_ms.map_or(called_at_ms, |it| it.min(called_at_ms));
-        let is_conclusive = self.current.load().requested_at_ms >= needed_at_ms.max(1);
-        match (find(), fetched) {
-            (Some(keys), _) => Ok(keys),
-            (None, _) if is_conclusive => Err(TokenError::UnknownKey),
-            (None, Err(error)) => Err(unavailable(&error)),
-            (None, Ok(())) => Err(unavailable(
-                "the key id is unknown, and jwks_cooldown has not passed",
-            )),
+        let current = self.current.load();
+        let is_conclusive = current.requested_at_ms >= needed_at_ms.max(1);
+        match verify_with(&current.keys) {
+            Err(error) if error.is_key_mismatch() && !is_conclusive => {
+                let in_cooldown = || format!("{error}, and jwks_cooldown has not passed");
+                Err(unavailable(&fetched.err().unwrap_or_else(in_cooldown)))
+            }
+            outcome => outcome,
         }
     }
 
@@ -250,7 +246,10 @@ impl KeySet {
 
     async fn get(&self, url: &RedactedUrl) -> Result<Bytes, String> {
         let request = Request::get(url.expose())
-            .header(ACCEPT, "application/json")
+            .header(
+                ACCEPT,
+                "application/json, application/jwk-set+json, */*;q=0.1",
+            )
             .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
             .body(Full::default())
             .map_err(|error| format!("{url}: {error}"))?;

@@ -67,6 +67,12 @@ fn logout_needs_the_age_of_a_token() {
             1,
             Err(TokenError::UnknownAge),
         ),
+        (
+            &timed,
+            r#"{"sub":1,"exp":9000}"#,
+            100_000,
+            Err(TokenError::UnknownAge),
+        ),
         (&timed, r#"{"sub":1,"exp":200}"#, 99_999, Ok(())),
         (
             &timed,

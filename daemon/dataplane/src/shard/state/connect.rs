@@ -79,9 +79,9 @@ async fn run_namespace_connect(
             }
             Some(returning) => {
                 wait_for_peer_room_acks(&state, socket).await?;
-                let has_lost_rooms = returning.has_lost_rooms;
+                let is_record_outdated = returning.is_record_outdated;
                 match state.read_missed_events(socket, returning).await? {
-                    Ok(missed) if has_lost_rooms => {
+                    Ok(missed) if is_record_outdated => {
                         // The cursor must not pass events of a room that the record still has.
                         wait_for_recovery_record_commit(&state, socket).await?;
                         Some(missed)
@@ -430,7 +430,7 @@ impl ShardState {
         // the rooms' start positions.
         self.sockets
             .recovery_state_mut(key)?
-            .begin_reading_missed_events(returning.has_lost_rooms);
+            .begin_reading_missed_events(returning.is_record_outdated);
         Some((key, Some(returning)))
     }
 }

@@ -122,6 +122,7 @@ impl ShardState {
                     self.reject_socket(key, &message, Some(data.get()));
                 }
                 Effect::CloseForRetry => self.close_for_connect_retry(key),
+                Effect::ExpireLogin => self.expire_login(key),
                 Effect::ProvideEffectSender(take) => take(self.make_effect_sender(key)),
                 Effect::Broadcast(request) => self.queue_handler_broadcast(request),
                 Effect::SpawnTask(work) => self.submit_handler_job(key, work),

@@ -31,7 +31,10 @@ impl ShardState {
             if let Some(socket) = self.sockets.get_mut(key)
                 && let Some(claims) = socket.session.as_deref().map(|it| &claims_by_session[it])
             {
-                socket.login = Login::for_session(claims.clone());
+                self.set_login(key, Login::for_session(claims.clone()));
+            }
+            // A failure to write the record closes the socket.
+            if self.sockets.get_mut(key).is_some() {
                 self.call_handler(key.index, |context| handler.on_claims_changed(context));
             }
         }
@@ -58,9 +61,7 @@ impl ShardState {
                 continue;
             };
             if login.expires_at_ms.is_some_and(|at| at <= now_ms) {
-                // Unlike after a DISCONNECT, the client reconnects by itself, and recovers.
-                let connection = socket.connection_key;
-                self.close_connection(connection, Reason::LoginExpired);
+                self.expire_login(key);
             } else if let Some(recheck) = &mut login.recheck {
                 recheck.due_at_ms = now_ms.saturating_add(recheck.retry_delay_ms);
                 self.call_handler(key.index, |context| handler.on_login_recheck_due(context));
@@ -73,7 +74,28 @@ impl ShardState {
         if self.is_login_revoked(self.sockets[key.index].user.as_deref(), &login) {
             return self.disconnect_socket(key, false);
         }
-        self.sockets[key.index].login = Some(login);
+        self.set_login(key, Some(login));
+    }
+
+    fn set_login(&mut self, key: SocketKey, login: Option<Box<Login>>) {
+        let (socket, handler) = (
+            &mut self.sockets[key.index],
+            &self.data_plane.client_handler,
+        );
+        socket.login = login;
+        let user = socket.logged_in_user().map(str::to_owned);
+        let (namespace, login) = (&socket.namespace_name, socket.login.as_deref());
+        if socket.join_log.end_assignments(|room| {
+            handler.is_room_permitted(namespace, user.as_deref(), login, room)
+        }) {
+            self.write_recovery_record(key);
+        }
+    }
+
+    /// Closes a socket's transport. Unlike after a DISCONNECT, the client reconnects by itself, and
+    /// recovers.
+    pub(super) fn expire_login(&mut self, key: SocketKey) {
+        self.close_connection(self.sockets[key.index].connection_key, Reason::LoginExpired);
     }
 
     /// Returns whether a client's login ended, or lost claims, while it was being admitted.
