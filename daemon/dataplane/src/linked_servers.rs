@@ -169,7 +169,7 @@ pub struct LinkedServers {
     pub availability_changed: Notify,
     /// Cancelled when the servers must move to other nodes.
     pub(crate) handover_started: CancellationToken,
-    /// What a drain waits for: servers that have not moved, and their pending acknowledgements.
+    /// Blockers of a drain: servers that have not moved, and their pending acknowledgements.
     pub(crate) handover_blockers: TaskTracker,
 }
 

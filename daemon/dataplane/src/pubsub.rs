@@ -43,7 +43,7 @@ pub const MIN_SHARED_PAYLOAD_BYTES: usize = 16 << 10;
 /// Maximum wait for peers to acknowledge a subscription. Gossip detects a dead peer much sooner.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a subscription's name stands for.
+/// The kind of name that a subscription has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionKind {
     /// A channel of `PUBLISH`.

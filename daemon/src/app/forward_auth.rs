@@ -57,7 +57,7 @@ const MAX_PLAUSIBLE_EXPIRY_MS: u64 = 100_000_000_000_000;
 /// Longest delay before a failed check of a connected client is retried.
 const MAX_RECHECK_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// What identifies a client to the application, which may tie a session to an address or a browser.
+/// A client's credentials, with the address and browser to which a session may be tied.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct ForwardedCredentials {
     cookie: Option<String>,
