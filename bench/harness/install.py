@@ -43,6 +43,16 @@ def npm(folder: Path) -> None:
     stamp.write_text(pins)
 
 
+def pip(requirements: Path, target: Path) -> None:
+    """Installs pinned Python packages into `target`, unless they are there already."""
+    stamp, pins = target / STAMP, requirements.read_text()
+    if stamp.is_file() and stamp.read_text() == pins:
+        return
+    command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade"]
+    subprocess.run([*command, "--target", target, "--requirement", requirements], check=True)
+    stamp.write_text(pins)
+
+
 def package() -> None:
     """The npm package of this tree, as it is published."""
     subprocess.run([ROOT / "tests" / "package"], check=True, stdout=subprocess.DEVNULL)

@@ -9,6 +9,7 @@ peers    Socket.IO, socketioxide, Bun, the floor
 redis    what makes servers of Socket.IO one
 linked   Socket.IO's application with its clients in Tidings
 cluster  several servers that serve as one
+forward  an application under gunicorn, and a node that asks it for logins
 memory   nodes with default settings and an optional memory cap
 mongo    those that find their sessions in MongoDB
 nats     NATS JetStream
@@ -26,6 +27,7 @@ from .cluster import (
     TidingsKeepingTrio,
     TidingsPair,
 )
+from .forward import ForwardTidings
 from .linked import (
     AdaptedSocketIoPair,
     DirectSocketIo,
@@ -47,6 +49,6 @@ SERVERS: tuple[type[Server], ...] = (
     SocketIo, Socketioxide, Bun, Floor, JoinedFloor, Redis, TidingsPair, *LARGER, SocketIoPair,
     TidingsKeeping, TidingsKeepingTrio, SocketIoStreams, SharedTidings, SharedSocketIo,
     StoredTidings, LinkedSocketIo, ProxiedSocketIo, DirectSocketIo, RelayedSocketIo,
-    AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor,
+    AdaptedSocketIoPair, Executor, JetStream, ReplicatedFloor, ForwardTidings,
 )  # fmt: skip
 FAMILIES = tuple(dict.fromkeys(server.family for server in SERVERS))
