@@ -179,7 +179,8 @@ impl ClusterCore {
             generation: config.node_generation,
             address: config.advertised_address,
             empty_room_retention_ms: config.empty_room_retention.as_millis() as u64,
-            has_seeds: !config.seeds.is_empty(),
+            // The first node often has no seeds. After a restart, its former peers take their place.
+            has_seeds: !config.seeds.is_empty() || config.was_cluster_member,
             may_start_alone: config.was_cluster_member,
         };
         Arc::new(Self {

@@ -43,7 +43,7 @@ pub(crate) struct NodeSettings {
     pub address: SocketAddr,
     /// Time for which a room stays announced after its last member left.
     pub empty_room_retention_ms: u64,
-    /// Whether seeds are configured. Without any, the node need not wait for peers.
+    /// Whether there are seeds or former peers. Without any, the node need not wait for peers.
     pub has_seeds: bool,
     /// Whether the node may become ready when no seed responds.
     pub may_start_alone: bool,
