@@ -143,7 +143,7 @@ async fn run_node(
     })
     .await?;
     let (accounts, logins) = accounts.expect("a built gateway has opened its accounts");
-    gateway.spawn_until_shutdown(logins.clone().run());
+    gateway.spawn_until_shutdown(logins.clone().refresh_key_sets());
     let bound = bind_listeners(&config, &gateway, activated).await?;
     let created = accounts
         .api_keys()
@@ -276,6 +276,7 @@ async fn build_application(
         cookie_secrets: config.auth.secrets.clone(),
         api_key: config.auth.api_key.clone(),
         is_clustered: config.cluster.key.is_some(),
+        device_logout_ttl: config.auth.device_logout_ttl,
         has_external_logins: config.auth.has_external_logins(),
         cluster_relay: Some(cluster_relay.clone()),
     };

@@ -4,13 +4,13 @@ use std::{error::Error, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode, body::Incoming, header, upgrade::Upgraded,
-};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, header, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tidings_common::{
-    http_client::{HttpError, PoolConfig, PooledClient, format_error_chain},
+    http_client::{
+        HttpError, PoolConfig, PooledClient, ProxyChoice, ResponseBody, format_error_chain,
+    },
     tls,
 };
 use tokio_tungstenite::{
@@ -40,7 +40,6 @@ pub(crate) struct TransportError {
 
 impl From<HttpError> for TransportError {
     fn from(error: HttpError) -> Self {
-        // These messages are written to the journal and compared, so their wording must not change.
         let message = match &error {
             HttpError::Timeout(timeout) => format!("no answer within {} s", timeout.as_secs()),
             error => format_error_chain(error),
@@ -82,19 +81,29 @@ impl ClientResponse {
     }
 }
 
-/// HTTP client with connection pooling. Never retries a request.
+/// HTTP client with connection pooling. Never repeats a request that may have been sent.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpClient(PooledClient);
 
 impl HttpClient {
+    /// Creates a client for brokers and Discord, which uses the environment's proxy.
     pub(crate) fn new() -> Self {
-        let client = PooledClient::new(PoolConfig {
-            trusted_root_certs: tls::public_ca_roots(),
-            // Shorter than the request timeout, so that a connect timeout is known to have sent
-            // nothing.
-            connect_timeout: REQUEST_TIMEOUT / 2,
-            retry_unsent_requests: false,
-        });
+        Self::with_proxy(ProxyChoice::Environment)
+    }
+
+    /// Creates a client for the gateway and the trader's own API.
+    pub(crate) fn direct() -> Self {
+        Self::with_proxy(ProxyChoice::Direct)
+    }
+
+    fn with_proxy(proxy: ProxyChoice) -> Self {
+        // Shorter than the request timeout, so that a connect timeout is known to have sent nothing.
+        let connect_timeout = REQUEST_TIMEOUT / 2;
+        let client = PooledClient::new(PoolConfig::new(
+            tls::public_ca_roots(),
+            connect_timeout,
+            proxy,
+        ));
         Self(client.expect("ring supports the default TLS versions"))
     }
 
@@ -150,7 +159,7 @@ impl HttpClient {
         &self,
         url: &str,
         headers: &[(&str, &str)],
-    ) -> Result<Response<Incoming>, TransportError> {
+    ) -> Result<Response<ResponseBody>, TransportError> {
         let request = build_json_request(Method::GET, url, headers, None)?;
         Ok(self.0.send(request).await?)
     }

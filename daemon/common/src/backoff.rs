@@ -1,18 +1,22 @@
 //! Backing off from a service that is overloaded.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use tokio::{
     sync::{Mutex, watch},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
 
-/// Intervals between the probes of a [`RequestQueue`].
-const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Longest `Retry-After` that is honoured.
+pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+
+/// First interval between the probes of a [`RequestQueue`].
+const INITIAL_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delays that double, up to a maximum.
 #[derive(Clone, Debug)]
 pub struct Backoff {
+    initial: Duration,
     next: Duration,
     max: Duration,
 }
@@ -32,6 +36,7 @@ struct QueueState {
     in_flight: usize,
     concurrency: usize,
     paused_until: Instant,
+    last_success_at: Instant,
     backoff: Backoff,
 }
 
@@ -44,29 +49,65 @@ pub struct RequestPermit<'a> {
 impl Backoff {
     /// Creates a backoff whose first delay is `initial`.
     pub const fn new(initial: Duration, max: Duration) -> Self {
-        Self { next: initial, max }
+        Self {
+            initial,
+            next: initial,
+            max,
+        }
     }
 
     /// Returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let delay = self.next;
-        self.next = delay.saturating_mul(2).min(self.max);
+        let delay = self.next.min(self.max);
+        self.next = delay.saturating_mul(2);
         delay
+    }
+
+    /// Starts again with the first delay.
+    pub fn reset(&mut self) {
+        self.next = self.initial;
     }
 }
 
 impl RequestQueue {
     /// Creates a queue that starts at full concurrency.
-    pub fn new(max_concurrency: usize) -> Self {
+    pub fn new(max_concurrency: usize, max_probe_interval: Duration) -> Self {
         Self {
             head: Mutex::default(),
             state: watch::Sender::new(QueueState {
                 in_flight: 0,
                 concurrency: max_concurrency,
                 paused_until: Instant::now(),
-                backoff: PROBE_BACKOFF,
+                last_success_at: Instant::now(),
+                backoff: Backoff::new(INITIAL_PROBE_INTERVAL, max_probe_interval),
             }),
             max_concurrency,
+        }
+    }
+
+    /// Returns the number of permits that are held.
+    pub fn in_flight(&self) -> usize {
+        self.state.borrow().in_flight
+    }
+
+    /// Like [`Self::acquire`], but gives up after `stall_timeout` without any successful request, or
+    /// after `max_wait`.
+    pub async fn acquire_unless_stalled(
+        &self,
+        stall_timeout: Duration,
+        max_wait: Duration,
+    ) -> Option<RequestPermit<'_>> {
+        let (mut acquiring, started_at) = (pin!(self.acquire()), Instant::now());
+        let deadline = || {
+            let progress_at = self.state.borrow().last_success_at.max(started_at);
+            (progress_at + stall_timeout).min(started_at + max_wait)
+        };
+        loop {
+            match timeout_at(deadline(), &mut acquiring).await {
+                Ok(permit) => return Some(permit),
+                Err(_) if deadline() <= Instant::now() => return None,
+                Err(_) => {}
+            }
         }
     }
 
@@ -97,14 +138,27 @@ impl RequestPermit<'_> {
                 .concurrency
                 .saturating_add(1)
                 .min(self.queue.max_concurrency);
-            state.backoff = PROBE_BACKOFF;
+            state.backoff.reset();
+            state.last_success_at = Instant::now();
+        });
+    }
+
+    /// Records the timeout of a request that may be slow by itself. That counts as an overload only
+    /// if no other request has succeeded meanwhile. A quarter of the concurrency remains, so that a
+    /// few slow requests cannot block the fast ones.
+    pub fn record_slow_request(self) {
+        self.queue.state.send_modify(|state| {
+            let floor = self.queue.max_concurrency.div_ceil(4);
+            if state.last_success_at <= self.granted_at {
+                state.concurrency = (state.concurrency / 2).max(floor);
+            }
         });
     }
 
     /// Records an overload. No request is admitted for `retry_after`.
     pub fn record_overload(self, retry_after: Option<Duration>) {
         self.queue.state.send_modify(|state| {
-            let mut until = Instant::now() + retry_after.unwrap_or_default();
+            let mut until = Instant::now() + retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
             if state.concurrency == 1 && state.in_flight == 1 {
                 until = until.max(self.granted_at + state.backoff.next_delay());
             }
@@ -126,20 +180,25 @@ mod tests {
 
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+
     fn free_permit_count(queue: &RequestQueue) -> usize {
         Vec::from_iter(std::iter::from_fn(|| queue.acquire().now_or_never())).len()
     }
 
     #[tokio::test(start_paused = true)]
     async fn overloaded_service_is_probed_until_it_recovers() {
-        let queue = RequestQueue::new(4);
+        let queue = RequestQueue::new(4, 2 * SECOND);
         let mut waits_ms = Vec::new();
-        for _ in 0..10 {
+        for _ in 0..11 {
             let start = Instant::now();
             queue.acquire().await.record_overload(None);
             waits_ms.push(start.elapsed().as_millis());
         }
-        assert_eq!(waits_ms, [0, 0, 0, 100, 200, 400, 800, 1600, 2000, 2000]);
+        assert_eq!(
+            waits_ms,
+            [0, 0, 0, 50, 100, 200, 400, 800, 1600, 2000, 2000]
+        );
         for expected in [2, 3, 4, 4] {
             queue.acquire().await.record_success();
             assert_eq!(free_permit_count(&queue), expected);
@@ -147,8 +206,42 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn requests_wait_while_the_service_makes_progress() {
+        let queue = RequestQueue::new(1, SECOND);
+        let admitted_count = async |latency| {
+            let requests = (0..20).map(async |_| {
+                let permit = queue.acquire_unless_stalled(3 * SECOND, 9 * SECOND).await?;
+                tokio::time::sleep(latency).await;
+                permit.record_success();
+                Some(())
+            });
+            futures_util::future::join_all(requests)
+                .await
+                .iter()
+                .flatten()
+                .count()
+        };
+        assert_eq!(admitted_count(2 * SECOND).await, 5);
+        assert_eq!(admitted_count(4 * SECOND).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_request_among_fast_ones_is_no_overload() {
+        let queue = RequestQueue::new(8, SECOND);
+        let slow = queue.acquire().await;
+        tokio::time::sleep(SECOND).await;
+        queue.acquire().await.record_success();
+        slow.record_slow_request();
+        assert_eq!(free_permit_count(&queue), 8);
+        for expected in [4, 2, 2] {
+            queue.acquire().await.record_slow_request();
+            assert_eq!(free_permit_count(&queue), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn retry_after_outlasts_the_success_of_an_earlier_request() {
-        let (queue, start) = (RequestQueue::new(4), Instant::now());
+        let (queue, start) = (RequestQueue::new(4, 2 * SECOND), Instant::now());
         let earlier = queue.acquire().await;
         queue
             .acquire()

@@ -3,23 +3,13 @@
 //! If a host has several addresses, the next one is tried while earlier attempts are still pending.
 //! A dead address only adds a short delay, and a slow one is not abandoned.
 
-use std::{
-    future::Future,
-    io,
-    net::SocketAddr,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, time::Duration};
 
-use hyper::Uri;
-use hyper_util::rt::TokioIo;
 use tokio::{
     net::{TcpStream, lookup_host},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::sleep,
 };
-use tower_service::Service;
 
 /// Delay between connection attempts (RFC 8305, section 5).
 const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -35,50 +25,6 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     // Callers write complete requests, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)
-}
-
-/// TCP connector for hyper's HTTP client. TLS is layered on top of it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TcpConnector {
-    /// Total time allowed for DNS resolution and all connection attempts.
-    connect_timeout: Duration,
-}
-
-impl TcpConnector {
-    /// Creates a connector that gives up after `connect_timeout`.
-    pub(crate) fn new(connect_timeout: Duration) -> Self {
-        Self { connect_timeout }
-    }
-}
-
-impl Service<Uri> for TcpConnector {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connect_timeout = self.connect_timeout;
-        Box::pin(async move {
-            let port = match uri.scheme_str() {
-                Some("https") => 443,
-                _ => 80,
-            };
-            let port = uri.port_u16().unwrap_or(port);
-            let connected = connect(uri.host().unwrap_or_default(), port);
-            let timed_out = || {
-                io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    "timed out connecting to all of the host's addresses",
-                )
-            };
-            let connected = timeout(connect_timeout, connected).await;
-            connected.map_err(|_| timed_out())?.map(TokioIo::new)
-        })
-    }
 }
 
 /// Alternates IPv4 and IPv6 addresses, starting with the family that the resolver prefers (RFC
@@ -134,7 +80,10 @@ async fn connect_to_first_reachable(addresses: Vec<SocketAddr>) -> io::Result<Tc
 mod tests {
     use std::time::Instant;
 
-    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::{
+        net::{TcpListener, TcpSocket},
+        time::timeout,
+    };
 
     use super::*;
 
@@ -197,16 +146,5 @@ mod tests {
         assert!(error.to_string().starts_with(&one.to_string()), "{error}");
         let none = connect_to_first_reachable(Vec::new()).await.unwrap_err();
         assert_eq!(none.to_string(), "the host has no addresses");
-    }
-
-    #[tokio::test]
-    async fn dialer_respects_connect_timeout() {
-        let (address, _queue) = bind_unresponsive_listener().await;
-        let uri = format!("http://{address}/a").parse().unwrap();
-        let error = TcpConnector::new(CONNECT_ATTEMPT_DELAY)
-            .call(uri)
-            .await
-            .unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -2,33 +2,37 @@
 //!
 //! | item | connections |
 //! |---|---|
-//! | [`PooledClient`] | HTTP or HTTPS, kept open and reused |
-//! | [`fetch_on_new_connection`] | HTTPS, a new connection for each request |
+//! | [`PooledClient`] | HTTP or HTTPS, direct or through a proxy; decompresses gzip |
 //! | [`Connection`] | one stream that the caller has opened, such as a Unix socket |
 //!
 //! `fetch` reads a whole response within a timeout and a size limit. `send` returns after the
 //! response head and has neither, for callers that stream the body or upgrade the connection.
-//! Redirects are never followed, and a request that may have been sent is never retried.
+//! A request that may have been sent is never retried.
 
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{HeaderMap, Response, body::Incoming, header::RETRY_AFTER};
+use hyper::{HeaderMap, Response, body::Body, header::RETRY_AFTER};
 
 mod connection;
 mod error;
 mod pool;
+mod proxy;
 #[cfg(test)]
 mod tests;
 
-pub use connection::{Connection, fetch_on_new_connection};
+pub use connection::Connection;
 pub use error::{HttpError, format_error_chain};
-pub use pool::{PoolConfig, PooledClient};
+pub use pool::{PoolConfig, PooledClient, ResponseBody};
+pub use proxy::{ProxyChoice, is_proxy_url};
 
-/// Reads the body of `response`. Fails if it is larger than `max_bytes`.
+/// The `User-Agent` of requests that do not set one.
+pub const DEFAULT_USER_AGENT: &str = concat!("tidings/", env!("CARGO_PKG_VERSION"));
+
+/// Reads the body of `response`. Fails if it is larger than `max_bytes` after decompression.
 pub async fn read_body(
-    response: Response<Incoming>,
+    response: Response<impl Body<Error: Into<error::BoxError>>>,
     max_bytes: usize,
 ) -> Result<Response<Bytes>, HttpError> {
     let (head, body) = response.into_parts();

@@ -148,9 +148,18 @@ fn server_config_builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert
     Ok(builder.with_no_client_auth())
 }
 
-/// Returns the public CA certificates that browsers trust.
+/// Returns the bundled CA certificates that browsers trust, and those of the system. `SSL_CERT_FILE`
+/// and `SSL_CERT_DIR` replace the system's.
 pub fn public_ca_roots() -> RootCertStore {
-    RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned())
+    let system = rustls_native_certs::load_native_certs();
+    if let Some(error) = system.errors.first() {
+        tracing::warn!(%error, "failed to read some of the system's CA certificates");
+    }
+    let (mut store, bundled) = (RootCertStore::empty(), webpki_roots::TLS_SERVER_ROOTS);
+    store.add_parsable_certificates(system.certs);
+    store.roots.retain(|root| !bundled.contains(root));
+    store.extend(bundled.iter().cloned());
+    store
 }
 
 /// Returns only the CA certificates in `ca_file`, or the public ones if there is no file.

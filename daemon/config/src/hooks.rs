@@ -43,11 +43,13 @@ settings! {
         /// Whether a client's events are sent one at a time, each after the response to the
         /// previous one.
         ordered: bool = true, BOOLEAN_TYPE;
-        /// Time limit for delivering one event, including retries.
+        /// Time limit of a request with one event, and the time for which it is retried.
         timeout: Duration = Duration::from_secs(3), POSITIVE_DURATION_TYPE;
         /// PEM file with the CA certificates used to verify the application's server. Defaults to
-        /// the public root certificates.
+        /// the bundled and the system's root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Proxy through which the application is reached. HTTPS_PROXY and the like do not apply.
+        proxy: Option<Secret> = None, OPTIONAL_PROXY_TYPE, secret;
     }
 }
 

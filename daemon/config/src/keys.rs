@@ -280,7 +280,7 @@ settings! {
         /// set.
         terms_agreed: bool = false, BOOLEAN_TYPE;
         /// PEM file with the CA certificates used to verify the ACME server, for a private CA.
-        /// Defaults to the public root certificates.
+        /// Defaults to the bundled and the system's root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
         /// Key identifier for external account binding (EAB), which some CAs issue to their
         /// customers.
@@ -327,6 +327,8 @@ settings! {
         connect_timeout: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// Lifetime of a session, unless a different one is given when it is created.
         session_ttl: Duration = Duration::from_secs(24 * 60 * 60), POSITIVE_DURATION_TYPE;
+        /// How long the logout of one device is remembered. Must exceed the lifetime of your tokens.
+        device_logout_ttl: Duration = Duration::from_secs(400 * 24 * 60 * 60), POSITIVE_DURATION_TYPE;
         /// An API key with all scopes, in addition to those created with `tidings key`. Prefer the
         /// environment variable TIDINGS_API_KEY to writing it in this file.
         api_key: Option<Secret> = None, OPTIONAL_SECRET_TYPE, secret;

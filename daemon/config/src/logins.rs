@@ -44,6 +44,8 @@ settings! {
         require: RequiredClaims = RequiredClaims::default(), REQUIRED_CLAIMS_TYPE;
         /// Claim with the user id, which is a string or an integer. The default is "sub".
         user_claim: String = "sub".into(), CLAIM_NAME_TYPE;
+        /// Claim that identifies a device, for a logout of that device alone. The default is "sid".
+        device_claim: String = "sid".into(), CLAIM_NAME_TYPE;
         /// Text that is put before each user id, to keep apart the users of several issuers.
         user_prefix: Option<String> = None, OPTIONAL_TEXT_TYPE;
         /// Algorithms to accept. By default, all that suit the key.
@@ -64,8 +66,10 @@ settings! {
         /// is 10s.
         jwks_cooldown: Duration = Duration::from_secs(10), POSITIVE_DURATION_TYPE;
         /// PEM file with the CA certificates used to verify the issuer's server. Defaults to the
-        /// public root certificates.
+        /// bundled and the system's root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Proxy through which the keys are fetched. By default, HTTPS_PROXY and the like apply.
+        proxy: Option<Secret> = None, OPTIONAL_PROXY_TYPE, secret;
     }
 }
 
@@ -81,6 +85,9 @@ settings! {
         headers: Vec<(HeaderName, HeaderValue)> = Vec::new(), HEADER_TABLE_TYPE, secret;
         /// Field of the response with the user id. The default is "id".
         user_claim: String = "id".into(), CLAIM_NAME_TYPE;
+        /// Field of the response that identifies a device, for a logout of that device alone. The
+        /// default is "sid".
+        device_claim: String = "sid".into(), CLAIM_NAME_TYPE;
         /// Field of the response with the end of the login, if it has one, in seconds since 1970 or
         /// RFC 3339. The default is "expires".
         expires_claim: String = "expires".into(), CLAIM_NAME_TYPE;
@@ -97,8 +104,10 @@ settings! {
         /// Time limit of one request. The default is 3s.
         timeout: Duration = Duration::from_secs(3), POSITIVE_DURATION_TYPE;
         /// PEM file with the CA certificates used to verify the application's server. Defaults to
-        /// the public root certificates.
+        /// the bundled and the system's root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE_PATH_TYPE;
+        /// Proxy through which the application is reached. HTTPS_PROXY and the like do not apply.
+        proxy: Option<Secret> = None, OPTIONAL_PROXY_TYPE, secret;
     }
 }
 

@@ -309,6 +309,13 @@ pub(super) const OPTIONAL_SECRET_TYPE: ValueType<Option<Secret>> = optional_valu
     parse_secret
 );
 
+pub(super) const OPTIONAL_PROXY_TYPE: ValueType<Option<Secret>> = optional_value_type!(
+    "a URL that begins with http://, https://, socks5:// or socks5h://, or \"\" for none",
+    |text| tidings_common::http_client::is_proxy_url(text)
+        .then(|| Secret::new(text))
+        .ok_or_invalid_value()
+);
+
 pub(super) const AUTH_MODE_TYPE: ValueType<AuthMode> = ValueType {
     category: ValueCategory::Other,
     allowed_values: "\"auto\", \"session\", \"backend\" or \"none\"",

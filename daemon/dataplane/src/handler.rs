@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use crate::{
     claims::Claims,
     event::{EmitRequest, Event, RoomClass},
-    login::{JoinLog, Login},
+    login::{JoinLog, Login, LossReason},
     protocol::{
         self,
         engine::RawMessage,
@@ -106,6 +106,14 @@ pub trait ApplicationHandler: Send + Sync + 'static {
     /// Called when a client has joined a namespace. The CONNECT reply precedes any effects
     /// requested here.
     fn on_connected(&self, _socket: &mut SocketContext<'_>) {}
+
+    /// Returns whether a client is told when it loses this room.
+    fn reports_room_loss(&self, _namespace: &str, _room: &str) -> bool {
+        false
+    }
+
+    /// Called when a socket has been evicted from rooms.
+    fn on_rooms_lost(&self, _socket: &mut SocketContext<'_>, _rooms: &[Arc<str>]) {}
 
     /// Called when the session of a socket has got other claims.
     fn on_claims_changed(&self, _socket: &mut SocketContext<'_>) {}
@@ -325,6 +333,8 @@ pub enum Effect {
     JoinRoom(Arc<str>),
     /// Removes the socket from a room.
     LeaveRoom(Arc<str>),
+    /// Removes the socket from rooms that its client did not ask to leave, and tells the client.
+    EvictFromRooms(Vec<Arc<str>>, LossReason),
     /// Disconnects the socket from its namespace.
     Disconnect {
         /// Whether to close the whole connection too.

@@ -5,7 +5,7 @@ mod join_log;
 use std::{fmt, sync::Arc};
 
 use crate::claims::Claims;
-pub use join_log::JoinLog;
+pub use join_log::{JoinLog, LossReason};
 
 /// The login of a socket. A session without claims needs none, which keeps its socket small.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub struct ExternalLogin {
     pub claims: Claims,
     /// When the login was issued or confirmed, in Unix milliseconds. A later logout revokes it.
     pub issued_at_ms: u64,
+    /// The [`device_logout_key`] of a login that names its device.
+    pub device_key: Option<Arc<str>>,
     /// When the transport is closed, so that the client returns with a new login.
     pub expires_at_ms: Option<u64>,
     /// Set if the application must confirm the login again from time to time.
@@ -71,10 +73,27 @@ impl Login {
 }
 
 impl ExternalLogin {
-    /// Returns whether the user's last logout, if any, revokes this login.
+    /// Returns the last logout of the user or of this login's device, given the last one by key.
+    pub fn last_logout_ms(
+        &self,
+        user: &str,
+        mut look_up: impl FnMut(&str) -> Option<u64>,
+    ) -> Option<u64> {
+        look_up(user).max(self.device_key.as_deref().and_then(look_up))
+    }
+
+    /// Returns whether the last logout, if any, revokes this login.
     pub fn is_revoked_by(&self, logout_ms: Option<u64>) -> bool {
         logout_ms.is_some_and(|logout_ms| self.issued_at_ms <= logout_ms)
     }
+}
+
+/// Returns the key under which the logout of one device is stored.
+///
+/// It is a user id that no user can have, so the logout is replicated, merged and swept like that of
+/// a user, also by nodes of earlier releases.
+pub fn device_logout_key(user: &str, device: &str) -> Arc<str> {
+    format!("{user}\u{1}{device}").into()
 }
 
 impl fmt::Debug for Recheck {

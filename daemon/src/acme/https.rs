@@ -17,14 +17,18 @@ use hyper::{
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio_rustls::TlsConnector;
 
 use super::{
     acme_error::{AcmeError, ErrorResponse, TransportError},
     run_blocking_io,
     schedule::ari::LASTING_ERROR_RETRY_DELAY_SECS,
 };
-use crate::{config, http_client::fetch_on_new_connection, locks::lock, tls};
+use crate::{
+    config,
+    http_client::{HttpError, PoolConfig, PooledClient, ProxyChoice},
+    locks::lock,
+    tls,
+};
 
 /// Timeout for one request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +42,7 @@ const MAX_RETRY_AFTER_SECS: i64 = 365 * 86_400;
 /// HTTP client used by `instant_acme`. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct HttpsClient {
-    tls_connector: TlsConnector,
+    http_client: PooledClient,
     last_response_metadata: Arc<Mutex<CaResponseMetadata>>,
 }
 
@@ -61,8 +65,12 @@ impl HttpsClient {
     /// Creates a client that trusts only the certificates in `ca_file`, or else the public roots.
     fn new(ca_file: Option<&Path>) -> Result<Self, AcmeError> {
         let roots = tls::trusted_roots(ca_file).map_err(AcmeError::InvalidCaCerts)?;
+        let config = PoolConfig {
+            reuse_connections: false,
+            ..PoolConfig::new(roots, REQUEST_TIMEOUT / 2, ProxyChoice::Environment)
+        };
         Ok(Self {
-            tls_connector: TlsConnector::from(Arc::new(tls::client_config(roots)?)),
+            http_client: PooledClient::new(config).map_err(AcmeError::InvalidCaCerts)?,
             last_response_metadata: Arc::default(),
         })
     }
@@ -86,13 +94,16 @@ impl HttpClient for HttpsClient {
             let (head, body) = request.into_parts();
             let Ok(body) = body.collect().await;
             let request = Request::from_parts(head, Full::new(body.to_bytes()));
-            let response = fetch_on_new_connection(
-                &https.tls_connector,
-                request,
-                REQUEST_TIMEOUT,
-                MAX_RESPONSE_BYTES,
-            );
-            let response = match response.await {
+            let response = match request.uri().scheme_str() {
+                Some("https") => {
+                    https
+                        .http_client
+                        .fetch(request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES)
+                        .await
+                }
+                _ => Err(HttpError::Connect("the URL does not use HTTPS".into())),
+            };
+            let response = match response {
                 Ok(response) => response,
                 Err(reason) => {
                     return Err(instant_acme::Error::Other(

@@ -44,6 +44,8 @@ const MAX_SESSION_ID_LEN: usize = 256;
 pub struct AccountOptions {
     /// Default lifetime of a session.
     pub session_ttl: Duration,
+    /// How long the logout of one device is remembered.
+    pub device_logout_ttl: Duration,
     /// Cookie secrets, of which the first signs. If empty, one is generated and stored.
     pub cookie_secrets: Vec<Secret>,
     /// An API key with all scopes.
@@ -114,6 +116,7 @@ struct AccountsShared {
     admins: AdminAccounts,
     cookie_keyring: Reloadable<CookieKeyring>,
     session_ttl: Duration,
+    device_logout_ttl: Duration,
     is_clustered: bool,
     has_external_logins: bool,
     cluster_relay: Option<Arc<ClusterRelay>>,
@@ -156,6 +159,7 @@ impl Accounts {
             password_hashing_pool,
             cookie_keyring: Reloadable::new(keyring),
             session_ttl: options.session_ttl,
+            device_logout_ttl: options.device_logout_ttl,
             is_clustered,
             has_external_logins: options.has_external_logins,
             cluster_relay: options.cluster_relay,

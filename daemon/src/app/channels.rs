@@ -381,6 +381,21 @@ impl ApplicationHandler for ChannelHandler {
         &self.auth_header_names
     }
 
+    fn reports_room_loss(&self, namespace: &str, room: &str) -> bool {
+        // A linked server's clients get only the events that Socket.IO would send.
+        !self.is_namespace_linked(namespace) && self.is_channel_room(namespace, room)
+    }
+
+    fn on_rooms_lost(&self, context: &mut SocketContext<'_>, rooms: &[Arc<str>]) {
+        for room in rooms {
+            self.release_subscription_quota(
+                context.socket.id,
+                &subscribe::socket_user_id(context),
+                room,
+            );
+        }
+    }
+
     fn on_claims_changed(&self, context: &mut SocketContext<'_>) {
         self.leave_forbidden_rooms(context);
     }

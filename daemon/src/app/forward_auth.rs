@@ -29,7 +29,7 @@ use crate::{
     clock::now_ms,
     config::ForwardAuthSettings,
     handler::{BoxFuture, Handshake},
-    login::{ExternalLogin, Recheck},
+    login::{ExternalLogin, Recheck, device_logout_key},
     random,
     rejection_log::{Cause, log_rejection},
 };
@@ -82,6 +82,7 @@ pub(super) enum ForwardError {
 #[derive(Clone)]
 struct Confirmation {
     user: String,
+    device_key: Option<Arc<str>>,
     claims: Claims,
     requested_at_ms: u64,
     received_at: Instant,
@@ -174,6 +175,7 @@ impl ForwardAuth {
         let stale_at_ms = now_ms + interval_ms + self.settings.grace.as_millis() as u64;
         let login = ExternalLogin {
             claims: confirmed.claims,
+            device_key: confirmed.device_key,
             issued_at_ms: confirmed.requested_at_ms,
             expires_at_ms: Some(stale_at_ms.min(confirmed.expires_at_ms.unwrap_or(u64::MAX))),
             recheck: Some(Recheck {
@@ -235,7 +237,12 @@ impl ForwardAuth {
         result.as_ref().is_ok_and(|it| {
             it.received_at.elapsed() < self.settings.cache
                 && it.expires_at_ms.is_none_or(|at| at > now_ms())
-                && self.store.user_revoked_at_ms(&it.user) < Some(it.requested_at_ms)
+                && it
+                    .device_key
+                    .as_deref()
+                    .into_iter()
+                    .chain([&*it.user])
+                    .all(|key| self.store.user_revoked_at_ms(key) < Some(it.requested_at_ms))
         })
     }
 
@@ -324,6 +331,9 @@ fn parse_response(
         "the application's response names no user",
     ))?;
     Ok(Confirmation {
+        device_key: claims
+            .text(&settings.device_claim)
+            .map(|it| device_logout_key(&user, &it)),
         user,
         claims: Claims::from_json(Some(body.into())),
         requested_at_ms,
@@ -376,6 +386,7 @@ mod tests {
     #[test]
     fn claims_count_against_the_cache_limit() {
         let count = count_cached_checks(&Ok(Confirmation {
+            device_key: None,
             user: "ann".into(),
             claims: Claims::from_json(Some("x".repeat(MAX_RESPONSE_BYTES).into())),
             requested_at_ms: 0,

@@ -25,7 +25,7 @@ use super::accounts::is_valid_user_id;
 use crate::{
     claims::{ClaimSet, Claims},
     config::JwtSettings,
-    login::ExternalLogin,
+    login::{ExternalLogin, device_logout_key},
 };
 use key::VerificationKey;
 use key_set::KeySet;
@@ -338,6 +338,9 @@ impl Issuer {
         let login = ExternalLogin {
             claims: Claims::from_json(Some(Arc::from(json))),
             issued_at_ms: issued_ms.or_else(derived_ms).or(not_before_ms).unwrap_or(0),
+            device_key: claims
+                .text(&settings.device_claim)
+                .map(|it| device_logout_key(&user, &it)),
             expires_at_ms,
             recheck: None,
         };
@@ -370,7 +373,7 @@ impl TokenError {
 }
 
 impl VerifiedToken {
-    /// Fails if the user's last logout, if any, revokes the token.
+    /// Fails if the last logout, if any, revokes the token.
     pub(crate) fn check_logout(&self, logout_ms: Option<u64>) -> Result<(), TokenError> {
         match (self.login.is_revoked_by(logout_ms), self.login.issued_at_ms) {
             (false, _) => Ok(()),

@@ -90,7 +90,7 @@ impl Logins {
     }
 
     /// Keeps the issuers' key sets up to date. Drop the future at shutdown, to end pending rechecks.
-    pub async fn run(self) {
+    pub async fn refresh_key_sets(self) {
         let _shutdown = self
             .0
             .forward
@@ -358,13 +358,17 @@ impl Logins {
         self.check_token(self.0.jwt.verify(token, now_ms()).await)
     }
 
-    /// Checks a verified token against its user's last logout, and converts any error.
+    /// Checks a verified token against the last logout of its user and device, and converts any error.
     fn check_token(
         &self,
         verified: Result<VerifiedToken, TokenError>,
     ) -> Result<(String, ExternalLogin), AuthError> {
         let checked = verified.and_then(|token| {
-            token.check_logout(self.0.store.user_revoked_at_ms(&token.user))?;
+            token.check_logout(
+                token
+                    .login
+                    .last_logout_ms(&token.user, |key| self.0.store.user_revoked_at_ms(key)),
+            )?;
             Ok((token.user, token.login))
         });
         checked.map_err(|error| {

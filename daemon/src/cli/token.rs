@@ -59,13 +59,18 @@ pub(super) fn check(
                 "of the user id (see auth.user_id_chars)".to_owned(),
             ));
         }
-        let logout_ms = last_logout_ms(target, &verified.user).unwrap_or_else(|| {
+        let mut is_node_running = true;
+        let logout_ms = verified.login.last_logout_ms(&verified.user, |key| {
+            let response = last_logout_ms(target, key);
+            is_node_running &= response.is_some();
+            response.flatten()
+        });
+        if !is_node_running {
             fields.push((
                 "note",
                 "no node is running, so logouts were not checked".into(),
             ));
-            None
-        });
+        }
         verified.check_logout(logout_ms)
     });
     let (status, exit_code) = match &result {

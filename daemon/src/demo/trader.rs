@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::{
     config::{Hook, RedactedUrl, Secret},
-    http_client::{PoolConfig, PooledClient},
+    http_client::{PoolConfig, PooledClient, ProxyChoice},
     random::session_id,
 };
 
@@ -156,12 +156,12 @@ impl DemoTrader {
         // The file contains secrets, but only this user can access the data directory.
         let settings = setup.config_toml(node, address, users);
         fs::write(setup.data_dir.join("trader.toml"), settings)?;
-        let client = PooledClient::new(PoolConfig {
-            // Both child processes serve plain HTTP.
-            trusted_root_certs: RootCertStore::empty(),
-            connect_timeout: REQUEST_TIMEOUT,
-            retry_unsent_requests: true,
-        });
+        // Both child processes serve plain HTTP.
+        let client = PooledClient::new(PoolConfig::new(
+            RootCertStore::empty(),
+            REQUEST_TIMEOUT,
+            ProxyChoice::Direct,
+        ));
         Ok(Self {
             trader_setup: setup.clone(),
             http_client: client.map_err(io::Error::other)?,

@@ -13,6 +13,7 @@ use crate::{
     event::{EmitRequest, Event},
     handler::{Effect, EffectSender, SocketContext},
     hub::{LocalNode, order::EmitOrderTracker},
+    login::LossReason,
     shard::target::{SocketAction, SocketSelector},
 };
 
@@ -47,10 +48,9 @@ impl ActionRunner {
                 // The client has disconnected.
                 (HookAction::JoinRooms(_), None) => {}
                 (HookAction::LeaveRooms(rooms), _) => {
-                    let leave = rooms
-                        .iter()
-                        .map(|room| Effect::LeaveRoom(room.as_str().into()));
-                    if !apply_if_connected(sender, leave.collect()).await {
+                    let names = rooms.iter().map(|room| room.as_str().into());
+                    let evict = Effect::EvictFromRooms(names.collect(), LossReason::Removed);
+                    if !apply_if_connected(sender, vec![evict]).await {
                         self.apply_to_absent_socket(hook, payload, SocketAction::Leave(rooms))
                             .await;
                     }

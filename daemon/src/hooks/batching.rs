@@ -111,7 +111,7 @@ impl AdaptiveBatching {
             + self.recent_peak_latency
     }
 
-    /// Records that the application is unreachable.
+    /// Records that the application is unreachable, or refuses requests for now.
     pub(super) fn on_transport_error(&mut self) {
         self.is_hook_unresponsive = true;
     }

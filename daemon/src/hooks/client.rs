@@ -1,14 +1,15 @@
-//! HTTP client for hooks: signs requests, and retries transient failures with exponential backoff.
+//! HTTP client for hooks: signs requests, retries transient failures, and backs off from an
+//! application that is overloaded or down.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{
-    Method, Request, StatusCode, Uri,
-    header::{CONTENT_TYPE, USER_AGENT},
-};
-use tidings_common::backoff::Backoff;
+use hyper::{Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
+use tidings_common::backoff::{Backoff, RequestPermit, RequestQueue};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -18,12 +19,21 @@ use super::{
 use crate::{
     clock::now_ms,
     config::{self, Secret},
-    http_client::{HttpError, PoolConfig, PooledClient, format_error_chain, read_body},
+    http_client::{
+        HttpError, PoolConfig, PooledClient, ProxyChoice, format_error_chain, parse_retry_after,
+        read_body,
+    },
     tls,
 };
 
+/// Maximum number of concurrent requests per hook.
+pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 32;
+
+/// Longest delay between two retries of a request, or two probes of a failing hook.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// Delays between the retries of a request.
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_RETRY_DELAY);
 
 /// Maximum size of a response body, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 10 << 20;
@@ -44,8 +54,11 @@ pub(crate) enum HookError {
     },
     #[error("the hook returned {0}; redirects are not followed")]
     Redirect(StatusCode),
-    #[error("the hook returned {0}{hint}", hint = misconfiguration_hint(.0))]
-    HttpErrorStatus(StatusCode),
+    #[error("the hook returned {status}{hint}", hint = misconfiguration_hint(.status))]
+    HttpErrorStatus {
+        status: StatusCode,
+        retry_after: Option<Duration>,
+    },
     #[error("invalid response (see docs/hooks.md): {0}")]
     InvalidResponse(ResponseParseError),
 }
@@ -62,7 +75,10 @@ fn misconfiguration_hint(status: &StatusCode) -> &'static str {
 impl HookError {
     /// Returns whether an event in the request may have caused the error.
     pub(super) fn may_be_caused_by_payload(&self) -> bool {
-        matches!(self, Self::HttpErrorStatus(_) | Self::InvalidResponse(_)) && !self.is_retryable()
+        matches!(
+            self,
+            Self::HttpErrorStatus { .. } | Self::InvalidResponse(_)
+        ) && !self.is_retryable()
     }
 
     /// Returns whether the request definitely did not reach the application.
@@ -78,10 +94,12 @@ impl HookError {
     }
 
     /// Returns whether retrying the same request may succeed.
-    fn is_retryable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         match self {
             Self::Transport { .. } => true,
-            Self::HttpErrorStatus(status) => matches!(status.as_u16(), 429 | 502 | 503 | 504),
+            Self::HttpErrorStatus { status, .. } => {
+                matches!(status.as_u16(), 429 | 502 | 503 | 504)
+            }
             Self::Timeout | Self::QueueFull | Self::Redirect(_) | Self::InvalidResponse(_) => false,
         }
     }
@@ -103,16 +121,14 @@ pub(super) struct HookClient {
     uri: Uri,
     signing_secret: Secret,
     timeout: Duration,
+    pub(super) queue: RequestQueue,
 }
 
 impl HookClient {
     pub(super) fn new(hook: &config::Hook) -> Result<Self, String> {
-        let client = PooledClient::new(PoolConfig {
-            trusted_root_certs: tls::trusted_roots(hook.ca.as_deref())?,
-            connect_timeout: hook.timeout,
-            retry_unsent_requests: true,
-        });
-        let http_client = client.map_err(|error| error.to_string())?;
+        let roots = tls::trusted_roots(hook.ca.as_deref())?;
+        let proxy = ProxyChoice::Direct.unless_configured(hook.proxy.as_ref().map(Secret::expose));
+        let http_client = PooledClient::new(PoolConfig::new(roots, hook.timeout, proxy))?;
         let signing_secret = hook.secret.clone().ok_or("no secret is configured")?;
         Ok(Self {
             http_client,
@@ -123,6 +139,11 @@ impl HookClient {
                 .map_err(|_| "the URL is invalid")?,
             signing_secret,
             timeout: hook.timeout,
+            // Each event's timeout must span a few probes.
+            queue: RequestQueue::new(
+                MAX_IN_FLIGHT_REQUESTS,
+                MAX_RETRY_DELAY.min(hook.timeout / 3),
+            ),
         })
     }
 
@@ -130,22 +151,20 @@ impl HookClient {
     /// Returns the responses by event id.
     ///
     /// `request_timeout` is re-evaluated while waiting, since it can grow.
-    pub(super) async fn send_with_retry(
-        &self,
+    pub(super) async fn send_with_retry<'a>(
+        &'a self,
+        mut permit: RequestPermit<'a>,
         body: &Bytes,
         request_timeout: impl Fn() -> Duration,
     ) -> Result<ResponsesById, HookError> {
-        let started_at = Instant::now();
+        let retry_deadline = Instant::now() + self.timeout;
         let mut backoff = RETRY_BACKOFF;
         let mut any_delivered = false;
         loop {
-            let mut error = match await_with_extendable_timeout(
-                self.send_once(body),
-                started_at,
-                &request_timeout,
-            )
-            .await
-            {
+            let result =
+                await_with_extendable_timeout(self.send_once(body), &request_timeout).await;
+            adjust_pace(permit, result.as_ref().err());
+            let mut error = match result {
                 Ok(response) => {
                     return response::parse_responses(&response)
                         .map_err(HookError::InvalidResponse);
@@ -160,10 +179,13 @@ impl HookClient {
                 *maybe_delivered = any_delivered;
             }
             let delay = backoff.next_delay();
-            if !error.is_retryable() || started_at.elapsed() + delay >= self.timeout {
+            if !error.is_retryable() || Instant::now() + delay >= retry_deadline {
                 return Err(error);
             }
             tokio::time::sleep(delay).await;
+            permit = timeout_at(retry_deadline, self.queue.acquire())
+                .await
+                .map_err(|_| error)?;
         }
     }
 
@@ -174,7 +196,6 @@ impl HookClient {
             .method(Method::POST)
             .uri(self.uri.clone())
             .header(CONTENT_TYPE, "application/json")
-            .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
             .header("Tidings-Signature", signature)
             .body(Full::new(body.clone()))
             .map_err(|error| HookError::Transport {
@@ -187,9 +208,24 @@ impl HookClient {
             return Err(HookError::Redirect(status));
         }
         if !status.is_success() {
-            return Err(HookError::HttpErrorStatus(status));
+            let retry_after = parse_retry_after(response.headers(), SystemTime::now());
+            return Err(HookError::HttpErrorStatus {
+                status,
+                retry_after,
+            });
         }
         Ok(read_body(response, MAX_RESPONSE_BYTES).await?.into_body())
+    }
+}
+
+fn adjust_pace(permit: RequestPermit<'_>, error: Option<&HookError>) {
+    match error {
+        Some(HookError::Timeout) => permit.record_slow_request(),
+        Some(HookError::Transport { .. }) => permit.record_overload(None),
+        Some(error @ HookError::HttpErrorStatus { retry_after, .. }) if error.is_retryable() => {
+            permit.record_overload(*retry_after)
+        }
+        _ => permit.record_success(),
     }
 }
 
@@ -197,10 +233,9 @@ impl HookClient {
 /// timeout has grown.
 async fn await_with_extendable_timeout(
     request: impl Future<Output = Result<Bytes, HookError>>,
-    started_at: Instant,
     request_timeout: impl Fn() -> Duration,
 ) -> Result<Bytes, HookError> {
-    let mut request = pin!(request);
+    let (mut request, started_at) = (pin!(request), Instant::now());
     loop {
         let deadline = started_at + request_timeout();
         if let Ok(response) = timeout_at(deadline, &mut request).await {

@@ -1,18 +1,25 @@
 //! Background tasks of the hooks: batch queued events into requests, and apply the responses.
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream};
+use tidings_common::backoff::RequestPermit;
 use tidings_storage::Store;
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use super::{
-    Hook, HookResult, QueuedEvent, actions::ActionRunner, batching::InFlightRequest,
-    client::HookError, disconnects, queue::QueueSize, response, wire,
+    Hook, HookResult, QueuedEvent,
+    actions::ActionRunner,
+    batching::InFlightRequest,
+    client::{HookError, MAX_IN_FLIGHT_REQUESTS},
+    disconnects,
+    queue::QueueSize,
+    response, wire,
 };
 use crate::{hub::LocalNode, relay::ClusterRelay};
 
@@ -26,8 +33,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// socket.
 const MAX_CONCURRENT_SOCKET_RETRIES: usize = 4;
 
-/// Maximum number of concurrent batches per hook.
-const MAX_IN_FLIGHT_REQUESTS: usize = 32;
+/// Interval at which the events of a batch that waits for its turn are checked for expiry.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which counts of repeated failures are logged.
 const FAILURE_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
@@ -106,17 +113,10 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
             };
             let now = Instant::now();
             let batch_size = hook.batching().batch_size(now);
-            let is_expired = |event: &QueuedEvent| {
-                hook.batching().has_exceeded_max_queue_time(
-                    event.queued_at,
-                    event.queue_timeout_multiplier,
-                    now,
-                )
-            };
-            let mut events = hook.queue().take_batch(batch_size, is_expired);
-            for event in &mut events {
-                event.is_expired = is_expired(event);
-            }
+            let mut events = hook
+                .queue()
+                .take_batch(batch_size, |it| is_expired(hook, it, now));
+            mark_expired(hook, &mut events, now);
             let (hook, runner) = (hook.clone(), runner.clone());
             requests.spawn(async move {
                 send_batch(&hook, &runner, events).await;
@@ -124,6 +124,36 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
             });
             while requests.try_join_next().is_some() {}
         }
+    }
+}
+
+fn is_expired(hook: &Hook, event: &QueuedEvent, now: Instant) -> bool {
+    hook.batching().has_exceeded_max_queue_time(
+        event.queued_at,
+        event.queue_timeout_multiplier,
+        now,
+    )
+}
+
+/// Waits until the hook takes another request, and marks the events that expire meanwhile. Returns
+/// `None` if all do.
+async fn wait_for_turn<'a>(
+    hook: &'a Hook,
+    events: &mut [QueuedEvent],
+) -> Option<RequestPermit<'a>> {
+    let mut acquiring = pin!(hook.client.queue.acquire());
+    while !events.iter().all(|event| event.is_expired) {
+        if let Ok(permit) = timeout(EXPIRY_CHECK_INTERVAL, &mut acquiring).await {
+            return Some(permit);
+        }
+        mark_expired(hook, events, Instant::now());
+    }
+    None
+}
+
+fn mark_expired(hook: &Hook, events: &mut [QueuedEvent], now: Instant) {
+    for event in events {
+        event.is_expired |= is_expired(hook, event, now);
     }
 }
 
@@ -136,6 +166,7 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
         // Send the event even if persisting its connection failed.
         let _ = persisted.await;
     }
+    let permit = wait_for_turn(hook, &mut events).await;
     // The events of a lane are adjacent in a batch.
     let mut lanes: Vec<Vec<QueuedEvent>> = Vec::new();
     for event in events {
@@ -146,12 +177,15 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
             _ => lanes.push(vec![event]),
         }
     }
-    let mut responses = call_hook(hook, encode_batch(lanes.iter().flatten())).await;
+    let mut responses = call_hook(hook, permit, encode_batch(lanes.iter().flatten())).await;
     let should_split = matches!(&responses, Err(error) if error.may_be_caused_by_payload());
     if should_split && lanes.len() > 1 {
         // One client's event may have caused the failure. Retry each lane separately to isolate it.
         let split: Vec<_> = lanes.iter().map(encode_batch).collect();
-        let split = split.into_iter().map(|body| call_hook(hook, body));
+        let split = split.into_iter().map(|body| async move {
+            let permit = timeout(hook.settings().timeout, hook.client.queue.acquire()).await;
+            call_hook(hook, permit.ok(), body).await
+        });
         let split: Vec<_> = stream::iter(split)
             .buffered(MAX_CONCURRENT_SOCKET_RETRIES)
             .collect()
@@ -228,14 +262,21 @@ fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option
 }
 
 /// Sends a request, and records its outcome for batching and metrics.
-async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
+async fn call_hook(
+    hook: &Hook,
+    permit: Option<RequestPermit<'_>>,
+    body: Option<(Bytes, usize)>,
+) -> BatchResult {
     let Some((body, event_count)) = body else {
         return Ok(response::ResponsesById::new());
     };
+    let permit = permit.ok_or(HookError::Timeout)?;
     let sent_at = Instant::now();
     let responses = hook
         .client
-        .send_with_retry(&body, || hook.batching().request_timeout(event_count))
+        .send_with_retry(permit, &body, || {
+            hook.batching().request_timeout(event_count)
+        })
         .await;
     let (request, now) = (
         InFlightRequest {
@@ -247,7 +288,7 @@ async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
     match &responses {
         Ok(_) => hook.batching().on_response(request, now),
         Err(HookError::Timeout) => hook.batching().on_timeout(request, now),
-        Err(HookError::Transport { .. }) => hook.batching().on_transport_error(),
+        Err(error) if error.is_retryable() => hook.batching().on_transport_error(),
         Err(_) => {}
     }
     let invalid = responses.iter().flat_map(|responses| responses.values());

@@ -41,13 +41,14 @@ mod uri;
 mod uri_options;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mongodb::bson::{Document, Timestamp, doc};
 use mongodb::error::ErrorKind;
 use mongodb::options::{ClientOptions, ReadPreference, SelectionCriteria};
 use mongodb::{Client, Database};
+use tidings_common::backoff::RequestQueue;
 use tidings_storage::BoxFuture;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -86,6 +87,9 @@ const POOL_SIZE_IF_UNLIMITED: u32 = 512;
 /// Maximum operations waiting for a connection. Further ones fail with `Busy`.
 const MAX_QUEUED_OPERATIONS: usize = 16_384;
 
+/// Maximum time in the queue while other operations succeed, in multiples of the timeout.
+const QUEUE_TIMEOUT_MULTIPLIER: u32 = 5;
+
 /// Maximum concurrent priority operations, which bypass the queue.
 const MAX_PRIORITY_OPERATIONS: usize = 64;
 
@@ -115,17 +119,19 @@ struct Inner {
     config: MongoConfig,
     database_name: String,
     /// Created on first use: `mongodb+srv` needs DNS, which may be unavailable too.
-    client: OnceCell<Client>,
-    /// Limits concurrent ordinary operations. Permits are added once the client, and so the pool
-    /// size, is known.
-    operation_permits: Semaphore,
-    max_concurrent_operations: OnceLock<usize>,
+    client: OnceCell<PacedClient>,
     queue_permits: Semaphore,
     priority_permits: Semaphore,
     health_tracker: Mutex<HealthTracker>,
     is_majority_lagging: AtomicBool,
     /// Counters of completed operations.
     metrics: Mutex<MongoMetrics>,
+}
+
+struct PacedClient {
+    driver: Client,
+    /// Admits ordinary operations. Its concurrency depends on the driver's pool size.
+    queue: RequestQueue,
 }
 
 impl Mongo {
@@ -139,8 +145,6 @@ impl Mongo {
             config,
             database_name,
             client: OnceCell::new(),
-            operation_permits: Semaphore::new(0),
-            max_concurrent_operations: OnceLock::new(),
             queue_permits: Semaphore::new(MAX_QUEUED_OPERATIONS),
             priority_permits: Semaphore::new(MAX_PRIORITY_OPERATIONS),
             health_tracker: Mutex::default(),
@@ -149,7 +153,8 @@ impl Mongo {
         })))
     }
 
-    /// Runs `work` against the database with the configured timeout.
+    /// Runs `work` against the database with the configured timeout, which starts after the wait in
+    /// the queue.
     ///
     /// `operation` names it in health reports, such as `"find a session"`. Use few distinct names,
     /// as each is remembered.
@@ -164,30 +169,33 @@ impl Mongo {
     where
         F: Future<Output = mongodb::error::Result<T>>,
     {
-        let started = Instant::now();
         let Ok(queued) = self.0.queue_permits.try_acquire() else {
             return self.reject_as_busy();
         };
-        let acquire = async {
-            self.database().await?;
-            self.0
-                .operation_permits
-                .acquire()
-                .await
-                .map_err(|_| MongoError::Busy)
-        };
-        let permit = tokio::time::timeout(self.timeout(), acquire).await;
-        drop(queued);
-        let _permit = match permit {
-            Ok(Ok(permit)) => permit,
+        let timeout = self.timeout();
+        let queue = match tokio::time::timeout(timeout, self.client()).await {
+            Ok(Ok(client)) => &client.queue,
             Ok(Err(error)) => {
                 self.record_outcome(operation, Err(&error));
                 return Err(error);
             }
             Err(_) => return self.reject_as_busy(),
         };
-        let remaining = self.timeout().saturating_sub(started.elapsed());
-        self.run_with_timeout(remaining, operation, work).await
+        let Some(permit) = queue
+            .acquire_unless_stalled(timeout, timeout * QUEUE_TIMEOUT_MULTIPLIER)
+            .await
+        else {
+            return self.reject_as_busy();
+        };
+        drop(queued);
+        let outcome = self.run_with_timeout(operation, work).await;
+        match &outcome {
+            Err(MongoError::Timeout(_)) => permit.record_slow_request(),
+            // The driver paces its own attempts to connect.
+            Err(MongoError::Unreachable(_)) => {}
+            _ => permit.record_success(),
+        }
+        outcome
     }
 
     /// Runs `work` like [`Mongo::run_operation`], but bypasses the queue of ordinary operations.
@@ -202,12 +210,11 @@ impl Mongo {
         let Ok(_permit) = self.0.priority_permits.try_acquire() else {
             return self.reject_as_busy();
         };
-        self.run_with_timeout(self.timeout(), operation, work).await
+        self.run_with_timeout(operation, work).await
     }
 
     async fn run_with_timeout<T, F>(
         &self,
-        time: Duration,
         operation: &'static str,
         work: impl FnOnce(Database) -> F,
     ) -> Result<T, MongoError>
@@ -215,7 +222,7 @@ impl Mongo {
         F: Future<Output = mongodb::error::Result<T>>,
     {
         let task = async { Ok(work(self.database().await?).await?) };
-        let done = tokio::time::timeout(time, task).await;
+        let done = tokio::time::timeout(self.timeout(), task).await;
         let outcome = done.unwrap_or(Err(MongoError::Timeout(self.timeout())));
         self.record_outcome(operation, outcome.as_ref().map(|_| ()));
         outcome
@@ -231,18 +238,16 @@ impl Mongo {
     /// Returns the database for long-running work, such as a change stream. The caller must apply
     /// its own timeouts and call [`Mongo::record_outcome`].
     pub fn database(&self) -> MongoFuture<'_, Database> {
-        Box::pin(async move {
-            let inner = &self.0;
-            let client = inner.client.get_or_try_init(|| async {
-                let (client, pool) = create_client(&inner.config).await?;
-                let max_concurrent = inner
-                    .max_concurrent_operations
-                    .get_or_init(|| (pool * NON_PRIORITY_POOL_PERCENT / 100).max(1));
-                inner.operation_permits.add_permits(*max_concurrent);
-                Ok::<_, MongoError>(client)
-            });
-            Ok(client.await?.database(&inner.database_name))
-        })
+        Box::pin(async move { Ok(self.client().await?.driver.database(&self.0.database_name)) })
+    }
+
+    fn client(&self) -> MongoFuture<'_, &PacedClient> {
+        Box::pin(self.0.client.get_or_try_init(|| async {
+            let (driver, pool) = create_client(&self.0.config).await?;
+            let concurrency = (pool * NON_PRIORITY_POOL_PERCENT / 100).max(1);
+            let queue = RequestQueue::new(concurrency, PING_INTERVAL.min(self.timeout()));
+            Ok(PacedClient { driver, queue })
+        }))
     }
 
     /// Records an operation's outcome in health and metrics. [`Mongo::run_operation`] does this
@@ -291,12 +296,9 @@ impl Mongo {
 
     /// Returns a snapshot of the operation metrics.
     pub fn metrics(&self) -> MongoMetrics {
-        let free = self.0.operation_permits.available_permits()
-            + self.0.priority_permits.available_permits();
-        let in_flight =
-            self.0.max_concurrent_operations.get().unwrap_or(&0) + MAX_PRIORITY_OPERATIONS;
-        // The two values are not read atomically.
-        let in_flight_count = in_flight.saturating_sub(free);
+        let ordinary = self.0.client.get().map_or(0, |it| it.queue.in_flight());
+        let in_flight_count =
+            ordinary + MAX_PRIORITY_OPERATIONS - self.0.priority_permits.available_permits();
         let metrics = *lock_ignoring_poison(&self.0.metrics);
         MongoMetrics {
             in_flight_count,
@@ -325,7 +327,7 @@ impl Mongo {
             /// Kept short: an unreachable server expires its sessions after 30 minutes anyway.
             const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
             if let Some(client) = self.0.client.get() {
-                let shutdown = client.clone().shutdown().immediate(true);
+                let shutdown = client.driver.clone().shutdown().immediate(true);
                 let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await;
             }
             // Keep the driver from starting its cleanup when the last handle is dropped.

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { Emitter } from "@socket.io/redis-emitter";
 import { Redis } from "ioredis";
-import { check, once, runChecks, until } from "../lib/check.mjs";
+import { check, collect, once, runChecks, until } from "../lib/check.mjs";
 import { installed } from "../link/installed.mjs";
 import { API_KEY, serveJson, startCluster, startNode, subscribe } from "./node.mjs";
 import { hs256, JWT_CONFIG } from "./tokens.mjs";
@@ -173,6 +173,77 @@ check("a hook's leave reaches a client that went offline while it waited", async
   await until("the actions are done", () => watcher.notes.length);
   await emitToBoth(node, "missed");
   await assertRecovers(node, socket, ["b"]);
+});
+
+for (const [name, deploy] of Object.entries(DEPLOYMENTS)) {
+  check(`${name}: the logout of a device leaves the others logged in`, async (defer) => {
+    const [home, backend, returnTo] = await deploy(defer);
+    const logins = [{ sub: "ann", sid: "a/1" }, { sub: "ann", sid: 2 }, { sub: "ann" }, { sub: "bob", sid: "a/1" }].map((it) => hs256(it));
+    const [phone, laptop] = await Promise.all(logins.map((auth) => home.connect(auth)));
+    const [[reason]] = await Promise.all([once(phone, "disconnect"), backend.api("DELETE", "/users/ann/devices/a%2F1")]);
+    assert.equal(reason, "io server disconnect");
+    assert.equal((await laptop.emitWithAck("auth:refresh", logins[0])).error.code, "revoked_token");
+    const node = await returnTo();
+    assert.deepEqual(await Promise.all(logins.map((auth) => node.tryLogin(auth))), ["!revoked_token", "ann", "ann", "bob"]);
+    assert.equal((await node.run(["token", "check"], logins[0].token)).code, 1);
+    assert.equal(await node.tryLogin(hs256({ sub: "ann", sid: "a/1" })), "ann");
+  });
+
+  check(`${name}: a recovered client is told of the rooms that it has lost`, async (defer) => {
+    const [home, backend, returnTo] = await deploy(defer);
+    const socket = await home.connect(token("ann", ["a", "b", "c", "d"]));
+    await subscribe(socket, "project");
+    // The node cannot know whether these two notices arrive.
+    for (const id of ["c", "d"]) await Promise.all([once(socket, "rooms:lost"), backend.api("POST", `/rooms/project:${id}/leave`, { users: ["ann"] })]);
+    await subscribe(socket, "project", { id: "d" });
+    await home.takeOffline(socket);
+    await backend.api("POST", "/rooms/project:a/leave", { users: ["ann"] });
+    socket.auth = token("ann", ["a", "c", "d"]);
+    const notices = collect(socket, "rooms:lost");
+    assert.equal(await (await returnTo()).reconnect(socket), "connected");
+    await until("both notices", () => notices.length === 2);
+    assert.deepEqual(notices.flat(), [
+      { rooms: ["project:b"], reason: "forbidden" },
+      { rooms: ["project:c", "project:a"], reason: "removed" },
+    ]);
+  });
+}
+
+check("a connected client is told only of rooms that were taken from it, and may fill their places", async (defer) => {
+  const node = await startNode(defer, CONFIG);
+  const ids = Array.from({ length: 51 }, (_, index) => `p${index}`);
+  const socket = await node.connect(token("ann", ids));
+  const notices = collect(socket, "rooms:lost");
+  for (const id of ids.slice(1)) assert.deepEqual(await subscribe(socket, "project", { id }), [id]);
+  await node.api("POST", "/rooms/internal/join", { users: ["ann"] });
+  for (const room of ["internal", "project:p0", "project:p1"]) await node.api("POST", `/rooms/${room}/leave`, { users: ["ann"] });
+  assert.deepEqual(await subscribe(socket, "project", { id: "p0" }), ["p0"]);
+  await socket.emitWithAck("unsubscribe:project", { id: "p2" });
+  // centrifugal/centrifugo#543.
+  await socket.emitWithAck("auth:refresh", token("ann", ids.slice(0, -1)));
+  assert.deepEqual(notices.flat(), [
+    { rooms: ["project:p1"], reason: "removed" },
+    { rooms: ["project:p50"], reason: "forbidden" },
+  ]);
+});
+
+check("the logout of a device also ends a cached login of the application", async (defer) => {
+  const sessions = new Set(["Bearer 1", "Bearer 2"]);
+  const url = await serveJson(defer, ({ headers: { authorization } }) => [200, sessions.has(authorization) && { id: "ann", session: { id: authorization.at(-1) } }]);
+  const node = await startNode(defer, `[auth.forward]\nurl = "${url}"\ncache = "1m"\ndevice_claim = "session.id"`);
+  const [phone, laptop] = [await node.connect({ token: "1" }), await node.connect({ token: "2" })];
+  sessions.delete("Bearer 1");
+  await Promise.all([once(phone, "disconnect"), node.api("DELETE", "/users/ann/devices/1")]);
+  assert.deepEqual([await node.tryLogin({ token: "1" }), await node.userOf(laptop)], ["!unauthorized", "ann"]);
+});
+
+check("a node without seeds is not ready before it knows of the logouts during its restart", async (defer) => {
+  const [first, second] = await startCluster(defer, 3, CONFIG);
+  const auth = hs256({ sub: "ann", sid: "phone" });
+  await first.stop("SIGTERM");
+  await second.api("DELETE", "/users/ann/devices/phone");
+  await (await first.start()).waitUntilReady();
+  assert.equal(await first.tryLogin(auth), "!revoked_token");
 });
 
 await runChecks();

@@ -25,7 +25,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 /// Names of all example blocks that a test runs.
-const TESTED_EXAMPLE_NAMES: [&str; 32] = [
+const TESTED_EXAMPLE_NAMES: [&str; 41] = [
     "auth-auth0",
     "auth-clerk",
     "auth-client",
@@ -46,18 +46,27 @@ const TESTED_EXAMPLE_NAMES: [&str; 32] = [
     "emitter-python",
     "errors",
     "errors-python",
+    "framework-authjs",
+    "framework-authjs-app",
+    "framework-better-auth",
+    "framework-better-auth-app",
+    "framework-django",
+    "framework-flask",
+    "framework-flask-app",
+    "framework-passport",
+    "framework-passport-app",
     "hook-express",
     "hook-fastapi",
     "hook-php",
     "link-python",
     "page",
     "quick-start",
+    "quick-start-channels",
+    "quick-start-cluster",
     "react",
     "recovery",
     "subscribe",
     "subscribe-python",
-    "quick-start-channels",
-    "quick-start-cluster",
 ];
 
 #[test]

@@ -177,6 +177,7 @@ async fn emit_before_leave_is_delivered() {
         // together.
         client.subscribe("news", json!({})).await;
         assert_eq!(client.expect_event("e").await.args[0], n);
+        client.expect_event("rooms:lost").await;
     }
 }
 

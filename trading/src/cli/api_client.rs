@@ -380,7 +380,7 @@ pub(super) async fn send_api_request(
     let (listen, key) = Settings::load_api_address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
-    let client = HttpClient::new();
+    let client = HttpClient::direct();
     let response = client.send_json(method, &url, &login, body.as_ref()).await;
     let response = response.map_err(|error| connection_error_message(listen, &error))?;
     match response.status.is_success() {
@@ -398,7 +398,7 @@ pub(super) async fn download_response_body(
     let (listen, key) = Settings::load_api_address_and_key(config)?;
     let url = format!("http://{listen}/api/v1/{path}");
     let login = [("Authorization", &*format!("Bearer {}", key.expose()))];
-    let client = HttpClient::new();
+    let client = HttpClient::direct();
     let response = client.get_streaming(&url, &login).await;
     let response = response.map_err(|error| connection_error_message(listen, &error))?;
     let incomplete = |error| format!("the response is incomplete: {error}");

@@ -57,7 +57,7 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
             found.unwrap_or_else(|reason| format!("NOT GOOD: {reason}"))
         );
     }
-    let gateway = check_gateway(&client, &settings.gateway).await;
+    let gateway = check_gateway(&HttpClient::direct(), &settings.gateway).await;
     is_ok &= gateway.is_ok();
     outln!(
         "gateway: {}",

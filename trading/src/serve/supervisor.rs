@@ -79,7 +79,7 @@ impl AccountSupervisor {
         let discord_webhook =
             Arc::new(DiscordWebhook::new(client.clone(), url, &settings.data_dir));
         let notifier = Notifier::new(
-            client.clone(),
+            HttpClient::direct(),
             settings.gateway.clone(),
             discord_webhook.clone(),
         );

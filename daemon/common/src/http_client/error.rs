@@ -1,14 +1,12 @@
 //! Errors of the HTTP client, classified by whether the request may have been sent.
 
-use std::{error::Error, time::Duration};
-
-use hyper_util::client::legacy;
+use std::{error::Error, iter::successors, time::Duration};
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Error for a request that got no complete response.
 ///
-/// Displays only the outermost message; [`format_error_chain`] adds the causes.
+/// May display only the outermost message; [`format_error_chain`] adds the causes.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// No connection was established. The request was not sent.
@@ -32,14 +30,17 @@ impl HttpError {
     }
 
     /// Classifies an error from the connection pool.
-    pub(super) fn from_pool_error(error: legacy::Error) -> Self {
-        let cause = error.source().and_then(|cause| cause.downcast_ref());
-        if error.is_connect() {
-            Self::Connect(error.into())
-        } else if cause.is_some_and(hyper::Error::is_canceled) {
-            Self::ClosedBeforeSend(error.into())
+    pub(super) fn from_pool_error(error: reqwest::Error) -> Self {
+        // A URL may hold a secret, and the outermost message says nothing else.
+        let error = error.without_url();
+        let message = format_error_chain(error.source().unwrap_or(&error)).into();
+        let mut causes = successors(error.source(), |&cause| cause.source());
+        if error.is_connect() || error.is_builder() {
+            Self::Connect(message)
+        } else if causes.any(|it| it.downcast_ref().is_some_and(hyper::Error::is_canceled)) {
+            Self::ClosedBeforeSend(message)
         } else {
-            Self::IncompleteResponse(error.into())
+            Self::IncompleteResponse(message)
         }
     }
 

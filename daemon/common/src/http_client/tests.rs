@@ -1,25 +1,24 @@
 //! Tests of the HTTP client against scripted servers on loopback.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io::Write, net::SocketAddr};
 
 use http_body_util::Full;
-use hyper::{Request, header::HOST};
+use hyper::Request;
 use rustls::RootCertStore;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpSocket, TcpStream},
 };
-use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::tls;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY: &str = "hello";
 const RESPONSE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
 
 /// Accepts one connection, replies to each request with the next of `responses`, and then closes.
-async fn serve_canned_responses(responses: &'static [&'static str]) -> SocketAddr {
+async fn serve_canned_responses(responses: &[impl AsRef<[u8]>]) -> SocketAddr {
+    let responses = Vec::from_iter(responses.iter().map(|it| it.as_ref().to_vec()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -29,7 +28,7 @@ async fn serve_canned_responses(responses: &'static [&'static str]) -> SocketAdd
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(stream.read_u8().await.unwrap());
             }
-            stream.write_all(response.as_bytes()).await.unwrap();
+            stream.write_all(&response).await.unwrap();
         }
     });
     address
@@ -47,19 +46,22 @@ fn build_get_request(url: &str) -> Request<Full<Bytes>> {
     Request::get(url).body(Full::default()).unwrap()
 }
 
+fn new_client() -> PooledClient {
+    PooledClient::new(PoolConfig::new(
+        RootCertStore::empty(),
+        TIMEOUT,
+        ProxyChoice::Direct,
+    ))
+    .unwrap()
+}
+
 async fn fetch_pooled(
     address: SocketAddr,
     timeout: Duration,
     max_response_bytes: usize,
 ) -> Result<Response<Bytes>, HttpError> {
-    let client = PooledClient::new(PoolConfig {
-        trusted_root_certs: RootCertStore::empty(),
-        connect_timeout: TIMEOUT,
-        retry_unsent_requests: false,
-    });
     let request = build_get_request(&format!("http://{address}/"));
-    client
-        .unwrap()
+    new_client()
         .fetch(request, timeout, max_response_bytes)
         .await
 }
@@ -92,7 +94,9 @@ async fn refused_connection_reports_request_unsent() {
     assert!(error.is_request_unsent());
     let text = format_error_chain(&error);
     assert!(
-        text.starts_with(&format!("client error (Connect): {address}: ")),
+        text.starts_with("client error (Connect): ")
+            && text.contains("refused")
+            && !text.contains("http://"),
         "{text}"
     );
 }
@@ -143,23 +147,65 @@ async fn request_on_a_closed_connection_is_unsent() {
     assert!(error.is_request_unsent());
 }
 
-#[tokio::test]
-async fn fetch_on_new_connection_requires_https() {
-    let config = tls::client_config(RootCertStore::empty()).unwrap();
-    let tls = TlsConnector::from(Arc::new(config));
-    let (_socket, address) = bind_refusing_socket();
-    let request = build_get_request(&format!("http://{address}/"));
-    let error = fetch_on_new_connection(&tls, request, TIMEOUT, 0)
-        .await
-        .unwrap_err();
-    assert!(error.is_request_unsent());
-    assert_eq!(error.to_string(), "the URL does not use HTTPS");
+fn gzip_response(body: &[u8]) -> Vec<u8> {
+    let head = b"HTTP/1.1 400 Bad Request\r\nContent-Encoding: gzip\r\n\r\n".to_vec();
+    let mut encoder = flate2::write::GzEncoder::new(head, flate2::Compression::default());
+    encoder.write_all(body).unwrap();
+    encoder.finish().unwrap()
 }
 
-#[test]
-fn origin_form_moves_the_authority_to_the_host_header() {
-    let mut request = build_get_request("https://[::1]:14000/order?id=1");
-    connection::convert_to_origin_form(&mut request);
-    assert_eq!(request.uri(), "/order?id=1");
-    assert_eq!(request.headers()[HOST], "[::1]:14000");
+#[tokio::test]
+async fn size_limit_applies_after_decompression() {
+    let body = vec![b'a'; 100_000];
+    let fetch = async |response: &[u8], limit| {
+        fetch_pooled(serve_canned_responses(&[response]).await, TIMEOUT, limit).await
+    };
+    let response = gzip_response(&body);
+    assert_eq!(
+        fetch(&response, body.len()).await.unwrap().into_body(),
+        body
+    );
+    let error = fetch(&response, body.len() - 1).await.unwrap_err();
+    assert_eq!(error.to_string(), "length limit exceeded");
+    let truncated = fetch(&response[..response.len() - 4], body.len()).await;
+    assert!(!truncated.unwrap_err().is_request_unsent());
+}
+
+#[tokio::test]
+async fn empty_body_may_claim_to_be_compressed() {
+    for (framing, body) in [
+        ("Content-Length: 0", ""),
+        ("Transfer-Encoding: chunked", "0\r\n\r\n"),
+    ] {
+        let response =
+            format!("HTTP/1.1 201 Created\r\nContent-Encoding: gzip\r\n{framing}\r\n\r\n{body}");
+        let response = fetch_pooled(serve_canned_responses(&[response]).await, TIMEOUT, 0).await;
+        assert_eq!(response.unwrap().status(), 201);
+    }
+}
+
+#[tokio::test]
+async fn request_is_neither_redirected_nor_repeated_on_a_reused_connection() {
+    let redirect = "HTTP/1.1 307 Temporary Redirect\r\nLocation: /b\r\nContent-Length: 0\r\n\r\n";
+    let (client, address) = (new_client(), serve_canned_responses(&[redirect, ""]).await);
+    let fetch = || client.fetch(build_get_request(&format!("http://{address}/")), TIMEOUT, 0);
+    assert_eq!(fetch().await.unwrap().status(), 307);
+    // A retry would find the port closed, and report that nothing was sent.
+    assert!(!fetch().await.unwrap_err().is_request_unsent());
+}
+
+#[tokio::test]
+async fn stalled_tls_handshake_reports_request_unsent() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = PoolConfig::new(
+        RootCertStore::empty(),
+        Duration::from_millis(50),
+        ProxyChoice::Direct,
+    );
+    let request = build_get_request(&format!("https://{}/", silent.local_addr().unwrap()));
+    let response = PooledClient::new(config)
+        .unwrap()
+        .fetch(request, TIMEOUT, 0)
+        .await;
+    assert!(response.unwrap_err().is_request_unsent());
 }

@@ -5,6 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use tidings_storage::{Removal, RemovalSubject};
 
+/// Maximum number of lost rooms that a socket remembers.
+const MAX_LOSSES: usize = 1024;
+
 /// The times at which a socket first connected and joined rooms. They survive its recoveries.
 ///
 /// A room without an entry was joined at the connect. The records of earlier releases have no log,
@@ -13,6 +16,27 @@ use tidings_storage::{Removal, RemovalSubject};
 pub struct JoinLog {
     connected_ms: u64,
     joins: BTreeMap<Arc<str>, Join>,
+    /// Rooms that were recently taken from the socket, oldest first. The client may have missed the
+    /// notice.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    losses: Vec<Loss>,
+}
+
+/// The reason why a socket left a room without asking to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LossReason {
+    /// The login no longer permits the room.
+    Forbidden,
+    /// The backend removed the socket.
+    Removed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Loss {
+    room: Arc<str>,
+    reason: LossReason,
+    at_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +51,7 @@ impl JoinLog {
     pub(crate) fn new(connected_ms: u64) -> Self {
         Self {
             connected_ms,
-            joins: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -42,6 +66,31 @@ impl JoinLog {
 
     pub(crate) fn record_join(&mut self, room: &Arc<str>, at_ms: u64, is_assigned: bool) {
         self.joins.insert(room.clone(), Join { at_ms, is_assigned });
+        self.losses.retain(|loss| loss.room != *room);
+    }
+
+    pub(crate) fn record_loss(&mut self, room: Arc<str>, reason: LossReason, at_ms: u64) {
+        self.losses.retain(|loss| loss.room != room);
+        if self.losses.len() >= MAX_LOSSES {
+            self.losses.remove(0);
+        }
+        self.losses.push(Loss {
+            room,
+            reason,
+            at_ms,
+        });
+    }
+
+    pub(crate) fn forget_losses_before(&mut self, at_ms: u64) {
+        self.losses.retain(|loss| loss.at_ms >= at_ms);
+    }
+
+    pub(crate) fn lost_rooms(&self, reason: LossReason) -> Vec<Arc<str>> {
+        self.losses
+            .iter()
+            .filter(|loss| loss.reason == reason)
+            .map(|loss| loss.room.clone())
+            .collect()
     }
 
     /// Makes the assigned rooms that a new login permits depend on the claims from now on. Returns

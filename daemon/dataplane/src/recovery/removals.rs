@@ -14,9 +14,11 @@ use super::{
     socket_state::{RecoveryStartMode, ReturningClient},
 };
 use crate::{
+    clock::now_ms,
     cursor::room::room_log_key,
     event::BROADCAST_ROOM,
     handler::{ApplicationHandler, ConnectError},
+    login::LossReason,
     protocol::reason::Reason,
 };
 
@@ -42,9 +44,9 @@ impl RecoveryService {
         let (user, login) = (client.user.as_deref(), client.login.as_deref());
         let is_permitted =
             |room: &str| handler.is_room_permitted(&returning.namespace, user, login, room);
+        let is_removed = |room: &String| removals.iter().any(|it| it.room.as_ref() == Some(room));
         let is_lost = |room: &&String| {
-            !is_permitted(room) && !returning.join_log.is_assigned(room)
-                || removals.iter().any(|it| it.room.as_ref() == Some(room))
+            !is_permitted(room) && !returning.join_log.is_assigned(room) || is_removed(room)
         };
         let lost: Vec<String> = returning.rooms.iter().filter(is_lost).cloned().collect();
         let has_new_permissions = returning.join_log.end_assignments(is_permitted);
@@ -52,6 +54,16 @@ impl RecoveryService {
             let key = room_log_key(&returning.namespace, room);
             returning.recovery_record.room_positions.remove(&key);
             returning.join_log.record_leave(room);
+            if handler.reports_room_loss(&returning.namespace, room) {
+                let reason = if is_removed(room) {
+                    LossReason::Removed
+                } else {
+                    LossReason::Forbidden
+                };
+                returning
+                    .join_log
+                    .record_loss(room.as_str().into(), reason, now_ms());
+            }
         }
         returning.rooms.retain(|room| !lost.contains(room));
         returning.is_record_outdated = has_new_permissions || !lost.is_empty();

@@ -19,6 +19,7 @@
 //! | `overload` | clients that are behind, for backpressure and shedding |
 //! | `records` | feeds and records of recoverable sockets |
 //! | `linked` | traffic to and from linked servers, and failover |
+//! | `eviction` | taking rooms from a socket, and telling its client |
 //! | `sessions`, `logins` | the end, renewal and expiry of sessions and of other logins |
 //! | `query` | queries and actions of operators and the Admin UI |
 //! | `control_plane` | jobs that must not block the shard |
@@ -34,6 +35,7 @@ mod connect;
 mod control_plane;
 mod deliver;
 mod effects;
+mod eviction;
 mod input;
 mod linked;
 mod logins;

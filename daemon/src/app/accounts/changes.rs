@@ -12,10 +12,11 @@ use std::{sync::Arc, time::Duration};
 use tidings_storage::{Revocation, Session, StoreError};
 use tokio::task::JoinHandle;
 
-use super::{AccountError, Accounts, sessions::MAX_SESSION_TTL};
+use super::{AccountError, Accounts, sessions::MAX_SESSION_TTL, validate_name, validate_user_id};
 use crate::{
     clock::now_ms,
     hub::LocalNode,
+    login::device_logout_key,
     relay::{ClusterRelay, EndedSessions},
 };
 
@@ -88,6 +89,38 @@ impl Accounts {
             sessions,
             revocation,
         })
+    }
+
+    /// Revokes the tokens that were issued until now to one device of a user.
+    pub async fn log_out_device(
+        &self,
+        user: &str,
+        device: &str,
+        now_ms: u64,
+    ) -> Result<RevokedSessions, AccountError> {
+        validate_user_id(user)?;
+        validate_name("a device", device)?;
+        let revocation = Revocation {
+            session_id: None,
+            user: device_logout_key(user, device).to_string(),
+            revoked_ms: now_ms,
+            expires_ms: now_ms.saturating_add(self.0.device_logout_ttl.as_millis() as u64),
+        };
+        let this = self.clone();
+        run_to_completion(async move {
+            let sessions = this
+                .0
+                .store
+                .revoke_sessions(revocation.clone(), now_ms)
+                .await?;
+            Ok(this
+                .broadcast_revocation(EndedSessions {
+                    sessions,
+                    revocation,
+                })
+                .await)
+        })
+        .await
     }
 
     /// Returns when a tombstone may be dropped: after every copy of the revoked sessions has

@@ -12,7 +12,6 @@ use super::{
     ChannelHandler,
     params::{EventError, RejectedParamValue, ValidatedSubscriptions},
     reply::to_raw_json,
-    subscribe::socket_user_id,
     user_room_name,
 };
 use crate::{
@@ -24,7 +23,7 @@ use crate::{
     config::{self, Applicant, Channel},
     event::BROADCAST_ROOM,
     handler::{AdmittedClient, ConnectError, ConnectRequest, Effect, SocketContext, SocketView},
-    login::Login,
+    login::{Login, LossReason},
     protocol::reason::Reason,
     rejection_log::{Cause, log_rejection},
 };
@@ -145,10 +144,10 @@ impl ChannelHandler {
                 };
                 context.rooms.iter().filter(is_forbidden).cloned().collect()
             });
-        for room in &forbidden {
-            self.release_subscription_quota(socket.id, &socket_user_id(context), room);
-            context.push_effect(Effect::LeaveRoom(room.clone()));
-        }
+        context.push_effect(Effect::EvictFromRooms(
+            forbidden.clone(),
+            LossReason::Forbidden,
+        ));
         forbidden
     }
 

@@ -13,15 +13,18 @@ use hyper::{
     header::{ACCEPT, AUTHORIZATION, COOKIE, SET_COOKIE, USER_AGENT},
 };
 use tidings_common::{
-    backoff::{RequestPermit, RequestQueue},
+    backoff::{MAX_RETRY_AFTER, RequestPermit, RequestQueue},
     expiring_map::{MapLimits, SharedExpiringMap},
 };
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{ForwardError, ForwardedCredentials, MAX_RESPONSE_BYTES, busy_error};
 use crate::{
-    config::ForwardAuthSettings,
-    http_client::{HttpError, PoolConfig, PooledClient, format_error_chain, parse_retry_after},
+    config::{ForwardAuthSettings, Secret},
+    http_client::{
+        DEFAULT_USER_AGENT, HttpError, PoolConfig, PooledClient, ProxyChoice, format_error_chain,
+        parse_retry_after,
+    },
     tls,
 };
 
@@ -31,16 +34,14 @@ pub(super) const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of requests that are queued or in flight, with those whose clients have left.
 const MAX_PENDING_REQUESTS: usize = 1024;
 
-/// Longest `Retry-After` that is honoured. It is below the default of `grace`.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
+/// Longest interval between the probes of an overloaded application.
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Pause for an address after a 429 without `Retry-After`.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum memory of the addresses that the application has limited.
 const MAX_LIMITED_ADDRESSES_BYTES: usize = 1 << 20;
-
-const DEFAULT_USER_AGENT: &str = concat!("tidings/", env!("CARGO_PKG_VERSION"));
 
 pub(super) struct ApplicationClient {
     settings: ForwardAuthSettings,
@@ -54,15 +55,13 @@ pub(super) struct ApplicationClient {
 
 impl ApplicationClient {
     pub(super) fn new(settings: &ForwardAuthSettings) -> Result<Self, String> {
-        let http_client = PooledClient::new(PoolConfig {
-            trusted_root_certs: tls::trusted_roots(settings.ca.as_deref())?,
-            connect_timeout: settings.timeout,
-            retry_unsent_requests: true,
-        });
+        let roots = tls::trusted_roots(settings.ca.as_deref())?;
+        let proxy =
+            ProxyChoice::Direct.unless_configured(settings.proxy.as_ref().map(Secret::expose));
         Ok(Self {
             settings: settings.clone(),
-            http_client: http_client.map_err(|error| error.to_string())?,
-            queue: RequestQueue::new(settings.concurrency),
+            http_client: PooledClient::new(PoolConfig::new(roots, settings.timeout, proxy))?,
+            queue: RequestQueue::new(settings.concurrency, MAX_PROBE_INTERVAL),
             pending_requests: Semaphore::new(MAX_PENDING_REQUESTS),
             limited_addresses: SharedExpiringMap::disposable(MapLimits {
                 ttl: MAX_RETRY_AFTER,

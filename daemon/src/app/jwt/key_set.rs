@@ -8,10 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::{
-    Request,
-    header::{ACCEPT, USER_AGENT},
-};
+use hyper::{Request, header::ACCEPT};
 use serde::Deserialize;
 use serde_json::Value;
 use tidings_storage::Store;
@@ -20,8 +17,8 @@ use tokio::sync::{Mutex, Semaphore};
 use super::{TokenError, VerifiedToken, key::VerificationKey};
 use crate::{
     clock::now_ms,
-    config::{JwtSettings, RedactedUrl},
-    http_client::{PoolConfig, PooledClient, format_error_chain},
+    config::{JwtSettings, RedactedUrl, Secret},
+    http_client::{PoolConfig, PooledClient, ProxyChoice, format_error_chain},
     reloadable::Reloadable,
     tls,
 };
@@ -71,14 +68,16 @@ struct DiscoveryDocument {
 
 impl KeySet {
     pub(super) fn new(settings: &JwtSettings, store: Option<Store>) -> Result<Self, String> {
-        let http_client = PooledClient::new(PoolConfig {
-            trusted_root_certs: tls::trusted_roots(settings.ca.as_deref())?,
-            connect_timeout: REQUEST_TIMEOUT,
-            retry_unsent_requests: true,
-        });
+        let roots = tls::trusted_roots(settings.ca.as_deref())?;
+        let proxy =
+            ProxyChoice::Environment.unless_configured(settings.proxy.as_ref().map(Secret::expose));
+        let config = PoolConfig {
+            follow_redirects: true,
+            ..PoolConfig::new(roots, REQUEST_TIMEOUT, proxy)
+        };
         Ok(Self {
             settings: settings.clone(),
-            http_client: http_client.map_err(|error| error.to_string())?,
+            http_client: PooledClient::new(config)?,
             store,
             current: Reloadable::new(FetchedKeys::default()),
             last_fetch: Mutex::default(),
@@ -250,7 +249,6 @@ impl KeySet {
                 ACCEPT,
                 "application/json, application/jwk-set+json, */*;q=0.1",
             )
-            .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
             .body(Full::default())
             .map_err(|error| format!("{url}: {error}"))?;
         let response = self

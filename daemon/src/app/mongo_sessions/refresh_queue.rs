@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidings_common::backoff::Backoff;
 use tokio::sync::Notify;
 
 use crate::locks::lock;
@@ -14,11 +15,8 @@ use crate::locks::lock;
 /// Queue capacity. On overflow, the sessions of all connected clients are scanned instead.
 const MAX_QUEUED_SESSIONS: usize = 10_000;
 
-/// Initial backoff after a failed read.
-const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(250);
-
-/// Maximum backoff after a failed read.
-const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
+/// Delays after failed reads.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// Sessions awaiting a refresh, by document id.
 #[derive(Default)]
@@ -41,7 +39,7 @@ struct RefreshQueueState {
 struct PendingRefresh {
     /// Time of the next retry. `None` while the session is queued or being read.
     retry_at: Option<Instant>,
-    backoff: Duration,
+    backoff: Backoff,
     is_being_read: bool,
     /// Whether the session changed again after the read began.
     has_changed_during_read: bool,
@@ -93,8 +91,7 @@ impl SessionRefreshQueue {
         };
         entry.is_being_read = false;
         if !succeeded {
-            entry.retry_at = Some(now + entry.backoff);
-            entry.backoff = MAX_RETRY_BACKOFF.min(entry.backoff * 2);
+            entry.retry_at = Some(now + entry.backoff.next_delay());
         } else if entry.has_changed_during_read {
             entry.has_changed_during_read = false;
             state.due_document_ids.push_back(document.to_owned());
@@ -127,7 +124,7 @@ impl RefreshQueueState {
     fn enqueue(&mut self, document: String) {
         let entry = PendingRefresh {
             retry_at: None,
-            backoff: INITIAL_RETRY_BACKOFF,
+            backoff: RETRY_BACKOFF,
             is_being_read: false,
             has_changed_during_read: false,
         };
@@ -166,14 +163,14 @@ mod tests {
         queue.record_read_result("a", false, now);
         assert_eq!(queue.pop_due_session(now), None);
         assert!(queue.is_refresh_pending("a"));
-        let later = now + INITIAL_RETRY_BACKOFF;
+        let later = now + RETRY_BACKOFF.clone().next_delay();
         assert_eq!(queue.pop_due_session(later).as_deref(), Some("a"));
         // The session changes during the read.
         queue.enqueue_session("a");
         queue.record_read_result("a", true, later);
         assert_eq!(queue.pop_due_session(later).as_deref(), Some("a"));
         queue.record_read_result("a", true, later);
-        assert_eq!(queue.pop_due_session(later + MAX_RETRY_BACKOFF), None);
+        assert_eq!(queue.pop_due_session(later + Duration::from_secs(60)), None);
         assert!(!queue.is_refresh_pending("a"));
     }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::{CheckContext, Finding};
-use crate::dial;
+use crate::{config::Secret, dial};
 
 const CHECK_LABEL: &str = "hooks";
 
@@ -21,7 +21,7 @@ pub(super) async fn check_hooks(context: &CheckContext) -> Vec<Finding> {
         .and_then(|reported| reported["hooks"].as_array());
     let mut findings: Vec<Finding> = reported.into_iter().flatten().map(assess_hook).collect();
     for hook in &context.config.hooks {
-        if let Err(reason) = try_connect(hook.url.expose()).await {
+        if let Err(reason) = try_connect(hook.url.expose(), hook.proxy.as_ref()).await {
             let message = format!("{}: cannot connect: {reason}", hook.url);
             findings
                 .push(Finding::warning(CHECK_LABEL, message).with_advice("start the application"));
@@ -30,12 +30,22 @@ pub(super) async fn check_hooks(context: &CheckContext) -> Vec<Finding> {
     findings
 }
 
-/// Opens and closes a TCP connection to the server of a URL.
-pub(super) async fn try_connect(url: &str) -> Result<(), String> {
+/// Opens and closes a TCP connection to the server of a URL, or to its proxy.
+pub(super) async fn try_connect(url: &str, proxy: Option<&Secret>) -> Result<(), String> {
+    match proxy {
+        Some(proxy) => connect_to_host(proxy.expose())
+            .await
+            .map_err(|reason| format!("its proxy: {reason}")),
+        None => connect_to_host(url).await,
+    }
+}
+
+async fn connect_to_host(url: &str) -> Result<(), String> {
     let uri: hyper::Uri = url.parse().map_err(|_| "invalid URL".to_owned())?;
     let host = uri.host().unwrap_or_default();
     let port = match uri.scheme_str() {
         Some("https") => uri.port_u16().unwrap_or(443),
+        Some("socks5" | "socks5h") => uri.port_u16().unwrap_or(1080),
         _ => uri.port_u16().unwrap_or(80),
     };
     match timeout(CONNECT_TIMEOUT, dial::connect(host, port)).await {

@@ -24,11 +24,18 @@ pub(super) async fn check_logins(context: &CheckContext) -> Vec<Finding> {
     }
     if let Some(forward) = &auth.forward {
         let url = &forward.url;
-        findings.push(match try_connect(url.expose()).await {
-            Ok(()) => Finding::ok(CHECK_LABEL, format!("{url}: reachable")),
-            Err(error) => Finding::warning(CHECK_LABEL, format!("{url}: cannot connect: {error}"))
-                .with_advice("start the application, or correct auth.forward.url"),
-        });
+        findings.push(
+            match try_connect(url.expose(), forward.proxy.as_ref()).await {
+                Ok(()) if forward.proxy.is_some() => {
+                    Finding::ok(CHECK_LABEL, format!("{url}: its proxy is reachable"))
+                }
+                Ok(()) => Finding::ok(CHECK_LABEL, format!("{url}: reachable")),
+                Err(error) => {
+                    Finding::warning(CHECK_LABEL, format!("{url}: cannot connect: {error}"))
+                        .with_advice("start the application, or correct auth.forward.url")
+                }
+            },
+        );
     }
     findings
 }

@@ -27,6 +27,7 @@ pub(super) enum Operation {
     Session,
     DeleteSession,
     DeleteSessions,
+    LogOutDevice,
     Rooms,
     Room,
     Presence,
@@ -227,6 +228,7 @@ mod tests {
             let path = route
                 .path
                 .replace("{id}", "a%2Fb")
+                .replace("{device}", "EUR%2FUSD")
                 .replace("{symbol}", "EUR%2FUSD");
             let path = path
                 .replace("{room}", "quote:%C3%A9")

@@ -42,3 +42,9 @@ pub(super) async fn delete_user_sessions(api: &PrivateApi, user: &str) -> ApiRes
     let revoked = api.accounts.revoke_user_sessions(user, now_ms()).await?;
     Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
 }
+
+/// Revokes the tokens of one device, and disconnects its sockets.
+pub(super) async fn log_out_device(api: &PrivateApi, user: &str, device: &str) -> ApiResult {
+    let revoked = api.accounts.log_out_device(user, device, now_ms()).await?;
+    Ok(JsonResponse::for_revocation(&revoked.unreachable_nodes))
+}

@@ -134,6 +134,26 @@ async fn slow_mongodb_times_out_without_blocking_others() {
 }
 
 #[tokio::test]
+async fn lookups_queue_beyond_the_timeout_while_mongodb_responds() {
+    let mongod = Mongod::start_standalone().await;
+    let database = mongod.database("app").await;
+    let uri = mongod.uri("app");
+    let separator = if uri.contains('?') { '&' } else { '?' };
+    // Of two connections, one is for lookups.
+    let node = build_node_with_mongodb(&format!("{uri}{separator}maxPoolSize=2"));
+    let node = node.with_setting("mongodb.timeout", "3s").start().await;
+    let mut sessions = Vec::new();
+    for index in 0..8 {
+        sessions.push(store_session(&database, &format!("session-{index}"), "ann").await);
+    }
+    let delay = FailPoint::commands(["find"]).with_delay(Duration::from_millis(500));
+    mongod.enable_fail_point(delay).await;
+    futures_util::future::join_all(sessions.iter().map(|it| node.connect_client(it))).await;
+    let timeouts = "tidings_mongodb_operations_total{outcome=\"late\"}";
+    assert_eq!(fetch_metric_value(&node, timeouts).await, 0.0);
+}
+
+#[tokio::test]
 async fn frozen_mongodb_is_detected_and_recovers() {
     let mongod = Mongod::start_replica_set().await;
     let database = mongod.database("app").await;

@@ -91,6 +91,10 @@ impl ShardState {
                         self.notify_server_of_room_change(key, &room, false);
                     }
                 }
+                Effect::EvictFromRooms(rooms, reason) => {
+                    must_wait = true;
+                    self.evict_from_rooms(key, rooms, reason);
+                }
                 Effect::ReadAndSendSnapshot {
                     buffered_rooms,
                     read_snapshot,

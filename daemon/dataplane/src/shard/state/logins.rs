@@ -9,13 +9,13 @@ use crate::{
 };
 
 impl ShardState {
-    /// Disconnects the sockets whose external login precedes a logout of their user.
+    /// Disconnects the sockets whose external login precedes a logout of their user or device.
     pub(crate) fn disconnect_revoked_logins(&mut self, logout_ms_by_user: &HashMap<String, u64>) {
         let revoked = self.sockets.keys_matching(|_, socket| {
-            let logout_ms = || logout_ms_by_user.get(socket.user.as_deref()?).copied();
-            socket
-                .external_login()
-                .is_some_and(|it| it.is_revoked_by(logout_ms()))
+            let login = socket.external_login().zip(socket.user.as_deref());
+            login.is_some_and(|(it, user)| {
+                it.is_revoked_by(it.last_logout_ms(user, |key| logout_ms_by_user.get(key).copied()))
+            })
         });
         for key in revoked {
             self.disconnect_socket(key, false);
@@ -132,9 +132,8 @@ impl ShardState {
 
     fn is_login_revoked(&self, user: Option<&str>, login: &Login) -> bool {
         let store = self.data_plane.recovery_service.store();
-        let logout_ms = || store.user_revoked_at_ms(user?);
-        login
-            .as_external()
-            .is_some_and(|it| it.is_revoked_by(logout_ms()))
+        login.as_external().zip(user).is_some_and(|(it, user)| {
+            it.is_revoked_by(it.last_logout_ms(user, |key| store.user_revoked_at_ms(key)))
+        })
     }
 }

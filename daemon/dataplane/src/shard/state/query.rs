@@ -10,6 +10,7 @@ use super::ShardState;
 use crate::{
     event::{BROADCAST_ROOM, NamespaceId},
     handler::Effect,
+    login::LossReason,
     protocol::reason::Reason,
     shard::{
         keys::{SocketIndex, SocketKey},
@@ -126,10 +127,10 @@ impl ShardState {
         for key in keys {
             match action {
                 SocketAction::Join(rooms) => {
-                    self.apply_effects(*key, make_room_effects(rooms, Effect::JoinRoom))
+                    self.apply_effects(*key, shared_names(rooms).map(Effect::JoinRoom).collect())
                 }
                 SocketAction::Leave(rooms) => {
-                    self.apply_effects(*key, make_room_effects(rooms, Effect::LeaveRoom))
+                    self.evict_from_rooms(*key, shared_names(rooms).collect(), LossReason::Removed)
                 }
                 SocketAction::Disconnect { close } => self.disconnect_socket(*key, *close),
                 SocketAction::CloseTransport => {
@@ -143,9 +144,6 @@ impl ShardState {
     }
 }
 
-fn make_room_effects(rooms: &[String], effect: impl Fn(Arc<str>) -> Effect) -> Vec<Effect> {
-    rooms
-        .iter()
-        .map(|room| effect(Arc::from(room.as_str())))
-        .collect()
+fn shared_names(rooms: &[String]) -> impl Iterator<Item = Arc<str>> {
+    rooms.iter().map(|room| Arc::from(room.as_str()))
 }

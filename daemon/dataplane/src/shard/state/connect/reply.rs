@@ -172,6 +172,7 @@ impl ShardState {
         self.admin_reporter.report_connected(describe);
         let handler = self.data_plane.client_handler.clone();
         self.call_handler(key.index, |context| handler.on_connected(context));
+        self.report_recent_losses(key);
         if let Some(leave) = disconnect {
             self.send_frames(connection, &[leave], DropPolicy::Never);
             if self.sockets.contains(key) {

@@ -1,0 +1,26 @@
+// What the Express applications share.
+import { mock } from "node:test";
+import express from "express";
+
+export const SECRET = "kY3v8Qw1-the-secret-of-a-test-application-Zp6Lr0Xn";
+
+/** The exports of the manual's code for this application. */
+export const manual = await import(`data:text/javascript,${encodeURIComponent(process.env.MANUAL_CODE)}`);
+
+/** Serves the routes that `addRoutes(app)` adds, and those with which the test controls the application. Prints the URL. */
+export function serve(addRoutes) {
+  mock.timers.enable({ apis: ["Date"], now: Date.now() });
+  const app = express().set("trust proxy", "loopback");
+  app.post("/test/clock", express.json(), (request, response) => {
+    mock.timers.tick(request.body.seconds * 1000);
+    response.end();
+  });
+  app.post("/test/environment", express.json(), (request, response) => {
+    Object.assign(process.env, request.body);
+    response.end();
+  });
+  addRoutes(app);
+  const server = app.listen(0, "127.0.0.1", () => console.log(`http://127.0.0.1:${server.address().port}`));
+  // On a busy machine, closing an idle connection could race with its next request.
+  server.keepAliveTimeout = 0;
+}
