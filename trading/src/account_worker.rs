@@ -40,7 +40,6 @@ use crate::{
     files,
     journal::{Journal, JournalWriteError},
     locks::lock,
-    log,
     metrics::Metrics,
     order::{
         BrokerCapabilities, ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest,
@@ -242,10 +241,10 @@ impl AccountWorker {
             std::mem::replace(&mut *lock(&self.last_notification_error), error.clone()).is_some();
         match error {
             Some(reason) if !had_error => {
-                self.log_with_account_name(&format!("failed to notify the user: {reason}"))
+                tracing::warn!(account = %self.account_name, "failed to notify the user: {reason}")
             }
             None if had_error => {
-                self.log_with_account_name("notifications to the user have recovered")
+                tracing::info!(account = %self.account_name, "notifications to the user have recovered")
             }
             _ => {}
         }
@@ -481,7 +480,7 @@ impl AccountWorker {
             let rate_limit_error = self.rate_limit_error();
             let is_known = was_rate_limited || lock(&self.last_error).is_some();
             if let Some(reason) = rate_limit_error.as_ref().filter(|_| !is_known) {
-                self.log_with_account_name(&reason.to_string());
+                tracing::warn!(account = %self.account_name, "{reason}");
             }
             was_rate_limited = rate_limit_error.is_some();
             loop {
@@ -590,11 +589,7 @@ impl AccountWorker {
     fn record_broker_success(&self) {
         self.metrics.record_broker_response();
         if lock(&self.last_error).take().is_some() {
-            self.log_with_account_name("requests to the broker have recovered");
+            tracing::info!(account = %self.account_name, "requests to the broker have recovered");
         }
-    }
-
-    fn log_with_account_name(&self, message: &str) {
-        log::write(format_args!("account {}: {message}", self.account_name));
     }
 }

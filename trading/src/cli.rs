@@ -193,6 +193,7 @@ pub async fn run() -> ExitCode {
             };
         }
     };
+    log::init();
     if cli.with_parent {
         // Best effort: this only avoids leaving a stray process.
         let _ = set_parent_process_death_signal(Some(Signal::TERM));

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 
-use crate::{client::HttpClient, locks::lock, log, settings::Secret};
+use crate::{client::HttpClient, locks::lock, settings::Secret};
 
 mod response;
 
@@ -158,13 +158,11 @@ impl DiscordWebhook {
                 (state.is_deleted, state.last_error) =
                     (true, Some(response::webhook_deleted_message()));
                 drop(state);
-                log::write(response::webhook_deleted_message());
+                tracing::warn!("{}", response::webhook_deleted_message());
                 if let Err(error) =
                     fs::write(&self.deleted_webhook_marker_path, url_fingerprint(url))
                 {
-                    log::write(format_args!(
-                        "failed to record that the webhook was deleted: {error}"
-                    ));
+                    tracing::warn!("failed to record that the webhook was deleted: {error}");
                 }
                 MIN_SEND_INTERVAL
             }

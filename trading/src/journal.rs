@@ -21,7 +21,7 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::{oneshot, watch};
 
-use crate::{book::JournalRecord, files::sync_dir, log};
+use crate::{book::JournalRecord, files::sync_dir};
 
 mod snapshot;
 
@@ -122,7 +122,7 @@ impl Journal {
         let dir = dir.to_owned();
         let write = move || {
             if let Err(error) = run_writer(file, &dir, &queue) {
-                log::write(format_args!("failed to write the order journal: {error}"));
+                tracing::error!("failed to write the order journal: {error}");
             }
             drop(alive_tx);
         };
@@ -201,10 +201,10 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
         let path = path.to_owned();
         match line.strip_suffix(b"\n") {
             None if number > 1 || FORMAT_HEADER_LINE.as_bytes().starts_with(&line) => {
-                log::write(format_args!(
+                tracing::warn!(
                     "{} is truncated in line {number}; dropping its last write",
                     path.display()
-                ));
+                );
                 break;
             }
             Some(_) if number == 1 && is_known_header(&line) => {}
@@ -212,10 +212,10 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
             whole => match whole.and_then(decode_line) {
                 Some(found) => records.extend(found),
                 None if has_unwritten_sectors(&line, valid_len) && is_at_eof(&mut lines) => {
-                    log::write(format_args!(
+                    tracing::warn!(
                         "{} has a torn write in line {number}, its last; dropping that write",
                         path.display()
-                    ));
+                    );
                     break;
                 }
                 None => return Err(JournalOpenError::Corrupt { path, line: number }),
@@ -279,9 +279,9 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
                 }
                 // Not fatal: the journal just keeps growing.
                 Err(error) => {
-                    log::write(format_args!(
+                    tracing::warn!(
                         "journal compaction failed, so old orders stay in the journal: {error}"
-                    ));
+                    );
                     is_done = false;
                 }
             }

@@ -1,16 +1,71 @@
 //! Logging to standard error. Each message takes one line, whatever untrusted names or errors it
 //! contains.
 
-use std::fmt::Display;
+use std::{env, fmt, io};
 
 use tidings_common::log_line::{MAX_LINE_BYTES, escape, escape_truncated};
+use tracing::{Event, Level, Subscriber, field::Field};
+use tracing_subscriber::{
+    filter::Targets,
+    fmt::{FmtContext, FormatEvent, FormatFields, format::Writer},
+    layer::SubscriberExt,
+    registry::LookupSpan,
+    util::SubscriberInitExt,
+};
 
-/// Logs a message for the operator.
-pub(crate) fn write(message: impl Display) {
-    eprintln!(
-        "tidings-trader: {}",
-        escape_truncated(&message.to_string(), MAX_LINE_BYTES)
-    );
+/// Variable with the level to log, or with levels by module.
+const FILTER_VARIABLE: &str = "RUST_LOG";
+
+/// Writes `tidings-trader: LEVEL: account NAME: MESSAGE FIELDS`. `info` is left out.
+struct LineFormat;
+
+/// Starts logging.
+pub(crate) fn init() {
+    let filter = env::var(FILTER_VARIABLE)
+        .ok()
+        .filter(|text| !text.is_empty());
+    let filter = filter
+        .and_then(|text| text.parse::<Targets>().ok())
+        .unwrap_or_default();
+    let level = filter.default_level().unwrap_or(Level::INFO.into());
+    let lines = tracing_subscriber::fmt::layer()
+        .event_format(LineFormat)
+        .with_writer(io::stderr);
+    // A program that embeds the trader may have its own subscriber.
+    let _ = tracing_subscriber::registry()
+        .with(filter.with_default(level))
+        .with(lines)
+        .try_init();
+}
+
+impl<S, N> FormatEvent<S, N> for LineFormat
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let level = match *event.metadata().level() {
+            Level::ERROR => "error: ",
+            Level::WARN => "warning: ",
+            Level::INFO => "",
+            _ => "debug: ",
+        };
+        let [mut account, mut message, mut fields] = [const { String::new() }; 3];
+        event.record(
+            &mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
+                "account" => account = format!("account {value:?}: "),
+                "message" => message = format!("{value:?}"),
+                name => fields += &format!(" {name}={value:?}"),
+            },
+        );
+        let line = format!("tidings-trader: {level}{account}{message}{fields}");
+        writeln!(writer, "{}", escape_truncated(&line, MAX_LINE_BYTES))
+    }
 }
 
 /// Prints the error that ends the program or a command. A multi-line error, such as one in the

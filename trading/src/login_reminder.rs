@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use tidings_common::reloadable::Reloadable;
 
-use crate::{api::Api, log, timestamp::now_ms};
+use crate::{api::Api, timestamp::now_ms};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before expiry at which daily reminders start.
@@ -51,7 +51,7 @@ pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
             if let Some(text) = reminder_text(&worker.account_name, expires_at, open, now)
                 && reminded.insert(worker.account_name.clone(), this) != Some(this)
             {
-                log::write(&text);
+                tracing::warn!("{text}");
                 api.discord_webhook.enqueue_message(&text);
             }
         }

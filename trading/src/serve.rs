@@ -15,7 +15,7 @@ use crate::{
     api::{AccountChangeRequest, Api},
     http,
     journal::{Journal, JournalOpenError, JournalWriteError},
-    log, login_reminder,
+    login_reminder,
     notifier::Notifier,
     settings::{Settings, SettingsError},
     timestamp::now_ms,
@@ -125,9 +125,7 @@ fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
-        log::write(format_args!(
-            "failed to raise the limit on open files: {error}"
-        ));
+        tracing::warn!("failed to raise the limit on open files: {error}");
     }
 }
 

@@ -135,7 +135,7 @@ impl AccountWorker {
                     .await
                 {
                     Err(BrokerError::AmbiguousOrderMatch(ids)) => {
-                        self.log_with_account_name(&format!("order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", ")));
+                        tracing::error!(account = %self.account_name, "order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", "));
                         return self
                             .record_event_durably(&id, OrderEvent::AmbiguousMatch(ids))
                             .await;

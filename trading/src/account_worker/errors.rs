@@ -57,7 +57,7 @@ impl AccountWorker {
     pub(super) fn record_broker_error(&self, error: &BrokerError) {
         let before = lock(&self.last_error).replace(error.clone());
         if before.as_ref() != Some(error) {
-            self.log_with_account_name(&error.to_string());
+            tracing::warn!(account = %self.account_name, "{error}");
         }
     }
 
@@ -73,12 +73,10 @@ impl AccountWorker {
         let before = std::mem::replace(&mut *lock(&self.trading_restriction), found.clone());
         match found {
             Some(reason) if before.as_ref() != Some(&reason) => {
-                self.log_with_account_name(&format!(
-                    "the broker has restricted the account: {reason}"
-                ));
+                tracing::warn!(account = %self.account_name, "the broker has restricted the account: {reason}");
             }
             None if before.is_some() => {
-                self.log_with_account_name("the broker has lifted the restriction")
+                tracing::info!(account = %self.account_name, "the broker has lifted the restriction")
             }
             _ => {}
         }

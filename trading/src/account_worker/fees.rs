@@ -106,7 +106,7 @@ impl AccountWorker {
             let result = self.poll_fees().await;
             let failed = result.as_ref().err().cloned();
             if let Some(reason) = failed.as_ref().filter(|_| last_error.is_none()) {
-                self.log_with_account_name(&format!("failed to update fees: {reason}"));
+                tracing::warn!(account = %self.account_name, "failed to update fees: {reason}");
             }
             last_error = failed;
             let is_woken = match (result, backoff > BACKOFF_RESET_THRESHOLD) {

@@ -147,9 +147,7 @@ impl AccountWorker {
         self.fee_log.notify_of_new_trade();
         let stored = lock(&self.fill_log).mark_oldest_trade_notified();
         if let Err(error) = stored {
-            self.log_with_account_name(&format!(
-                "failed to store a notification, so it may be sent again: {error}"
-            ));
+            tracing::error!(account = %self.account_name, "failed to store a notification, so it may be sent again: {error}");
         }
     }
 }

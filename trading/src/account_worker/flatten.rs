@@ -23,7 +23,6 @@ use super::{AccountVerification, AccountWorker, files, lock, now_ms};
 use crate::{
     broker::BrokerError,
     journal::JournalWriteError,
-    log,
     order::OrderState,
     order_json::{self, format_timestamp},
 };
@@ -88,10 +87,10 @@ impl FlattenJobStore {
         });
         let last = last.unwrap_or_else(|error| {
             let file = path.display();
-            log::write(format_args!(
+            tracing::error!(
                 "account {account}: failed to read {file} ({error}); if the account was being \
                  flattened, start that again"
-            ));
+            );
             None
         });
         Self {
@@ -172,10 +171,11 @@ impl AccountWorker {
             self.flatten_job_store.write_job_file(&job)?;
             *stored = Some(job.clone());
         }
-        self.log_with_account_name(match is_cancel_only {
+        let message = match is_cancel_only {
             true => "all orders are being canceled",
             false => "canceling all orders and closing all positions",
-        });
+        };
+        tracing::info!(account = %self.account_name, "{message}");
         self.order_book().flatten_order_id_prefix = Some(job.order_id_prefix.clone());
         self.flatten_job_store.job_requested_signal.notify_one();
         Ok(job)
@@ -223,9 +223,7 @@ impl AccountWorker {
             let written = self.flatten_job_store.write_job_file(&changed);
             written
                 .map_err(|error| {
-                    self.log_with_account_name(&format!(
-                        "failed to persist the flatten job: {error}"
-                    ))
+                    tracing::error!(account = %self.account_name, "failed to persist the flatten job: {error}")
                 })
                 .ok()?;
             stored.clone_from(&changed);
@@ -252,7 +250,7 @@ impl AccountWorker {
         };
         let reason = "flattening was interrupted when the account was disconnected or removed; positions \
              may be held WITHOUT their stop";
-        self.log_with_account_name(&format!("flatten: {reason}"));
+        tracing::warn!(account = %self.account_name, "flatten: {reason}");
         self.flatten_job_store.save_as_latest_job(&FlattenJob {
             ended_at: Some(now_ms()),
             status_message: Some(reason.into()),
@@ -332,7 +330,7 @@ impl AccountWorker {
             FlattenStepStatus::InProgress(reason) => job.status_message = Some(reason),
             FlattenStepStatus::JobFinished(left) => {
                 let text = left.as_deref().unwrap_or("nothing is left");
-                self.log_with_account_name(&format!("flattening finished: {text}"));
+                tracing::info!(account = %self.account_name, "flattening finished: {text}");
                 (job.ended_at, job.status_message) = (Some(now_ms()), left);
                 job.saved_stops.clear();
             }

@@ -53,9 +53,7 @@ impl AccountWorker {
         if self.record_event_durably_if_any(id, check).await?
             && held.is_none_or(|held| !held.is_zero())
         {
-            self.log_with_account_name(&format!(
-                "{quantity} {symbol} are unprotected: their stop {id} has ended"
-            ));
+            tracing::error!(account = %self.account_name, "{quantity} {symbol} are unprotected: their stop {id} has ended");
         }
         Ok(())
     }

@@ -64,7 +64,7 @@ impl AccountWorker {
             _ => AccountVerification::Confirmed,
         };
         if let AccountVerification::CredentialsMismatch(reason) = &status {
-            self.log_with_account_name(reason);
+            tracing::warn!(account = %self.account_name, "{reason}");
         }
         *lock(&self.verification_status) = status;
         self.record_positions(&funds.positions);
@@ -169,7 +169,7 @@ impl AccountWorker {
         let recorded = self.sync_fills_from_broker(&listed, listed_at).await;
         let error = recorded.as_ref().err().map(ToString::to_string);
         if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
-            self.log_with_account_name(error);
+            tracing::warn!(account = %self.account_name, "{error}");
         }
         *last_error = error;
         recorded.unwrap_or(false)

@@ -22,7 +22,7 @@ impl AccountWorker {
         }
         let recorded = lock(&self.holdings_log).record_positions(positions, now_ms());
         if let Err(error) = recorded {
-            self.log_with_account_name(&format!("failed to store positions: {error}"));
+            tracing::error!(account = %self.account_name, "failed to store positions: {error}");
         }
     }
 

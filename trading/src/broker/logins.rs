@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::BrokerError;
-use crate::{cipher::Cipher, files, locks::lock, log, settings::Secret, timestamp::now_ms};
+use crate::{cipher::Cipher, files, locks::lock, settings::Secret, timestamp::now_ms};
 
 /// Lifetime of a Schwab login. Refreshing tokens does not extend it.
 const SCHWAB_LOGIN_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
@@ -173,9 +173,7 @@ impl BrokerLogin {
         if let Some(stored) = stored.filter(|stored| stored.token == old) {
             let token = new.to_owned();
             if let Err(error) = self.persist(StoredLogin { token, ..stored }) {
-                log::write(format_args!(
-                    "failed to store the refreshed broker login: {error}"
-                ));
+                tracing::error!("failed to store the refreshed broker login: {error}");
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::{
     account_store::{AccountJsonFields, AccountStore, StoredAccount},
     api::{AccountChange, ApiError, ApiResult, bad_request_error, list_orders, not_found_error},
     broker::logins,
-    files, log,
+    files,
     settings::{AccountSettings, SettingsError},
 };
 
@@ -43,7 +43,7 @@ impl AccountSupervisor {
             AccountChange::Disconnect => (self.disconnect_account(name).await, "disconnected"),
             AccountChange::Remove => (self.remove_account(name).await, "removed"),
         };
-        outcome.inspect(|_| log::write(format_args!("account {name}: {verb}")))
+        outcome.inspect(|_| tracing::info!("account {name}: {verb}"))
     }
 
     async fn add_account(&mut self, name: &str, request_fields: AccountJsonFields) -> ApiResult {
@@ -172,9 +172,7 @@ impl AccountSupervisor {
         let open_at_broker: Vec<Value> = list_orders(&worker, true, usize::MAX).collect();
         if !open_at_broker.is_empty() {
             let count = open_at_broker.len();
-            log::write(format_args!(
-                "account {name}: orders left open at the broker, unmonitored: {count}"
-            ));
+            tracing::warn!("account {name}: orders left open at the broker, unmonitored: {count}");
         }
         canceled.map(|canceled_order_ids| UnfinishedOrders {
             open_at_broker,

@@ -9,7 +9,6 @@ use super::AccountSupervisor;
 use crate::{
     api::ReloadOutcome,
     broker::logins,
-    log,
     settings::{AccountSettings, Settings, SettingsError},
 };
 
@@ -29,16 +28,16 @@ impl AccountSupervisor {
                 applied_settings,
                 settings_needing_restart,
             }) => {
-                log::write(match &applied_settings[..] {
-                    [] => "reloaded: no reloadable setting has changed".to_owned(),
-                    applied => format!("reloaded: {}", applied.join(", ")),
-                });
+                match &applied_settings[..] {
+                    [] => tracing::info!("reloaded: no reloadable setting has changed"),
+                    applied => tracing::info!("reloaded: {}", applied.join(", ")),
+                }
                 if !settings_needing_restart.is_empty() {
                     let keys = settings_needing_restart.join(", ");
-                    log::write(format_args!("changed, but requires a restart: {keys}"));
+                    tracing::warn!("changed, but requires a restart: {keys}");
                 }
             }
-            Err(error) => log::write(format_args!("not reloaded: {error}")),
+            Err(error) => tracing::error!("not reloaded: {error}"),
         }
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         outcome

@@ -13,7 +13,6 @@ use tidings_common::{
 };
 
 use super::SettingsError;
-use crate::log;
 
 /// String that is redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -142,7 +141,7 @@ pub(super) fn report_unexpanded_shell_syntax(
 }
 
 fn log_setting_warning(name: &str, message: &str) {
-    log::write(format_args!("warning: {name}: {message}"));
+    tracing::warn!("{name}: {message}");
 }
 
 /// Returns a variable name for display, or `***` if it looks like a secret itself.
