@@ -23,12 +23,15 @@ pub(crate) mod alpaca;
 pub(crate) mod ibkr;
 pub(crate) mod logins;
 mod rate_limit;
+mod response;
 pub(crate) mod schwab;
+mod unreadable;
 
 pub(crate) use account::select_account;
+pub(crate) use unreadable::{RowKind, UnreadableRow};
 
 /// Callback for stream updates. Receives the order that changed, or `None` if any order may have
-/// changed.
+/// changed. A stream sends `None` once it is logged in and subscribed, and nothing before that.
 pub(crate) type OrderUpdateCallback<'a> =
     dyn for<'b> Fn(Option<OrderStreamUpdate<'b>>) + Send + Sync + 'a;
 
@@ -36,7 +39,8 @@ pub(crate) type OrderUpdateCallback<'a> =
 #[async_trait]
 pub(crate) trait Broker: Send + Sync {
     /// Waits until the rate limit allows a request. Callers await this before sending, polling,
-    /// modifying or canceling an order.
+    /// finding, modifying or canceling an order, which pays for one request. All other requests wait
+    /// by themselves.
     async fn wait_for_rate_limit(&self);
 
     /// Returns the time until the broker accepts requests again, if it has rate-limited the
@@ -70,6 +74,21 @@ pub(crate) trait Broker: Send + Sync {
         order: &Order,
         claimed: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError>;
+
+    /// Looks for an order that the journal shows as unsent. If the journal was restored from a backup,
+    /// it may have been sent at any time between its creation and its deadline.
+    async fn find_stored_order(
+        &self,
+        order: &Order,
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        self.poll_order(order, claimed).await
+    }
+
+    /// Returns the rows that were left out of the broker's lists because they could not be read.
+    fn unreadable_rows(&self) -> Vec<UnreadableRow> {
+        Vec::new()
+    }
 
     /// Requests cancellation of the order with this broker id. Poll the order for the result.
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError>;
@@ -214,7 +233,7 @@ pub(crate) struct Credentials {
     pub(crate) secret: String,
 }
 
-/// Balances and positions of an account.
+/// Balances and positions of an account. An amount is `None` if the broker does not report it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AccountSnapshot {
     pub(crate) account_number: String,
@@ -224,16 +243,13 @@ pub(crate) struct AccountSnapshot {
     pub(crate) is_simulated: bool,
     /// Currency of the balances, if the broker reports it.
     pub(crate) currency: Option<String>,
-    pub(crate) cash: Decimal,
+    pub(crate) cash: Option<Decimal>,
     /// Amount available for new positions, if the broker reports it.
     pub(crate) buying_power: Option<Decimal>,
     /// Price of one US dollar in the account's currency, if that differs and the broker reports it.
     pub(crate) usd_exchange_rate: Option<Decimal>,
-    pub(crate) total_value: Decimal,
-    pub(crate) daily_pnl: Decimal,
-    /// Whether the broker did not report today's profit or loss, in which case `daily_pnl` is
-    /// meaningless.
-    pub(crate) is_daily_pnl_missing: bool,
+    pub(crate) total_value: Option<Decimal>,
+    pub(crate) daily_pnl: Option<Decimal>,
     pub(crate) positions: Vec<Position>,
 }
 
@@ -251,13 +267,10 @@ impl AccountSnapshot {
 pub(crate) struct Position {
     pub(crate) symbol: String,
     pub(crate) quantity: Decimal,
-    pub(crate) price: Decimal,
-    pub(crate) market_value: Decimal,
-    pub(crate) unrealized_pnl: Decimal,
+    pub(crate) price: Option<Decimal>,
+    pub(crate) market_value: Option<Decimal>,
+    pub(crate) unrealized_pnl: Option<Decimal>,
     pub(crate) instrument: Instrument,
-    /// Whether the broker did not report a price, in which case price, value and P&L are
-    /// meaningless.
-    pub(crate) is_price_missing: bool,
 }
 
 impl Position {

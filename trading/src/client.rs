@@ -10,6 +10,7 @@ use serde_json::Value;
 use tidings_common::{
     http_client::{
         HttpError, PoolConfig, PooledClient, ProxyChoice, ResponseBody, format_error_chain,
+        with_timeout,
     },
     tls,
 };
@@ -140,16 +141,14 @@ impl HttpClient {
         headers: &[(&str, &str)],
         form: &[(&str, &str)],
     ) -> Result<ClientResponse, TransportError> {
-        let content_type = ("Content-Type", "application/x-www-form-urlencoded");
         let body = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(form)
             .finish();
         self.execute(build_request(
             Method::POST,
             url,
-            content_type,
             headers,
-            body,
+            Some(("application/x-www-form-urlencoded", body)),
         )?)
         .await
     }
@@ -174,16 +173,19 @@ impl HttpClient {
             Some(rest) => format!("http{rest}"),
             None => url.to_owned(),
         };
-        let request = Request::builder()
+        let mut request = Request::builder()
             .uri(url)
             .header(header::CONNECTION, "Upgrade")
             .header(header::UPGRADE, "websocket")
             .header(header::SEC_WEBSOCKET_VERSION, "13")
-            .header(header::SEC_WEBSOCKET_KEY, generate_key())
-            .header(header::COOKIE, cookie.unwrap_or_default())
+            .header(header::SEC_WEBSOCKET_KEY, generate_key());
+        if let Some(cookie) = cookie {
+            request = request.header(header::COOKIE, cookie);
+        }
+        let request = request
             .body(Full::default())
             .map_err(|error| to_transport_error(&error))?;
-        let response = self.0.send(request).await?;
+        let response = with_timeout(REQUEST_TIMEOUT, self.0.send(request)).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = response.status();
             return Err(transport_error_from_message(format!(
@@ -203,28 +205,32 @@ fn build_json_request(
     headers: &[(&str, &str)],
     body: Option<&Value>,
 ) -> Result<Request<Full<Bytes>>, TransportError> {
-    let body = body.map(Value::to_string).unwrap_or_default();
     build_request(
         method,
         url,
-        ("Content-Type", "application/json"),
         headers,
-        body,
+        body.map(|body| ("application/json", body.to_string())),
     )
 }
 
+/// Builds a request. Without a body it has no `Content-Type`, for which Schwab would refuse it.
 fn build_request(
     method: Method,
     url: &str,
-    content_type: (&str, &str),
     headers: &[(&str, &str)],
-    body: String,
+    content_type_and_body: Option<(&str, String)>,
 ) -> Result<Request<Full<Bytes>>, TransportError> {
+    let (content_type, body) = content_type_and_body.unzip();
+    let content_header = match content_type {
+        Some(content_type) => Some(("Content-Type", content_type)),
+        // Some servers answer 411 otherwise (RFC 9110, 8.6).
+        None => (method == Method::POST).then_some(("Content-Length", "0")),
+    };
     let mut request = Request::builder().method(method).uri(url);
-    for (name, value) in [content_type].iter().chain(headers) {
+    for (name, value) in content_header.iter().chain(headers) {
         request = request.header(*name, *value);
     }
-    let request = request.body(Full::from(body));
+    let request = request.body(Full::from(body.unwrap_or_default()));
     request.map_err(|error| TransportError {
         was_never_sent: true,
         ..to_transport_error(&error)

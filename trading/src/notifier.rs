@@ -346,14 +346,13 @@ fn external_trade_json(trade: &ExternalTrade) -> Value {
 
 /// Renders an account's portfolio. Values that the broker did not report are `null`, not 0.
 pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
-    let known = |number, is_missing: bool| (!is_missing).then(|| decimal_to_json(number));
     let position = |held: &Position| {
         let mut position = json!({
             "symbol": held.symbol,
             "quantity": decimal_to_json(held.quantity),
-            "price": known(held.price, held.is_price_missing),
-            "value": known(held.market_value, held.is_price_missing),
-            "change": known(held.unrealized_pnl, held.is_price_missing),
+            "price": held.price.map(decimal_to_json),
+            "value": held.market_value.map(decimal_to_json),
+            "change": held.unrealized_pnl.map(decimal_to_json),
         });
         if let Some(currency) = &held.instrument.currency {
             position["currency"] = json!(currency);
@@ -362,10 +361,10 @@ pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
         position
     };
     let mut portfolio_json = json!({
-        "cash": decimal_to_json(funds.cash),
+        "cash": funds.cash.map(decimal_to_json),
         "buyingPower": funds.buying_power.map(decimal_to_json),
-        "total": decimal_to_json(funds.total_value),
-        "dayChange": known(funds.daily_pnl, funds.is_daily_pnl_missing),
+        "total": funds.total_value.map(decimal_to_json),
+        "dayChange": funds.daily_pnl.map(decimal_to_json),
         "positions": funds.positions.iter().map(position).collect::<Vec<_>>(),
     });
     if let Some(currency) = &funds.currency {

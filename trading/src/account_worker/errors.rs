@@ -61,6 +61,15 @@ impl AccountWorker {
         }
     }
 
+    /// Describes the rows of the broker's lists that could not be read.
+    pub(crate) fn unreadable_rows(&self) -> Vec<String> {
+        self.broker
+            .unreadable_rows()
+            .iter()
+            .map(ToString::to_string)
+            .collect()
+    }
+
     /// Returns the trading restriction that the broker last reported.
     pub(crate) fn trading_restriction(&self) -> Option<String> {
         lock(&self.trading_restriction).clone()

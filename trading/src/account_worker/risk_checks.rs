@@ -127,9 +127,7 @@ impl AccountWorker {
 
     /// Returns today's profit, excluding deposits and withdrawals.
     async fn fetch_todays_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
-        if funds.is_daily_pnl_missing {
-            return None;
-        }
+        let daily_pnl = funds.daily_pnl?;
         let cached = *lock(&self.account_cache.net_deposits);
         let net_deposits = match cached.filter(|(at, _)| at.elapsed() < ACCOUNT_SNAPSHOT_TTL) {
             Some((_, amount)) => amount,
@@ -139,7 +137,7 @@ impl AccountWorker {
                 amount
             }
         };
-        funds.daily_pnl.checked_sub(net_deposits)
+        daily_pnl.checked_sub(net_deposits)
     }
 
     /// Rechecks an order just before it is sent, since prices and buying power may have changed.
@@ -200,7 +198,7 @@ impl AccountWorker {
                 .order_type
                 .limit_price()
                 .or(request.order_type.stop_price());
-            let price = price.or(held.map(|it| it.price));
+            let price = price.or(held.and_then(|it| it.price));
             // Saturate, because earlier releases stored orders without a maximum price.
             let cost = price.map(|price| price.saturating_mul(request.quantity));
             let cost = cost.and_then(|dollars| funds.usd_to_account_currency(dollars));

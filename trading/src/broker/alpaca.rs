@@ -388,11 +388,10 @@ impl Broker for AlpacaBroker {
             // Alpaca's paper account numbers start with `PA`.
             is_live: !number.starts_with("PA"),
             is_simulated: self.is_simulated.load(Relaxed),
-            cash: parse_decimal_or_zero(&account["cash"]),
+            cash: parse_decimal(&account["cash"]),
             buying_power: parse_decimal(&account["buying_power"]),
-            total_value,
-            daily_pnl: day_change.unwrap_or_default(),
-            is_daily_pnl_missing: day_change.is_none(),
+            total_value: Some(total_value),
+            daily_pnl: day_change,
             positions,
             ..AccountSnapshot::default()
         })

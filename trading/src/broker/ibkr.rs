@@ -359,8 +359,7 @@ impl Broker for IbkrBroker {
             is_live: !is_paper,
             is_simulated: self.client.is_simulated(),
             currency: funds.currency.or(self.base_currency.lock().await.clone()),
-            daily_pnl: daily_pnl.unwrap_or_default(),
-            is_daily_pnl_missing: daily_pnl.is_none(),
+            daily_pnl,
             buying_power: self.fetch_buying_power(number).await,
             positions,
             ..funds

@@ -11,6 +11,16 @@ use crate::locks::lock;
 /// so that none of the broker's windows is exceeded.
 const QUOTA_TO_BURST_RATIO: u32 = 20;
 
+/// The source of a request's permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Permit {
+    /// The request waits for one.
+    Wait,
+    /// The caller has awaited `Broker::wait_for_rate_limit` for this request, so that an order does
+    /// not wait after the decision to send it.
+    Prepaid,
+}
+
 pub(super) struct RequestRateLimiter {
     limiter: DefaultDirectRateLimiter,
     /// End of the pause imposed by the broker, if any.
@@ -30,6 +40,13 @@ impl RequestRateLimiter {
         Self {
             limiter,
             paused_until: Mutex::default(),
+        }
+    }
+
+    /// Waits for a permit, unless the caller has one.
+    pub(super) async fn admit(&self, permit: Permit) {
+        if permit == Permit::Wait {
+            self.wait_for_permit().await;
         }
     }
 

@@ -125,7 +125,10 @@ async fn check_account_at_broker(
         Some(reason) => Err(trading_restriction_message(&funds.account_number, &reason)),
         None => Ok(format!(
             "{}, {configured}, cash {}",
-            funds.account_number, funds.cash
+            funds.account_number,
+            funds
+                .cash
+                .map_or_else(|| "unknown".to_owned(), |cash| cash.to_string())
         )),
     }
 }

@@ -80,7 +80,6 @@ pub(super) fn decide_position_close(
 
 #[cfg(test)]
 mod tests {
-    use rust_decimal::Decimal;
 
     use super::*;
     use crate::{
@@ -94,8 +93,6 @@ mod tests {
         Position {
             symbol: "AAPL".into(),
             quantity: quantity.into(),
-            price: Decimal::ONE,
-            market_value: quantity.into(),
             ..Position::default()
         }
     }

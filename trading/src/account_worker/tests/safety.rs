@@ -394,8 +394,7 @@ async fn daily_loss_limit_ignores_deposits_and_rejects_without_data() {
             net_deposits: net_deposits.into(),
             ..FakeAccount::default()
         };
-        state.account_snapshot.daily_pnl = day_change.unwrap_or_default().into();
-        state.account_snapshot.is_daily_pnl_missing = day_change.is_none();
+        state.account_snapshot.daily_pnl = day_change.map(Into::into);
         run_test_with_worker("day_loss = 1000", state, async |worker, _| {
             let purchase = OrderRequest::new("AAPL", Side::Buy, OrderType::Market, 1);
             let checked = worker

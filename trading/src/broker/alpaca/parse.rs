@@ -7,7 +7,7 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use crate::{
-    broker::{BrokerError, Position, parse_decimal_or_zero, parse_id, parse_price},
+    broker::{BrokerError, Position, parse_decimal, parse_decimal_or_zero, parse_id, parse_price},
     client::ClientResponse,
     clock::parse_date_header_ms,
     instrument::{AssetClass, Instrument, SHARES_PER_US_OPTION_CONTRACT},
@@ -200,10 +200,9 @@ pub(super) fn parse_position(position: &Value) -> Position {
     Position {
         symbol: position["symbol"].as_str().unwrap_or_default().to_owned(),
         quantity: parse_decimal_or_zero(&position["qty"]),
-        price: parse_decimal_or_zero(&position["current_price"]),
-        market_value: parse_decimal_or_zero(&position["market_value"]),
-        unrealized_pnl: parse_decimal_or_zero(&position["unrealized_intraday_pl"]),
-        is_price_missing: position["market_value"].is_null(),
+        price: parse_decimal(&position["current_price"]),
+        market_value: parse_decimal(&position["market_value"]),
+        unrealized_pnl: parse_decimal(&position["unrealized_intraday_pl"]),
         instrument: parse_instrument(position),
     }
 }

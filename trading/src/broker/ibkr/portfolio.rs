@@ -30,8 +30,8 @@ pub(super) fn parse_ledger_balances(ledger: &Value) -> Result<AccountSnapshot, B
     Ok(AccountSnapshot {
         currency: infer_base_currency(ledger),
         usd_exchange_rate: parse_price(&ledger[USD]["exchangerate"]),
-        cash: sum("cashbalance")?,
-        total_value: sum("netliquidationvalue")?,
+        cash: Some(sum("cashbalance")?),
+        total_value: Some(sum("netliquidationvalue")?),
         ..AccountSnapshot::default()
     })
 }
@@ -68,7 +68,9 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
         (Some(price), Some(value), Some(change)) => Some((price, value, change)),
         _ => None,
     };
-    let (price, market_value, unrealized_pnl) = known.unwrap_or_default();
+    let (price, market_value, unrealized_pnl) = known
+        .map(|(price, value, pnl)| (Some(price), Some(value), Some(pnl)))
+        .unwrap_or_default();
     let instrument = parse_instrument(row);
     Ok(Position {
         symbol: match instrument.asset_class {
@@ -80,7 +82,6 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
         market_value,
         unrealized_pnl,
         instrument,
-        is_price_missing: known.is_none(),
     })
 }
 
@@ -123,7 +124,7 @@ mod tests {
     fn missing_numbers_are_not_read_as_zero() {
         let ledger = json!({"BASE": {"cashbalance": 1.0, "netliquidationvalue": 2.5}});
         assert_eq!(
-            parse_ledger_balances(&ledger).unwrap().total_value,
+            parse_ledger_balances(&ledger).unwrap().total_value.unwrap(),
             Decimal::new(25, 1)
         );
         assert!(parse_ledger_balances(&json!({})).is_err());
@@ -136,12 +137,12 @@ mod tests {
         ] {
             let row = parse_position(&recorded).unwrap();
             assert_eq!((row.quantity, &*row.symbol), (3.into(), "BRK.B"));
-            assert_eq!(row.market_value, Decimal::new(175_404, 2));
-            assert!(!row.is_price_missing);
+            assert_eq!(row.market_value.unwrap(), Decimal::new(175_404, 2));
+            assert!(row.price.is_some());
         }
         // Price fields are sometimes missing.
         let unpriced = json!({"contractDesc": "QQQ", "position": 3.0});
-        assert!(parse_position(&unpriced).unwrap().is_price_missing);
+        assert!(parse_position(&unpriced).unwrap().price.is_none());
         assert!(parse_position(&json!({"contractDesc": "QQQ"})).is_err());
     }
 

@@ -237,13 +237,12 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
         // Schwab has no paper accounts.
         is_live: !response.headers.contains_key(SIMULATED_EXCHANGE_HEADER),
         is_simulated: response.headers.contains_key(SIMULATED_EXCHANGE_HEADER),
-        cash: parse_decimal_or_zero(&balances["cashBalance"]),
+        cash: parse_decimal(&balances["cashBalance"]),
         // Cash accounts report `cashAvailableForTrading` instead.
         buying_power: parse_decimal(&balances["buyingPower"])
             .or_else(|| parse_decimal(&balances["cashAvailableForTrading"])),
-        total_value,
-        daily_pnl: day_change.unwrap_or_default(),
-        is_daily_pnl_missing: day_change.is_none(),
+        total_value: Some(total_value),
+        daily_pnl: day_change,
         positions,
         ..AccountSnapshot::default()
     })
@@ -259,20 +258,16 @@ fn parse_position(position: &Value) -> Position {
     let number = |name: &str| parse_decimal_or_zero(&position[name]);
     let (quantity, market_value) = (
         number("longQuantity") - number("shortQuantity"),
-        number("marketValue"),
+        parse_decimal(&position["marketValue"]),
     );
     let symbol = position["instrument"]["symbol"].as_str();
     Position {
         symbol: from_schwab_symbol(symbol.unwrap_or_default()),
         quantity,
-        price: market_value
-            .checked_div(quantity)
-            .unwrap_or_default()
-            .round_dp(6),
+        price: market_value.and_then(|it| Some(it.checked_div(quantity)?.round_dp(6))),
         market_value,
-        unrealized_pnl: number("currentDayProfitLoss"),
+        unrealized_pnl: parse_decimal(&position["currentDayProfitLoss"]),
         instrument: parse_instrument(&position["instrument"]),
-        is_price_missing: parse_decimal(&position["marketValue"]).is_none(),
     }
 }
 
