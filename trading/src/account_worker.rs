@@ -18,6 +18,7 @@ mod fees;
 mod fills;
 mod flatten;
 mod halt;
+mod health;
 mod holdings;
 mod market;
 mod notices;
@@ -33,7 +34,12 @@ pub(crate) use flatten::FlattenJob;
 pub(crate) use halt::{HaltScope, set_trading_halted};
 pub(crate) use notices::UserNotice;
 
-use self::{external_trades::FillLog, halt::HaltMarkerFiles, holdings::HoldingsLog};
+use self::{
+    external_trades::FillLog,
+    halt::HaltMarkerFiles,
+    health::{BrokerHealth, RequestKind},
+    holdings::HoldingsLog,
+};
 use crate::{
     book::{JournalRecord, OrderBook},
     broker::{AccountSnapshot, Broker, BrokerError, logins},
@@ -88,8 +94,7 @@ pub(crate) struct AccountWorker {
     journal: Journal,
     order_book: Mutex<OrderBook>,
     verification_status: Mutex<AccountVerification>,
-    /// Last broker error. Cleared by the next successful request.
-    last_error: Mutex<Option<BrokerError>>,
+    health: Mutex<BrokerHealth>,
     /// Trading restriction reported by the broker.
     trading_restriction: Mutex<Option<String>>,
     /// The broker's account number, once known.
@@ -103,6 +108,8 @@ pub(crate) struct AccountWorker {
     /// Signalled to trigger a reconciliation with the broker, for example when the stream reports
     /// an order that is not in the book.
     reconcile_signal: Notify,
+    /// Signalled when a request to the broker fails.
+    probe_signal: Notify,
     book_changed_signal: Notify,
     metrics: Arc<Metrics>,
     account_cache: risk_checks::AccountCache,
@@ -111,6 +118,7 @@ pub(crate) struct AccountWorker {
     risk_check_lock: tokio::sync::Mutex<()>,
     flatten_job_store: flatten::FlattenJobStore,
     market_hours_cache: market::MarketHoursCache,
+    /// Never held while the book is being locked.
     fill_log: Mutex<FillLog>,
     fill_log_paths: external_trades::FillLogPaths,
     external_trade_signal: Notify,
@@ -162,13 +170,14 @@ impl AccountWorker {
             journal,
             order_book: Mutex::new(book),
             verification_status: Mutex::new(status),
-            last_error: Mutex::default(),
+            health: Mutex::default(),
             trading_restriction: Mutex::default(),
             account_number: OnceLock::new(),
             last_notification_error: Mutex::default(),
             external_orders: Mutex::default(),
             login_signal: Notify::new(),
             reconcile_signal: Notify::new(),
+            probe_signal: Notify::new(),
             book_changed_signal: Notify::new(),
             metrics,
             account_cache: risk_checks::AccountCache::default(),
@@ -205,9 +214,7 @@ impl AccountWorker {
                 "failed to notify the user through the gateway: {reason}"
             ))
         };
-        let last_error = lock(&self.last_error)
-            .clone()
-            .or_else(|| self.rate_limit_error());
+        let last_error = self.broker_error();
         last_error
             .map(|reason| reason.to_string())
             .or_else(notify_error)
@@ -387,7 +394,9 @@ impl AccountWorker {
                 OrderError::AccountDisconnected.to_string(),
             ));
         }
-        let account_snapshot = self.broker.fetch_account_snapshot().await?;
+        let account_snapshot = self.broker.fetch_account_snapshot().await;
+        self.update_health(RequestKind::Balances, &account_snapshot);
+        let account_snapshot = account_snapshot?;
         self.record_positions(&account_snapshot.positions);
         Ok(account_snapshot)
     }
@@ -452,6 +461,8 @@ impl AccountWorker {
                 tokio::join!(
                     self.run_flatten_jobs(),
                     self.poll_market_hours(),
+                    self.log_unreadable_rows(),
+                    self.probe_while_failing(),
                     self.report_outages_and_waiting_orders()
                 )
                 .0
@@ -478,7 +489,7 @@ impl AccountWorker {
             tokio::time::sleep(RETRY_DELAY).await;
             self.sync_halt_state();
             let rate_limit_error = self.rate_limit_error();
-            let is_known = was_rate_limited || lock(&self.last_error).is_some();
+            let is_known = was_rate_limited || lock(&self.health).error().is_some();
             if let Some(reason) = rate_limit_error.as_ref().filter(|_| !is_known) {
                 tracing::warn!(account = %self.account_name, "{reason}");
             }
@@ -509,10 +520,13 @@ impl AccountWorker {
         &self,
         book: &mut OrderBook,
         order: &str,
-        event: OrderEvent,
+        mut event: OrderEvent,
     ) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
         if self.is_closed() {
             return Either::Left(std::future::ready(Err(JournalWriteError)));
+        }
+        if let OrderEvent::ReportedByBroker(report) = &mut event {
+            lock(&self.fill_log).mark_external_fills(report);
         }
         let record = JournalRecord {
             recorded_at: now_ms(),
@@ -566,30 +580,6 @@ impl AccountWorker {
         match written {
             Some(written) => written.await.map(|()| true),
             None => Ok(false),
-        }
-    }
-
-    async fn back_off_after_error(&self, error: &BrokerError) {
-        self.metrics.record_broker_failure();
-        self.record_broker_error(error);
-        let delay = match error {
-            BrokerError::RateLimited(delay) => *delay,
-            BrokerError::Unauthorized(_) | BrokerError::ManualActionRequired { .. } => {
-                RETRY_DELAY * 10
-            }
-            _ => RETRY_DELAY / 10,
-        };
-        match error.needs_login() {
-            // A login ends the backoff early.
-            true => drop(tokio::time::timeout(delay, self.login_signal.notified()).await),
-            false => tokio::time::sleep(delay).await,
-        }
-    }
-
-    fn record_broker_success(&self) {
-        self.metrics.record_broker_response();
-        if lock(&self.last_error).take().is_some() {
-            tracing::info!(account = %self.account_name, "requests to the broker have recovered");
         }
     }
 }

@@ -396,7 +396,7 @@ impl Api {
             worker
                 .check_risk_limits(id, &request, RiskCheckKind::NewOrReplacedOrder)
                 .await
-                .map_err(risk_limit_error)?;
+                .map_err(|error| risk_limit_error(error.to_string()))?;
         }
         let placed = match is_taken {
             true => Err(OrderError::DuplicateOrderId),
@@ -447,7 +447,7 @@ impl Api {
             worker
                 .check_risk_limits(&order.id, &request, role)
                 .await
-                .map_err(risk_limit_error)?;
+                .map_err(|error| risk_limit_error(error.to_string()))?;
         }
         let order = worker
             .replace_order(&order.id, terms)

@@ -15,11 +15,12 @@ use crate::order::{
 
 mod cover;
 mod origin;
+mod positions;
 mod protective_stops;
 mod reconcile;
 
-use cover::RecentFill;
 pub(crate) use origin::OrderOrigin;
+use positions::PositionEstimates;
 use protective_stops::exit_order_ids;
 
 /// Minimum interval between polls of a working order.
@@ -61,8 +62,7 @@ pub(crate) struct OrderBook {
     /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
     /// they are reconciled with the broker.
     unreconciled_order_ids: BTreeSet<String>,
-    /// Fills that the broker's position list may not include yet, oldest first.
-    recent_fills: VecDeque<RecentFill>,
+    position_estimates: PositionEstimates,
     pending_notifications: VecDeque<OrderNotification>,
     /// Whether new orders may be sent, that is, the account is not halted.
     pub(crate) is_sending_allowed: bool,
@@ -71,6 +71,8 @@ pub(crate) struct OrderBook {
     /// Whether the broker account is confirmed to be the expected one. No order requests are made
     /// until then.
     pub(crate) is_account_confirmed: bool,
+    /// Whether the broker's stream of order updates is connected and logged in.
+    pub(crate) is_stream_healthy: bool,
 }
 
 /// Result of scheduling: an action to run now, or how long to wait.
@@ -206,6 +208,10 @@ impl OrderBook {
             let order = orders.get(id);
             order.is_some_and(|order| !is_order_done(order, now))
         });
+        self.position_estimates.forget_expected_positions();
+        for order in self.orders.values_mut() {
+            order.require_lookup_if_unsent(now);
+        }
         let may_wait = |id: &&String| {
             let state = self.orders.get(*id).map(|order| order.state);
             matches!(
@@ -234,8 +240,17 @@ impl OrderBook {
                 let may_send = is_ready
                     && self.may_send_order(order)
                     && !self.has_identical_unresolved_order(order);
+                let poll = match self.is_stream_healthy {
+                    true => order.poll_interval_with_stream(poll),
+                    false => poll,
+                };
                 let (at, action) = order.next_action(now, poll, may_send)?;
                 Some((at, action, order))
+            });
+            let lookups = self.active_orders().filter_map(|order| {
+                let at = order.next_lookup_at()?;
+                let is_distinct = !self.has_identical_unresolved_order(order);
+                is_distinct.then_some((at, OrderAction::LookUpStoredOrder, order))
             });
             let unprotected = self.ended_stops_with_open_position(now);
             let unprotected = unprotected
@@ -247,7 +262,8 @@ impl OrderBook {
                 self.is_account_confirmed
                     || matches!(action, OrderAction::RefuseAfterSendDeadline(_))
             };
-            own.chain(unprotected)
+            own.chain(lookups)
+                .chain(unprotected)
                 .chain(orphans)
                 .filter(move |(_, action, _)| may(*action))
         };
@@ -338,6 +354,19 @@ impl OrderBook {
         event
     }
 
+    /// Handles the answer to a stored order's lookup. Returns `finding` if it is to be journaled.
+    pub(crate) fn on_lookup_result(
+        &mut self,
+        id: &str,
+        finding: Option<OrderEvent>,
+    ) -> Option<OrderEvent> {
+        self.orders
+            .get_mut(id)
+            .filter(|order| order.needs_lookup())?
+            .finish_lookup();
+        finding
+    }
+
     /// Handles the result of polling one of the earlier broker orders that order `id` replaced.
     /// Returns the event to journal, if it has new fills.
     pub(crate) fn on_replaced_order_poll(
@@ -397,6 +426,8 @@ impl OrderBook {
             false => self.orders.values_mut().find(|order| matches_update(order)),
         };
         let Some(order) = order else {
+            // The user may have replaced one of ours in the broker's app.
+            self.orders.values_mut().for_each(Order::reset_poll_backoff);
             return false;
         };
         if order.late_fill_possible_since().is_some() {
@@ -517,7 +548,9 @@ fn action_priority(action: OrderAction, state: OrderState) -> u8 {
         | OrderAction::CheckUnprotectedPosition(_)
         | OrderAction::CancelOrphanedExitLeg => 0,
         OrderAction::Cancel | OrderAction::ModifyPricesInPlace => 1,
-        OrderAction::Send | OrderAction::CheckEnoughSharesToClose => 2,
+        OrderAction::Send
+        | OrderAction::LookUpStoredOrder
+        | OrderAction::CheckEnoughSharesToClose => 2,
         OrderAction::Poll | OrderAction::PollReplacedOrder(_)
             if state == OrderState::SentUnconfirmed =>
         {

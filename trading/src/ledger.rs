@@ -100,6 +100,27 @@ pub(crate) struct AccountStatement {
     pub(crate) charges: Vec<BrokerCharge>,
 }
 
+impl Ledger {
+    /// Adds external trades to the trader's own, without those that an own trade already covers.
+    /// Earlier releases logged such duplicates after a restore or archiving.
+    pub(crate) fn add_external_trades(&mut self, mut external: Vec<Trade>) {
+        external.retain(|trade| {
+            let Some(order_id) = self.order_ids_by_broker_id.get(&trade.order_id) else {
+                return true;
+            };
+            let own = Vec::from_iter(self.trades.iter().filter(|it| it.order_id == *order_id));
+            let Some(last) = own.last() else {
+                // All trades of the order are external, so its fees are theirs.
+                self.order_ids_by_broker_id.remove(&trade.order_id);
+                return true;
+            };
+            // The own trades leave a gap if the order was recognized after this one was announced.
+            last.cumulative_quantity > own.iter().map(|it| it.quantity).sum()
+        });
+        self.trades.extend(external);
+    }
+}
+
 impl Trade {
     fn price(&self) -> Decimal {
         self.cost.checked_div(self.quantity).unwrap_or_default()

@@ -72,6 +72,37 @@ impl RiskCheckInputs {
     }
 }
 
+/// The reason why the limits refuse an order.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LimitError {
+    #[error("limits.order_shares is {max}, and this order is for {shares}")]
+    OrderShares { max: Decimal, shares: Decimal },
+    #[error("limits.order_value is {max}, and this order is worth {value}")]
+    OrderValue { max: Decimal, value: Decimal },
+    #[error(
+        "limits.day_loss is {max}, and {lost} were lost today: only orders that close a position are sent"
+    )]
+    DayLoss { max: Decimal, lost: Decimal },
+    #[error(
+        "limits.price_percent is {max}, and {limit_price} is {distance} % from the last price, {price}"
+    )]
+    PricePercent {
+        max: Decimal,
+        limit_price: Decimal,
+        distance: Decimal,
+        price: Decimal,
+    },
+    /// `symbols` or `no_symbols` excludes the stock.
+    #[error("{0}")]
+    Symbol(String),
+    #[error("limits.{name} is {limit}, and the broker did not report {what}")]
+    MissingData {
+        name: &'static str,
+        limit: Decimal,
+        what: String,
+    },
+}
+
 /// Kind of request being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RiskCheckKind {
@@ -131,7 +162,7 @@ impl RiskLimits {
         request: &OrderRequest,
         check_kind: RiskCheckKind,
         inputs: &RiskCheckInputs,
-    ) -> Result<(), String> {
+    ) -> Result<(), LimitError> {
         let symbol = &request.symbol;
         let price = inputs.last_price.filter(|price| *price > Decimal::ZERO);
         if check_kind == RiskCheckKind::ExitPriceChange {
@@ -147,9 +178,7 @@ impl RiskLimits {
             && request.quantity > max
         {
             let shares = request.quantity;
-            return Err(format!(
-                "limits.order_shares is {max}, and this order is for {shares}"
-            ));
+            return Err(LimitError::OrderShares { max, shares });
         }
         if let Some(JsonDecimal(max)) = self.order_value {
             let value = notional_value(request, price);
@@ -158,9 +187,7 @@ impl RiskLimits {
             })?;
             if value > max {
                 let value = value.round_dp(2).normalize();
-                return Err(format!(
-                    "limits.order_value is {max}, and this order is worth {value}"
-                ));
+                return Err(LimitError::OrderValue { max, value });
             }
         }
         self.check_limit_price(request, request.side, request.order_type, check_kind, price)?;
@@ -178,7 +205,7 @@ impl RiskLimits {
             return Ok(());
         }
         if let Some(reason) = self.symbol_rejection_reason(symbol) {
-            return Err(reason);
+            return Err(LimitError::Symbol(reason));
         }
         if let Some(JsonDecimal(max)) = self.day_loss {
             let lost = inputs.daily_pnl.map(|change| -change);
@@ -186,9 +213,7 @@ impl RiskLimits {
                 lost.ok_or_else(|| missing_broker_data_error("day_loss", max, "today's loss"))?;
             if lost >= max {
                 let lost = lost.round_dp(2).normalize();
-                return Err(format!(
-                    "limits.day_loss is {max}, and {lost} were lost today: only orders that close a position are sent"
-                ));
+                return Err(LimitError::DayLoss { max, lost });
             }
         }
         Ok(())
@@ -203,7 +228,7 @@ impl RiskLimits {
         kind: OrderType,
         check_kind: RiskCheckKind,
         price: Option<Decimal>,
-    ) -> Result<(), String> {
+    ) -> Result<(), LimitError> {
         let (Some(JsonDecimal(max)), OrderType::Limit { limit_price }) = (self.price_percent, kind)
         else {
             return Ok(());
@@ -222,9 +247,12 @@ impl RiskLimits {
             return Ok(());
         }
         let (distance, price) = (distance.round_dp(2).normalize(), price.normalize());
-        Err(format!(
-            "limits.price_percent is {max}, and {limit_price} is {distance} % from the last price, {price}"
-        ))
+        Err(LimitError::PricePercent {
+            max,
+            limit_price,
+            distance,
+            price,
+        })
     }
 
     /// Returns whether to confirm an Interactive Brokers prompt, given its message id, for an order
@@ -283,8 +311,12 @@ impl RiskLimits {
     }
 }
 
-fn missing_broker_data_error(name: &str, limit: Decimal, what: &str) -> String {
-    format!("limits.{name} is {limit}, and the broker did not report {what}")
+fn missing_broker_data_error(name: &'static str, limit: Decimal, what: &str) -> LimitError {
+    LimitError::MissingData {
+        name,
+        limit,
+        what: what.to_owned(),
+    }
 }
 
 /// Returns an order's value at the highest price at which it can plausibly fill. Only a buy limit

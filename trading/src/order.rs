@@ -13,6 +13,7 @@ mod apply;
 mod events;
 mod predecessors;
 mod schedule;
+mod stored;
 
 pub(crate) use events::{
     BrokerOrderStatus, CurrentOrderTerms, Execution, FillTotals, ListedOrder, NotificationKind,
@@ -62,6 +63,10 @@ pub(crate) struct Order {
     /// Number of send attempts that never reached the broker.
     undelivered_send_count: u32,
     send_delay_reason: Option<String>,
+    /// Time of the start since which the order must be looked up before it is sent. Not persisted.
+    lookup_required_since: Option<u64>,
+    /// Number of polls since the stream last hinted at a change. Not persisted.
+    quiet_poll_count: u32,
     /// Time at which the broker reported the order as ended. A late fill may still follow.
     ended_at: Option<u64>,
     /// Time of the last broker request for this order. This and the next four fields schedule polls
@@ -281,14 +286,17 @@ impl Order {
     }
 
     /// Returns whether the position must be checked to cover the order before it is sent. That
-    /// applies to close-only orders at brokers that allow short sales. A replacement is exempt
+    /// applies to close-only orders, except sales at brokers without short sales.
+    /// A replacement is exempt
     /// unless it is larger than the order that it replaces.
     pub(crate) fn needs_position_check(&self) -> bool {
         let is_larger = |predecessor: &ReplacedBrokerOrder| {
             self.quantity() > predecessor.quantity - predecessor.last_report.filled_quantity
         };
         let is_new = self.replaced_orders.last().is_none_or(is_larger);
-        self.broker_capabilities.allows_short_sales && is_new && self.request.is_close_only()
+        let may_open =
+            self.broker_capabilities.allows_short_sales || self.request.side == Side::Buy;
+        may_open && is_new && self.request.is_close_only()
     }
 
     /// Returns whether the order cannot open a position.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use super::{AccountWorker, now_ms};
+use super::{AccountWorker, RETRY_DELAY, RequestKind, now_ms};
 use crate::{
     book::{NextAction, OrderBook},
     broker::BrokerError,
@@ -128,6 +128,14 @@ impl AccountWorker {
                     error
                 }
             },
+            OrderAction::LookUpStoredOrder => match self.look_up_stored_order(&order).await {
+                Ok(finding) => {
+                    self.record_broker_success();
+                    let apply = |book: &mut OrderBook| book.on_lookup_result(&id, finding);
+                    return self.record_event_durably_if_any(&id, apply).await.map(drop);
+                }
+                Err(error) => error,
+            },
             OrderAction::Poll => {
                 match self
                     .broker
@@ -135,9 +143,8 @@ impl AccountWorker {
                     .await
                 {
                     Err(BrokerError::AmbiguousOrderMatch(ids)) => {
-                        tracing::error!(account = %self.account_name, "order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", "));
                         return self
-                            .record_event_durably(&id, OrderEvent::AmbiguousMatch(ids))
+                            .record_event_durably(&id, self.report_ambiguous_match(&id, ids))
                             .await;
                     }
                     Ok(report) => return self.record_order_report(&id, report).await,
@@ -198,8 +205,37 @@ impl AccountWorker {
                 }
             }
         };
-        self.back_off_after_error(&error).await;
+        self.update_health::<()>(RequestKind::Order, &Err(error.clone()));
+        // Each order has a backoff of its own.
+        self.back_off_after_error(&error, RETRY_DELAY / 10).await;
         Ok(())
+    }
+
+    /// Returns the event to journal if the broker has, or may have, an order that is queued.
+    async fn look_up_stored_order(&self, order: &Order) -> Result<Option<OrderEvent>, BrokerError> {
+        match self
+            .broker
+            .find_stored_order(order, &self.known_broker_order_ids(order))
+            .await
+        {
+            Ok(report) => Ok(report.map(OrderEvent::ReportedByBroker)),
+            Err(BrokerError::AmbiguousOrderMatch(ids)) => {
+                Ok(Some(self.report_ambiguous_match(&order.id, ids)))
+            }
+            Err(error @ BrokerError::DuplicateClientId) => {
+                Ok(Some(OrderEvent::RefusedByTrader(error.to_string())))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn report_ambiguous_match(&self, id: &str, broker_ids: Vec<String>) -> OrderEvent {
+        tracing::error!(
+            account = %self.account_name,
+            "order {id} needs manual resolution: it may be any of the broker orders {}",
+            broker_ids.join(", ")
+        );
+        OrderEvent::AmbiguousMatch(broker_ids)
     }
 
     /// Records the result of polling a predecessor, that is, an earlier broker order that order

@@ -26,7 +26,7 @@ use crate::{
     fill::Fill,
     instrument::Instrument,
     ledger::{Trade, new_york_date},
-    order::{FillTotals, ListedOrder},
+    order::{FillTotals, ListedOrder, OrderReport},
     order_types::Side,
     timestamp,
 };
@@ -324,6 +324,30 @@ impl FillLog {
         let is_in_baseline =
             is_earlier && self.preexisting_order_ids.contains(&fill.broker_order_id);
         is_recent && !is_in_baseline && !self.recent_fill_time_by_id.contains_key(&fill.id)
+    }
+
+    /// Returns whether an order shows more fills than its logged trades and the baseline.
+    pub(super) fn has_unlogged_fills(&self, report: &OrderReport) -> bool {
+        let logged = self
+            .totals_by_order_id
+            .get(&report.id)
+            .copied()
+            .unwrap_or_default();
+        report.filled_quantity > logged.logged_trade_totals.quantity
+    }
+
+    /// Notes in the report of an own order which of its fills are logged as external trades.
+    pub(super) fn mark_external_fills(&self, report: &mut OrderReport) {
+        let totals = self.totals_by_order_id.get(&report.id);
+        let totals = totals.filter(|_| !self.preexisting_order_ids.contains(&report.id));
+        report.externally_announced = totals.map(|it| match it.logged_trade_totals {
+            // The two costs may differ by rounding, which is no correction.
+            logged if logged.quantity >= report.filled_quantity => report.fill_totals(),
+            logged => logged,
+        });
+        for leg in &mut report.exit_legs {
+            self.mark_external_fills(leg);
+        }
     }
 
     /// Appends new fills, oldest first. Each is paired with whether its order is external.

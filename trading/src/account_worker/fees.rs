@@ -86,6 +86,14 @@ impl FeeLog {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum FeePollError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+}
+
 impl AccountWorker {
     /// Loads the account's known fees.
     pub(super) fn load_known_fees(&self) -> io::Result<RecordedAccountFees> {
@@ -104,7 +112,7 @@ impl AccountWorker {
         let (mut backoff, mut last_error) = (MIN_POLL_BACKOFF, None);
         loop {
             let result = self.poll_fees().await;
-            let failed = result.as_ref().err().cloned();
+            let failed = result.as_ref().err().map(ToString::to_string);
             if let Some(reason) = failed.as_ref().filter(|_| last_error.is_none()) {
                 tracing::warn!(account = %self.account_name, "failed to update fees: {reason}");
             }
@@ -132,16 +140,13 @@ impl AccountWorker {
     }
 
     /// Fetches and stores new charges. Returns `false` if the account has no trades yet.
-    async fn poll_fees(&self) -> Result<bool, String> {
+    async fn poll_fees(&self) -> Result<bool, FeePollError> {
         if self.verification_status() != AccountVerification::Confirmed
             || self.rate_limit_error().is_some()
         {
             return Ok(true);
         }
-        let polled_at = self
-            .fee_log
-            .last_polled_at()
-            .map_err(|error| error.to_string())?;
+        let polled_at = self.fee_log.last_polled_at()?;
         let since = match polled_at {
             Some(polled_at) => Some(polled_at.saturating_sub(LATE_FEE_REPORT_WINDOW_MS)),
             None => self.first_trade_at().await,
@@ -150,10 +155,8 @@ impl AccountWorker {
             return Ok(false);
         };
         let now = now_ms();
-        let charges = self.broker.fetch_charges_since(since).await;
-        let charges = charges.map_err(|error: BrokerError| error.to_string())?;
-        let stored = self.fee_log.record_charges(charges, now);
-        stored.map_err(|error| error.to_string())?;
+        let charges = self.broker.fetch_charges_since(since).await?;
+        self.fee_log.record_charges(charges, now)?;
         Ok(true)
     }
 

@@ -17,6 +17,8 @@ const IDLE_CURSOR_STEP_MS: u64 = 3_600_000;
 /// Maximum time between a fill without an order id and the last fill of the order it is matched to:
 /// one trading day.
 const MAX_FILL_TO_ORDER_GAP_MS: u64 = 7 * 3_600_000;
+/// Age from which a fill may belong to an archived order: well below the journal's retention.
+const MIN_ARCHIVED_FILL_AGE_MS: u64 = 20 * 24 * 3_600_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FillSyncError {
@@ -24,6 +26,33 @@ pub(super) enum FillSyncError {
     Broker(#[from] BrokerError),
     #[error("failed to store fills: {0}")]
     Disk(#[from] io::Error),
+}
+
+/// The trader's orders by broker id, including those that have left the book. They are read from disk
+/// only for an old fill, as when an account returns after a long time.
+#[derive(Default)]
+struct ArchivedOrders(Option<HashMap<String, String>>);
+
+impl ArchivedOrders {
+    async fn load_if_needed(
+        &mut self,
+        worker: &AccountWorker,
+        oldest_fill_ms: Option<u64>,
+    ) -> io::Result<()> {
+        if self.0.is_none()
+            && oldest_fill_ms.is_some_and(|at| at + MIN_ARCHIVED_FILL_AGE_MS < now_ms())
+        {
+            let ledger = tokio::task::spawn_blocking(worker.make_ledger_reader()).await??;
+            self.0 = Some(ledger.order_ids_by_broker_id);
+        }
+        Ok(())
+    }
+
+    fn contains(&self, broker_id: &str) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|orders| orders.contains_key(broker_id))
+    }
 }
 
 impl AccountWorker {
@@ -38,9 +67,22 @@ impl AccountWorker {
         let origins = self.order_book().classify_order_origins(listed);
         let is_external =
             |order: &&ListedOrder| origins[&*order.report.id] == OrderOrigin::External;
-        let external: Vec<ListedOrder> = listed.iter().filter(is_external).cloned().collect();
+        let mut external: Vec<ListedOrder> = listed.iter().filter(is_external).cloned().collect();
         lock(&self.fill_log).save_preexisting_fills(&external, listed_at)?;
-        let is_complete = self.fetch_and_store_fills(listed, &origins).await;
+        let unlogged = external
+            .iter()
+            .filter(|it| lock(&self.fill_log).has_unlogged_fills(&it.report));
+        let oldest_ms = unlogged.filter_map(|it| it.report.filled_at).min();
+        let mut archived = ArchivedOrders::default();
+        archived.load_if_needed(self, oldest_ms).await?;
+        let is_complete = self
+            .fetch_and_store_fills(listed, &origins, &mut archived)
+            .await;
+        // An order may have been recognized during those requests.
+        external.retain(|it| {
+            !archived.contains(&it.report.id)
+                && !self.order_book().is_own_order(&it.report.id, None)
+        });
         lock(&self.fill_log).add_trades_from_order_totals(
             &external,
             now_ms(),
@@ -58,6 +100,7 @@ impl AccountWorker {
         &self,
         listed: &[ListedOrder],
         origins: &HashMap<&str, OrderOrigin>,
+        archived: &mut ArchivedOrders,
     ) -> Result<bool, FillSyncError> {
         let Some(from_ms) =
             lock(&self.fill_log).next_read_start_ms(self.broker.max_fill_listing_delay_ms())
@@ -80,7 +123,11 @@ impl AccountWorker {
             let mut ids = HashSet::new();
             fills.retain(|fill| ids.insert(fill.id.clone()));
             newest_ms = newest_ms.max(fills.last().map_or(0, |fill| fill.executed_at));
-            let undecided = self.store_fills(fills, listed, origins)?;
+            fills.retain(|fill| !fill.quantity.is_zero() && lock(&self.fill_log).is_new_fill(fill));
+            archived
+                .load_if_needed(self, fills.first().map(|it| it.executed_at))
+                .await?;
+            let undecided = self.store_fills(fills, listed, origins, archived)?;
             undecided_ms = undecided_ms.or(undecided);
             self.external_trade_signal.notify_one();
             token = page.next_page_token;
@@ -99,9 +146,8 @@ impl AccountWorker {
         mut fills: Vec<Fill>,
         listed: &[ListedOrder],
         listed_origins: &HashMap<&str, OrderOrigin>,
+        archived: &ArchivedOrders,
     ) -> io::Result<Option<u64>> {
-        let mut log = lock(&self.fill_log);
-        fills.retain(|fill| !fill.quantity.is_zero() && log.is_new_fill(fill));
         for fill in fills
             .iter_mut()
             .filter(|fill| fill.broker_order_id.is_empty())
@@ -126,9 +172,11 @@ impl AccountWorker {
             if let Some(order) = order.filter(|order| !order.is_multi_instrument) {
                 fill.instrument.fill_missing_fields_from(&order.instrument);
             }
-            decided.push((fill, origin == OrderOrigin::External));
+            let is_external =
+                origin == OrderOrigin::External && !archived.contains(&fill.broker_order_id);
+            decided.push((fill, is_external));
         }
-        log.add_fills(&decided)?;
+        lock(&self.fill_log).add_fills(&decided)?;
         Ok(undecided_ms)
     }
 

@@ -235,8 +235,8 @@ impl AccountWorker {
     /// stops, and can reach the broker.
     pub(crate) fn is_flattening(&self) -> bool {
         let is_unfinished = self.last_flatten_job().is_some_and(|it| it.is_unfinished());
-        let has_no_login = lock(&self.last_error)
-            .as_ref()
+        let has_no_login = lock(&self.health)
+            .error()
             .is_some_and(BrokerError::needs_login);
         is_unfinished
             && self.verification_status() == AccountVerification::Confirmed

@@ -45,6 +45,10 @@ impl AccountWorker {
     ) -> Result<(), JournalWriteError> {
         // Count any listing: a needless warning costs less than a missing one.
         let positions = self.fetch_positions().await.ok();
+        let positions = positions.filter(|_| {
+            self.require_readable_position(&order.request.symbol)
+                .is_ok()
+        });
         let held = positions
             .map(|positions| broker::held_stock_quantity(&positions, &order.request.symbol, None));
         let (id, symbol) = (&order.id, &order.request.symbol);
@@ -81,6 +85,7 @@ impl AccountWorker {
         positions: &[Position],
         symbol: &str,
     ) -> Result<Decimal, BrokerError> {
+        self.require_readable_position(symbol)?;
         if !positions.iter().any(|it| it.symbol == symbol) {
             return Ok(Decimal::ZERO);
         }
@@ -94,6 +99,16 @@ impl AccountWorker {
             Err(BrokerError::Rejected(_)) => Ok(Decimal::ZERO),
             Err(error) => Err(error),
         }
+    }
+
+    /// Fails if the broker's last list had a row for `symbol` that could not be read.
+    fn require_readable_position(&self, symbol: &str) -> Result<(), BrokerError> {
+        let row = self
+            .unreadable_positions()
+            .find(|row| row.label.as_deref() == Some(symbol));
+        row.map_or(Ok(()), |row| {
+            Err(BrokerError::OutcomeUnknown(row.to_string()))
+        })
     }
 
     pub(super) async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {

@@ -8,7 +8,8 @@ use std::{
 };
 
 use super::{
-    AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, files, lock, now_ms,
+    AccountVerification, AccountWorker, MAX_RECONNECT_BACKOFF, RETRY_DELAY, RequestKind,
+    errors::PROBE_BACKOFF, files, lock, now_ms,
 };
 use crate::{
     order::{ListedOrder, OrderStreamUpdate},
@@ -24,13 +25,16 @@ const ROUNDS_PER_CLOSED_ORDER_CHECK: u32 = 10;
 impl AccountWorker {
     /// Verifies with the broker that the credentials match the configured account and environment.
     pub(super) async fn verify_account_identity(&self) {
+        let mut backoff = PROBE_BACKOFF;
         let funds = loop {
             match self.fetch_account_snapshot().await {
                 Ok(funds) => break funds,
-                Err(error) => self.back_off_after_error(&error).await,
+                Err(error) => {
+                    self.back_off_after_error(&error, backoff.next_delay())
+                        .await
+                }
             }
         };
-        self.record_broker_success();
         let _ = self.account_number.set(funds.account_number.clone());
         let is_live = self.account_settings.environment == TradingEnvironment::Live;
         // A key for the wrong environment must not bind the account name to its number.
@@ -89,6 +93,7 @@ impl AccountWorker {
         let mut backoff = RETRY_DELAY;
         loop {
             let on_update = |update: Option<OrderStreamUpdate<'_>>| {
+                self.order_book().is_stream_healthy = true;
                 match update {
                     None => {
                         self.order_book().schedule_poll_of_open_orders();
@@ -101,8 +106,11 @@ impl AccountWorker {
                 self.book_changed_signal.notify_waiters();
             };
             let connected_at = Instant::now();
-            // Errors are ignored: polling continues without the stream.
-            let _ = self.broker.stream_order_updates(&on_update).await;
+            if let Err(error) = self.broker.stream_order_updates(&on_update).await {
+                tracing::debug!(account = %self.account_name, "polling without the stream: {error}");
+            }
+            self.order_book().is_stream_healthy = false;
+            self.book_changed_signal.notify_waiters();
             backoff = match connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
                 true => RETRY_DELAY,
                 false => (backoff * 2).min(MAX_RECONNECT_BACKOFF),
@@ -144,7 +152,7 @@ impl AccountWorker {
     ) -> bool {
         let listed_at = now_ms();
         let open = self.broker.list_orders(true).await;
-        self.update_login_error(&open);
+        self.update_health(RequestKind::OrderList, &open);
         let Ok(mut listed) = open else {
             return false;
         };

@@ -14,7 +14,7 @@ use crate::{
     book::OrderBook,
     broker::{AccountSnapshot, BrokerError},
     journal::JournalWriteError,
-    limits::{RiskCheckInputs, RiskCheckKind},
+    limits::{LimitError, RiskCheckInputs, RiskCheckKind},
     order::{OrderEvent, OrderRequest, OrderState},
     order_types::Side,
 };
@@ -60,13 +60,17 @@ impl AccountWorker {
         id: &str,
         request: &OrderRequest,
         role: RiskCheckKind,
-    ) -> Result<(), String> {
+    ) -> Result<(), LimitError> {
         let limits = &self.account_settings.risk_limits;
         let needs = limits.required_broker_data(request, role);
         let mut known = RiskCheckInputs::default();
+        // Balances from before the last fill lack its loss.
+        let last_fill_at = self.order_book().last_fill_at().unwrap_or_default();
+        let since_fill = Duration::from_millis(now_ms().saturating_sub(last_fill_at + 1));
+        let max_age = ACCOUNT_SNAPSHOT_TTL.min(since_fill);
         let fetch = async {
             if needs.needs_positions
-                && let Ok(funds) = self.cached_account_snapshot(ACCOUNT_SNAPSHOT_TTL).await
+                && let Ok(funds) = self.cached_account_snapshot(max_age).await
             {
                 let held = self
                     .held_us_stock_quantity(&funds.positions, &request.symbol)
@@ -165,7 +169,7 @@ impl AccountWorker {
         // A replacement is paid for by the funds that its predecessor released.
         let is_first = order.client_id() == order.id;
         let reason = match reason {
-            Some(reason) => reason,
+            Some(reason) => reason.to_string(),
             None if is_first && self.lacks_buying_power(&order.request).await => {
                 NO_BUYING_POWER_MESSAGE.into()
             }

@@ -20,6 +20,13 @@ impl AccountWorker {
         if self.verification_status() != AccountVerification::Confirmed || self.is_closed() {
             return;
         }
+        // A position that cannot be read would look as if it were gone.
+        if self.unreadable_positions().next().is_some() {
+            return;
+        }
+        let stocks = positions.iter().filter(|it| it.instrument.is_tradable());
+        let stocks = stocks.map(|it| (it.symbol.clone(), it.quantity)).collect();
+        self.order_book().on_positions_reported(stocks, now_ms());
         let recorded = lock(&self.holdings_log).record_positions(positions, now_ms());
         if let Err(error) = recorded {
             tracing::error!(account = %self.account_name, "failed to store positions: {error}");
@@ -61,7 +68,7 @@ impl AccountWorker {
             let mut fills = ledger::TraderFillsByOrder::default();
             paths.read_fills(|fill| fills.add_fill_unless_external(&ledger, &fill))?;
             fills.assign_trade_dates(&mut ledger.trades);
-            ledger.trades.extend(paths.read_external_trades()?);
+            ledger.add_external_trades(paths.read_external_trades()?);
             Ok(ledger)
         }
     }

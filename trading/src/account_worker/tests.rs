@@ -1,5 +1,6 @@
 //! Tests of the account worker from the broker's side.
 
+mod answers;
 mod safety;
 
 use std::{
@@ -84,14 +85,18 @@ impl Broker for JournalCheckingBroker {
     }
 }
 
-#[tokio::test]
-async fn order_is_journaled_before_it_is_sent() {
-    let dir = tempfile::tempdir().unwrap();
-    let settings = dir.path().join("trader.toml");
+fn load_account_settings(dir: &Path) -> AccountSettings {
+    let settings = dir.join("trader.toml");
     let text = "api_key = '0123456789abcdef0123456789abcdef'\ngateway.api_key = 'key'\n\
                 [accounts.ann]\nbroker = 'alpaca'\nkey = 'key'\nsecret = 'secret'\n";
     fs::write(&settings, text).unwrap();
-    let account = Settings::load(&settings).unwrap().accounts["ann"].clone();
+    Settings::load(&settings).unwrap().accounts["ann"].clone()
+}
+
+#[tokio::test]
+async fn order_is_journaled_before_it_is_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let account = load_account_settings(dir.path());
     let (journal, _) = Journal::open(dir.path()).unwrap();
     let accepted = Arc::new(AtomicU32::new(0));
     let broker = JournalCheckingBroker {

@@ -1,27 +1,17 @@
 //! PURE: cover checks, which verify that the account holds enough shares for a closing order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use rust_decimal::Decimal;
 
-use super::OrderBook;
+use super::{OrderBook, positions::PositionBounds};
 use crate::order::{
     MAX_REQUEST_IN_FLIGHT_MS, NotificationKind, Order, OrderEvent, OrderNotification, OrderRequest,
     OrderState,
 };
 
-/// Time for which the broker's position list may lag behind a fill.
-const MAX_POSITION_UPDATE_LAG_MS: u64 = 30_000;
 /// Time for which a replacement stop waits for the broker to release the old order's shares.
 const SHARE_RELEASE_TIMEOUT_MS: u64 = 600_000;
-
-/// A fill that the broker's position list may not include yet. The quantity is negative for a sale.
-#[derive(Clone, Debug)]
-pub(super) struct RecentFill {
-    filled_at: u64,
-    symbol: String,
-    signed_quantity: Decimal,
-}
 
 impl OrderBook {
     /// Remembers a fill for as long as the broker's position list may not include it.
@@ -34,17 +24,26 @@ impl OrderBook {
         let Some(order) = self.orders.get(&notification.order_id) else {
             return;
         };
-        let is_expired = |fill: &RecentFill| {
-            fill.filled_at + MAX_POSITION_UPDATE_LAG_MS <= notification.created_at
-        };
-        while self.recent_fills.front().is_some_and(is_expired) {
-            self.recent_fills.pop_front();
-        }
-        self.recent_fills.push_back(RecentFill {
-            filled_at: notification.created_at,
-            symbol: order.request.symbol.clone(),
-            signed_quantity: -traded.quantity * order.request.side.sign_of_position_to_close(),
-        });
+        let quantity = -traded.quantity * order.request.side.sign_of_position_to_close();
+        self.position_estimates.record_fill(
+            &order.request.symbol,
+            quantity,
+            notification.created_at,
+        );
+    }
+
+    /// Records the quantities of stocks that the broker has just reported, by symbol.
+    pub(crate) fn on_positions_reported(&mut self, held: HashMap<String, Decimal>, now: u64) {
+        let sent = self
+            .unfinished_orders()
+            .filter(|it| it.state != OrderState::Queued || it.needs_lookup());
+        let symbols = sent.map(|order| order.request.symbol.clone()).collect();
+        self.position_estimates.record_reported(held, &symbols, now);
+    }
+
+    /// Returns when the latest fill was recorded.
+    pub(crate) fn last_fill_at(&self) -> Option<u64> {
+        self.position_estimates.last_fill_at()
     }
 
     /// Checks that the position covers a closing order. `held` is the position reported by the
@@ -62,8 +61,11 @@ impl OrderBook {
             order.request.side.sign_of_position_to_close(),
             order.request.symbol.clone(),
         );
-        let new = self.recent_fill_quantities(&order.request, now);
-        let (min_held, max_held) = min_and_max_possible_position(held * sign, &new);
+        let new = self.position_estimates.recent_quantities(&symbol, now);
+        let PositionBounds {
+            min: min_held,
+            max: max_held,
+        } = self.position_estimates.bounds(&symbol, held, sign, now);
         let (reserved, canceling) =
             self.quantity_reserved_by_other_orders(id, &order.request, false);
         let needed = order.quantity();
@@ -99,23 +101,11 @@ impl OrderBook {
         held: Decimal,
         now: u64,
     ) -> Decimal {
-        let (min_held, _) = min_and_max_possible_position(
-            held * request.side.sign_of_position_to_close(),
-            &self.recent_fill_quantities(request, now),
-        );
-        min_held - self.quantity_reserved_by_other_orders(id, request, true).0
-    }
-
-    /// Returns the fills that the broker's positions may not include yet. Fills on the order's side
-    /// are negative.
-    fn recent_fill_quantities(&self, request: &OrderRequest, now: u64) -> Vec<Decimal> {
-        let trades = self.recent_fills.iter();
-        let recent = trades.filter(|trade| {
-            trade.filled_at + MAX_POSITION_UPDATE_LAG_MS > now && trade.symbol == request.symbol
-        });
-        recent
-            .map(|trade| trade.signed_quantity * request.side.sign_of_position_to_close())
-            .collect()
+        let sign = request.side.sign_of_position_to_close();
+        let bounds = self
+            .position_estimates
+            .bounds(&request.symbol, held, sign, now);
+        bounds.min - self.quantity_reserved_by_other_orders(id, request, true).0
     }
 
     /// Returns how many shares of the position orders other than `id` may close, and how many of
@@ -192,53 +182,5 @@ impl OrderBook {
             .last_replaced_order_ended_at()
             .is_some_and(|at| is_new(at, SHARE_RELEASE_TIMEOUT_MS))
             || self.active_orders().any(|it| is_releasing(&it))
-    }
-}
-
-/// Returns the minimum and maximum possible position, given the `reported` one and recent fills
-/// that it may not include. The position is assumed never to have been negative.
-fn min_and_max_possible_position(reported: Decimal, trades: &[Decimal]) -> (Decimal, Decimal) {
-    let all: Decimal = trades.iter().sum();
-    let mut candidates = Vec::new();
-    for counted in 0..=trades.len() {
-        let held = reported + trades[counted..].iter().sum::<Decimal>();
-        let mut then = held - all;
-        let mut lowest = then;
-        for trade in trades {
-            then += trade;
-            lowest = lowest.min(then);
-        }
-        if lowest >= Decimal::ZERO {
-            candidates.push(held);
-        }
-    }
-    let min_held = candidates.iter().min().copied();
-    let max_held = candidates.into_iter().max();
-    (min_held.unwrap_or(reported), max_held.unwrap_or(reported))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn position_bounds_account_for_fills_not_yet_reported() {
-        for (reported, trades, expected) in [
-            (3, &[][..], (3, 3)),
-            // Just bought; the account was not short before.
-            (0, &[3], (3, 3)),
-            // Bought and sold again.
-            (0, &[3, -3], (0, 0)),
-            // The sale may or may not be included.
-            (5, &[-5], (0, 5)),
-            (3, &[3], (3, 6)),
-            // A short position.
-            (-2, &[], (-2, -2)),
-        ] {
-            let trades: Vec<Decimal> = trades.iter().copied().map(Decimal::from).collect();
-            let (min_held, max_held) = min_and_max_possible_position(reported.into(), &trades);
-            let expected = (expected.0.into(), expected.1.into());
-            assert_eq!((min_held, max_held), expected, "{reported} {trades:?}");
-        }
     }
 }

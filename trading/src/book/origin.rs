@@ -112,11 +112,17 @@ impl OrderBook {
         instrument.is_tradable() && self.unfinished_orders().any(may_be_replaced)
     }
 
-    fn is_own_order(&self, broker_id: &str, client_id: Option<&str>) -> bool {
+    pub(crate) fn is_own_order(&self, broker_id: &str, client_id: Option<&str>) -> bool {
         // A replacement's client id is the order id, a slash and a number.
-        let id = client_id.and_then(|name| name.split('/').next());
+        let is_known = |name: &str| {
+            let order = self.find_order(name.split('/').next()?)?;
+            // After a restore, the broker may have orders that the journal shows as never sent.
+            let is_current =
+                name.strip_suffix(".loss").unwrap_or(name) == order.client_id() || name == order.id;
+            Some(!order.state.is_final() || is_current && !order.has_ended_unsent())
+        };
         self.order_ids_by_broker_id.contains_key(broker_id)
-            || id.is_some_and(|id| self.find_order(id).is_some())
+            || client_id.and_then(is_known) == Some(true)
     }
 
     /// Returns the symbols of our orders and exits whose broker ids are not known yet.
@@ -131,7 +137,8 @@ impl OrderBook {
             matches!(
                 order.state,
                 OrderState::SentUnconfirmed | OrderState::NeedsReview
-            ) || has_exits && lacks_exits
+            ) || order.needs_lookup()
+                || has_exits && lacks_exits
         };
         let orders = self.active_orders().filter(is_unidentified);
         orders.map(|order| &*order.request.symbol).collect()

@@ -10,7 +10,10 @@ use crate::order::{BrokerOrderStatus, ListedOrder, Order, OrderEvent, OrderRepor
 impl OrderBook {
     /// Returns the listed orders that are external, that is, not in this book.
     pub(crate) fn filter_external_orders(&self, mut listed: Vec<ListedOrder>) -> Vec<ListedOrder> {
-        let all = self.orders.values();
+        let all = self
+            .orders
+            .values()
+            .filter(|order| !order.has_ended_unsent());
         let (ids, names): (Vec<_>, Vec<_>) =
             all.partition(|order| order.last_broker_report.is_some());
         let ids = ids

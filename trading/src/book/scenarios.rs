@@ -18,6 +18,8 @@ use crate::{
 };
 
 mod oco;
+mod restore;
+mod round_trips;
 
 const SCENARIO_COUNT: u64 = 3_000;
 const SHARES_PER_ORDER: i64 = 5;
@@ -450,6 +452,7 @@ impl Simulation {
                     OrderAction::Cancel => self.send_cancel(&id),
                     _ if self.should_inject_fault(4) => {}
                     OrderAction::PollReplacedOrder(which) => self.poll_replaced_order(&id, which),
+                    OrderAction::LookUpStoredOrder => self.look_up_stored_order(&id),
                     OrderAction::Poll => self.poll_order(&id),
                     other => unreachable!("{other:?}"),
                 }
@@ -745,4 +748,36 @@ fn unconfirmed_account_gets_no_requests() {
         sim.book.next_action(sim.now_ms),
         NextAction::WaitUntil(until + 1)
     );
+}
+
+#[test]
+fn resting_order_is_polled_rarely_while_the_stream_is_healthy() {
+    let mut sim = Simulation::new(1);
+    sim.submit_order(1);
+    sim.record_event("1", OrderEvent::AboutToSend);
+    let open = SimulatedBrokerOrder::new(0, BrokerOrderStatus::Open).to_report("1");
+    sim.record_event("1", OrderEvent::ReportedByBroker(open));
+    for (is_healthy, has_update, expected) in [
+        (true, false, 7),
+        (true, false, 3),
+        (true, true, 7),
+        (false, false, 30),
+    ] {
+        sim.book.is_stream_healthy = is_healthy;
+        if has_update {
+            sim.book.on_stream_update(&OrderStreamUpdate {
+                client_id: "1",
+                broker_order_id: "",
+            });
+        }
+        let mut poll_count = 0;
+        for _ in 0..60 {
+            if let NextAction::RunNow(id, action) = sim.book.next_action(sim.now_ms) {
+                sim.book.record_action_attempt(&id, action, sim.now_ms);
+                poll_count += 1;
+            }
+            sim.now_ms += 1_000;
+        }
+        assert_eq!(poll_count, expected);
+    }
 }

@@ -373,6 +373,11 @@ fn replacement_order_gets_new_exit_orders() {
     fixture.apply_poll_result("1", waiting(BrokerOrderStatus::Canceled));
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::LookUpStoredOrder
+    );
+    fixture.book.on_lookup_result("1", None);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
         OrderAction::Send
     );
     let order = fixture.book.find_order("1").unwrap();

@@ -30,6 +30,7 @@ fn violation_message_includes_limit_name_maximum_and_actual_value() {
         parse_limits(text)
             .check_order(order_request, RiskCheckKind::NewOrReplacedOrder, &inputs)
             .unwrap_err()
+            .to_string()
     };
     for (text, order_request, reason) in [
         ("order_shares = 10", buys(11, None), "order is for 11"),
@@ -144,7 +145,8 @@ fn order_is_rejected_when_required_broker_data_is_missing() {
                 RiskCheckKind::NewOrReplacedOrder,
                 &RiskCheckInputs::default(),
             )
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(violation.contains(reason), "{violation}");
     }
     // A buy limit order needs no broker data for these limits.
@@ -225,7 +227,8 @@ fn stop_is_valued_at_expected_fill_price() {
                 RiskCheckKind::NewOrReplacedOrder,
                 &build_risk_inputs(150, 0, 0),
             )
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert!(
             violation.ends_with(&format!("worth {value}")),
             "{violation}"

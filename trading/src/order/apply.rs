@@ -89,10 +89,14 @@ impl Order {
                 self.send_delay_reason = Some(reason.clone());
             }
             OrderEvent::SendUnanswered(reason) => self.send_delay_reason = Some(reason.clone()),
-            OrderEvent::AmbiguousMatch(ids) if self.state == OrderState::SentUnconfirmed => {
+            OrderEvent::AmbiguousMatch(ids)
+                if matches!(self.state, OrderState::SentUnconfirmed | OrderState::Queued) =>
+            {
+                self.assume_sent_if_queued();
                 (self.state, self.manually_resolved_broker_id) = (OrderState::NeedsReview, None);
                 self.failure_reason = Some(match &ids[..] {
                     [] => "the broker does not have the order that was specified".into(),
+                    [id] => format!("the broker order {id} may be this one"),
                     ids => format!("several broker orders match: {}", ids.join(", ")),
                 });
             }
@@ -223,6 +227,13 @@ impl Order {
         if let Some(index) = all.position(|predecessor| predecessor.last_report.id == report.id) {
             return self.apply_late_fill(index, report, at);
         }
+        self.assume_sent_if_queued();
+        let announced = report
+            .externally_announced
+            .map(|it| self.replaced_order_fills() + it);
+        if let Some(announced) = announced.filter(|it| it.quantity > self.filled_quantity) {
+            (self.filled_quantity, self.filled_cost) = (announced.quantity, announced.cost);
+        }
         let mut notifications = Vec::new();
         let before = FillTotals {
             quantity: self.filled_quantity,
@@ -260,11 +271,15 @@ impl Order {
         }
         self.sync_terms_from_report(report);
         self.missing_at_broker_since = None;
-        self.last_broker_report = Some(OrderReport {
+        let stored = self.last_broker_report.insert(OrderReport {
             new_fills: None,
             predecessor: None,
+            externally_announced: None,
             ..report.clone()
         });
+        for leg in &mut stored.exit_legs {
+            leg.externally_announced = None;
+        }
         if was_final && report.status != BrokerOrderStatus::Filled {
             return notifications;
         }

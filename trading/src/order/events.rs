@@ -166,6 +166,11 @@ pub(crate) struct OrderReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "part")]
     pub(crate) new_fills: Option<FillTotals>,
+    /// Fills that were announced as external trades before the order was recognized, as happens after
+    /// a restore. They keep their `tradeId`, and are not announced again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "external")]
+    pub(crate) externally_announced: Option<FillTotals>,
     /// Current quantity and prices, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "now")]
@@ -367,6 +372,8 @@ pub(crate) enum OrderAction {
     CancelOrphanedExitLeg,
     /// Check that the account holds the shares that the order closes.
     CheckEnoughSharesToClose,
+    /// Ask the broker whether it has an order that was queued before the start.
+    LookUpStoredOrder,
     Send,
     Poll,
     /// Poll the predecessor with this index for late fills.

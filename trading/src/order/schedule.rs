@@ -18,6 +18,8 @@ const MAX_BACKOFF_MS: u64 = 10_000;
 /// Poll interval for an order that the broker reports as missing. Also the maximum backoff between
 /// cancel requests.
 const SLOW_POLL_INTERVAL_MS: u64 = 60_000;
+/// Longest interval between polls of a resting order, in case the stream loses an update.
+const MAX_POLL_INTERVAL_WITH_STREAM_MS: u64 = 20_000;
 /// Initial backoff between cancel requests.
 const INITIAL_CANCEL_BACKOFF_MS: u64 = 2_000;
 /// Time for which a passed cover check is valid.
@@ -51,7 +53,6 @@ impl Order {
         poll: u64,
         may_send: bool,
     ) -> Option<(u64, OrderAction)> {
-        let backoff = |attempts: u32| (MIN_BACKOFF_MS << attempts.min(10)).min(MAX_BACKOFF_MS);
         let is_late =
             |terms: &ReplaceRequest| now > terms.send_deadline_ms && !self.is_canceling_for_replace;
         // While sending is halted, do not cancel an order to replace it.
@@ -67,6 +68,7 @@ impl Order {
             {
                 None
             }
+            OrderState::Queued if self.needs_lookup() => self.refusal_without_lookup(),
             OrderState::Queued
                 if may_send
                     && self.needs_position_check()
@@ -82,7 +84,7 @@ impl Order {
                 Some((self.created_at, OrderAction::Send))
             }
             OrderState::Queued if may_send => Some((
-                self.sent_at + backoff(self.undelivered_send_count),
+                self.sent_at + backoff_ms(self.undelivered_send_count),
                 OrderAction::Send,
             )),
             OrderState::Queued => {
@@ -97,13 +99,16 @@ impl Order {
                     && self.missing_at_broker_since.is_some()
                     && self.broker_capabilities.deduplicates_by_client_id =>
             {
-                Some((self.sent_at + backoff(self.send_count), OrderAction::Send))
+                Some((
+                    self.sent_at + backoff_ms(self.send_count),
+                    OrderAction::Send,
+                ))
             }
             OrderState::SentUnconfirmed if self.poll_count == 0 => {
                 Some((self.sent_at, OrderAction::Poll))
             }
             OrderState::SentUnconfirmed => Some((
-                self.last_request_at + backoff(self.poll_count),
+                self.last_request_at + backoff_ms(self.poll_count),
                 OrderAction::Poll,
             )),
             OrderState::Working if self.pending_replacement.as_ref().is_some_and(is_late) => {
@@ -215,6 +220,7 @@ impl Order {
         }
         self.last_request_at = now;
         self.poll_count += 1;
+        self.quiet_poll_count += 1;
         self.needs_poll = matches!(
             action,
             OrderAction::Cancel | OrderAction::ModifyPricesInPlace
@@ -241,6 +247,21 @@ impl Order {
     /// Schedules an immediate poll.
     pub(crate) fn schedule_immediate_poll(&mut self) {
         (self.last_request_at, self.poll_count, self.needs_poll) = (0, 0, true);
+        self.reset_poll_backoff();
+    }
+
+    /// Returns to the shortest poll interval.
+    pub(crate) fn reset_poll_backoff(&mut self) {
+        self.quiet_poll_count = 0;
+    }
+
+    /// Returns the poll interval while the stream reports changes. It grows only after the first
+    /// polls, because the broker's API can lag behind its stream.
+    pub(crate) fn poll_interval_with_stream(&self, shortest_ms: u64) -> u64 {
+        let interval_ms = shortest_ms << self.quiet_poll_count.saturating_sub(2).min(10);
+        interval_ms
+            .min(MAX_POLL_INTERVAL_WITH_STREAM_MS)
+            .max(shortest_ms)
     }
 
     /// If a replacement stop is not at the broker yet, returns since when the position is
@@ -252,4 +273,8 @@ impl Order {
         let since = self.replaced_orders.last()?.ended_at;
         is_missing.then(|| (since, self.remaining_quantity()))
     }
+}
+
+pub(super) fn backoff_ms(attempts: u32) -> u64 {
+    (MIN_BACKOFF_MS << attempts.min(10)).min(MAX_BACKOFF_MS)
 }

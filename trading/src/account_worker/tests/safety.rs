@@ -405,7 +405,7 @@ async fn daily_loss_limit_ignores_deposits_and_rejects_without_data() {
                 checked
                     .err()
                     .zip(expected_error)
-                    .is_none_or(|(reason, part)| reason.contains(part))
+                    .is_none_or(|(reason, part)| reason.to_string().contains(part))
             );
         })
         .await;

@@ -511,6 +511,8 @@ impl OcoSimulation {
                     }
                     OrderAction::Cancel => self.send_cancel(&id),
                     _ if self.should_inject_fault(4) => {}
+                    // These scenarios restore no backup.
+                    OrderAction::LookUpStoredOrder => drop(self.book.on_lookup_result(&id, None)),
                     OrderAction::Poll => self.poll_order(&id),
                     OrderAction::PollReplacedOrder(which) => self.poll_replaced_order(&id, which),
                     OrderAction::ModifyPricesInPlace => self.modify_order_price(&id),

@@ -47,6 +47,11 @@ fn stop_is_replaced_after_slow_cancel() {
     );
     assert_eq!(
         advance_to_next_non_poll_action(&mut fixture),
+        OrderAction::LookUpStoredOrder
+    );
+    fixture.book.on_lookup_result("s", None);
+    assert_eq!(
+        advance_to_next_non_poll_action(&mut fixture),
         OrderAction::Send
     );
     let order = fixture.book.find_order("s").unwrap();
