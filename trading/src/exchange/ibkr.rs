@@ -53,8 +53,8 @@ type Credentials = (String, String);
 
 type ApiResult = Result<Value, (StatusCode, String)>;
 
-fn bad_request(message: impl Into<String>) -> (StatusCode, String) {
-    (StatusCode::BAD_REQUEST, message.into())
+fn bad_request(message: impl ToString) -> (StatusCode, String) {
+    (StatusCode::BAD_REQUEST, message.to_string())
 }
 
 fn result_to_http_response(result: ApiResult) -> HttpResponse {
@@ -67,11 +67,20 @@ fn result_to_http_response(result: ApiResult) -> HttpResponse {
     }
 }
 
+/// Returns the response to a request without a `User-Agent` (cquillen/ibkr-conduit, commits 07dd001
+/// and dbbc63b).
+fn access_denied_response() -> HttpResponse {
+    result_to_http_response(Err((StatusCode::FORBIDDEN, "Access Denied".into())))
+}
+
 /// Handles a request. Returns `None` if an injected fault drops the response.
 pub(super) async fn handle_request(
     venue: &SimulatedExchange,
     request: &HttpRequest,
 ) -> Option<HttpResponse> {
+    if request.header("user-agent").is_none_or(str::is_empty) {
+        return Some(access_denied_response());
+    }
     match request.path.as_str() {
         "/oauth2/api/v1/token" => return Some(sessions::issue_access_token(request)),
         "/gw/api/v1/sso-sessions" => return Some(sessions::open_sso_session(venue, request)),

@@ -1,5 +1,6 @@
 //! PURE: parses and validates IBKR order requests.
 
+use rust_decimal::Decimal;
 use serde::Deserialize;
 
 use super::{super::account::OrderRequest, render};
@@ -10,6 +11,41 @@ use crate::{
 
 /// Maximum length of a client order id (`cOID`), according to IBKR's 2026 documentation.
 const MAX_CLIENT_ID_LEN: usize = 64;
+
+/// The reason why an order request is refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TicketError {
+    #[error("trailingType must be amt or %")]
+    TrailingType,
+    #[error("quantity must be whole")]
+    FractionalQuantity,
+    #[error("a group without an entry order must not have a parentId")]
+    GroupWithParent,
+    #[error("a group must be a limit order and a stop order for the same shares")]
+    GroupNotPair,
+    #[error("OCA group revision is not allowed")]
+    GroupRevision,
+    #[error("there is no order")]
+    NoOrder,
+    #[error("exits must have their entry order as parentId, and no cOID")]
+    ExitIds,
+    #[error("an order must have two exits or none")]
+    ExitCount,
+    #[error("unsupported order type {0}")]
+    OrderType(String),
+    #[error("unsupported tif {0}")]
+    TimeInForce(String),
+    #[error("no contract {0}")]
+    UnknownContract(Decimal),
+    #[error("Can't find order with id ={0}")]
+    UnknownParent(String),
+    #[error("cOID can be no longer than {MAX_CLIENT_ID_LEN} characters")]
+    ClientIdTooLong,
+    #[error("parentId parameter is required and not set for child order(s)")]
+    MissingParent,
+    #[error("{0}")]
+    Field(String),
+}
 
 /// Body of a placement request: one order, a bracket, or an OCO pair.
 #[derive(Debug, Deserialize)]
@@ -38,9 +74,9 @@ struct OrderTicket {
 }
 
 impl OrderTicket {
-    fn parse_order_type(&self) -> Result<OrderType, String> {
+    fn parse_order_type(&self) -> Result<OrderType, TicketError> {
         let price = PriceField::new("price", self.price);
-        match self.order_type.as_str() {
+        let parsed = match self.order_type.as_str() {
             "MKT" => json_fields::parse_order_type("market", price, price),
             "LMT" => json_fields::parse_order_type("limit", price, price),
             // For a stop order, `price` is the stop price.
@@ -58,21 +94,22 @@ impl OrderTicket {
                 match self.trailing_type.as_deref() {
                     Some("amt") => json_fields::parse_trailing_stop(amount, none),
                     Some("%") => json_fields::parse_trailing_stop(none, amount),
-                    _ => Err("trailingType must be amt or %".into()),
+                    _ => return Err(TicketError::TrailingType),
                 }
             }
-            other => Err(format!("unsupported order type {other}")),
-        }
+            other => return Err(TicketError::OrderType(other.into())),
+        };
+        parsed.map_err(field_error)
     }
 
-    fn side(&self) -> Result<Side, String> {
-        json_fields::parse_side(&self.side.to_lowercase())
+    fn side(&self) -> Result<Side, TicketError> {
+        json_fields::parse_side(&self.side.to_lowercase()).map_err(field_error)
     }
 
     fn to_order_request(
         &self,
         bracket_exits: Option<(OrderType, OrderType)>,
-    ) -> Result<OrderRequest, String> {
+    ) -> Result<OrderRequest, TicketError> {
         let JsonDecimal(conid) = self.conid;
         let symbol = u64::try_from(conid)
             .ok()
@@ -82,26 +119,25 @@ impl OrderTicket {
             .as_ref()
             .is_some_and(|name| name.len() > MAX_CLIENT_ID_LEN)
         {
-            return Err(format!(
-                "cOID can be no longer than {MAX_CLIENT_ID_LEN} characters"
-            ));
+            return Err(TicketError::ClientIdTooLong);
         }
         let JsonDecimal(quantity) = self.quantity;
         if !quantity.fract().is_zero() {
-            return Err("quantity must be whole".into());
+            return Err(TicketError::FractionalQuantity);
         }
         Ok(OrderRequest {
             client_order_id: self.client_order_id.clone(),
-            symbol: symbol.ok_or_else(|| format!("no contract {conid}"))?,
+            symbol: symbol.ok_or(TicketError::UnknownContract(conid))?,
             side: self.side()?,
             order_type: self.parse_order_type()?,
             time_in_force: match self.tif.as_str() {
                 "DAY" => TimeInForce::Day,
                 "GTC" => TimeInForce::GoodTillCanceled,
                 "IOC" => TimeInForce::ImmediateOrCancel,
-                other => return Err(format!("unsupported tif {other}")),
+                other => return Err(TicketError::TimeInForce(other.into())),
             },
-            quantity: json_fields::parse_quantity("quantity", self.quantity)?,
+            quantity: json_fields::parse_quantity("quantity", self.quantity)
+                .map_err(field_error)?,
             bracket_exits,
             oco_stop_leg: None,
         })
@@ -110,9 +146,9 @@ impl OrderTicket {
 
 impl OrderTicket {
     /// Combines two tickets, a take-profit and a stop for the same shares, into an OCO request.
-    fn to_oco_request(&self, other: &Self) -> Result<OrderRequest, String> {
+    fn to_oco_request(&self, other: &Self) -> Result<OrderRequest, TicketError> {
         if self.parent_id.is_some() || other.parent_id.is_some() {
-            return Err("a group without an entry order must not have a parentId".into());
+            return Err(TicketError::GroupWithParent);
         }
         let (profit, loss) = match self.parse_order_type()? {
             OrderType::Limit { .. } => (self, other),
@@ -124,9 +160,7 @@ impl OrderTicket {
         let is_pair =
             matches!(profit.order_type, OrderType::Limit { .. }) && loss.order_type.is_stop();
         if !is_pair || shares(&profit) != shares(&loss) {
-            return Err(
-                "a group must be a limit order and a stop order for the same shares".into(),
-            );
+            return Err(TicketError::GroupNotPair);
         }
         Ok(OrderRequest {
             oco_stop_leg: Some((loss.order_type, loss.client_order_id)),
@@ -158,13 +192,13 @@ pub(super) struct ModifyOrderBody(OrderTicket);
 impl ModifyOrderBody {
     /// Converts the body to a modification of order `id`. Rejects what users report that IBKR's
     /// other API rejects (nautechsystems/nautilus_trader#2978, erdewit/ib_insync#647).
-    pub(super) fn into_submission(self, id: &str) -> Result<OrderSubmission, String> {
+    pub(super) fn into_submission(self, id: &str) -> Result<OrderSubmission, TicketError> {
         let Self(ticket) = self;
         if ticket.is_single_group {
-            return Err("OCA group revision is not allowed".into());
+            return Err(TicketError::GroupRevision);
         }
         if let Some(parent) = ticket.parent_id {
-            return Err(format!("Can't find order with id ={parent}"));
+            return Err(TicketError::UnknownParent(parent));
         }
         Ok(OrderSubmission::Modify(
             id.to_owned(),
@@ -175,9 +209,9 @@ impl ModifyOrderBody {
 
 impl PlaceOrdersBody {
     /// Validates the tickets and converts them to an `OrderRequest`.
-    pub(super) fn into_request(self) -> Result<OrderRequest, String> {
+    pub(super) fn into_request(self) -> Result<OrderRequest, TicketError> {
         let [entry, exits @ ..] = &self.orders[..] else {
-            return Err("there is no order".into());
+            return Err(TicketError::NoOrder);
         };
         let exits = match exits {
             [] => None,
@@ -186,31 +220,33 @@ impl PlaceOrdersBody {
             }
             // The error that users report for several unrelated orders in one request.
             _ if exits.iter().any(|exit| exit.parent_id.is_none()) => {
-                let message = "parentId parameter is required and not set for child order(s)";
-                return Err(message.into());
+                return Err(TicketError::MissingParent);
             }
             [one, other] => {
                 let is_exit = |exit: &&OrderTicket| {
                     exit.parent_id == entry.client_order_id && exit.client_order_id.is_none()
                 };
                 if entry.client_order_id.is_none() || ![one, other].iter().all(is_exit) {
-                    return Err("exits must have their entry order as parentId, and no cOID".into());
+                    return Err(TicketError::ExitIds);
                 }
                 match (one.parse_order_type()?, other.parse_order_type()?) {
                     (profit @ OrderType::Limit { .. }, loss) => Some((profit, loss)),
                     (loss, profit) => Some((profit, loss)),
                 }
             }
-            _ => return Err("an order must have two exits or none".into()),
+            _ => return Err(TicketError::ExitCount),
         };
         entry.to_order_request(exits)
     }
 }
 
+fn field_error(error: impl ToString) -> TicketError {
+    TicketError::Field(error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, proptest};
-    use rust_decimal::Decimal;
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -225,7 +261,7 @@ mod tests {
         ticket
     }
 
-    fn parse_orders(orders: &[&Value]) -> Result<OrderRequest, String> {
+    fn parse_orders(orders: &[&Value]) -> Result<OrderRequest, TicketError> {
         let orders = json!({ "orders": orders });
         from_value::<PlaceOrdersBody>(orders)
             .unwrap()
@@ -275,6 +311,7 @@ mod tests {
         assert!(
             parse_orders(&[&profit, &alone])
                 .unwrap_err()
+                .to_string()
                 .contains("parentId")
         );
     }

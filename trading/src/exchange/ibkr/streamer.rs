@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{SinkExt, StreamExt};
-use hyper::{Request, body::Incoming};
+use hyper::{Request, body::Incoming, header::USER_AGENT};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
@@ -13,7 +13,7 @@ use super::{
         socket::{self, UpgradedWebSocket},
         venue::{SimulatedExchange, next_order_update},
     },
-    Credentials, render,
+    Credentials, access_denied_response, render,
 };
 use crate::{http::HttpResponse, timestamp::now_ms};
 
@@ -29,6 +29,15 @@ pub(in super::super) fn accept_websocket(
     let query = request.uri().query().unwrap_or_default();
     let mut query = form_urlencoded::parse(query.as_bytes());
     let token = query.find(|(name, _)| name == "bearer_token");
+    // IBKR's gateway does not need the header: ibind sends it only with OAuth.
+    if token.is_some()
+        && request
+            .headers()
+            .get(USER_AGENT)
+            .is_none_or(|it| it.is_empty())
+    {
+        return access_denied_response();
+    }
     let login = venue
         .lock()
         .ibkr_sessions
