@@ -4,44 +4,50 @@
 //! | module | purpose |
 //! |---|---|
 //! | `api_client` | HTTP requests and the brokerage session |
+//! | `transport` | sends each request within the rate limit |
+//! | `pacing` | the separate rate limits of the lists |
+//! | `session` | PURE: responses about the session |
+//! | `stream` | order updates and the day's profit or loss |
+//! | `fields` | PURE: fields that several responses share |
+//! | `contracts` | PURE: finds a symbol's contract |
 //! | `auth` | OAuth login with a private key |
 //! | `tickets` | PURE: request bodies of orders |
 //! | `confirmations` | PURE: answers to the broker's confirmation prompts |
 //! | `responses` | PURE: parses responses to new and modified orders |
-//! | `orders` | PURE: parses the lists of orders and trades |
+//! | `order_row` | PURE: parses one order |
+//! | `orders`, `trades` | PURE: the lists of orders and trades |
 //! | `reconcile` | PURE: derives an order's state from those lists |
 //! | `lookup` | fetches what is needed to reconcile an order |
 //! | `portfolio` | PURE: parses balances and positions |
+//! | `market` | prices and market hours |
 //! | `fills` | executions |
 //! | `fees` | PURE: commissions |
 
 use std::{
     collections::{HashMap, HashSet},
     num::NonZeroU32,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use async_trait::async_trait;
-use futures_util::{SinkExt, StreamExt};
 use hyper::Method;
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
 use tokio::{
     sync::{Mutex, OnceCell},
-    time::timeout,
+    time::{Instant, timeout},
 };
-use tokio_tungstenite::tungstenite::Message;
 
 use self::{
     api_client::IbkrClient,
-    lookup::{OrderLookupCache, is_valid_order_id},
+    fields::{error_message, expect_list},
+    lookup::{ORDER_LIST_TTL, OrderLookupCache, is_valid_order_id},
     orders::build_missing_exit_report,
-    portfolio::{parse_daily_pnl, parse_ledger_balances, parse_position},
     responses::{OrderResponse, parse_order_response},
 };
 use super::{
-    AccountSnapshot, Broker, BrokerError, OrderUpdateCallback, Position, SIMULATED_EXCHANGE_HEADER,
-    parse_id, select_account,
+    AccountSnapshot, Broker, BrokerError, OrderUpdateCallback, Position, UnreadableRow,
+    rate_limit::Permit, response::required, select_account, unreadable::UnreadableRows,
 };
 use crate::{
     client::HttpClient,
@@ -49,7 +55,7 @@ use crate::{
     fill::FillPage,
     hours::MarketHours,
     limits::RiskLimits,
-    order::{ListedOrder, Order, OrderReport, OrderStreamUpdate},
+    order::{ListedOrder, Order, OrderReport},
     order_types::OrderType,
     timestamp::now_ms,
 };
@@ -57,20 +63,30 @@ use crate::{
 mod api_client;
 mod auth;
 mod confirmations;
+mod contracts;
 mod fees;
+mod fields;
 mod fills;
 mod lookup;
 mod market;
+mod order_row;
 mod orders;
+mod pacing;
 mod portfolio;
 mod reconcile;
 mod responses;
+mod session;
+mod stream;
+#[cfg(test)]
+mod tests;
 mod tickets;
+mod trades;
+mod transport;
 
 pub(crate) use auth::IbkrCredentials;
 
-/// Interval between keepalive ("tickle") requests, without which the session expires.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(50);
+/// Time limit for the requests that precede an order, so that a rate-limit block cannot make it late.
+const ORDER_PREPARATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of confirmation prompts for one order.
 const MAX_CONFIRMATION_PROMPTS: usize = 20;
 /// Number of positions in a full page.
@@ -91,8 +107,9 @@ pub(crate) struct IbkrBroker {
     order_lookup_cache: OrderLookupCache,
     /// The account's base currency.
     base_currency: Mutex<Option<String>>,
-    /// Today's profit or loss, from the stream.
-    daily_pnl: Mutex<Option<Decimal>>,
+    /// Today's profit or loss, and the time of the last message on the stream that reported it.
+    daily_pnl: std::sync::Mutex<Option<(Decimal, Instant)>>,
+    unreadable_rows: UnreadableRows,
 }
 
 impl IbkrBroker {
@@ -111,7 +128,8 @@ impl IbkrBroker {
             contract_ids_by_symbol: Mutex::default(),
             order_lookup_cache: OrderLookupCache::default(),
             base_currency: Mutex::default(),
-            daily_pnl: Mutex::default(),
+            daily_pnl: std::sync::Mutex::default(),
+            unreadable_rows: UnreadableRows::default(),
         }
     }
 
@@ -120,12 +138,9 @@ impl IbkrBroker {
             .account_number_and_paper_flag
             .get_or_try_init(async || {
                 let found = self.client.fetch_accounts().await?;
-                self.wait_for_rate_limit().await;
-                let all = found["accounts"].as_array().into_iter().flatten();
-                let all = all.filter_map(Value::as_str).map(str::to_owned);
-                let all: Vec<String> = all.collect();
+                let all = required(found.accounts, "the list of accounts")?;
                 let number = select_account(&all, self.selected_account_number.as_deref())?;
-                Ok::<_, BrokerError>((number.to_owned(), found["isPaper"] == true))
+                Ok::<_, BrokerError>((number.to_owned(), found.is_paper))
             });
         let account = account.await?;
         self.client.select_account(&account.0).await?;
@@ -143,13 +158,7 @@ impl IbkrBroker {
             .append_pair("symbols", &name)
             .finish();
         let found = self.client.get(&format!("/trsrv/stocks?{query}")).await?;
-        self.wait_for_rate_limit().await;
-        if found[&name].is_null() {
-            let reason = format!("the broker returned no contract for {symbol}");
-            return Err(BrokerError::OutcomeUnknown(reason));
-        }
-        let number =
-            tickets::find_us_contract_id(symbol, &found[&name]).map_err(BrokerError::Rejected)?;
+        let number = contracts::find_us_contract_id(symbol, &found)?;
         contracts.insert(symbol.to_owned(), number);
         Ok(number)
     }
@@ -161,8 +170,7 @@ impl IbkrBroker {
     ) -> Result<(String, Value), BrokerError> {
         let account = &self.account_number_and_paper_flag().await?.0;
         let contract = self.resolve_contract_id(&order.request.symbol).await?;
-        let body =
-            tickets::build_order_body(order, account, contract).map_err(BrokerError::Rejected)?;
+        let body = tickets::build_order_body(order, account, contract)?;
         Ok((format!("/iserver/account/{account}/orders"), body))
     }
 
@@ -177,7 +185,7 @@ impl IbkrBroker {
     ) -> Result<(OrderReport, Vec<String>), BrokerError> {
         let exclusive = self.client.lock_exclusive().await;
         let mut response = exclusive
-            .post(path, body)
+            .post(Permit::Prepaid, path, body)
             .await
             .map_err(into_not_sent_if_unprocessed)?;
         for _ in 0..MAX_CONFIRMATION_PROMPTS {
@@ -186,11 +194,10 @@ impl IbkrBroker {
                 OrderResponse::Accepted(report, leg_errors) => return Ok((*report, leg_errors)),
                 OrderResponse::NeedsConfirmation(prompt) => prompt,
             };
-            self.wait_for_rate_limit().await;
             let path = format!("/iserver/reply/{}", prompt.id);
             let is_confirmed = prompt.should_confirm(&self.risk_limits, order.is_close_only());
             let reply = exclusive
-                .post(&path, &json!({ "confirmed": is_confirmed }))
+                .post(Permit::Wait, &path, &json!({ "confirmed": is_confirmed }))
                 .await;
             if !is_confirmed {
                 // An unconfirmed order is not placed.
@@ -211,30 +218,23 @@ impl IbkrBroker {
 
     /// Fetches all position rows of the account.
     async fn fetch_position_rows(&self, account: &str) -> Result<Vec<Value>, BrokerError> {
-        let rows = |found: Value| match found {
-            Value::Array(rows) => Ok(rows),
-            _ => Err(BrokerError::OutcomeUnknown(
-                "invalid broker response: expected a list of positions".into(),
-            )),
-        };
+        let rows = |found: Value| expect_list(&found, "the list of positions").map(<[_]>::to_vec);
         let path = format!("/portfolio2/{account}/positions");
         match self.client.get(&path).await {
             // Older gateways have only the paginated endpoint.
             Err(BrokerError::OutcomeUnknown(_)) => {}
-            found => return rows(found?),
+            found => return Ok(rows(found?)?),
         }
         let path = format!("/portfolio/{account}/positions");
-        let (invalidate_path, empty_body) = (format!("{path}/invalidate"), json!({}));
-        self.wait_for_rate_limit().await;
+        let invalidate_path = format!("{path}/invalidate");
         // The pages are cached. If invalidation fails, they are merely stale.
         drop(
             self.client
-                .request(Method::POST, &invalidate_path, &empty_body)
+                .request(Permit::Wait, Method::POST, &invalidate_path, &Value::Null)
                 .await,
         );
         let mut all = vec![];
         for page in 0..MAX_POSITION_PAGES {
-            self.wait_for_rate_limit().await;
             let found = rows(self.client.get(&format!("{path}/{page}")).await?)?;
             let is_last = found.len() < POSITIONS_PER_PAGE;
             all.extend(found);
@@ -251,18 +251,21 @@ impl IbkrBroker {
 #[async_trait]
 impl Broker for IbkrBroker {
     async fn wait_for_rate_limit(&self) {
-        self.client.rate_limiter.wait_for_permit().await;
+        self.client.transport.rate_limiter.wait_for_permit().await;
     }
 
     fn rate_limit_pause_remaining(&self) -> Option<Duration> {
-        self.client.rate_limiter.remaining_pause()
+        self.client.transport.rate_limiter.remaining_pause()
     }
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        let (path, body) = self
-            .build_order_path_and_body(order)
-            .await
-            .map_err(into_not_sent_error)?;
+        let (path, body) = timeout(
+            ORDER_PREPARATION_TIMEOUT,
+            self.build_order_path_and_body(order),
+        )
+        .await
+        .map_err(|_| BrokerError::RequestNotSent("the contract lookup timed out".into()))?
+        .map_err(into_not_sent_error)?;
         let (report, leg_errors) = self
             .submit_and_confirm_order(&path, &body, order, |response| {
                 parse_order_response(response, order)
@@ -296,8 +299,7 @@ impl Broker for IbkrBroker {
         let id = &report.ok_or_else(missing)?.id;
         let account = &self.account_number_and_paper_flag().await?.0;
         let contract = self.resolve_contract_id(&order.request.symbol).await?;
-        let body = tickets::build_modify_body(order, kind, account, contract)
-            .map_err(BrokerError::Rejected)?;
+        let body = tickets::build_modify_body(order, kind, account, contract)?;
         let path = format!("/iserver/account/{account}/order/{id}");
         let result = self
             .submit_and_confirm_order(&path, &body, order, responses::parse_modify_response)
@@ -314,6 +316,18 @@ impl Broker for IbkrBroker {
         self.find_order(order, claimed).await
     }
 
+    async fn find_stored_order(
+        &self,
+        order: &Order,
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        self.find_order_of_earlier_process(order, claimed).await
+    }
+
+    fn unreadable_rows(&self) -> Vec<UnreadableRow> {
+        self.unreadable_rows.to_vec()
+    }
+
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
         if !is_valid_order_id(id) {
             let reason = format!("the broker has no order {id}");
@@ -323,66 +337,57 @@ impl Broker for IbkrBroker {
         let path = format!("/iserver/account/{account}/order/{id}");
         let response = self
             .client
-            .request(Method::DELETE, &path, &Value::Null)
+            .request(Permit::Prepaid, Method::DELETE, &path, &Value::Null)
             .await?;
-        match response["error"].as_str() {
-            Some(reason) => Err(BrokerError::Rejected(reason.to_owned())),
+        match error_message(&response) {
+            Some(reason) => Err(BrokerError::Rejected(reason)),
             None => Ok(()),
         }
     }
 
     async fn fetch_positions(&self) -> Result<Vec<Position>, BrokerError> {
-        self.wait_for_rate_limit().await;
         let number = &self.account_number_and_paper_flag().await?.0;
         if let Some(accounts) = self.client.portfolios().await? {
-            let mut accounts = accounts.as_array().into_iter().flatten();
-            let own = accounts.find(|account| account["accountId"] == **number);
-            let currency = own.and_then(|account| account["currency"].as_str());
-            *self.base_currency.lock().await = currency.map(str::to_owned);
+            *self.base_currency.lock().await = portfolio::parse_account_currency(&accounts, number);
         }
-        self.fetch_position_rows(number)
-            .await?
-            .iter()
-            .map(parse_position)
-            .collect()
+        let rows = self.fetch_position_rows(number).await?;
+        Ok(portfolio::parse_positions(&rows, &self.unreadable_rows))
     }
 
     async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
         let positions = self.fetch_positions().await?;
         let (number, is_paper) = self.account_number_and_paper_flag().await?;
-        self.wait_for_rate_limit().await;
         let path = format!("/portfolio/{number}/ledger");
-        let funds = parse_ledger_balances(&self.client.get(&path).await?)?;
-        let daily_pnl = *self.daily_pnl.lock().await;
+        let funds = portfolio::parse_ledger_balances(&self.client.get(&path).await?)?;
+        let summary = self
+            .client
+            .get(&format!("/portfolio/{number}/summary"))
+            .await;
         Ok(AccountSnapshot {
             account_number: number.clone(),
             is_live: !is_paper,
-            is_simulated: self.client.is_simulated(),
+            is_simulated: self.client.transport.is_simulated(),
             currency: funds.currency.or(self.base_currency.lock().await.clone()),
-            daily_pnl,
-            buying_power: self.fetch_buying_power(number).await,
+            daily_pnl: self.current_daily_pnl(),
+            buying_power: summary
+                .ok()
+                .as_ref()
+                .and_then(portfolio::parse_buying_power),
             positions,
             ..funds
         })
     }
 
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
-        self.wait_for_rate_limit().await;
         let path = format!(
             "/iserver/account/{}/summary",
             self.account_number_and_paper_flag().await?.0
         );
         let summary = self.client.get(&path).await?;
-        // "If the account is currently non-tradeable, a status message will be displayed" (Web API,
-        // OpenAPI 2.28).
-        let status = summary["status"]
-            .as_str()
-            .filter(|it| !it.trim().is_empty());
-        Ok(status.map(str::to_owned))
+        Ok(portfolio::parse_trading_restriction(&summary)?)
     }
 
     async fn fetch_last_stock_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
-        self.wait_for_rate_limit().await;
         self.fetch_last_price(symbol).await
     }
 
@@ -391,7 +396,6 @@ impl Broker for IbkrBroker {
     }
 
     async fn fetch_current_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
-        self.wait_for_rate_limit().await;
         self.fetch_market_hours().await
     }
 
@@ -410,9 +414,9 @@ impl Broker for IbkrBroker {
     }
 
     async fn fetch_charges_since(&self, _: u64) -> Result<Vec<BrokerCharge>, BrokerError> {
-        let account = &self.account_number_and_paper_flag().await?.0;
         // IBKR lists only the last seven days.
-        fees::parse_charges(&self.fetch_recent_trades().await?, account, now_ms())
+        let trades = self.fetch_recent_trades(Duration::ZERO).await?;
+        Ok(fees::extract_charges(&trades, now_ms()))
     }
 
     async fn ping(&self) -> Result<(), BrokerError> {
@@ -420,12 +424,15 @@ impl Broker for IbkrBroker {
             "/portfolio/{}/positions/0",
             self.account_number_and_paper_flag().await?.0
         );
-        self.client.get(&path).await.map(drop)
+        self.client
+            .request(Permit::Prepaid, Method::GET, &path, &Value::Null)
+            .await
+            .map(drop)
     }
 
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
         let all = self
-            .get_or_fetch_order_list(|orders| orders.is_complete)
+            .get_or_fetch_order_list(Permit::Wait, ORDER_LIST_TTL, |orders| orders.is_complete)
             .await?
             .to_listed_orders()?;
         let is_match = |listed: &ListedOrder| listed.report.is_open() == is_open;
@@ -436,52 +443,7 @@ impl Broker for IbkrBroker {
         &self,
         on_update: &OrderUpdateCallback<'_>,
     ) -> Result<(), BrokerError> {
-        self.wait_for_rate_limit().await;
-        let mut stream = self.client.open_websocket().await?;
-        for topic in ["sor+{}", "spl+{}"] {
-            stream.send(Message::text(topic)).await?;
-        }
-        let account = &self.account_number_and_paper_flag().await?.0;
-        // Updates from before the subscription are not replayed.
-        on_update(None);
-        let mut last_keepalive = Instant::now();
-        loop {
-            let message = match timeout(KEEPALIVE_INTERVAL, stream.next()).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(message)) => Some(message?),
-                Err(_) => None,
-            };
-            if last_keepalive.elapsed() >= KEEPALIVE_INTERVAL {
-                last_keepalive = Instant::now();
-                stream.send(Message::text("tic")).await?;
-                self.wait_for_rate_limit().await;
-                self.client.send_keepalive().await?;
-            }
-            let Some(message) = message else { continue };
-            let payload: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
-            match payload["topic"].as_str() {
-                Some("sts") if payload["args"]["authenticated"] == false => {
-                    return Err(BrokerError::OutcomeUnknown("the session has ended".into()));
-                }
-                Some("sor") => {
-                    for order in payload["args"].as_array().into_iter().flatten() {
-                        // Most updates contain nothing but these ids.
-                        let id = parse_id(&order["orderId"]).unwrap_or_default();
-                        let client_id = order["order_ref"].as_str().unwrap_or_default();
-                        on_update(Some(OrderStreamUpdate {
-                            client_id,
-                            broker_order_id: &id,
-                        }));
-                    }
-                }
-                Some("spl") => {
-                    if let Some(daily_pnl) = parse_daily_pnl(account, &payload["args"]) {
-                        *self.daily_pnl.lock().await = Some(daily_pnl);
-                    }
-                }
-                _ => {}
-            }
-        }
+        self.run_stream(on_update).await
     }
 }
 

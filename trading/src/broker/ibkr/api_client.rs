@@ -2,9 +2,12 @@
 
 use std::{
     num::NonZeroU32,
-    sync::atomic::{
-        AtomicBool, AtomicU32,
-        Ordering::{AcqRel, Acquire, Relaxed},
+    sync::{
+        Arc, OnceLock,
+        atomic::{
+            AtomicBool, AtomicU32,
+            Ordering::{AcqRel, Acquire, Relaxed},
+        },
     },
     time::{Duration, Instant},
 };
@@ -13,31 +16,31 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::{
     sync::{Mutex, RwLock, RwLockWriteGuard},
-    time::{sleep, sleep_until},
+    time::sleep,
 };
 
 use super::{
-    BrokerError, SIMULATED_EXCHANGE_HEADER,
+    BrokerError,
     auth::{Authenticator, IbkrCredentials},
+    fields::{error_message, parse_fields},
+    pacing::EndpointRateLimiter,
+    responses::is_inconclusive_error,
+    session::{AuthStatus, Keepalive, LoginAccounts, competing_session_error, login_refused_error},
+    transport::Transport,
 };
 use crate::{
-    broker::rate_limit::RequestRateLimiter,
-    client::{ClientResponse, HttpClient, TransportError, WebSocket},
+    broker::{rate_limit::Permit, response::required},
+    client::{ClientResponse, HttpClient, WebSocket},
     locks::lock,
 };
 
-/// Minimum interval between requests to an endpoint that IBKR limits separately, such as the order
-/// list.
-const MIN_ENDPOINT_REQUEST_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which IBKR blocks a client that exceeded the rate limit.
-const RATE_LIMIT_BLOCK_DURATION: Duration = Duration::from_secs(15 * 60);
 /// Time to wait for a new session to become authenticated.
 const SESSION_READY_TIMEOUT_SECS: u32 = 10;
 /// Delay before trying again to open a session that was unavailable.
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 pub(super) struct IbkrClient {
-    http_client: HttpClient,
+    pub(super) transport: Arc<Transport>,
     base_url: String,
     authenticator: Authenticator,
     /// Session state. The lock ensures that only one task opens a session.
@@ -49,13 +52,12 @@ pub(super) struct IbkrClient {
     order_confirmation_lock: RwLock<()>,
     /// Account selected in the session, if the login has several.
     selected_account: std::sync::Mutex<Option<String>>,
+    /// Account that every new session must be switched to.
+    traded_account: OnceLock<String>,
     /// Whether this session has listed the portfolio accounts, which must precede other portfolio
     /// requests.
     has_listed_portfolio_accounts: AtomicBool,
     portfolios: EndpointRateLimiter,
-    pub(super) rate_limiter: RequestRateLimiter,
-    /// Whether the server is the simulated exchange.
-    is_simulated: AtomicBool,
 }
 
 /// Last known state of the brokerage session.
@@ -76,9 +78,14 @@ pub(super) struct ExclusiveClientGuard<'a> {
 }
 
 impl ExclusiveClientGuard<'_> {
-    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, BrokerError> {
+    pub(super) async fn post(
+        &self,
+        permit: Permit,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, BrokerError> {
         self.client
-            .request_with_reauth(Method::POST, path, body)
+            .request_with_reauth(permit, Method::POST, path, body)
             .await
     }
 }
@@ -91,9 +98,10 @@ impl IbkrClient {
         rate: NonZeroU32,
     ) -> Self {
         let base_url = url.trim_end_matches('/').to_owned();
+        let transport = Arc::new(Transport::new(client, rate));
         Self {
-            authenticator: Authenticator::new(client.clone(), &base_url, credentials),
-            http_client: client,
+            authenticator: Authenticator::new(transport.clone(), &base_url, credentials),
+            transport,
             base_url,
             session_state: Mutex::default(),
             opened_session_count: AtomicU32::new(0),
@@ -101,17 +109,8 @@ impl IbkrClient {
             selected_account: std::sync::Mutex::default(),
             has_listed_portfolio_accounts: AtomicBool::new(false),
             portfolios: EndpointRateLimiter::default(),
-            // IBKR's limit is per second.
-            rate_limiter: RequestRateLimiter::new(
-                NonZeroU32::new(rate.get() / 60).unwrap_or(NonZeroU32::MIN),
-                Duration::from_secs(1),
-            ),
-            is_simulated: AtomicBool::new(false),
+            traded_account: OnceLock::new(),
         }
-    }
-
-    pub(super) fn is_simulated(&self) -> bool {
-        self.is_simulated.load(Relaxed)
     }
 
     /// Returns a counter that changes with each new session.
@@ -120,17 +119,22 @@ impl IbkrClient {
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Value, BrokerError> {
-        self.request(Method::GET, path, &Value::Null).await
+        self.request(Permit::Wait, Method::GET, path, &Value::Null)
+            .await
     }
 
     pub(super) async fn request(
         &self,
+        permit: Permit,
         method: Method,
         path: &str,
         body: &Value,
     ) -> Result<Value, BrokerError> {
+        // Waiting for the permit with the lock held would delay orders.
+        self.transport.rate_limiter.admit(permit).await;
         let _guard = self.order_confirmation_lock.read().await;
-        self.request_with_reauth(method, path, body).await
+        self.request_with_reauth(Permit::Prepaid, method, path, body)
+            .await
     }
 
     /// Waits for requests in flight, then blocks others until the handle is dropped.
@@ -143,6 +147,7 @@ impl IbkrClient {
 
     async fn request_with_reauth(
         &self,
+        mut permit: Permit,
         method: Method,
         path: &str,
         body: &Value,
@@ -155,10 +160,10 @@ impl IbkrClient {
                 .bearer_token(rejected_token.as_deref())
                 .await?;
             let response = self
-                .send_without_retry(method.clone(), path, body, token.as_deref())
+                .send_without_retry(permit, method.clone(), path, body, token.as_deref())
                 .await?;
             let found = response.json();
-            let error = found["error"].as_str().unwrap_or_default();
+            let error = error_message(&found).unwrap_or_default();
             let is_unauthorized = response.status == StatusCode::UNAUTHORIZED;
             let session_errors = ["no bridge", "query /accounts first", "not authenticated"];
             let needs_session = session_errors.iter().any(|text| error.contains(text));
@@ -169,54 +174,34 @@ impl IbkrClient {
                     rejected_token = token.filter(|_| is_unauthorized);
                     self.ensure_session(requested_at, rejected_token.as_deref())
                         .await?;
-                    self.rate_limiter.wait_for_permit().await;
+                    permit = Permit::Wait;
                 }
-                _ if is_unauthorized || needs_session => {
-                    return Err(not_logged_in_error());
-                }
-                StatusCode::TOO_MANY_REQUESTS => {
-                    self.rate_limiter.pause_requests(RATE_LIMIT_BLOCK_DURATION);
-                    return Err(BrokerError::RateLimited(RATE_LIMIT_BLOCK_DURATION));
+                status if is_unauthorized || needs_session => {
+                    return Err(login_refused_error(status, token.is_some()));
                 }
                 status if status.is_success() => return Ok(found),
-                StatusCode::BAD_REQUEST if !error.is_empty() => {
-                    return Err(BrokerError::Rejected(error.to_owned()));
-                }
-                status => {
-                    // Some error messages merely repeat the status.
-                    let more = error.strip_prefix(status.canonical_reason().unwrap_or_default());
-                    let more = more.unwrap_or(error);
-                    let text = format!("the broker responded with {status} {more}");
-                    return Err(BrokerError::OutcomeUnknown(text.trim_end().to_owned()));
-                }
+                status => return Err(status_error(status, error)),
             }
         }
     }
 
     /// Fetches the accounts of the login.
-    pub(super) async fn fetch_accounts(&self) -> Result<Value, BrokerError> {
-        let accounts = self.get("/iserver/accounts").await?;
-        self.record_selected_account(&accounts);
+    pub(super) async fn fetch_accounts(&self) -> Result<LoginAccounts, BrokerError> {
+        let accounts: LoginAccounts = parse_fields(&self.get("/iserver/accounts").await?);
+        *lock(&self.selected_account) = accounts.selected_among_several();
         Ok(accounts)
-    }
-
-    fn record_selected_account(&self, accounts: &Value) {
-        let has_several = accounts["accounts"]
-            .as_array()
-            .is_some_and(|all| all.len() > 1);
-        let selected = accounts["selectedAccount"].as_str().filter(|_| has_several);
-        *lock(&self.selected_account) = selected.map(str::to_owned);
     }
 
     /// Switches the session to `account` if the login has several. Each new session starts with a
     /// default one.
     pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
+        self.traded_account.get_or_init(|| account.to_owned());
         let selected = lock(&self.selected_account).clone();
         if selected.is_none_or(|selected| selected == account) {
             return Ok(());
         }
         let body = json!({ "acctId": account });
-        self.request(Method::POST, "/iserver/account", &body)
+        self.request(Permit::Wait, Method::POST, "/iserver/account", &body)
             .await?;
         *lock(&self.selected_account) = Some(account.to_owned());
         Ok(())
@@ -243,7 +228,7 @@ impl IbkrClient {
                 self.opened_session_count.fetch_add(1, AcqRel);
                 self.has_listed_portfolio_accounts.store(false, Relaxed);
             }
-            Err(reason @ BrokerError::ManualActionRequired { .. }) => {
+            Err(reason) if reason.needs_login() => {
                 *state = SessionState::Unavailable(Instant::now(), reason.clone())
             }
             Err(_) => {}
@@ -254,30 +239,64 @@ impl IbkrClient {
     /// Opens a session, without taking over one that the user has in another application.
     async fn open_session(&self, rejected_token: Option<&str>) -> Result<(), BrokerError> {
         let token = self.authenticator.bearer_token(rejected_token).await?;
-        let request = async |method, path: &str, body: Value| {
-            self.rate_limiter.wait_for_permit().await;
-            let response = self
-                .send_without_retry(method, path, &body, token.as_deref())
-                .await?;
-            Ok::<Value, BrokerError>(response.json())
+        let token = token.as_deref();
+        let post = async |path: &str, body: Value| {
+            self.send_without_retry(Permit::Wait, Method::POST, path, &body, token)
+                .await
         };
         let init = json!({"publish": true, "compete": false});
-        let mut status = request(Method::POST, "/iserver/auth/ssodh/init", init).await?;
+        let mut response = post("/iserver/auth/ssodh/init", init).await?;
         for _ in 0..SESSION_READY_TIMEOUT_SECS {
+            let status: AuthStatus = parse_fields(&response.json());
             // A competing session is reported with status 200.
-            if status["competing"] == true {
+            if status.competing {
                 return Err(competing_session_error());
             }
-            if status["authenticated"] == true {
-                // Order endpoints fail until the accounts have been listed.
-                let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
-                self.record_selected_account(&accounts);
-                return Ok(());
+            if status.authenticated == Some(true) {
+                return self.prepare_session(token).await;
             }
             sleep(Duration::from_secs(1)).await;
-            status = request(Method::POST, "/iserver/auth/status", json!({})).await?;
+            response = post("/iserver/auth/status", Value::Null).await?;
+            if response.status == StatusCode::UNAUTHORIZED {
+                break;
+            }
         }
-        Err(not_logged_in_error())
+        Err(match response.status {
+            status if status.is_server_error() => session_setup_error(status),
+            status => login_refused_error(status, token.is_some()),
+        })
+    }
+
+    /// Lists the accounts, without which order endpoints fail, and selects the traded one, so that a
+    /// repeated request does not get another account's lists.
+    async fn prepare_session(&self, token: Option<&str>) -> Result<(), BrokerError> {
+        let request = async |method, path: &str, body: Value| {
+            let response = self
+                .send_without_retry(Permit::Wait, method, path, &body, token)
+                .await?;
+            match response.status {
+                status if status.is_success() => Ok(response.json()),
+                status @ StatusCode::UNAUTHORIZED => {
+                    Err(login_refused_error(status, token.is_some()))
+                }
+                status => Err(session_setup_error(status)),
+            }
+        };
+        let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
+        let selected = parse_fields::<LoginAccounts>(&accounts).selected_among_several();
+        lock(&self.selected_account).clone_from(&selected);
+        if let Some(traded) = self.traded_account.get()
+            && selected.is_some_and(|selected| selected != *traded)
+        {
+            request(
+                Method::POST,
+                "/iserver/account",
+                json!({ "acctId": traded }),
+            )
+            .await?;
+            *lock(&self.selected_account) = Some(traded.clone());
+        }
+        Ok(())
     }
 
     /// Lists the portfolio accounts once per session, as IBKR requires. Returns them if they were
@@ -289,49 +308,39 @@ impl IbkrClient {
         let _permit = self.portfolios.acquire().await;
         let accounts = self.get("/portfolio/accounts").await?;
         self.has_listed_portfolio_accounts.store(true, Relaxed);
-        self.rate_limiter.wait_for_permit().await;
         Ok(Some(accounts))
     }
 
     async fn send_without_retry(
         &self,
+        permit: Permit,
         method: Method,
         path: &str,
         body: &Value,
         token: Option<&str>,
     ) -> Result<ClientResponse, BrokerError> {
         let url = format!("{}{path}", self.base_url);
-        let bearer = token.map(|token| format!("Bearer {token}"));
-        let mut headers = vec![("User-Agent", "tidings-trader")];
-        headers.extend(bearer.as_deref().map(|bearer| ("Authorization", bearer)));
-        let body = Some(body).filter(|body| !body.is_null());
-        let response = self
-            .http_client
-            .send_json(method, &url, &headers, body)
-            .await?;
-        self.is_simulated.store(
-            response.headers.contains_key(SIMULATED_EXCHANGE_HEADER),
-            Relaxed,
-        );
-        Ok(response)
+        let body = (!body.is_null()).then(|| ("application/json", body.to_string()));
+        self.transport.send(permit, method, &url, token, body).await
     }
 
     /// Sends a keepalive, and reopens the session if the response (status 200) shows that it has
-    /// ended.
-    pub(super) async fn send_keepalive(&self) -> Result<Value, BrokerError> {
+    /// ended. Returns the session's id.
+    pub(super) async fn send_keepalive(&self) -> Result<String, BrokerError> {
         let requested_at = Instant::now();
-        let session = self.request(Method::POST, "/tickle", &json!({})).await?;
-        if session["iserver"]["authStatus"]["authenticated"] == false {
+        let response = self
+            .request(Permit::Wait, Method::POST, "/tickle", &Value::Null)
+            .await?;
+        let keepalive: Keepalive = parse_fields(&response);
+        if keepalive.has_session_ended() {
             let _guard = self.order_confirmation_lock.read().await;
             self.ensure_session(requested_at, None).await?;
         }
-        Ok(session)
+        Ok(required(keepalive.session, "session")?)
     }
 
-    /// Opens the session's WebSocket stream.
-    pub(super) async fn open_websocket(&self) -> Result<WebSocket, BrokerError> {
-        let session = self.send_keepalive().await?;
-        let session = session["session"].as_str().unwrap_or_default();
+    /// Opens the WebSocket stream of the session with this id.
+    pub(super) async fn open_websocket(&self, session: &str) -> Result<WebSocket, BrokerError> {
         let (cookie, query) = match self.authenticator.bearer_token(None).await? {
             Some(token) => (format!("api={session}"), format!("?bearer_token={token}")),
             // The Client Portal gateway expects the cookie as JSON.
@@ -341,57 +350,28 @@ impl IbkrClient {
             ),
         };
         let url = format!("{}/ws{query}", self.base_url);
-        let opened = self
-            .http_client
-            .connect_websocket(&url, Some(&cookie))
-            .await;
-        opened.map_err(|error: TransportError| error.into())
+        self.transport.connect_websocket(&url, &cookie).await
     }
 }
 
-/// Returns the error for when another application holds the user's only session.
-fn competing_session_error() -> BrokerError {
-    BrokerError::ManualActionRequired {
-        problem: "the user is logged in elsewhere, for example in the broker's app; the trader \
-                  does not take over that session"
-            .into(),
-        remedy: "log out of the other session".into(),
+/// Converts an error response that a new session would not resolve.
+fn status_error(status: StatusCode, message: String) -> BrokerError {
+    // Some error messages merely repeat the status.
+    let more = message.strip_prefix(status.canonical_reason().unwrap_or_default());
+    let text = format!("{status} {}", more.unwrap_or(&message))
+        .trim_end()
+        .to_owned();
+    match status {
+        StatusCode::BAD_REQUEST if !message.is_empty() && !is_inconclusive_error(&message) => {
+            BrokerError::Rejected(message)
+        }
+        StatusCode::FORBIDDEN => BrokerError::Unauthorized(text),
+        _ => BrokerError::OutcomeUnknown(format!("the broker responded with {text}")),
     }
 }
 
-fn not_logged_in_error() -> BrokerError {
-    BrokerError::ManualActionRequired {
-        problem: "nobody is logged in at the broker".into(),
-        remedy: "log in there".into(),
-    }
-}
-
-/// Spaces out the requests to one endpoint by `MIN_ENDPOINT_REQUEST_INTERVAL`.
-pub(super) struct EndpointRateLimiter(Mutex<Instant>);
-
-/// Permit for one request to a paced endpoint, held until the response arrives. The interval starts
-/// then, since it is unknown when the request reached the broker.
-pub(super) struct EndpointRequestPermit<'a>(tokio::sync::MutexGuard<'a, Instant>);
-
-impl Drop for EndpointRequestPermit<'_> {
-    fn drop(&mut self) {
-        *self.0 = Instant::now();
-    }
-}
-
-impl Default for EndpointRateLimiter {
-    /// Creates a pacer that counts as just used, since a previous process may have made a request
-    /// right before startup.
-    fn default() -> Self {
-        Self(Mutex::new(Instant::now()))
-    }
-}
-
-impl EndpointRateLimiter {
-    /// Waits until the endpoint may be called again. Failed requests count too.
-    pub(super) async fn acquire(&self) -> EndpointRequestPermit<'_> {
-        let last = self.0.lock().await;
-        sleep_until((*last + MIN_ENDPOINT_REQUEST_INTERVAL).into()).await;
-        EndpointRequestPermit(last)
-    }
+fn session_setup_error(status: StatusCode) -> BrokerError {
+    BrokerError::RequestNotSent(format!(
+        "cannot open a session: the broker responded with {status}"
+    ))
 }

@@ -1,8 +1,10 @@
 //! PURE: the confirmation prompts that IBKR sends before accepting an order.
 
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::limits::RiskLimits;
+use super::fields::{parse_fields, text};
+use crate::{broker::response::lenient, limits::RiskLimits};
 
 /// Ids of the prompts that may be confirmed automatically. They concern market data, price
 /// percentages, order size and how stops work.
@@ -20,16 +22,24 @@ pub(super) struct ConfirmationPrompt {
     pub(super) text: String,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PromptRow {
+    #[serde(deserialize_with = "text")]
+    id: Option<String>,
+    #[serde(rename = "messageIds", deserialize_with = "lenient")]
+    message_ids: Vec<String>,
+    #[serde(deserialize_with = "lenient")]
+    message: Vec<String>,
+}
+
 impl ConfirmationPrompt {
     pub(super) fn parse(prompt: &Value) -> Option<Self> {
-        let strings = |name: &str| {
-            let strings = prompt[name].as_array().into_iter().flatten();
-            strings.filter_map(|text| text.as_str().map(str::to_owned))
-        };
+        let row: PromptRow = parse_fields(prompt);
         Some(Self {
-            id: prompt["id"].as_str()?.to_owned(),
-            warning_type_ids: strings("messageIds").collect(),
-            text: strings("message").collect::<Vec<_>>().join(" "),
+            id: row.id?,
+            warning_type_ids: row.message_ids,
+            text: row.message.join(" "),
         })
     }
 

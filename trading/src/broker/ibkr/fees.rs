@@ -1,75 +1,43 @@
 //! PURE: Interactive Brokers' commissions. Each trade gets its commission after a delay, and the
 //! trade stream omits it.
 
-use serde_json::Value;
-
-use crate::{
-    broker::{BrokerError, parse_decimal, parse_decimal_or_zero, parse_id},
-    fees::{BrokerCharge, ChargeKind},
-};
+use super::trades::{TradeList, base_execution_id};
+use crate::fees::{BrokerCharge, ChargeKind};
 
 /// Age until which a commission of 0 may mean "not known yet", unless another execution of the
 /// order has one (the first pays the order's minimum).
 const MAX_COMMISSION_REPORT_DELAY_MS: u64 = 24 * 3_600_000;
 
-/// Extracts the commissions from an account's trades.
-pub(super) fn parse_charges(
-    trades: &Value,
-    account: &str,
-    now: u64,
-) -> Result<Vec<BrokerCharge>, BrokerError> {
-    let rows = trades.as_array().ok_or_else(|| {
-        let reason = "invalid broker response: expected a list of trades";
-        BrokerError::OutcomeUnknown(reason.into())
-    })?;
-    // A login may have several accounts.
-    let own = rows
+/// Extracts the commissions from an account's trades. A row without an id, time or size has none;
+/// `TradeList::parse` has reported it.
+pub(super) fn extract_charges(trades: &TradeList, now: u64) -> Vec<BrokerCharge> {
+    let paid = trades
+        .rows
         .iter()
-        .filter(|row| row["account"].as_str().is_none_or(|of| of == account));
-    let mut named: Vec<(&str, &Value)> = own
-        .filter_map(|row| Some((row["execution_id"].as_str()?, row)))
-        .collect();
-    // Sort so that the latest correction wins.
-    named.sort_by_key(|(id, _)| *id);
-    let paid = named
-        .iter()
-        .filter(|(_, row)| !parse_decimal_or_zero(&row["commission"]).is_zero());
-    let paid: Vec<&Value> = paid.map(|(_, row)| &row["order_id"]).collect();
-    let charges = named.iter().map(|(id, row)| {
-        let charged_at = row["trade_time_r"].as_u64().unwrap_or_default();
-        let order = &row["order_id"];
+        .filter(|row| row.commission.is_some_and(|fee| !fee.is_zero()));
+    let paid: Vec<&String> = paid.filter_map(|row| row.order_id.as_ref()).collect();
+    let charges = trades.rows.iter().filter_map(|row| {
+        let charged_at = row.executed_at?;
         let is_final = charged_at + MAX_COMMISSION_REPORT_DELAY_MS < now
-            || !order.is_null() && paid.contains(&order);
-        let fee = parse_decimal(&row["commission"]);
-        BrokerCharge {
-            id: base_execution_id(id).to_owned(),
+            || row.order_id.as_ref().is_some_and(|id| paid.contains(&id));
+        Some(BrokerCharge {
+            id: base_execution_id(row.execution_id.as_ref()?).to_owned(),
             charged_at,
-            fee: fee.filter(|fee| !fee.is_zero() || is_final),
+            fee: row.commission.filter(|fee| !fee.is_zero() || is_final),
             kind: ChargeKind::PerExecution {
-                broker_order_id: parse_id(order),
-                client_id: row["order_ref"].as_str().map(str::to_owned),
-                quantity: parse_decimal_or_zero(&row["size"]),
+                broker_order_id: row.order_id.clone(),
+                client_id: row.order_ref.clone(),
+                quantity: row.size?.abs(),
             },
-        }
+        })
     });
-    Ok(charges.collect())
-}
-
-/// Returns an execution id without its correction suffix. A correction changes "only the digits
-/// after the final period" (TWS API, `Execution.ExecId`).
-pub(super) fn base_execution_id(id: &str) -> &str {
-    match id.rsplit_once('.') {
-        Some((base_execution_id, _)) if base_execution_id.matches('.').count() == 2 => {
-            base_execution_id
-        }
-        _ => id,
-    }
+    charges.collect()
 }
 
 #[cfg(test)]
 mod tests {
     use rust_decimal::Decimal;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -83,7 +51,10 @@ mod tests {
         });
         let read = |rows: Value, days: u64| {
             let now = 1_702_317_649_000 + days * MAX_COMMISSION_REPORT_DELAY_MS;
-            parse_charges(&rows, "U1234567", now).unwrap()
+            extract_charges(
+                &TradeList::parse(&rows, "U1234567", &Default::default()).unwrap(),
+                now,
+            )
         };
         let known = read(json!([trade]), 0).remove(0);
         assert_eq!(known.id, "0000e0d5.6576fd38.01");
@@ -130,6 +101,6 @@ mod tests {
         let mut others = trade;
         others["account"] = json!("U7654321");
         assert!(read(json!([others]), 0).is_empty());
-        assert!(parse_charges(&json!({}), "U1234567", 0).is_err());
+        assert!(TradeList::parse(&json!({}), "U1234567", &Default::default()).is_err());
     }
 }

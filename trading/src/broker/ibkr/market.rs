@@ -2,14 +2,21 @@
 
 use std::time::Duration;
 
-use rust_decimal::{Decimal, prelude::ToPrimitive};
+use rust_decimal::Decimal;
+use serde::Deserialize;
 use serde_json::Value;
 use time::{Date, OffsetDateTime, Time};
 use tokio::time::sleep;
 
-use super::IbkrBroker;
+use super::{
+    IbkrBroker,
+    fields::{expect_list, integer, one_or_many, parse_fields, text},
+};
 use crate::{
-    broker::{BrokerError, parse_decimal, parse_decimal_or_zero},
+    broker::{
+        BrokerError, parse_decimal,
+        response::{id, lenient},
+    },
     hours::{MarketHours, TradingSession, from_new_york_time},
 };
 
@@ -24,6 +31,43 @@ const MAX_PRICE_SNAPSHOT_ATTEMPTS: u32 = 4;
 /// Delay between snapshot requests.
 const PRICE_SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Quote {
+    #[serde(rename = "31", deserialize_with = "id")]
+    last_price: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Venue {
+    #[serde(deserialize_with = "text")]
+    timezone: Option<String>,
+    #[serde(deserialize_with = "lenient")]
+    schedules: Vec<Value>,
+}
+
+/// One day's hours. Each kind of hours has been observed as an array and as a single object.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Schedule {
+    #[serde(rename = "tradingScheduleDate", deserialize_with = "integer")]
+    date: Option<u64>,
+    sessions: Value,
+    #[serde(alias = "tradingTimes")]
+    tradingtimes: Value,
+}
+
+/// Local times, written as HHMM.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Hours {
+    #[serde(rename = "openingTime", deserialize_with = "integer")]
+    opens: Option<u64>,
+    #[serde(rename = "closingTime", deserialize_with = "integer")]
+    closes: Option<u64>,
+}
+
 impl IbkrBroker {
     /// Fetches a stock's last trade price.
     pub(super) async fn fetch_last_price(
@@ -37,29 +81,22 @@ impl IbkrBroker {
             format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST_PRICE_FIELD_ID}");
         for _ in 0..MAX_PRICE_SNAPSHOT_ATTEMPTS {
             let found = self.client.get(&path).await?;
-            if let Some(price) = parse_last_price(&found[0]) {
+            if let Some(price) = expect_list(&found, "the list of quotes")?
+                .first()
+                .and_then(parse_last_price)
+            {
                 return Ok(Some(price));
             }
             sleep(PRICE_SNAPSHOT_RETRY_DELAY).await;
-            self.client.rate_limiter.wait_for_permit().await;
         }
         Ok(None)
-    }
-
-    /// Fetches the buying power, or `None` if IBKR does not report it.
-    pub(super) async fn fetch_buying_power(&self, account: &str) -> Option<Decimal> {
-        self.client.rate_limiter.wait_for_permit().await;
-        let summary = self
-            .client
-            .get(&format!("/portfolio/{account}/summary"))
-            .await;
-        parse_decimal(&summary.ok()?["buyingpower"]["amount"])
     }
 
     /// Fetches the trading schedule of AAPL on NASDAQ, which stands in for all US stocks.
     pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let path = "/trsrv/secdef/schedule?assetClass=STK&symbol=AAPL&exchange=NASDAQ&exchangeFilter=NASDAQ";
         let found = self.client.get(path).await?;
+        expect_list(&found, "the trading schedule")?;
         let now = OffsetDateTime::now_utc();
         Ok(MarketHours::from_sessions(
             parse_trading_sessions(&found, now.date()),
@@ -70,20 +107,20 @@ impl IbkrBroker {
 
 /// Parses the sessions starting at `from`. A date in January 2000 is the default for its weekday;
 /// any other date is an exception, such as a holiday or half day.
-fn parse_trading_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
-    let venues = found.as_array().into_iter().flatten();
-    let mut own = venues.filter(|it| {
-        it["timezone"]
-            .as_str()
+pub(super) fn parse_trading_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
+    let mut venues = one_or_many(found).iter().map(parse_fields::<Venue>);
+    let own = venues.find(|it| {
+        it.timezone
+            .as_ref()
             .is_none_or(|zone| zone == EXCHANGE_TIME_ZONE)
     });
-    let all = own.next().and_then(|venue| venue["schedules"].as_array());
-    let all = all.map(Vec::as_slice).unwrap_or_default();
-    let number = |value: &Value| parse_decimal_or_zero(value).to_u32();
-    let named = |number_: u32| {
-        all.iter()
-            .find(|it| number(&it["tradingScheduleDate"]) == Some(number_))
-    };
+    let all: Vec<Schedule> = own
+        .unwrap_or_default()
+        .schedules
+        .iter()
+        .map(parse_fields)
+        .collect();
+    let named = |date: u32| all.iter().find(|it| it.date == Some(date.into()));
     let days = (0..MAX_MARKET_CLOSED_DAYS).map(|day| from + time::Duration::days(day));
     let trading_sessions = days.filter_map(|date| {
         let (year, month, day) = date.to_calendar_date();
@@ -93,20 +130,13 @@ fn parse_trading_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
         let weekday_date =
             20_000_101 + u32::from((date.weekday().number_days_from_monday() + 2) % 7);
         let schedule = named(exact_date).or_else(|| named(weekday_date))?;
-        let names = ["sessions", "tradingtimes", "tradingTimes"];
-        let hours = names.iter().map(|name| match &schedule[*name] {
-            // Both an array and a single object have been observed.
-            Value::Array(several) => &several[..],
-            one => std::slice::from_ref(one),
-        });
-        let mut hours = hours.flatten().filter(|it| it.is_object());
-        let hours = hours.next()?;
-        let time = |name: &str| {
-            let clock = number(&hours[name])?;
-            let part = |number: u32| u8::try_from(number).ok();
+        let hours = [&schedule.sessions, &schedule.tradingtimes].map(one_or_many);
+        let hours: Hours = parse_fields(hours.into_iter().flatten().find(|it| it.is_object())?);
+        let time = |clock: u64| {
+            let part = |number: u64| u8::try_from(number).ok();
             Time::from_hms(part(clock / 100)?, part(clock % 100)?, 0).ok()
         };
-        let (opens, closes) = (time("openingTime")?, time("closingTime")?);
+        let (opens, closes) = (time(hours.opens?)?, time(hours.closes?)?);
         (opens < closes).then(|| {
             (
                 from_new_york_time(date, opens),
@@ -118,15 +148,10 @@ fn parse_trading_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
 }
 
 /// Parses the last price. A letter prefix marks yesterday's close or a trading halt.
-fn parse_last_price(found: &Value) -> Option<Decimal> {
-    let price = match &found[LAST_PRICE_FIELD_ID] {
-        Value::String(text) => {
-            let text = text.trim_start_matches(|c: char| c.is_ascii_alphabetic());
-            parse_decimal_or_zero(&Value::String(text.replace(',', "")))
-        }
-        other => parse_decimal_or_zero(other),
-    };
-    Some(price).filter(|price| *price > Decimal::ZERO)
+pub(super) fn parse_last_price(found: &Value) -> Option<Decimal> {
+    let text = parse_fields::<Quote>(found).last_price?;
+    let text = text.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+    parse_decimal(&Value::String(text.replace(',', ""))).filter(|price| *price > Decimal::ZERO)
 }
 
 #[cfg(test)]

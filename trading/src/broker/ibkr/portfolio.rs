@@ -1,37 +1,156 @@
 //! PURE: parsing of IBKR's balances and positions.
 
 use rust_decimal::Decimal;
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{
-    broker::{
-        AccountSnapshot, BrokerError, Position, parse_decimal, parse_decimal_or_zero, parse_id,
-        parse_price,
-    },
-    instrument::{AssetClass, Instrument, USD},
+use super::fields::{ContractFields, error_message, first_text, one_or_many, parse_fields, text};
+use crate::broker::{
+    AccountSnapshot, Position, RowKind, UnreadableRow,
+    response::{ParseError, decimal, lenient, price, required},
+    unreadable::UnreadableRows,
 };
+
+/// A position from the uncached or the paginated (`paged_`) endpoint.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PositionRow {
+    #[serde(deserialize_with = "text")]
+    description: Option<String>,
+    #[serde(rename = "contractDesc", deserialize_with = "text")]
+    paged_description: Option<String>,
+    #[serde(deserialize_with = "decimal")]
+    position: Option<Decimal>,
+    #[serde(rename = "marketPrice", deserialize_with = "decimal")]
+    price: Option<Decimal>,
+    #[serde(rename = "mktPrice", deserialize_with = "decimal")]
+    paged_price: Option<Decimal>,
+    #[serde(rename = "marketValue", deserialize_with = "decimal")]
+    value: Option<Decimal>,
+    #[serde(rename = "mktValue", deserialize_with = "decimal")]
+    paged_value: Option<Decimal>,
+    #[serde(rename = "unrealizedPnl", deserialize_with = "decimal")]
+    unrealized_pnl: Option<Decimal>,
+    #[serde(flatten)]
+    contract: ContractFields,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Ledger {
+    /// Totals in the base currency.
+    #[serde(rename = "BASE", deserialize_with = "lenient")]
+    base: LedgerRow,
+    #[serde(rename = "USD", deserialize_with = "lenient")]
+    usd: LedgerRow,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LedgerRow {
+    #[serde(rename = "cashbalance", deserialize_with = "decimal")]
+    cash: Option<Decimal>,
+    #[serde(rename = "netliquidationvalue", deserialize_with = "decimal")]
+    total_value: Option<Decimal>,
+    #[serde(rename = "exchangerate", deserialize_with = "price")]
+    exchange_rate: Option<Decimal>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SegmentPnl {
+    #[serde(rename = "dpl", deserialize_with = "decimal")]
+    daily: Option<Decimal>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PortfolioAccount {
+    #[serde(rename = "accountId", deserialize_with = "text")]
+    number: Option<String>,
+    #[serde(deserialize_with = "text")]
+    currency: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PortfolioSummary {
+    #[serde(rename = "buyingpower", deserialize_with = "lenient")]
+    buying_power: SummaryValue,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SummaryValue {
+    #[serde(deserialize_with = "decimal")]
+    amount: Option<Decimal>,
+    /// Whether `amount` is only a placeholder.
+    #[serde(rename = "isNull", deserialize_with = "lenient")]
+    is_null: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AccountSummary {
+    #[serde(deserialize_with = "text")]
+    status: Option<String>,
+}
+
+impl PositionRow {
+    fn symbol(&self) -> Option<String> {
+        let name = first_text(&[&self.description, &self.paged_description])?;
+        Some(match self.contract.is_stock() {
+            true => name.replace(' ', "."),
+            false => name.to_owned(),
+        })
+    }
+
+    fn to_position(&self) -> Result<Position, ParseError> {
+        Ok(Position {
+            symbol: required(self.symbol(), "description")?,
+            quantity: required(self.position, "position")?,
+            price: self.price.or(self.paged_price),
+            market_value: self.value.or(self.paged_value),
+            unrealized_pnl: self.unrealized_pnl,
+            instrument: self.contract.to_instrument(),
+        })
+    }
+}
+
+/// Parses all positions of an account, and reports the unreadable ones by their symbols.
+pub(super) fn parse_positions(rows: &[Value], reports: &UnreadableRows) -> Vec<Position> {
+    let (mut positions, mut unreadable) = (vec![], vec![]);
+    for row in rows.iter().map(parse_fields::<PositionRow>) {
+        match row.to_position() {
+            Ok(position) => positions.push(position),
+            // A closed position holds nothing, whatever its symbol.
+            Err(_) if row.position == Some(Decimal::ZERO) => {}
+            Err(error) => {
+                unreadable.push(UnreadableRow::new(RowKind::Position, row.symbol(), &error))
+            }
+        }
+    }
+    reports.record(RowKind::Position, unreadable);
+    positions
+}
 
 /// Sums today's profit or loss over the account's segments. Returns `None` if none is reported.
 pub(super) fn parse_daily_pnl(number: &str, profits: &Value) -> Option<Decimal> {
     let parts = profits.as_object()?.iter();
     let matching = parts.filter(|(part, _)| part.split('.').next() == Some(number));
-    let matching = matching.filter(|(_, profit)| profit["dpl"].is_number());
     matching
-        .map(|(_, profit)| parse_decimal_or_zero(&profit["dpl"]))
+        .filter_map(|(_, profit)| parse_fields::<SegmentPnl>(profit).daily)
         .reduce(|sum, profit| sum + profit)
 }
 
 /// Parses the account's balances. A missing balance is an error rather than 0.
-pub(super) fn parse_ledger_balances(ledger: &Value) -> Result<AccountSnapshot, BrokerError> {
-    let sum = |name: &str| {
-        let reason = format!("the broker did not report {name}");
-        parse_decimal(&ledger["BASE"][name]).ok_or(BrokerError::OutcomeUnknown(reason))
-    };
+pub(super) fn parse_ledger_balances(ledger: &Value) -> Result<AccountSnapshot, ParseError> {
+    let Ledger { base, usd } = parse_fields(ledger);
     Ok(AccountSnapshot {
         currency: infer_base_currency(ledger),
-        usd_exchange_rate: parse_price(&ledger[USD]["exchangerate"]),
-        cash: Some(sum("cashbalance")?),
-        total_value: Some(sum("netliquidationvalue")?),
+        usd_exchange_rate: usd.exchange_rate,
+        cash: Some(required(base.cash, "cashbalance")?),
+        total_value: Some(required(base.total_value, "netliquidationvalue")?),
         ..AccountSnapshot::default()
     })
 }
@@ -40,7 +159,7 @@ pub(super) fn parse_ledger_balances(ledger: &Value) -> Result<AccountSnapshot, B
 fn infer_base_currency(ledger: &Value) -> Option<String> {
     let all = ledger.as_object()?.iter();
     let own = all.filter(|(name, sums)| {
-        *name != "BASE" && parse_decimal(&sums["exchangerate"]) == Some(Decimal::ONE)
+        *name != "BASE" && parse_fields::<LedgerRow>(sums).exchange_rate == Some(Decimal::ONE)
     });
     let own: Vec<&String> = own.map(|(name, _)| name).collect();
     match own[..] {
@@ -49,58 +168,29 @@ fn infer_base_currency(ledger: &Value) -> Option<String> {
     }
 }
 
-/// Parses a position from the cached or the uncached endpoint, whose field names differ. A missing
-/// symbol or quantity is an error, so that the position is not mistaken for closed.
-pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
-    let any = |names: [&str; 2]| names.into_iter().find_map(|name| parse_decimal(&row[name]));
-    let symbol = ["description", "contractDesc"].map(|name| row[name].as_str());
-    let symbol = symbol.into_iter().flatten().next();
-    let (Some(symbol), Some(quantity)) = (symbol, parse_decimal(&row["position"])) else {
-        let reason = "the broker reported a position without a symbol or quantity";
-        return Err(BrokerError::OutcomeUnknown(reason.into()));
-    };
-    let worth = (
-        any(["marketPrice", "mktPrice"]),
-        any(["marketValue", "mktValue"]),
-        parse_decimal(&row["unrealizedPnl"]),
-    );
-    let known = match worth {
-        (Some(price), Some(value), Some(change)) => Some((price, value, change)),
-        _ => None,
-    };
-    let (price, market_value, unrealized_pnl) = known
-        .map(|(price, value, pnl)| (Some(price), Some(value), Some(pnl)))
-        .unwrap_or_default();
-    let instrument = parse_instrument(row);
-    Ok(Position {
-        symbol: match instrument.asset_class {
-            AssetClass::Stock => symbol.replace(' ', "."),
-            _ => symbol.to_owned(),
-        },
-        quantity,
-        price,
-        market_value,
-        unrealized_pnl,
-        instrument,
-    })
+/// Finds an account's base currency in the list of portfolio accounts.
+pub(super) fn parse_account_currency(accounts: &Value, number: &str) -> Option<String> {
+    let mut accounts = one_or_many(accounts)
+        .iter()
+        .map(parse_fields::<PortfolioAccount>);
+    accounts
+        .find(|account| account.number.as_deref() == Some(number))?
+        .currency
 }
 
-/// Parses the instrument of a position, order or fill.
-pub(super) fn parse_instrument(row: &Value) -> Instrument {
-    let any = |names: &[&str]| names.iter().find_map(|name| row[*name].as_str());
-    let asset_class = match any(&["secType", "assetClass", "sec_type"]) {
-        None | Some("STK") => AssetClass::Stock,
-        Some("OPT") => AssetClass::Option,
-        Some("CRYPTO") => AssetClass::Crypto,
-        Some(_) => AssetClass::Other,
-    };
-    Instrument {
-        id: parse_id(&row["conid"]),
-        asset_class,
-        currency: any(&["currency", "cashCcy"]).map(str::to_owned),
-        contract_multiplier: parse_price(&row["multiplier"]),
-        ..Instrument::default()
+pub(super) fn parse_buying_power(summary: &Value) -> Option<Decimal> {
+    let PortfolioSummary { buying_power } = parse_fields(summary);
+    buying_power.amount.filter(|_| !buying_power.is_null)
+}
+
+/// Parses the status message that the summary has while an account cannot trade (Web API, OpenAPI
+/// 2.28).
+pub(super) fn parse_trading_restriction(summary: &Value) -> Result<Option<String>, ParseError> {
+    if !summary.is_object() || error_message(summary).is_some() {
+        return Err(ParseError::Field("the account summary"));
     }
+    let AccountSummary { status } = parse_fields(summary);
+    Ok(status.filter(|status| !status.trim().is_empty()))
 }
 
 #[cfg(test)]
@@ -108,6 +198,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn parse_position(row: &Value) -> Result<Position, ParseError> {
+        parse_fields::<PositionRow>(row).to_position()
+    }
 
     #[test]
     fn daily_pnl_sums_segments_of_one_account() {

@@ -3,10 +3,9 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use serde_json::Value;
-
-use super::orders::{
-    OrderList, build_order_report_from_trades, merge_status_and_list_reports, parse_order_report,
+use super::{
+    orders::{OrderList, merge_status_and_list_reports},
+    trades::TradeList,
 };
 use crate::{
     broker::BrokerError,
@@ -20,7 +19,7 @@ pub(super) struct OrderLookupResponses<'a> {
     pub(super) status_report: Option<OrderReport>,
     /// The order list, once fetched.
     pub(super) order_list: Option<Arc<OrderList>>,
-    pub(super) trade_list: Option<Value>,
+    pub(super) trade_list: Option<Arc<TradeList>>,
     /// Broker ids known to belong to other orders.
     pub(super) other_orders_broker_ids: &'a HashSet<String>,
     /// Rejection reasons of the order's exits.
@@ -80,17 +79,32 @@ impl OrderLookupResponses<'_> {
                 }),
             );
         };
-        let listed = orders
-            .find_order_row(self.order_to_find)
-            .map(parse_order_report)
-            .transpose()?;
-        let Some(found) = merge_status_and_list_reports(self.status_report.clone(), listed) else {
-            return Ok(match &self.trade_list {
-                _ if !orders.is_complete => OrderLookupResult::Inconclusive,
-                None => OrderLookupResult::NeedsTradeList,
-                Some(trades) => build_order_report_from_trades(trades, self.order_to_find)
-                    .map_or(OrderLookupResult::NotAtBroker, OrderLookupResult::Found),
-            });
+        let listed = orders.find_report(self.order_to_find);
+        let Some(found) = merge_status_and_list_reports(
+            self.status_report.clone(),
+            listed.clone().ok().flatten(),
+        ) else {
+            let traded = match &self.trade_list {
+                Some(trades) => trades.build_order_report(self.order_to_find)?,
+                None if orders.is_complete || listed.is_err() => {
+                    return Ok(OrderLookupResult::NeedsTradeList);
+                }
+                None => None,
+            };
+            // Only the order list has the exits.
+            let is_unlisted = orders.is_complete && listed.is_ok();
+            return match (traded, listed) {
+                (Some(report), _) if is_unlisted || !lacks_exits => {
+                    Ok(OrderLookupResult::Found(report))
+                }
+                (Some(report), _) => Ok(OrderLookupResult::FoundWithoutExitLegs(OrderReport {
+                    status: BrokerOrderStatus::Open,
+                    ..report
+                })),
+                (None, Err(error)) => Err(error.into()),
+                (None, Ok(_)) if is_unlisted => Ok(OrderLookupResult::NotAtBroker),
+                (None, Ok(_)) => Ok(OrderLookupResult::Inconclusive),
+            };
         };
         if !lacks_exits {
             return Ok(OrderLookupResult::Found(OrderReport { exit_legs, ..found }));

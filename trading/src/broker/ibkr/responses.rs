@@ -1,13 +1,15 @@
 //! PURE: parsing of IBKR's responses to new and modified orders, which always have status 200.
 
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::{
     confirmations::ConfirmationPrompt,
+    fields::{error_message, first_text, one_or_many, parse_fields, text},
     orders::{DEFAULT_REJECTION_REASON, build_unfilled_report},
 };
 use crate::{
-    broker::{BrokerError, parse_id},
+    broker::{BrokerError, response::id},
     order::{BrokerOrderStatus, Order, OrderReport},
 };
 
@@ -21,29 +23,57 @@ pub(super) enum OrderResponse {
     NeedsConfirmation(ConfirmationPrompt),
 }
 
+/// The outcome of one ticket.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TicketRow {
+    #[serde(deserialize_with = "id")]
+    order_id: Option<String>,
+    #[serde(deserialize_with = "text")]
+    order_status: Option<String>,
+    /// The client id.
+    #[serde(deserialize_with = "id")]
+    local_order_id: Option<String>,
+    #[serde(deserialize_with = "id")]
+    parent_order_id: Option<String>,
+    #[serde(deserialize_with = "text")]
+    text: Option<String>,
+    #[serde(deserialize_with = "text")]
+    warning_message: Option<String>,
+}
+
+/// Returns whether an error message leaves an order's fate open: the order already exists, or
+/// another request invalidated its prompt.
+pub(super) fn is_inconclusive_error(message: &str) -> bool {
+    ["already registered", "reply id not found"]
+        .iter()
+        .any(|text| message.contains(text))
+}
+
 /// Returns the order rows of a response, or the rejection or prompt that it contains instead.
-fn extract_order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, BrokerError> {
-    if let Some(error) = response["error"].as_str() {
-        // The order already exists, or another request invalidated the prompt. Either way, poll.
-        let is_unclear = ["already registered", "reply id not found"];
-        return match is_unclear.iter().any(|text| error.contains(text)) {
-            true => Err(BrokerError::OutcomeUnknown(error.to_owned())),
-            false => Ok(Err(OrderResponse::Rejected(error.to_owned()))),
+fn extract_order_rows(
+    response: &Value,
+) -> Result<Result<Vec<TicketRow>, OrderResponse>, BrokerError> {
+    if let Some(error) = error_message(response) {
+        return match is_inconclusive_error(&error) {
+            true => Err(BrokerError::OutcomeUnknown(error)),
+            false => Ok(Err(OrderResponse::Rejected(error))),
         };
     }
-    if let Some(text) = response["text"].as_str() {
-        return Ok(Err(OrderResponse::Rejected(text.to_owned())));
+    // With an order id, the text may be a mere warning.
+    if let TicketRow {
+        text: Some(text),
+        order_id: None,
+        ..
+    } = parse_fields(response)
+    {
+        return Ok(Err(OrderResponse::Rejected(text)));
     }
-    // A single row may come without an array.
-    let order_rows = match response {
-        Value::Array(order_rows) => &order_rows[..],
-        row => std::slice::from_ref(row),
-    };
-    if let Some(prompt) = order_rows.iter().find_map(ConfirmationPrompt::parse) {
+    let rows = one_or_many(response);
+    if let Some(prompt) = rows.iter().find_map(ConfirmationPrompt::parse) {
         return Ok(Err(OrderResponse::NeedsConfirmation(prompt)));
     }
-    let is_order = |row: &&Value| parse_id(&row["order_id"]).is_some();
-    Ok(Ok(order_rows.iter().filter(is_order).collect()))
+    Ok(Ok(rows.iter().map(parse_fields).collect()))
 }
 
 fn missing_order_id_error() -> BrokerError {
@@ -51,10 +81,10 @@ fn missing_order_id_error() -> BrokerError {
 }
 
 /// Builds the report of an accepted order from its response row.
-fn build_accepted_order_report(row: &Value) -> OrderReport {
-    let id = parse_id(&row["order_id"]).unwrap_or_default();
-    let status = row["order_status"].as_str().unwrap_or("taken");
-    build_unfilled_report(id, BrokerOrderStatus::Open, status)
+fn build_accepted_order_report(row: &TicketRow) -> Result<OrderReport, BrokerError> {
+    let id = row.order_id.clone().ok_or_else(missing_order_id_error)?;
+    let status = row.order_status.as_deref().unwrap_or("taken");
+    Ok(build_unfilled_report(id, BrokerOrderStatus::Open, status))
 }
 
 /// Parses the response to a modification.
@@ -67,7 +97,7 @@ pub(super) fn parse_modify_response(response: &Value) -> Result<OrderResponse, B
     Ok(match rejection_reason(row) {
         Some("") => OrderResponse::Rejected(DEFAULT_REJECTION_REASON.to_owned()),
         Some(reason) => OrderResponse::Rejected(reason.to_owned()),
-        None => OrderResponse::Accepted(build_accepted_order_report(row).into(), vec![]),
+        None => OrderResponse::Accepted(build_accepted_order_report(row)?.into(), vec![]),
     })
 }
 
@@ -82,19 +112,16 @@ pub(super) fn parse_order_response(
         Err(outcome) => return Ok(outcome),
     };
     let entry = find_entry_order_row(&rows, order).ok_or_else(missing_order_id_error)?;
-    let mut exits = rows.iter().filter(|row| !std::ptr::eq(**row, entry));
-    let rejected: Vec<&str> = exits
-        .clone()
-        .filter_map(|row| rejection_reason(row))
-        .collect();
+    let mut exits = rows.iter().filter(|row| !std::ptr::eq(*row, entry));
+    let rejected: Vec<&str> = exits.clone().filter_map(rejection_reason).collect();
     if let Some(reason) = rejection_reason(entry) {
         let stop =
             exits.find(|row| order.request.oco_stop.is_some() && rejection_reason(row).is_none());
         if let Some(stop) = stop {
             // The OCO stop was accepted without its take-profit.
-            let id = parse_id(&entry["order_id"]).unwrap_or_default();
+            let id = entry.order_id.clone().unwrap_or_default();
             let report = OrderReport {
-                exit_legs: vec![build_accepted_order_report(stop)],
+                exit_legs: vec![build_accepted_order_report(stop)?],
                 ..build_unfilled_report(id, BrokerOrderStatus::Rejected, reason)
             };
             return Ok(OrderResponse::Accepted(report.into(), vec![]));
@@ -115,39 +142,34 @@ pub(super) fn parse_order_response(
         .to_owned()
     };
     Ok(OrderResponse::Accepted(
-        build_accepted_order_report(entry).into(),
+        build_accepted_order_report(entry)?.into(),
         rejected.into_iter().map(reason).collect(),
     ))
 }
 
 /// Finds the entry order's row. Row order is undocumented (exits came first in all recordings), so
 /// match by client id, or else by the absence of a parent id.
-fn find_entry_order_row<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
-    let name = json!(order.client_id());
-    let mut all = rows.iter().copied();
-    if let Some(named) = all.find(|row| row["local_order_id"] == name) {
+fn find_entry_order_row<'a>(rows: &'a [TicketRow], order: &Order) -> Option<&'a TicketRow> {
+    let client_id = Some(order.client_id());
+    if let Some(named) = rows.iter().find(|row| row.local_order_id == client_id) {
         return Some(named);
     }
-    let others = rows.iter().copied();
-    let mut others = others.filter(|row| row["parent_order_id"].is_null());
+    let mut others = rows.iter().filter(|row| row.parent_order_id.is_none());
     // Several rows without a parent are ambiguous.
     others.next().filter(|_| others.next().is_none())
 }
 
 /// Returns the rejection reason of a row with order id -1 or a failed status.
-fn rejection_reason(row: &Value) -> Option<&str> {
-    let status = row["order_status"].as_str().unwrap_or_default();
-    let is_numbered = parse_id(&row["order_id"]).as_deref() != Some("-1");
-    if is_numbered && !["Failed", "Inactive"].contains(&status) {
-        return None;
-    }
-    let texts = ["text", "warning_message"].map(|name| row[name].as_str());
-    let text = texts.into_iter().flatten().find(|text| !text.is_empty());
-    Some(text.unwrap_or_default())
+fn rejection_reason(row: &TicketRow) -> Option<&str> {
+    let is_rejected = row.order_id.as_deref() == Some("-1")
+        || matches!(row.order_status.as_deref(), Some("Failed" | "Inactive"));
+    is_rejected.then(|| first_text(&[&row.text, &row.warning_message]).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::{
         super::orders::tests::{build_market_order, build_oco_order},
         *,

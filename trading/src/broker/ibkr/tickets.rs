@@ -1,8 +1,10 @@
 //! PURE: request bodies for IBKR's order endpoints.
 
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
+    broker::BrokerError,
     json_fields::decimal_to_json,
     order::Order,
     order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
@@ -14,29 +16,70 @@ const MAX_ORDER_ID_LENGTH: usize = 60;
 /// Maximum length of an OCO order's id, to which its stop adds another suffix.
 const MAX_OCO_ORDER_ID_LENGTH: usize = 55;
 
+/// The reason why IBKR does not support an order.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnsupportedOrder {
+    #[error("the id of such an order may have at most {0} characters at this broker")]
+    IdTooLong(usize),
+    #[error("this broker trades whole shares only")]
+    FractionalShares,
+    #[error("this broker does not support fok")]
+    FillOrKill,
+}
+
+/// One order in a request.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Ticket {
+    acct_id: String,
+    conid: u64,
+    order_type: &'static str,
+    side: String,
+    tif: &'static str,
+    quantity: u64,
+    #[serde(rename = "cOID", skip_serializing_if = "Option::is_none")]
+    client_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parent_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    is_single_group: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    price: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    aux_price: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trailing_type: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trailing_amt: Option<Value>,
+}
+
+impl From<UnsupportedOrder> for BrokerError {
+    fn from(error: UnsupportedOrder) -> Self {
+        Self::Rejected(error.to_string())
+    }
+}
+
 /// Builds the body for a new order and its exits. Fails if IBKR does not support such an order.
 pub(super) fn build_order_body(
     order: &Order,
     account: &str,
     contract: u64,
-) -> Result<Value, String> {
+) -> Result<Value, UnsupportedOrder> {
     let request = &order.request;
     let max_length = match request.oco_stop {
         None => MAX_ORDER_ID_LENGTH,
         Some(_) => MAX_OCO_ORDER_ID_LENGTH,
     };
     if order.id.len() > max_length {
-        return Err(format!(
-            "the id of such an order may have at most {max_length} characters at this broker"
-        ));
+        return Err(UnsupportedOrder::IdTooLong(max_length));
     }
     let ticket = |side, kind| build_order_ticket(order, side, kind, account, contract);
     let mut all = vec![ticket(request.side, request.order_type)?];
-    all[0]["cOID"] = json!(order.client_id());
+    all[0].client_id = Some(order.client_id());
     let exits = request.bracket_exits.into_iter();
     for kind in exits.flat_map(|exits| [exits.take_profit, exits.stop_loss]) {
         let mut exit = ticket(request.side.opposite(), kind)?;
-        exit["parentId"] = json!(order.client_id());
+        exit.parent_id = Some(order.client_id());
         all.push(exit);
     }
     if let Some(kind) = request.oco_stop {
@@ -44,10 +87,10 @@ pub(super) fn build_order_body(
         // Code an OCA Order in the Web API». IBKR reduces one leg by the other's fills («partial
         // completion causes the group to rebalance»).
         let mut stop = ticket(request.side, kind)?;
-        stop["cOID"] = json!(order.oco_stop_client_id());
+        stop.client_id = Some(order.oco_stop_client_id());
         all.push(stop);
         all.iter_mut()
-            .for_each(|ticket| ticket["isSingleGroup"] = json!(true));
+            .for_each(|ticket| ticket.is_single_group = Some(true));
     }
     Ok(json!({ "orders": all }))
 }
@@ -64,8 +107,9 @@ pub(super) fn build_modify_body(
     kind: OrderType,
     account: &str,
     contract: u64,
-) -> Result<Value, String> {
+) -> Result<Value, UnsupportedOrder> {
     build_order_ticket(order, order.request.side, kind, account, contract)
+        .map(|ticket| json!(ticket))
 }
 
 fn build_order_ticket(
@@ -74,25 +118,17 @@ fn build_order_ticket(
     kind: OrderType,
     account: &str,
     contract: u64,
-) -> Result<Value, String> {
+) -> Result<Ticket, UnsupportedOrder> {
     let quantity = order.quantity();
     if !quantity.fract().is_zero() {
-        return Err("this broker trades whole shares only".into());
+        return Err(UnsupportedOrder::FractionalShares);
     }
     let time_in_force = match order.request.time_in_force {
         TimeInForce::Day => "DAY",
         TimeInForce::GoodTillCanceled => "GTC",
         TimeInForce::ImmediateOrCancel => "IOC",
-        TimeInForce::FillOrKill => return Err("this broker does not support fok".into()),
+        TimeInForce::FillOrKill => return Err(UnsupportedOrder::FillOrKill),
     };
-    let mut ticket = json!({
-        "acctId": account,
-        "conid": contract,
-        "orderType": order_type_name(kind),
-        "side": side.name().to_uppercase(),
-        "tif": time_in_force,
-        "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
-    });
     let (price, other) = match kind {
         OrderType::Market | OrderType::TrailingStop(_) => (None, None),
         OrderType::Limit { limit_price } => (Some(limit_price), None),
@@ -102,18 +138,24 @@ fn build_order_ticket(
             limit_price,
         } => (Some(limit_price), Some(stop_price)),
     };
-    for (name, price) in [("price", price), ("auxPrice", other)] {
-        if let Some(price) = price {
-            ticket[name] = decimal_to_json(price);
-        }
-    }
+    let mut ticket = Ticket {
+        acct_id: account.to_owned(),
+        conid: contract,
+        order_type: order_type_name(kind),
+        side: side.name().to_uppercase(),
+        tif: time_in_force,
+        quantity: u64::try_from(quantity.trunc()).unwrap_or_default(),
+        price: price.map(decimal_to_json),
+        aux_price: other.map(decimal_to_json),
+        ..Ticket::default()
+    };
     if let Some(trail) = kind.trail_offset() {
         let (name, distance) = match trail {
             TrailingStopOffset::Amount(distance) => ("amt", distance),
             TrailingStopOffset::Percent(distance) => ("%", distance),
         };
-        ticket["trailingType"] = json!(name);
-        ticket["trailingAmt"] = decimal_to_json(distance);
+        ticket.trailing_type = Some(name);
+        ticket.trailing_amt = Some(decimal_to_json(distance));
     }
     Ok(ticket)
 }
@@ -128,32 +170,6 @@ fn order_type_name(kind: OrderType) -> &'static str {
     }
 }
 
-/// Returns the contract id of the US stock with this symbol. Foreign listings may share the symbol.
-pub(super) fn find_us_contract_id(symbol: &str, companies: &Value) -> Result<u64, String> {
-    let companies = companies.as_array().into_iter().flatten();
-    let shares =
-        companies.filter(|company| company["assetClass"].as_str().unwrap_or("STK") == "STK");
-    let mut found: Vec<(u64, &str)> = vec![];
-    for company in shares {
-        let contracts = company["contracts"].as_array().into_iter().flatten();
-        for us_contract in contracts.filter(|us_contract| us_contract["isUS"] == true) {
-            let number = us_contract["conid"].as_u64();
-            if let Some(number) = number.filter(|new| found.iter().all(|(old, _)| old != new)) {
-                found.push((number, company["name"].as_str().unwrap_or("?")));
-            }
-        }
-    }
-    match &found[..] {
-        [] => Err(format!("no US stock has the symbol {symbol}")),
-        [(number, _)] => Ok(*number),
-        several => {
-            let names: Vec<&str> = several.iter().map(|(_, name)| *name).collect();
-            let names = names.join(", ");
-            Err(format!("{symbol} matches several US stocks: {names}"))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rust_decimal::Decimal;
@@ -163,27 +179,6 @@ mod tests {
         *,
     };
     use crate::order_types::stop_order_with_price;
-
-    #[test]
-    fn symbol_must_match_exactly_one_us_stock() {
-        let contract = |companies: Value| super::find_us_contract_id("AAPL", &companies);
-        // Recorded on a paper account in 2026.
-        let real = json!([
-            {"name": "APPLE INC", "assetClass": "STK", "contracts": [
-                {"conid": 265_598, "exchange": "NASDAQ", "isUS": true},
-                {"conid": 38_708_077, "exchange": "MEXI", "isUS": false},
-                {"conid": 273_982_664, "exchange": "EBS", "isUS": false}]},
-            {"name": "APPLE INC-CDR", "assetClass": "STK",
-             "contracts": [{"conid": 532_640_894, "exchange": "TSE", "isUS": false}]},
-        ]);
-        assert_eq!(contract(real.clone()), Ok(265_598));
-        let mut two = real;
-        two[1]["contracts"][0]["isUS"] = json!(true);
-        let error = contract(two).unwrap_err();
-        assert!(error.contains("APPLE INC, APPLE INC-CDR"), "{error}");
-        let foreign = json!([{"name": "A", "contracts": [{"conid": 1, "isUS": false}]}]);
-        assert!(contract(foreign).is_err());
-    }
 
     /// Checks that both `trailingType` and `trailingAmt` are sent, as IBKR's documentation
     /// requires.

@@ -1,10 +1,18 @@
 //! Tests of IBKR list parsing, with responses from the documentation and from paper accounts in
 //! 2026.
 
-use super::*;
+use rust_decimal::Decimal;
+use serde_json::json;
+
+use super::{
+    super::{order_row::parse_order_report, trades::TradeList},
+    *,
+};
 use crate::{
     order::{OrderEvent, OrderRequest},
-    order_types::{BracketExits, Side, TimeInForce, limit_order_with_price, stop_order_with_price},
+    order_types::{
+        BracketExits, OrderType, Side, TimeInForce, limit_order_with_price, stop_order_with_price,
+    },
 };
 
 /// Builds a market order to buy AAPL.
@@ -17,7 +25,7 @@ pub(in super::super) fn build_market_order(id: &str, quantity: u64) -> Order {
 }
 
 /// Builds a bracket order with a take-profit at 200 and a stop at 157.
-fn build_bracket_order() -> Order {
+pub(in super::super) fn build_bracket_order() -> Order {
     let mut order = build_market_order("one", 5);
     order.request.bracket_exits = Some(BracketExits {
         take_profit: limit_order_with_price(200),
@@ -39,7 +47,11 @@ pub(in super::super) fn build_oco_order() -> Order {
     order
 }
 
-fn mark_order_open_at_broker(mut order: Order, id: &str, filled: u64) -> Order {
+pub(in super::super) fn mark_order_open_at_broker(
+    mut order: Order,
+    id: &str,
+    filled: u64,
+) -> Order {
     let report = OrderReport {
         filled_quantity: filled.into(),
         ..build_unfilled_report(id.into(), BrokerOrderStatus::Open, "Submitted")
@@ -58,9 +70,14 @@ fn build_order_row(id: u64, status: &str, more: &Value) -> Value {
     row
 }
 
+fn build_order_report_from_trades(trades: &Value, order: &Order) -> Option<OrderReport> {
+    let trades = TradeList::parse(trades, "U1", &Default::default()).unwrap();
+    trades.build_order_report(order).unwrap()
+}
+
 fn build_order_list(rows: &[Value], is_snapshot: bool) -> OrderList {
     let response = json!({"orders": rows, "snapshot": is_snapshot});
-    OrderList::parse(&response, "U1").unwrap()
+    OrderList::parse(&response, "U1", &Default::default()).unwrap()
 }
 
 #[test]
@@ -73,7 +90,7 @@ fn order_counts_as_absent_only_if_order_list_is_complete() {
         .map(|id| build_order_row(id, "Filled", &Value::Null))
         .collect();
     assert!(!build_order_list(&many, true).is_complete);
-    assert!(OrderList::parse(&json!({}), "U1").is_err());
+    assert!(OrderList::parse(&json!({}), "U1", &Default::default()).is_err());
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Randomized test of order reconciliation against a model of IBKR's responses.
 
 use fastrand::Rng;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{super::orders::tests::build_market_order, *};
+use super::{
+    super::{order_row::parse_order_report, orders::tests::build_market_order},
+    *,
+};
 use crate::order::OrderEvent;
 
 /// True state of the order at the fake broker.
@@ -60,7 +63,7 @@ impl FakeBroker {
             .filter(|_| is_known && self.is_order_from_today());
         let rows: Vec<Value> = row.into_iter().collect();
         let response = json!({"orders": rows, "snapshot": is_known});
-        OrderList::parse(&response, "U1").unwrap()
+        OrderList::parse(&response, "U1", &Default::default()).unwrap()
     }
 
     fn simulate_trade_list(&self) -> Value {
@@ -94,7 +97,9 @@ impl FakeBroker {
                     evidence.order_list = Some(Arc::new(self.simulate_order_list()))
                 }
                 OrderLookupResult::NeedsTradeList => {
-                    evidence.trade_list = Some(self.simulate_trade_list())
+                    let trades =
+                        TradeList::parse(&self.simulate_trade_list(), "U1", &Default::default());
+                    evidence.trade_list = Some(Arc::new(trades.unwrap()))
                 }
                 result => return result,
             }
@@ -116,7 +121,7 @@ fn lookup_never_contradicts_actual_state() {
         let actual_order_state = states[rng.usize(0..states.len())];
         let mut order = build_market_order("one", 5);
         if actual_order_state != ActualOrderState::NeverPlaced && rng.bool() {
-            let known = json!({"order_id": 7, "order_status": "Submitted"});
+            let known = json!({"order_id": 7, "order_status": "Submitted", "cum_fill": "0.0"});
             order.apply_event(&OrderEvent::AboutToSend, 0);
             order.apply_event(
                 &OrderEvent::ReportedByBroker(parse_order_report(&known).unwrap()),
