@@ -5,11 +5,15 @@
 //! | `logins` | OAuth logins and their tokens |
 //! | `quirks` | PURE: broker behaviours that only some logins encounter |
 //! | `parse` | PURE: parses order requests |
+//! | `error` | PURE: reasons for refusing a request |
 //! | `render` | PURE: renders orders and accounts as JSON |
 //! | `transactions` | PURE: fills and their fees |
 //! | `streamer` | the stream of account activity notifications |
 
-use std::time::{Duration, SystemTime};
+use std::{
+    fmt::Display,
+    time::{Duration, SystemTime},
+};
 
 use hyper::{
     StatusCode,
@@ -31,6 +35,7 @@ use crate::{
     order_types::Side,
 };
 
+mod error;
 mod logins;
 mod parse;
 mod quirks;
@@ -38,6 +43,7 @@ mod render;
 mod streamer;
 mod transactions;
 
+use error::RequestError;
 pub(super) use logins::OAuthLogins;
 use quirks::LocationHeaderTarget;
 pub(super) use quirks::LoginQuirks;
@@ -57,12 +63,26 @@ const RATE_LIMIT: RateLimit = RateLimit {
 /// Status, body and `Location` header of a response, or the status and message of an error.
 type ApiResult = Result<(StatusCode, Value, Option<String>), (StatusCode, String)>;
 
-fn bad_request(message: String) -> (StatusCode, String) {
-    (StatusCode::BAD_REQUEST, message)
+fn bad_request(message: impl Display) -> (StatusCode, String) {
+    (StatusCode::BAD_REQUEST, message.to_string())
 }
 
 fn not_found() -> (StatusCode, String) {
     (StatusCode::NOT_FOUND, "Not Found".into())
+}
+
+fn required_query(request: &HttpRequest, name: &'static str) -> Result<String, RequestError> {
+    request
+        .query(name)
+        .map_err(RequestError::invalid)?
+        .ok_or(RequestError::Missing(name))
+}
+
+fn required_query_time(
+    request: &HttpRequest,
+    name: &'static str,
+) -> Result<SystemTime, RequestError> {
+    super::parse_query_time(&required_query(request, name)?).map_err(RequestError::invalid)
 }
 
 fn ok_response(body: Value) -> ApiResult {
@@ -76,6 +96,12 @@ pub(super) async fn handle_request(
 ) -> Option<HttpResponse> {
     if let Some(endpoint) = request.path.strip_prefix("/v1/oauth/") {
         return Some(logins::handle_request(venue, request, endpoint));
+    }
+    // Reported by major/schwab-agent (05bf59b).
+    if request.method == "GET" && request.header("content-type").is_some() {
+        return Some(result_to_http_response(Err(bad_request(
+            "a GET must not have a Content-Type",
+        ))));
     }
     let authenticated = {
         let mut state = venue.lock();
@@ -244,6 +270,10 @@ fn route_request(
                 rest @ ..,
             ],
         ) if *account_hash == hash => handle_orders(method, rest, request, market, account, quirks),
+        // Status and message as in alexgolec/schwab-py#118.
+        (_, ["trader", "v1", "accounts", account_hash, ..]) if *account_hash != hash => {
+            Err(bad_request("Invalid account number"))
+        }
         _ => Err(not_found()),
     }
 }
@@ -279,17 +309,18 @@ fn handle_orders(
     };
     match (method, path) {
         ("POST", []) => {
-            let order_request = request
-                .parse_json_body::<parse::OrderBody>()
-                .and_then(parse::OrderBody::into_request);
-            let order_request = order_request.map_err(bad_request)?;
+            let body: parse::OrderBody = request.parse_json_body().map_err(bad_request)?;
+            let is_buy_to_cover = body.is_buy_to_cover();
+            let order_request = body.into_request().map_err(bad_request)?;
+            let rejection = match reduces_position(account, &order_request) {
+                false if quirks.is_closing_only => Some("This account may only close positions."),
+                false if is_buy_to_cover => Some("There is no short position to cover."),
+                _ => None,
+            };
             // Schwab accepts the request and reports a rejection later, in the order's status.
-            let id = match quirks.is_closing_only && !reduces_position(account, &order_request) {
-                true => {
-                    let reason = "This account may only close positions.".to_owned();
-                    account.record_rejected_order(&order_request, reason, now)
-                }
-                false => {
+            let id = match rejection {
+                Some(reason) => account.record_rejected_order(&order_request, reason.into(), now),
+                None => {
                     let quote = market.current_quote(&order_request.symbol);
                     let placed = account.place_order(order_request.clone(), quote, now);
                     placed.unwrap_or_else(|error| {
@@ -304,12 +335,15 @@ fn handle_orders(
             created_response(account, id)
         }
         ("GET", []) => {
-            let time_param = |name| -> Result<SystemTime, String> {
-                let text: Option<String> = request.query(name)?;
-                super::parse_query_time(&text.ok_or_else(|| format!("{name} is required"))?)
-            };
-            let from = time_param("fromEnteredTime").map_err(bad_request)?;
-            let to = time_param("toEnteredTime").map_err(bad_request)?;
+            let from = required_query_time(request, "fromEnteredTime").map_err(bad_request)?;
+            let to = required_query_time(request, "toEnteredTime").map_err(bad_request)?;
+            let days = quirks.order_history_days.unwrap_or(366);
+            if from < quirks.to_broker_time(now) - Duration::from_secs(u64::from(days) * 24 * 3_600)
+            {
+                return Err(bad_request(format!(
+                    "fromEnteredTime must be within {days} days"
+                )));
+            }
             let max_results = request
                 .query("maxResults")
                 .map_err(bad_request)?
@@ -352,6 +386,7 @@ fn handle_orders(
                 "PUT" if !matches!(order.group_role, OrderGroupRole::Standalone) => {
                     let order_request = request
                         .parse_json_body::<parse::OrderBody>()
+                        .map_err(RequestError::invalid)
                         .and_then(parse::OrderBody::into_request);
                     let order_request = order_request.map_err(bad_request)?;
                     let id = replace_order_group(account, &order, order_request, market)
@@ -361,6 +396,7 @@ fn handle_orders(
                 "PUT" => {
                     let order_request = request
                         .parse_json_body::<parse::OrderBody>()
+                        .map_err(RequestError::invalid)
                         .and_then(parse::OrderBody::into_replace_request);
                     let change = order_request.map_err(bad_request)?;
                     let quote = |symbol: &str| market.current_quote(symbol);
@@ -386,7 +422,7 @@ fn replace_order_group(
     order: &Order,
     order_request: OrderRequest,
     market: &mut Market,
-) -> Result<Uuid, String> {
+) -> Result<Uuid, RequestError> {
     let old = match (order.group_role, account.oco_leg_ids(order.id)) {
         (
             OrderGroupRole::Entry {
@@ -398,7 +434,11 @@ fn replace_order_group(
             vec![order.id, take_profit_id, stop_loss_id]
         }
         (_, Some(both)) if order_request.oco_stop_leg.is_some() => both.to_vec(),
-        _ => return Err("an order in a group can only be replaced together with the group".into()),
+        _ => {
+            return Err(RequestError::Rule(
+                "an order in a group can only be replaced together with the group",
+            ));
+        }
     };
     let (quote, now) = (
         market.current_quote(&order_request.symbol),
@@ -415,7 +455,9 @@ fn replace_order_group(
                 now,
             ))
         }
-        placed => placed.map_err(|error| render::order_error_message(&error)),
+        placed => {
+            placed.map_err(|error| RequestError::Invalid(render::order_error_message(&error)))
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::StatusCode;
 use serde_json::json;
+use tokio::sync::oneshot;
 
 use super::{
     super::{
@@ -37,6 +38,8 @@ pub(in super::super) struct OAuthLogins {
     refresh_tokens: BTreeMap<String, IssuedToken>,
     /// Quirks enabled for each login, keyed by the login's account key.
     quirks: BTreeMap<String, LoginQuirks>,
+    /// Each login's stream connection, which ends when its sender is dropped.
+    pub(super) streams: BTreeMap<String, oneshot::Sender<()>>,
 }
 
 impl OAuthLogins {

@@ -3,7 +3,10 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::super::account::{OrderRequest, ReplaceRequest};
+use super::{
+    super::account::{OrderRequest, ReplaceRequest},
+    error::RequestError,
+};
 use crate::{
     json_fields::{self, JsonDecimal, PriceField},
     order_types::{OrderType, Side, TimeInForce},
@@ -45,8 +48,19 @@ struct Instrument {
 }
 
 impl OrderBody {
+    /// Returns whether the order, or a leg of its OCO pair, may only close a short position.
+    pub(super) fn is_buy_to_cover(&self) -> bool {
+        match self.order_leg_collection.first() {
+            Some(leg) => leg.instruction == "BUY_TO_COVER",
+            None => self
+                .child_order_strategies
+                .iter()
+                .any(Self::is_buy_to_cover),
+        }
+    }
+
     /// Validates the order and converts it to an `OrderRequest`.
-    pub(super) fn into_request(self) -> Result<OrderRequest, String> {
+    pub(super) fn into_request(self) -> Result<OrderRequest, RequestError> {
         match self.order_strategy_type.as_str() {
             "OCO" => self.into_oco_request(),
             _ => self.into_single_request(),
@@ -55,9 +69,11 @@ impl OrderBody {
 
     /// Converts a take-profit and a stop for an existing position, as in Schwab's «Conditional
     /// Order: One Cancels Another».
-    fn into_oco_request(self) -> Result<OrderRequest, String> {
+    fn into_oco_request(self) -> Result<OrderRequest, RequestError> {
         if self.order_type.is_some() || !self.order_leg_collection.is_empty() {
-            return Err("an OCO must have only child orders, and no legs of its own".into());
+            return Err(RequestError::Rule(
+                "an OCO must have only child orders, and no legs of its own",
+            ));
         }
         let both = self
             .child_order_strategies
@@ -67,7 +83,7 @@ impl OrderBody {
         let (profit, loss) = match <[OrderRequest; 2]>::try_from(both) {
             Ok([one, other]) if matches!(one.order_type, OrderType::Limit { .. }) => (one, other),
             Ok([one, other]) => (other, one),
-            Err(_) => return Err("an OCO must have two children".into()),
+            Err(_) => return Err(RequestError::Rule("an OCO must have two children")),
         };
         let shares =
             |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
@@ -75,10 +91,14 @@ impl OrderBody {
             request.bracket_exits.is_none() && request.oco_stop_leg.is_none()
         };
         if !is_plain(&profit) || !is_plain(&loss) || shares(&profit) != shares(&loss) {
-            return Err("both orders of an OCO must be for the same shares".into());
+            return Err(RequestError::Rule(
+                "both orders of an OCO must be for the same shares",
+            ));
         }
         if !matches!(profit.order_type, OrderType::Limit { .. }) || !loss.order_type.is_stop() {
-            return Err("a standalone OCO must be a LIMIT order and a stop order".into());
+            return Err(RequestError::Rule(
+                "a standalone OCO must be a LIMIT order and a stop order",
+            ));
         }
         Ok(OrderRequest {
             oco_stop_leg: Some((loss.order_type, None)),
@@ -86,35 +106,37 @@ impl OrderBody {
         })
     }
 
-    fn into_single_request(self) -> Result<OrderRequest, String> {
+    fn into_single_request(self) -> Result<OrderRequest, RequestError> {
         let bracket_exits = match self.order_strategy_type.as_str() {
             "SINGLE" if self.child_order_strategies.is_empty() => None,
             "TRIGGER" => Some(self.parse_bracket_exits()?),
-            other => return Err(format!("unsupported orderStrategyType {other}")),
+            other => return Err(RequestError::Unsupported("orderStrategyType", other.into())),
         };
         let (order_type, side) = (self.parse_order_type()?, self.parse_side()?);
         let [leg] = &self.order_leg_collection[..] else {
-            return Err("orderLegCollection must have exactly one leg".into());
+            return Err(RequestError::Rule(
+                "orderLegCollection must have exactly one leg",
+            ));
         };
         if leg.instrument.asset_type != "EQUITY" {
-            return Err("only EQUITY is supported".into());
+            return Err(RequestError::Rule("only EQUITY is supported"));
         }
         let JsonDecimal(quantity) = leg.quantity;
         if !quantity.fract().is_zero() {
-            return Err("quantity must be whole".into());
+            return Err(RequestError::Rule("quantity must be whole"));
         }
         // Share classes are written with a slash, as in several public clients of the API.
         let symbol = &leg.instrument.symbol;
         if symbol.contains('.') {
-            return Err(format!("Invalid symbol {symbol}"));
+            return Err(RequestError::Symbol(symbol.clone()));
         }
         let symbol = symbol.replace('/', ".");
-        json_fields::validate_symbol(&symbol)?;
+        json_fields::validate_symbol(&symbol).map_err(RequestError::invalid)?;
         if self.tag.is_some() {
-            return Err("tag is not allowed".into());
+            return Err(RequestError::Rule("tag is not allowed"));
         }
         if self.session.as_deref() != Some("NORMAL") {
-            return Err("session must be NORMAL".into());
+            return Err(RequestError::Rule("session must be NORMAL"));
         }
         Ok(OrderRequest {
             client_order_id: None,
@@ -122,14 +144,15 @@ impl OrderBody {
             side,
             order_type,
             time_in_force: self.parse_time_in_force()?,
-            quantity: json_fields::parse_quantity("quantity", leg.quantity)?,
+            quantity: json_fields::parse_quantity("quantity", leg.quantity)
+                .map_err(RequestError::invalid)?,
             bracket_exits,
             oco_stop_leg: None,
         })
     }
 
     /// Converts the body of a replace request, which specifies the whole new order.
-    pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, String> {
+    pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, RequestError> {
         let request = self.into_request()?;
         Ok(ReplaceRequest {
             client_order_id: None,
@@ -140,71 +163,82 @@ impl OrderBody {
         })
     }
 
-    fn parse_side(&self) -> Result<Side, String> {
+    fn parse_side(&self) -> Result<Side, RequestError> {
         let leg = self.order_leg_collection.first();
         match leg.map(|leg| leg.instruction.as_str()) {
             Some("BUY" | "BUY_TO_COVER") => Ok(Side::Buy),
             Some("SELL" | "SELL_SHORT") => Ok(Side::Sell),
-            other => Err(format!("unsupported instruction {other:?}")),
+            other => Err(RequestError::Unsupported(
+                "instruction",
+                format!("{other:?}"),
+            )),
         }
     }
 
-    fn parse_time_in_force(&self) -> Result<TimeInForce, String> {
+    fn parse_time_in_force(&self) -> Result<TimeInForce, RequestError> {
         match self.duration.as_deref() {
             Some("DAY") => Ok(TimeInForce::Day),
             Some("GOOD_TILL_CANCEL") => Ok(TimeInForce::GoodTillCanceled),
             Some("IMMEDIATE_OR_CANCEL") => Ok(TimeInForce::ImmediateOrCancel),
             Some("FILL_OR_KILL") => Ok(TimeInForce::FillOrKill),
-            other => Err(format!("unsupported duration {other:?}")),
+            other => Err(RequestError::Unsupported("duration", format!("{other:?}"))),
         }
     }
 
-    fn parse_order_type(&self) -> Result<OrderType, String> {
+    fn parse_order_type(&self) -> Result<OrderType, RequestError> {
         let name = match self.order_type.as_deref() {
             Some("MARKET") => "market",
             Some("LIMIT") => "limit",
             Some("STOP") => "stop",
             Some("STOP_LIMIT") => "stop_limit",
             Some("TRAILING_STOP") => return self.parse_trailing_stop(),
-            other => return Err(format!("unsupported orderType {other:?}")),
+            other => return Err(RequestError::Unsupported("orderType", format!("{other:?}"))),
         };
         json_fields::parse_order_type(
             name,
             PriceField::new("price", self.price),
             PriceField::new("stopPrice", self.stop_price),
         )
+        .map_err(RequestError::invalid)
     }
 
-    fn parse_trailing_stop(&self) -> Result<OrderType, String> {
+    fn parse_trailing_stop(&self) -> Result<OrderType, RequestError> {
         let offset = PriceField::new("stopPriceOffset", self.stop_price_offset);
         let none = PriceField::new(offset.name, None);
         if !matches!(self.stop_price_link_basis.as_deref(), Some("BID" | "ASK")) {
-            return Err("stopPriceLinkBasis must be BID or ASK".into());
+            return Err(RequestError::Rule("stopPriceLinkBasis must be BID or ASK"));
         }
         match self.stop_price_link_type.as_deref() {
-            Some("VALUE") => json_fields::parse_trailing_stop(offset, none),
-            Some("PERCENT") => json_fields::parse_trailing_stop(none, offset),
-            other => Err(format!("unsupported stopPriceLinkType {other:?}")),
+            Some("VALUE") => {
+                json_fields::parse_trailing_stop(offset, none).map_err(RequestError::invalid)
+            }
+            Some("PERCENT") => {
+                json_fields::parse_trailing_stop(none, offset).map_err(RequestError::invalid)
+            }
+            other => Err(RequestError::Unsupported(
+                "stopPriceLinkType",
+                format!("{other:?}"),
+            )),
         }
     }
 
     /// Returns the two exits that a TRIGGER order activates, the take-profit first.
-    fn parse_bracket_exits(&self) -> Result<(OrderType, OrderType), String> {
+    fn parse_bracket_exits(&self) -> Result<(OrderType, OrderType), RequestError> {
         let [oco] = &self.child_order_strategies[..] else {
-            return Err("a TRIGGER must have exactly one child".into());
+            return Err(RequestError::Rule("a TRIGGER must have exactly one child"));
         };
         let [one, other] = &oco.child_order_strategies[..] else {
-            return Err("an OCO must have two children".into());
+            return Err(RequestError::Rule("an OCO must have two children"));
         };
         let sides = (one.parse_side()?, other.parse_side()?);
         let closing_side = self.parse_side()?.opposite();
         match (one.parse_order_type()?, other.parse_order_type()?) {
-            _ if sides != (closing_side, closing_side) => {
-                Err("exits must close the position that the first order opens".into())
-            }
+            _ if sides != (closing_side, closing_side) => Err(RequestError::Rule(
+                "exits must close the position that the first order opens",
+            )),
             (profit @ OrderType::Limit { .. }, loss) => Ok((profit, loss)),
             (loss, profit @ OrderType::Limit { .. }) => Ok((profit, loss)),
-            _ => Err("one of the exits must be a LIMIT order".into()),
+            _ => Err(RequestError::Rule("one of the exits must be a LIMIT order")),
         }
     }
 }

@@ -25,6 +25,8 @@ pub(in super::super) struct LoginQuirks {
     /// password change.
     #[serde(rename = "ended")]
     pub(super) is_revoked: bool,
+    /// Days that an order list may reach back, if fewer than a year. schwab-py's documentation says 60.
+    pub(super) order_history_days: Option<u16>,
 }
 
 /// Order that the `Location` header of a placement response points to. A missing header and a wrong

@@ -3,15 +3,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{SinkExt, StreamExt, future::select_all};
 use hyper::{Request, body::Incoming};
 use serde_json::{Value, json};
-use tokio::sync::broadcast::Receiver;
+use tokio::sync::{broadcast::Receiver, oneshot};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::{
     super::{
         account::OrderUpdate,
+        consent::Credentials,
         socket::{self, UpgradedWebSocket},
         venue::{SimulatedExchange, next_order_update},
     },
@@ -35,10 +36,34 @@ pub(in super::super) fn accept_websocket(
 /// Authentication and subscription state of one connection.
 #[derive(Default)]
 struct Subscriber {
-    /// Credentials and order updates of the logged-in account.
-    logged_in_account: Option<((String, String), Receiver<OrderUpdate>)>,
+    login: Option<StreamLogin>,
     /// Key from the client's subscribe command, echoed in each update.
     subscription_key: Option<String>,
+}
+
+struct StreamLogin {
+    /// Credentials and order updates of each account of the login. Never empty.
+    accounts: Vec<(Credentials, Receiver<OrderUpdate>)>,
+    /// Completes when the login opens another connection. Schwab allows only one.
+    superseded: oneshot::Receiver<()>,
+}
+
+impl StreamLogin {
+    fn open(venue: &SimulatedExchange, token: &str) -> Option<Self> {
+        let mut state = venue.lock();
+        let (key, secret) = state.schwab_logins.credentials_for_token(token)?;
+        let mut accounts = Vec::new();
+        for key in state.schwab_logins.quirks(&key).account_keys(&key) {
+            let (_, customer) = state.authenticate(&key, &secret)?;
+            accounts.push(((key, secret.clone()), customer.order_update_tx.subscribe()));
+        }
+        let (sender, superseded) = oneshot::channel();
+        state.schwab_logins.streams.insert(key, sender);
+        Some(Self {
+            accounts,
+            superseded,
+        })
+    }
 }
 
 async fn serve_websocket(
@@ -48,11 +73,6 @@ async fn serve_websocket(
     let mut subscriber = Subscriber::default();
     let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
     loop {
-        let updates = subscriber
-            .logged_in_account
-            .as_mut()
-            .map(|(_, updates)| updates);
-        let updates = updates.filter(|_| subscriber.subscription_key.is_some());
         let outgoing = tokio::select! {
             message = socket.next() => match message.transpose()? {
                 None | Some(Message::Close(_)) => return socket.close(None).await,
@@ -61,12 +81,17 @@ async fn serve_websocket(
                 }
                 Some(_) => continue,
             },
-            update = next_order_update(updates) => {
+            update = subscriber.next_update() => {
+                let Some(((key, secret), update)) = update else {
+                    let content = json!({"code": 12, "msg": "CLOSE_CONNECTION"});
+                    let notice = json!({"notify": [{"service": "ADMIN", "content": content}]});
+                    socket.send(Message::text(notice.to_string())).await?;
+                    return socket.close(None).await;
+                };
                 let order = &update.order;
                 let (number, id) = {
                     let mut state = venue.lock();
-                    let login = subscriber.logged_in_account.as_ref().map(|(login, _)| login);
-                    let customer = login.and_then(|login| state.authenticate(&login.0, &login.1));
+                    let customer = state.authenticate(&key, &secret);
                     let Some((_, customer)) = customer else { continue };
                     let id = render::schwab_order_id(&customer.account, order.id);
                     (render::account_number(&customer.account), id.to_string())
@@ -85,6 +110,20 @@ async fn serve_websocket(
 }
 
 impl Subscriber {
+    /// Waits for an update of any account. Returns `None` if the connection is superseded. Cancel-safe.
+    async fn next_update(&mut self) -> Option<(Credentials, OrderUpdate)> {
+        let Some(login) = &mut self.login else {
+            return std::future::pending().await;
+        };
+        let updates = login.accounts.iter_mut().map(|(credentials, updates)| {
+            Box::pin(async { (credentials.clone(), next_order_update(Some(updates)).await) })
+        });
+        tokio::select! {
+            (update, ..) = select_all(updates), if self.subscription_key.is_some() => Some(update),
+            _ = &mut login.superseded => None,
+        }
+    }
+
     fn handle_message(&mut self, venue: &SimulatedExchange, incoming: &[u8]) -> Value {
         let incoming: Value = serde_json::from_slice(incoming).unwrap_or_default();
         let requests = match &incoming["requests"] {
@@ -107,26 +146,17 @@ impl Subscriber {
         let (code, message) = match (service.as_str(), command.as_str()) {
             ("ADMIN", "LOGIN") => {
                 let token = text(&request["parameters"]["Authorization"]);
-                let mut state = venue.lock();
-                let login = state.schwab_logins.credentials_for_token(&token);
-                self.logged_in_account = login.and_then(|(subscription_key, secret)| {
-                    let updates = state
-                        .authenticate(&subscription_key, &secret)?
-                        .1
-                        .order_update_tx
-                        .subscribe();
-                    Some(((subscription_key, secret), updates))
-                });
-                match self.logged_in_account {
+                self.login = StreamLogin::open(venue, &token);
+                match self.login {
                     Some(_) => (0, "server=play;status=NP"),
                     None => (3, "LOGIN_DENIED"),
                 }
             }
             ("ADMIN", "LOGOUT") => {
-                self.logged_in_account = None;
+                self.login = None;
                 (0, "SUCCESS")
             }
-            _ if self.logged_in_account.is_none() => (20, "STREAM_CONN_NOT_FOUND"),
+            _ if self.login.is_none() => (20, "STREAM_CONN_NOT_FOUND"),
             (ACCOUNT_ACTIVITY_SERVICE, "SUBS" | "ADD") => {
                 self.subscription_key = Some(text(&request["parameters"]["keys"]));
                 (0, "SUBS command succeeded")

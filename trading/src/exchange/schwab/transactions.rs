@@ -10,10 +10,11 @@ use super::{
         account::{Account, Trade},
         fees::{FeeChargeTimes, finra_taf_fee, sec_section_31_fee},
         instrument::contract_multiplier,
-        parse_query_time,
     },
+    error::RequestError,
     quirks::LoginQuirks,
     render::{account_number, format_timestamp, instrument_json, schwab_order_id},
+    required_query, required_query_time,
 };
 use crate::{http, json_fields::decimal_to_json, order_types::Side};
 
@@ -31,25 +32,24 @@ pub(super) struct TransactionQuery {
 }
 
 impl TransactionQuery {
-    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, String> {
-        let text = |name| {
-            let text: Option<String> = request.query(name)?;
-            text.ok_or_else(|| format!("{name} is required"))
-        };
+    pub(super) fn parse(request: &http::HttpRequest) -> Result<Self, RequestError> {
         let (start_time, end_time) = (
-            parse_query_time(&text("startDate")?)?,
-            parse_query_time(&text("endDate")?)?,
+            required_query_time(request, "startDate")?,
+            required_query_time(request, "endDate")?,
         );
         if end_time
             .duration_since(start_time)
             .is_ok_and(|range| range > MAX_DATE_RANGE)
         {
-            return Err("the date range is longer than a year".into());
+            return Err(RequestError::Rule("the date range is longer than a year"));
         }
         Ok(Self {
             start_time,
             end_time,
-            transaction_types: text("types")?.split(',').map(str::to_owned).collect(),
+            transaction_types: required_query(request, "types")?
+                .split(',')
+                .map(str::to_owned)
+                .collect(),
         })
     }
 
