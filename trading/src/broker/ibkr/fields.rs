@@ -69,6 +69,14 @@ pub(super) fn parse_fields<T: DeserializeOwned + Default>(value: &Value) -> T {
     }
 }
 
+/// Returns a row without fields for each element that is not an object, and so could be any row.
+pub(super) fn blank_rows<T: Default>(list: &[Value]) -> Vec<T> {
+    list.iter()
+        .filter(|row| !row.is_object())
+        .map(|_| T::default())
+        .collect()
+}
+
 /// Returns the rows of a response that must be a list. `name` describes the list in the error.
 pub(super) fn expect_list<'a>(
     response: &'a Value,

@@ -15,7 +15,10 @@ use std::collections::HashSet;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{fields::parse_fields, order_row::OrderRow};
+use super::{
+    fields::{blank_rows, parse_fields},
+    order_row::OrderRow,
+};
 use crate::{
     broker::{
         BrokerError, RowKind,
@@ -61,12 +64,17 @@ impl OrderList {
     ) -> Result<Self, ParseError> {
         let body: OrderListBody = parse_fields(response);
         let rows = required(body.orders, "the list of orders")?;
-        let is_own = |row: &OrderRow| row.is_of_account(account);
+        let mut own = blank_rows(&rows);
         let listed = Rows::parse(RowKind::Order, "/orderId", &rows, |row: OrderRow| {
-            is_own(&row).then(|| row.to_listed_order()).transpose()
+            if !row.is_of_account(account) {
+                return Ok(None);
+            }
+            let listed = row.to_listed_order();
+            own.push(row);
+            listed.map(Some)
         });
         Ok(Self {
-            rows: rows.iter().map(parse_fields).filter(is_own).collect(),
+            rows: own,
             readable_orders: listed.report_to(reports),
             is_complete: body.snapshot && rows.len() < MAX_LISTED_ORDERS,
             is_refetched: false,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    fields::{ContractFields, expect_list, integer, parse_fields, text},
+    fields::{ContractFields, blank_rows, expect_list, integer, text},
     orders::{build_unfilled_report, could_belong_to, known_broker_order_id},
 };
 use crate::{
@@ -66,15 +66,21 @@ impl TradeList {
         reports: &UnreadableRows,
     ) -> Result<Self, ParseError> {
         let all = expect_list(response, "the list of trades")?;
-        // A login may have several accounts.
-        let is_own = |row: &TradeRow| row.account.as_ref().is_none_or(|named| named == account);
+        let mut rows = blank_rows(all);
         let fills = Rows::parse(
             RowKind::Transaction,
             "/execution_id",
             all,
-            |row: TradeRow| is_own(&row).then(|| row.to_fill()).transpose(),
+            |row: TradeRow| {
+                // A login may have several accounts.
+                if row.account.as_ref().is_some_and(|named| named != account) {
+                    return Ok(None);
+                }
+                let fill = row.to_fill();
+                rows.push(row);
+                fill.map(Some)
+            },
         );
-        let mut rows: Vec<TradeRow> = all.iter().map(parse_fields).filter(is_own).collect();
         rows.sort_by(|one, other| one.execution_id.cmp(&other.execution_id));
         Ok(Self {
             rows,
@@ -216,14 +222,14 @@ mod tests {
             "trade_time_r": 1_702_317_649_000_u64, "order_ref": "Order123", "contract_description_1": "AAPL",
             "sec_type": "STK", "conid": 265_598, "order_id": 17_437_897_932_u64,
         });
-        let stock = parse_fields::<TradeRow>(&row).to_fill().unwrap();
+        let stock = TradeRow::deserialize(&row).unwrap().to_fill().unwrap();
         assert_eq!((&*stock.symbol, stock.side), ("AAPL", Side::Sell));
         assert_eq!(
             (&*stock.broker_order_id, stock.executed_at),
             ("17437897932", 1_702_317_649_000)
         );
         row["sec_type"] = json!("OPT");
-        let option = parse_fields::<TradeRow>(&row).to_fill().unwrap();
+        let option = TradeRow::deserialize(&row).unwrap().to_fill().unwrap();
         assert_eq!(option.symbol, "AAPL OPT");
         assert!(stock.instrument.is_tradable() && !option.instrument.is_tradable());
     }
