@@ -4,42 +4,43 @@
 //! | module | purpose |
 //! |---|---|
 //! | `api_client` | HTTP requests and access tokens |
+//! | `session` | state that the accounts of one login share |
 //! | `tickets` | PURE: request bodies of orders |
-//! | `parse` | PURE: parses responses |
+//! | `parse`, `orders`, `portfolio`, `transactions` | PURE: typed responses |
+//! | `lookup` | fetches orders by id, by time and by terms |
 //! | `search` | PURE: finds a sent order among the broker's orders |
 //! | `seen_orders` | tracks which orders existed before a send |
 //! | `groups` | PURE: order groups and their replacements |
 //! | `replacements` | replaces orders and follows replaced ones |
 //! | `stream` | account activity stream |
-//! | `fills`, `fees` | executions and their fees |
+//! | `fills`, `transfers` | executions, their fees, and deposits |
+//! | `market` | prices and market hours |
 
-use std::{collections::HashSet, num::NonZeroU32, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    num::NonZeroU32,
+    sync::{Arc, atomic::AtomicU64},
+    time::{Duration, Instant},
+};
 
 use async_trait::async_trait;
 use hyper::Method;
 use rust_decimal::Decimal;
-use serde_json::Value;
-use tokio::sync::OnceCell;
 
 use self::{
-    api_client::{SchwabClient, into_not_sent_error},
-    parse::{
-        flatten_without_oco_containers, parse_account, parse_listed_order_group, parse_order_id,
-        parse_order_report, parse_trading_restriction,
-    },
-    replacements::order_id_from_location_header,
-    search::{
-        MAX_CLOCK_SKEW_MS, SentOrderSearch, has_same_symbol_side_and_quantity, matches_sent_order,
-    },
+    api_client::{SchwabClient, ensure_not_delayed, into_not_sent_error},
+    portfolio::{parse_account, parse_trading_restriction},
     seen_orders::SeenOrders,
     tickets::build_order_body,
 };
 use super::{
-    AccountSnapshot, Broker, BrokerError, Credentials, OrderUpdateCallback, logins::BrokerLogin,
-    rate_limit::RequestRateLimiter, select_account,
+    AccountSnapshot, Broker, BrokerError, Credentials, OrderUpdateCallback, RowKind, UnreadableRow,
+    logins::BrokerLogin,
+    rate_limit::{Permit, RequestRateLimiter},
+    unreadable::UnreadableRows,
 };
 use crate::{
-    client::{ClientResponse, HttpClient},
+    client::HttpClient,
     fees::BrokerCharge,
     fill::FillPage,
     hours::MarketHours,
@@ -49,31 +50,44 @@ use crate::{
 };
 
 mod api_client;
-mod fees;
 mod fills;
 mod groups;
+mod lookup;
 mod market;
+mod orders;
 mod parse;
+mod portfolio;
 mod replacements;
 mod search;
 mod seen_orders;
+mod session;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod tickets;
+mod transactions;
 mod transfers;
 
 pub(crate) use api_client::{fetch_account_numbers, request_tokens};
 pub(crate) use tickets::time_in_force_to_schwab;
 
 /// Longest time for which an order can stay open.
-const MAX_ORDER_LIFETIME: Duration = Duration::from_secs(180 * 24 * 3_600);
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const MAX_ORDER_LIFETIME_MS: u64 = 180 * DAY_MS;
+/// Age up to which orders and transactions can certainly be listed. Schwab's specification says a
+/// year, but schwab-py's documentation says 60 days.
+const GUARANTEED_HISTORY_MS: u64 = 59 * DAY_MS;
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Maximum rows in a list. The only way to get the rest is to ask for a shorter time span.
+const MAX_ROWS_PER_RESPONSE: usize = 3_000;
+const MIN_QUERY_SPAN_MS: u64 = 1_000;
 
 pub(crate) struct SchwabBroker {
     client: SchwabClient,
     /// Account number from the settings, if any.
     pub(crate) configured_account_number: Option<String>,
-    /// Hash that identifies the account in request paths.
-    account_hash: OnceCell<String>,
+    /// Time until which order lists stay within `GUARANTEED_HISTORY_MS`, after a refusal.
+    history_limited_until: AtomicU64,
+    unreadable_rows: UnreadableRows,
     seen_orders: SeenOrders,
 }
 
@@ -90,129 +104,17 @@ impl SchwabBroker {
         Self {
             client: SchwabClient::new(client, url, credentials, login, limit),
             configured_account_number: None,
-            account_hash: OnceCell::new(),
+            history_limited_until: AtomicU64::new(0),
+            unreadable_rows: UnreadableRows::default(),
             seen_orders: SeenOrders::default(),
         }
     }
 
     /// Returns the account's request path.
     async fn resolve_account_path(&self) -> Result<String, BrokerError> {
-        let found = self.account_hash.get_or_try_init(async || {
-            let all = self.client.fetch_account_numbers_and_hashes().await?;
-            self.wait_for_rate_limit().await;
-            let numbers: Vec<String> = all.iter().map(|(number, _)| number.clone()).collect();
-            // Fall back to the previously confirmed account, or the one that the user selected.
-            let selected = self
-                .configured_account_number
-                .clone()
-                .or_else(|| self.client.login.account_number());
-            let selected = select_account(&numbers, selected.as_deref())?;
-            let found = all.iter().find(|(number, _)| number == selected);
-            let found = found.map(|(_, hash)| hash.clone());
-            found.ok_or_else(|| {
-                BrokerError::OutcomeUnknown("the broker login has no accounts".into())
-            })
-        });
-        Ok(format!("/trader/v1/accounts/{}", found.await?))
-    }
-
-    /// Fetches an order by broker id. Returns `None` if Schwab reports that it does not exist.
-    async fn fetch_order_json(&self, number: &str) -> Result<Option<Value>, BrokerError> {
-        let path = format!("{}/orders/{number}", self.resolve_account_path().await?);
-        match self.client.get_json(&path).await {
-            Ok(found) => {
-                self.seen_orders.record_listed_orders(
-                    flatten_without_oco_containers(&found)
-                        .into_iter()
-                        .filter_map(parse_order_id),
-                );
-                Ok(Some(found))
-            }
-            Err(BrokerError::Rejected(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Fetches the orders entered since `from`, by the broker's clock.
-    async fn fetch_orders_since(&self, from: u64) -> Result<Vec<Value>, BrokerError> {
-        let (from, to) = (
-            format_query_time(from),
-            format_query_time(self.client.broker_clock.now_ms() + MAX_CLOCK_SKEW_MS),
-        );
-        let account = self.resolve_account_path().await?;
-        let path = format!("{account}/orders?fromEnteredTime={from}&toEnteredTime={to}");
-        let found = self.client.get_json(&path).await?;
-        Ok(found.as_array().cloned().unwrap_or_default())
-    }
-
-    /// Fetches all orders entered within the last `max_age`.
-    async fn fetch_recent_orders(&self, max_age: Duration) -> Result<Vec<Value>, BrokerError> {
-        let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
-        let found =
-            self.fetch_orders_since(self.client.broker_clock.now_ms().saturating_sub(max_age));
-        let found = found.await?;
-        let ids = found
-            .iter()
-            .flat_map(flatten_without_oco_containers)
-            .filter_map(parse_order_id);
-        self.seen_orders.record_full_order_list(ids);
-        Ok(found)
-    }
-
-    /// Searches for a sent order by its terms.
-    async fn search_order_by_terms(
-        &self,
-        sent_order: &Order,
-        other_orders_broker_ids: &HashSet<String>,
-    ) -> Result<Option<OrderReport>, BrokerError> {
-        let sent_at = self.client.broker_clock.to_broker_time(sent_order.sent_at);
-        let found = self
-            .fetch_orders_since(sent_at.saturating_sub(MAX_CLOCK_SKEW_MS))
-            .await?;
-        let search = SentOrderSearch {
-            sent_order,
-            other_orders_broker_ids,
-            sent_at,
-            broker_now_ms: self.client.broker_clock.now_ms(),
-        };
-        let it = search.find_sent_order(
-            &found,
-            &self
-                .seen_orders
-                .orders_seen_before_send(&sent_order.client_id()),
-        )?;
-        it.map(parse_order_report).transpose()
-    }
-
-    /// Finds the order that Schwab has just accepted. The response may name another order that
-    /// triggered at that moment, or none if it filled immediately (both were reported for the
-    /// predecessor of Schwab's API).
-    async fn find_accepted_order(
-        &self,
-        order: &Order,
-        response: &ClientResponse,
-    ) -> Result<Option<OrderReport>, BrokerError> {
-        // An order that existed before the send cannot be this one.
-        let before = |number: &String| {
-            self.seen_orders
-                .orders_seen_before_send(&order.client_id())
-                .was_listed_before_send(number)
-        };
-        let number = order_id_from_location_header(response).filter(|number| !before(number));
-        let mut similar = None;
-        if let Some(number) = number
-            && let Some(found) = self.fetch_order_json(&number).await?
-        {
-            if matches_sent_order(&found, order) {
-                return parse_order_report(&found).map(Some);
-            }
-            similar = Some(found).filter(|found| has_same_symbol_side_and_quantity(found, order));
-        }
-        match self.search_order_by_terms(order, &HashSet::new()).await? {
-            Some(report) => Ok(Some(report)),
-            // The broker changed the order's terms on acceptance.
-            None => similar.as_ref().map(parse_order_report).transpose(),
-        }
+        self.client
+            .account_path(self.configured_account_number.as_deref())
+            .await
     }
 }
 
@@ -243,7 +145,8 @@ impl Broker for SchwabBroker {
     }
 
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError> {
-        let body = build_order_body(order).map_err(BrokerError::Rejected)?;
+        let started_at = Instant::now();
+        let body = build_order_body(order)?;
         let path = format!(
             "{}/orders",
             self.resolve_account_path()
@@ -252,14 +155,15 @@ impl Broker for SchwabBroker {
         );
         if !self.seen_orders.has_fetched_full_order_list() {
             // Needed only once; later listings keep the set current.
-            self.fetch_recent_orders(DAY)
+            self.fetch_recent_orders(DAY_MS, Permit::Wait)
                 .await
                 .map_err(into_not_sent_error)?;
         }
+        ensure_not_delayed(started_at)?;
         self.seen_orders.record_order_send_time(&order.client_id());
         let response = self
             .client
-            .request(Method::POST, &path, Some(&body))
+            .request(Method::POST, &path, Some(&body), Permit::Prepaid)
             .await?;
         // The broker has the order now, so every error must be `OutcomeUnknown`.
         let not_visible_yet =
@@ -284,8 +188,28 @@ impl Broker for SchwabBroker {
                 self.fetch_latest_replacement_report(order, number, claimed)
                     .await
             }
-            None => self.search_order_by_terms(order, claimed).await,
+            None => {
+                self.search_order_by_terms(order, claimed, Permit::Prepaid)
+                    .await
+            }
         }
+    }
+
+    async fn find_stored_order(
+        &self,
+        order: &Order,
+        claimed: &HashSet<String>,
+    ) -> Result<Option<OrderReport>, BrokerError> {
+        let ids = self.fetch_stored_order_candidates(order, claimed).await?;
+        match ids.is_empty() {
+            true => Ok(None),
+            // Even a single match may be the user's own order, because the send time is unknown.
+            false => Err(BrokerError::AmbiguousOrderMatch(ids)),
+        }
+    }
+
+    fn unreadable_rows(&self) -> Vec<UnreadableRow> {
+        self.unreadable_rows.to_vec()
     }
 
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
@@ -295,28 +219,30 @@ impl Broker for SchwabBroker {
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError> {
         let path = format!("{}/orders/{id}", self.resolve_account_path().await?);
         self.client
-            .request(Method::DELETE, &path, None)
+            .request(Method::DELETE, &path, None, Permit::Prepaid)
             .await
             .map(drop)
     }
 
     async fn fetch_account_snapshot(&self) -> Result<AccountSnapshot, BrokerError> {
-        self.wait_for_rate_limit().await;
         let path = format!("{}?fields=positions", self.resolve_account_path().await?);
-        let response = self.client.request(Method::GET, &path, None).await?;
-        parse_account(&response)
+        let response = self
+            .client
+            .request(Method::GET, &path, None, Permit::Wait)
+            .await?;
+        Ok(parse_account(&response, &self.unreadable_rows)?)
     }
 
     async fn fetch_trading_restriction(&self) -> Result<Option<String>, BrokerError> {
-        self.wait_for_rate_limit().await;
         let account = self.resolve_account_path().await?;
-        Ok(parse_trading_restriction(
-            &self.client.get_json(&account).await?,
-        ))
+        let response = self
+            .client
+            .request(Method::GET, &account, None, Permit::Wait)
+            .await?;
+        Ok(parse_trading_restriction(&response.body)?)
     }
 
     async fn fetch_last_stock_price(&self, symbol: &str) -> Result<Option<Decimal>, BrokerError> {
-        self.wait_for_rate_limit().await;
         self.fetch_last_price(symbol).await
     }
 
@@ -325,7 +251,6 @@ impl Broker for SchwabBroker {
     }
 
     async fn fetch_current_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
-        self.wait_for_rate_limit().await;
         self.fetch_market_hours().await
     }
 
@@ -349,18 +274,27 @@ impl Broker for SchwabBroker {
 
     async fn ping(&self) -> Result<(), BrokerError> {
         self.client
-            .fetch_account_numbers_and_hashes()
+            .fetch_account_numbers_and_hashes(Permit::Prepaid)
             .await
             .map(drop)
     }
 
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError> {
-        self.wait_for_rate_limit().await;
-        let found = self
-            .fetch_recent_orders(if is_open { MAX_ORDER_LIFETIME } else { DAY })
-            .await?;
-        let groups = found.iter().map(parse_listed_order_group);
-        let all = groups.collect::<Result<Vec<_>, _>>()?.concat();
+        let max_age_ms = if is_open {
+            MAX_ORDER_LIFETIME_MS
+        } else {
+            DAY_MS
+        };
+        let (mut all, mut unreadable) = (Vec::new(), Vec::new());
+        for root in self.fetch_recent_orders(max_age_ms, Permit::Wait).await? {
+            match root.to_listed_group() {
+                Ok(group) => all.extend(group),
+                Err(error) => {
+                    unreadable.push(UnreadableRow::new(RowKind::Order, root.order_id, &error))
+                }
+            }
+        }
+        self.unreadable_rows.record(RowKind::Order, unreadable);
         let is_match =
             |listed: &ListedOrder| (listed.report.status == BrokerOrderStatus::Open) == is_open;
         Ok(all.into_iter().filter(is_match).collect())
@@ -370,7 +304,6 @@ impl Broker for SchwabBroker {
         &self,
         on_update: &OrderUpdateCallback<'_>,
     ) -> Result<(), BrokerError> {
-        self.wait_for_rate_limit().await;
         stream::stream_updates(&self.client, &self.seen_orders, on_update).await
     }
 }

@@ -12,31 +12,18 @@ use rust_decimal::Decimal;
 use serde_json::{Value, json};
 
 use super::{
-    parse::{
-        flatten_without_oco_containers, from_schwab_symbol, is_oco_container, parse_order_id,
-        parse_order_report, parse_timestamp_ms, take_profit_leg_or_self,
-    },
-    search::price_field_matches,
+    orders::SchwabOrder,
+    tickets::{Ticket, TicketError, build_leg},
 };
 use crate::{
-    broker::parse_price,
+    broker::response::{ParseError, required},
+    json_fields::decimal_to_json,
     order::{BrokerOrderStatus, Order},
     order_types::OrderType,
 };
 
 /// Maximum difference between an order's close time and its replacement's entry time.
 const MAX_REPLACEMENT_TIME_GAP_MS: u64 = 5_000;
-/// Fields copied unchanged into a replacement order.
-const FIELDS_COPIED_TO_REPLACEMENT: [&str; 8] = [
-    "orderStrategyType",
-    "orderType",
-    "session",
-    "duration",
-    "stopPriceLinkBasis",
-    "stopPriceLinkType",
-    "stopPriceOffset",
-    "stopType",
-];
 
 /// Change to one order in a group.
 pub(super) struct OrderGroupChange<'a> {
@@ -47,36 +34,27 @@ pub(super) struct OrderGroupChange<'a> {
     pub(super) quantity: Decimal,
 }
 
-/// Returns an order and all its descendants, including OCO container nodes.
-fn flatten_order_tree(order: &Value) -> Vec<&Value> {
-    let children = order["childOrderStrategies"].as_array();
-    let children = children.into_iter().flatten().flat_map(flatten_order_tree);
-    [order].into_iter().chain(children).collect()
-}
-
-/// Finds an order by broker id. An OCO container shares its id with one of its legs, so fetching
-/// that id may return either (recorded on the API that Schwab took over; see schwab-py's tests).
-pub(super) fn find_order_by_broker_id<'a>(found: &'a Value, number: &str) -> Option<&'a Value> {
-    let mut all = flatten_without_oco_containers(found).into_iter();
-    all.find(|order| parse_order_id(order).as_deref() == Some(number))
-}
-
 /// Finds the OCO container that holds an order.
-pub(super) fn find_oco_parent<'a>(found: &'a [Value], number: &str) -> Option<&'a Value> {
+pub(super) fn find_oco_parent<'a>(
+    found: &'a [SchwabOrder],
+    number: &str,
+) -> Option<&'a SchwabOrder> {
     let mut pairs = found
         .iter()
-        .flat_map(flatten_order_tree)
-        .filter(|node| is_oco_container(node));
-    pairs.find(|pair| find_order_by_broker_id(pair, number).is_some())
+        .flat_map(SchwabOrder::nodes)
+        .filter(|node| node.is_oco_container());
+    pairs.find(|pair| pair.find(number).is_some())
 }
 
 /// Returns the subtree that must be replaced together with an order. A filled entry is excluded.
-pub(super) fn find_group_to_replace<'a>(order: &'a Value, number: &str) -> Option<&'a Value> {
-    find_order_by_broker_id(order, number)?;
+pub(super) fn find_group_to_replace<'a>(
+    order: &'a SchwabOrder,
+    number: &str,
+) -> Option<&'a SchwabOrder> {
+    order.find(number)?;
     let is_over =
-        parse_order_report(order).is_ok_and(|report| !report.is_open()) && !is_oco_container(order);
-    let children = order["childOrderStrategies"].as_array();
-    let mut children = children.into_iter().flatten();
+        order.to_report().is_ok_and(|report| !report.is_open()) && !order.is_oco_container();
+    let mut children = order.child_order_strategies.iter();
     match is_over {
         true => children
             .find_map(|order| find_group_to_replace(order, number))
@@ -88,73 +66,72 @@ pub(super) fn find_group_to_replace<'a>(order: &'a Value, number: &str) -> Optio
 /// Builds the body that replaces a group, with one order repriced. Fails if that could trade
 /// anything twice.
 pub(super) fn build_replacement_body(
-    group: &Value,
+    group: &SchwabOrder,
     change: &OrderGroupChange<'_>,
-) -> Result<Value, String> {
+) -> Result<Value, TicketError> {
     if change.quantity <= Decimal::ZERO {
-        return Err("the requested quantity is already filled".into());
+        return Err(TicketError::AlreadyFilled);
     }
-    for order in flatten_without_oco_containers(group) {
-        let order = parse_order_report(order).map_err(|reason| reason.to_string())?;
+    for order in group.orders() {
+        let order = order.to_report()?;
         if !order.filled_quantity.is_zero() {
-            return Err("the order is partly filled".into());
+            return Err(TicketError::PartlyFilled);
         }
         if !order.is_open() {
             let (id, status) = (order.id, order.raw_status);
-            return Err(format!("linked order {id} is {status}"));
+            return Err(TicketError::LinkedOrderEnded { id, status });
         }
     }
-    Ok(copy_order_with_change(group, change))
+    let ticket = copy_order_with_change(group, change)?;
+    Ok(json!(ticket))
 }
 
-fn copy_order_with_change(order: &Value, change: &OrderGroupChange<'_>) -> Value {
-    let mut new = json!({});
-    for name in FIELDS_COPIED_TO_REPLACEMENT {
-        if !order[name].is_null() {
-            new[name] = order[name].clone();
-        }
+fn copy_order_with_change(
+    order: &SchwabOrder,
+    change: &OrderGroupChange<'_>,
+) -> Result<Ticket, ParseError> {
+    let children = order
+        .child_order_strategies
+        .iter()
+        .map(|child| copy_order_with_change(child, change));
+    let container = Ticket {
+        order_strategy_type: order.order_strategy_type.clone(),
+        child_order_strategies: children.collect::<Result<_, _>>()?,
+        ..Ticket::default()
+    };
+    if order.is_oco_container() {
+        return Ok(container);
     }
-    let is_target =
-        order["status"].is_string() && parse_order_id(order).as_deref() == Some(change.order_id);
-    let (limit, stop) = match is_target {
+    let (limit, stop) = match order.order_id.as_deref() == Some(change.order_id) {
         true => (
             change.new_order_type.limit_price(),
             change.new_order_type.stop_price(),
         ),
-        false => (
-            parse_price(&order["price"]),
-            parse_price(&order["stopPrice"]),
-        ),
+        false => (order.price, order.stop_price),
     };
-    for (name, price) in [("price", limit), ("stopPrice", stop)] {
-        if let Some(price) = price {
-            new[name] = json!(price.normalize().to_string());
-        }
-    }
-    let leg = |leg: &Value| {
-        json!({
-            "instruction": leg["instruction"],
-            "quantity": u64::try_from(change.quantity.trunc()).unwrap_or_default(),
-            "instrument": {"symbol": leg["instrument"]["symbol"], "assetType": leg["instrument"]["assetType"]},
-        })
-    };
-    if let Some(legs) = order["orderLegCollection"].as_array() {
-        new["orderLegCollection"] = legs.iter().map(leg).collect();
-    }
-    if let Some(children) = order["childOrderStrategies"].as_array() {
-        let children = children
-            .iter()
-            .map(|order| copy_order_with_change(order, change));
-        new["childOrderStrategies"] = children.collect();
-    }
-    new
+    let leg = required(order.order_leg_collection.first(), "orderLegCollection")?;
+    let instruction = required(order.instruction(), "instruction")?;
+    let symbol = required(leg.instrument.symbol.as_deref(), "symbol")?;
+    Ok(Ticket {
+        order_type: Some(required(order.order_type.clone(), "orderType")?),
+        session: order.session.clone(),
+        duration: order.duration.clone(),
+        price: limit.map(|price| price.normalize().to_string()),
+        stop_price: stop.map(|price| price.normalize().to_string()),
+        stop_price_link_basis: order.stop_price_link_basis.clone(),
+        stop_price_link_type: order.stop_price_link_type.clone(),
+        stop_price_offset: order.stop_price_offset.map(decimal_to_json),
+        stop_type: order.stop_type.clone(),
+        order_leg_collection: vec![build_leg(instruction, change.quantity, symbol)],
+        ..container
+    })
 }
 
 /// Search for the order that replaced one with status `REPLACED`.
 pub(super) struct ReplacementOrderSearch<'a> {
     pub(super) local_order: &'a Order,
     /// The replaced order, as Schwab returns it.
-    pub(super) replaced_order_json: &'a Value,
+    pub(super) replaced_order: &'a SchwabOrder,
     /// Broker ids known to belong to other orders.
     pub(super) other_orders_broker_ids: &'a HashSet<String>,
     /// Id that Schwab returned for the replacement, if the trader requested it.
@@ -163,18 +140,20 @@ pub(super) struct ReplacementOrderSearch<'a> {
 
 impl ReplacementOrderSearch<'_> {
     /// Finds the replacement among the given orders.
-    pub(super) fn find_replacement_order<'a>(&self, found: &'a [Value]) -> Option<&'a Value> {
+    pub(super) fn find_replacement_order<'a>(
+        &self,
+        found: &'a [SchwabOrder],
+    ) -> Option<&'a SchwabOrder> {
         let all = found.iter().flat_map(|root| {
-            let is_named = flatten_order_tree(root)
+            let is_named = root
+                .nodes()
                 .iter()
-                .any(|node| parse_order_id(node) == self.reported_replacement_id);
+                .any(|node| node.order_id == self.reported_replacement_id);
             let is_named = is_named && self.reported_replacement_id.is_some();
-            flatten_order_tree(root)
-                .into_iter()
-                .map(move |node| (node, is_named))
+            root.nodes().into_iter().map(move |node| (node, is_named))
         });
         let like = all.filter(|(node, _)| self.could_be_replacement(node));
-        let rank = |(node, is_named): &(&Value, bool)| {
+        let rank = |(node, is_named): &(&SchwabOrder, bool)| {
             (
                 !is_named,
                 !self.has_requested_prices(node),
@@ -190,61 +169,66 @@ impl ReplacementOrderSearch<'_> {
 
     /// Returns whether an order could be the replacement: same kind and symbol, unclaimed, and not
     /// entered earlier.
-    fn could_be_replacement(&self, node: &Value) -> bool {
+    fn could_be_replacement(&self, node: &SchwabOrder) -> bool {
         let request = &self.local_order.request;
-        let (new, old) = (
-            take_profit_leg_or_self(node),
-            take_profit_leg_or_self(self.replaced_order_json),
-        );
-        let leg = |order: &Value| order["orderLegCollection"][0].clone();
-        let (new_leg, old_leg) = (leg(new), leg(old));
-        let symbol = new_leg["instrument"]["symbol"]
-            .as_str()
-            .map(from_schwab_symbol);
+        let (new, old) = (node.main_order(), self.replaced_order.main_order());
         let is_other = |id: String| !self.other_orders_broker_ids.contains(&id);
-        is_oco_container(node) == request.oco_stop.is_some()
-            && (node["orderStrategyType"] == "TRIGGER") == request.bracket_exits.is_some()
-            && symbol.as_ref() == Some(&request.symbol)
-            && new_leg["instruction"] == old_leg["instruction"]
-            && new["orderType"] == old["orderType"]
-            && parse_order_id(new).is_some_and(is_other)
-            && parse_order_report(new).is_ok_and(|new| new.status != BrokerOrderStatus::Replaced)
-            && parse_order_creation_time(new)
-                .zip(parse_order_creation_time(old))
+        node.is_oco_container() == request.oco_stop.is_some()
+            && node.is_bracket() == request.bracket_exits.is_some()
+            && new.symbol().as_ref() == Some(&request.symbol)
+            && new.instruction() == old.instruction()
+            && new.order_type == old.order_type
+            && new.order_id.clone().is_some_and(is_other)
+            && !new
+                .to_report()
+                .is_ok_and(|new| new.status == BrokerOrderStatus::Replaced)
+            && new
+                .entered_time
+                .zip(old.entered_time)
                 .is_none_or(|(new, old)| new >= old)
     }
 
     /// Returns whether an order has the expected prices.
-    fn has_requested_prices(&self, node: &Value) -> bool {
+    fn has_requested_prices(&self, node: &SchwabOrder) -> bool {
         let pending = self.local_order.pending_replacement.as_ref();
         let kind = pending.map_or(self.local_order.request.order_type, |pending| {
             pending.order_type
         });
-        let new = take_profit_leg_or_self(node);
-        price_field_matches(new, "price", kind.limit_price())
-            && price_field_matches(new, "stopPrice", kind.stop_price())
+        let new = node.main_order();
+        kind.limit_price()
+            .is_none_or(|price| new.price == Some(price))
+            && kind
+                .stop_price()
+                .is_none_or(|price| new.stop_price == Some(price))
     }
 
     /// Returns the time between the close of the replaced order and the entry of the candidate
     /// `node`.
-    fn replacement_time_gap_ms(&self, node: &Value) -> u64 {
-        let both = parse_timestamp_ms(&self.replaced_order_json["closeTime"])
-            .zip(parse_order_creation_time(take_profit_leg_or_self(node)));
+    fn replacement_time_gap_ms(&self, node: &SchwabOrder) -> u64 {
+        let both = self
+            .replaced_order
+            .close_time
+            .zip(node.main_order().entered_time);
         both.map_or(0, |(ended, entered)| ended.abs_diff(entered))
     }
 }
 
-fn parse_order_creation_time(order: &Value) -> Option<u64> {
-    parse_timestamp_ms(&order["enteredTime"])
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::parse::parse_or_blank, *};
     use crate::{
         order::{OrderRequest, ReplaceRequest},
         order_types::{Side, stop_order_with_price},
     };
+
+    fn parse(order: &Value) -> SchwabOrder {
+        parse_or_blank(order.clone())
+    }
+
+    /// Returns the ids of the orders that are replaced together with order `id`.
+    fn group_ids(order: &Value, id: &str) -> Option<Vec<String>> {
+        find_group_to_replace(&parse(order), id).map(|group| group.ids().collect())
+    }
 
     /// Builds one leg of an OCO pair that sells ten shares.
     fn build_oco_leg(
@@ -260,7 +244,7 @@ mod tests {
             "session": "NORMAL", "duration": "GOOD_TILL_CANCEL", "quantity": 10.0, "filledQuantity": 0.0,
             "cancelable": true, "enteredTime": format!("2024-09-16T{time}+0000"),
             "orderLegCollection": [{"instruction": "SELL", "quantity": 10.0, "legId": 1,
-                                    "instrument": {"symbol": "BRK/B", "assetType": "EQUITY", "cusip": "1"}}],
+                                    "instrument": {"symbol": "BRK/B", "assetType": "COLLECTIVE_INVESTMENT", "cusip": "1"}}],
         })
     }
 
@@ -295,11 +279,11 @@ mod tests {
     fn stop_is_replaced_together_with_take_profit() {
         let old = build_oco_pair(7, 130.0, 90.0, "WORKING", "15:12:14");
         assert_eq!(
-            find_order_by_broker_id(&old, "8").unwrap()["orderType"],
+            parse(&old).find("8").unwrap().order_type.as_ref().unwrap(),
             "STOP"
         );
-        assert_eq!(find_group_to_replace(&old, "8"), Some(&old));
-        let new = build_replacement_body(&old, &build_stop_price_change("8")).unwrap();
+        assert_eq!(group_ids(&old, "8").unwrap(), ["7", "8"]);
+        let new = build_replacement_body(&parse(&old), &build_stop_price_change("8")).unwrap();
         let leg = json!([{"instruction": "SELL", "quantity": 10,
                           "instrument": {"symbol": "BRK/B", "assetType": "EQUITY"}}]);
         let part = |kind, name: &str, price| {
@@ -322,14 +306,16 @@ mod tests {
         let mut entry = build_oco_leg(6, "LIMIT", "price", 100.0, "WORKING", "15:12:14");
         entry["orderStrategyType"] = json!("TRIGGER");
         entry["childOrderStrategies"] = json!([exits]);
-        assert_eq!(find_group_to_replace(&entry, "8").unwrap()["orderId"], 6);
-        let new = build_replacement_body(&entry, &build_stop_price_change("8")).unwrap();
+        assert_eq!(group_ids(&entry, "8").unwrap(), ["6", "7", "8"]);
+        let new = build_replacement_body(&parse(&entry), &build_stop_price_change("8")).unwrap();
         assert_eq!(new["price"], "100");
         let stop = &new["childOrderStrategies"][0]["childOrderStrategies"][1];
         assert_eq!(stop["stopPrice"], "95");
         (entry["status"], entry["filledQuantity"]) = (json!("FILLED"), json!(10.0));
-        assert_eq!(find_group_to_replace(&entry, "8"), Some(&exits));
-        assert_eq!(find_group_to_replace(&entry, "9"), None);
+        entry["orderActivityCollection"] =
+            json!([{"executionLegs": [{"quantity": 10, "price": 100}]}]);
+        assert_eq!(group_ids(&entry, "8").unwrap(), ["7", "8"]);
+        assert_eq!(group_ids(&entry, "9"), None);
     }
 
     #[test]
@@ -339,9 +325,11 @@ mod tests {
             ("status", json!("CANCELED")),
         ] {
             let mut old = build_oco_pair(7, 130.0, 90.0, "WORKING", "15:12:14");
+            old["childOrderStrategies"][0]["orderActivityCollection"] =
+                json!([{"executionLegs": [{"quantity": 1, "price": 130}]}]);
             old["childOrderStrategies"][0][name] = value;
             assert!(
-                build_replacement_body(&old, &build_stop_price_change("8")).is_err(),
+                build_replacement_body(&parse(&old), &build_stop_price_change("8")).is_err(),
                 "{name}"
             );
         }
@@ -355,13 +343,13 @@ mod tests {
             let claimed = claimed.iter().map(|id| (*id).to_owned()).collect();
             let replaced = ReplacementOrderSearch {
                 local_order,
-                replaced_order_json: &old,
+                replaced_order: &parse(&old),
                 other_orders_broker_ids: &claimed,
                 reported_replacement_id: named.map(str::to_owned),
             };
             replaced
-                .find_replacement_order(found)
-                .and_then(parse_order_id)
+                .find_replacement_order(&found.iter().map(parse).collect::<Vec<_>>())
+                .and_then(|order| order.order_id.clone())
         };
         let mut moved = build_stop_loss_order(stop_order_with_price(90));
         moved.pending_replacement = Some(ReplaceRequest {

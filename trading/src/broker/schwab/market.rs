@@ -1,18 +1,68 @@
 //! Prices and market hours from Schwab.
 
+use std::collections::HashMap;
+
 use rust_decimal::Decimal;
+use serde::Deserialize;
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 
 use super::{SchwabBroker, tickets::to_schwab_symbol};
 use crate::{
-    broker::{BrokerError, parse_decimal_or_zero},
+    broker::{
+        BrokerError,
+        rate_limit::Permit,
+        response::{ParseError, decimal, lenient, required},
+    },
     hours::{MarketHours, TradingSession},
     timestamp,
 };
 
 /// Number of days to search for the next session. The market is never closed for longer.
 const MAX_MARKET_CLOSED_DAYS: i64 = 8;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct QuotedInstrument {
+    #[serde(deserialize_with = "lenient")]
+    quote: Quote,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Quote {
+    #[serde(deserialize_with = "decimal")]
+    last_price: Option<Decimal>,
+    #[serde(deserialize_with = "decimal")]
+    mark: Option<Decimal>,
+}
+
+/// The hours of one day, by product.
+#[derive(Deserialize)]
+struct Markets {
+    equity: HashMap<String, Product>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Product {
+    #[serde(deserialize_with = "lenient")]
+    is_open: Option<bool>,
+    #[serde(deserialize_with = "lenient")]
+    session_hours: SessionHours,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SessionHours {
+    regular_market: Option<Vec<Session>>,
+}
+
+#[derive(Deserialize)]
+struct Session {
+    start: String,
+    end: String,
+}
 
 impl SchwabBroker {
     /// Fetches a stock's last trade price.
@@ -25,11 +75,9 @@ impl SchwabBroker {
             .append_pair("symbols", &symbol)
             .append_pair("fields", "quote")
             .finish();
-        let found = self
-            .client
-            .get_json(&format!("/marketdata/v1/quotes?{query}"))
-            .await?;
-        Ok(parse_quote_price(&found[&*symbol]))
+        let path = format!("/marketdata/v1/quotes?{query}");
+        let quotes: HashMap<String, Value> = self.client.fetch(&path, Permit::Wait).await?;
+        Ok(quotes.get(&symbol).and_then(parse_quote_price))
     }
 
     /// Fetches the market hours. Schwab returns one day per request.
@@ -38,30 +86,38 @@ impl SchwabBroker {
         for day in 0..MAX_MARKET_CLOSED_DAYS {
             let date = (now + Duration::days(day)).date();
             let path = format!("/marketdata/v1/markets?markets=equity&date={date}");
-            let found = self.client.get_json(&path).await?;
-            if let Some(hours) = MarketHours::from_sessions(parse_trading_sessions(&found), now) {
+            let found = self.client.fetch(&path, Permit::Wait).await?;
+            if let Some(hours) = MarketHours::from_sessions(parse_trading_sessions(&found)?, now) {
                 return Ok(Some(hours));
             }
-            self.client.rate_limiter.wait_for_permit().await;
         }
         Ok(None)
     }
 }
 
 /// Parses one day's regular sessions, which are the same for all equity products.
-fn parse_trading_sessions(found: &Value) -> Vec<TradingSession> {
-    let products = found["equity"].as_object().into_iter().flatten();
-    let open = products.filter(|(_, product)| product["isOpen"] == true);
-    let regular = open.filter_map(|(_, it)| it["sessionHours"]["regularMarket"].as_array());
-    let timestamp = |value: &Value| value.as_str().and_then(timestamp::parse_rfc3339);
-    let session = |it: &Value| timestamp(&it["start"]).zip(timestamp(&it["end"]));
-    regular.flatten().filter_map(session).collect()
+fn parse_trading_sessions(found: &Value) -> Result<Vec<TradingSession>, ParseError> {
+    let mut sessions = Vec::new();
+    for product in Markets::deserialize(found)?.equity.into_values() {
+        if !required(product.is_open, "isOpen")? {
+            continue;
+        }
+        for session in required(product.session_hours.regular_market, "regularMarket")? {
+            sessions.push((
+                required(timestamp::parse_rfc3339(&session.start), "start")?,
+                required(timestamp::parse_rfc3339(&session.end), "end")?,
+            ));
+        }
+    }
+    Ok(sessions)
 }
 
 fn parse_quote_price(found: &Value) -> Option<Decimal> {
-    let quote = &found["quote"];
-    let prices = [&quote["lastPrice"], &quote["mark"]].map(parse_decimal_or_zero);
-    prices.into_iter().find(|price| *price > Decimal::ZERO)
+    let quote = QuotedInstrument::deserialize(found).ok()?.quote;
+    [quote.last_price, quote.mark]
+        .into_iter()
+        .flatten()
+        .find(|price| *price > Decimal::ZERO)
 }
 
 #[cfg(test)]
@@ -83,11 +139,12 @@ mod tests {
         };
         let at = |text| timestamp::parse_rfc3339(text).unwrap();
         let session = (at("2026-12-24T14:30:00Z"), at("2026-12-24T18:00:00Z"));
-        assert_eq!(parse_trading_sessions(&day(true)), [session]);
-        assert_eq!(parse_trading_sessions(&day(false)), []);
+        assert_eq!(parse_trading_sessions(&day(true)).unwrap(), [session]);
+        assert_eq!(parse_trading_sessions(&day(false)).unwrap(), []);
+        assert!(parse_trading_sessions(&json!({"equity": {"EQ": {"isOpen": true}}})).is_err());
         // The response for a holiday has no product entry.
         let holiday = json!({"equity": {"equity": {"isOpen": false}}});
-        assert_eq!(parse_trading_sessions(&holiday), []);
+        assert_eq!(parse_trading_sessions(&holiday).unwrap(), []);
     }
 
     #[test]

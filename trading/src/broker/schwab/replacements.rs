@@ -3,20 +3,18 @@
 use std::collections::HashSet;
 
 use hyper::{Method, header};
-use serde_json::Value;
 
 use super::{
-    MAX_ORDER_LIFETIME, SchwabBroker,
+    MAX_ORDER_LIFETIME_MS, SchwabBroker,
     groups::{
         OrderGroupChange, ReplacementOrderSearch, build_replacement_body, find_group_to_replace,
-        find_oco_parent, find_order_by_broker_id,
+        find_oco_parent,
     },
-    parse::{
-        flatten_without_oco_containers, parse_order_id, parse_order_report, parse_timestamp_ms,
-    },
+    orders::SchwabOrder,
+    tickets::TicketError,
 };
 use crate::{
-    broker::{Broker, BrokerError},
+    broker::{BrokerError, rate_limit::Permit},
     client::ClientResponse,
     order::{BrokerOrderStatus, MAX_REQUEST_IN_FLIGHT_MS, Order, OrderReport},
     order_types::OrderType,
@@ -36,11 +34,11 @@ impl SchwabBroker {
         number: &str,
         claimed: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError> {
-        let Some(found) = self.fetch_order_json(number).await? else {
+        let Some(found) = self.fetch_order(number, Permit::Prepaid).await? else {
             return Ok(None);
         };
-        let old = find_order_by_broker_id(&found, number).unwrap_or(&found);
-        let mut report = parse_order_report(old)?;
+        let old = found.find(number).unwrap_or(&found);
+        let mut report = old.to_report()?;
         let is_oco_order = order.request.oco_stop.is_some();
         if is_oco_order {
             report.exit_legs = self.fetch_oco_stop_report(order, &found, number).await?;
@@ -65,51 +63,53 @@ impl SchwabBroker {
     async fn fetch_oco_stop_report(
         &self,
         order: &Order,
-        found: &Value,
+        found: &SchwabOrder,
         number: &str,
     ) -> Result<Vec<OrderReport>, BrokerError> {
         if let Some(pair) = find_oco_parent(std::slice::from_ref(found), number) {
-            return Ok(parse_order_report(pair)?.exit_legs);
+            return Ok(pair.to_report()?.exit_legs);
         }
-        self.wait_for_rate_limit().await;
         let known = order
             .last_broker_report
             .as_ref()
             .and_then(|report| report.exit_legs.first());
         let Some(stop) = known else {
-            let all = self.fetch_recent_orders(MAX_ORDER_LIFETIME).await?;
+            let all = self
+                .fetch_recent_orders(MAX_ORDER_LIFETIME_MS, Permit::Wait)
+                .await?;
             let pair = find_oco_parent(&all, number)
-                .map(parse_order_report)
+                .map(SchwabOrder::to_report)
                 .transpose()?;
             return Ok(pair.map(|pair| pair.exit_legs).unwrap_or_default());
         };
-        let Some(found) = self.fetch_order_json(&stop.id).await? else {
+        let Some(found) = self.fetch_order(&stop.id, Permit::Wait).await? else {
             return Ok(vec![stop.clone()]);
         };
-        let found = find_order_by_broker_id(&found, &stop.id).unwrap_or(&found);
-        Ok(vec![parse_order_report(found)?])
+        let found = found.find(&stop.id).unwrap_or(&found);
+        Ok(vec![found.to_report()?])
     }
 
     /// Returns the report of a replaced order's successor, or of the order itself if there is none.
     async fn find_replacement(
         &self,
         local_order: &Order,
-        replaced_order_json: &Value,
+        replaced_order: &SchwabOrder,
         report: OrderReport,
         other_orders_broker_ids: &HashSet<String>,
     ) -> Result<OrderReport, BrokerError> {
-        self.wait_for_rate_limit().await;
-        let found = self.fetch_recent_orders(MAX_ORDER_LIFETIME).await?;
+        let found = self
+            .fetch_recent_orders(MAX_ORDER_LIFETIME_MS, Permit::Wait)
+            .await?;
         let search = ReplacementOrderSearch {
             local_order,
-            replaced_order_json,
+            replaced_order,
             other_orders_broker_ids,
             reported_replacement_id: self.seen_orders.reported_replacement_id(&report.id),
         };
         let Some(new) = search.find_replacement_order(&found) else {
             let is_late =
                 |at: u64| self.client.broker_clock.now_ms() > at + MAX_REQUEST_IN_FLIGHT_MS;
-            return match parse_timestamp_ms(&replaced_order_json["closeTime"]).is_none_or(is_late) {
+            return match replaced_order.close_time.is_none_or(is_late) {
                 true => Ok(report),
                 // The order list may lag behind.
                 false => Err(BrokerError::OutcomeUnknown(format!(
@@ -118,7 +118,7 @@ impl SchwabBroker {
                 ))),
             };
         };
-        let mut new = parse_order_report(new)?;
+        let mut new = new.to_report()?;
         for (leg, old) in new.exit_legs.iter_mut().zip(&report.exit_legs) {
             leg.predecessor = Some(old.clone().into());
         }
@@ -137,7 +137,23 @@ impl SchwabBroker {
     ) -> Result<(), BrokerError> {
         let missing = || BrokerError::OutcomeUnknown("the broker does not list the order".into());
         let report = order.last_broker_report.as_ref().ok_or_else(missing)?;
-        let found = self.fetch_recent_orders(MAX_ORDER_LIFETIME).await?;
+        let mut found = self
+            .fetch_recent_orders(MAX_ORDER_LIFETIME_MS, Permit::Prepaid)
+            .await?;
+        if !found.iter().any(|root| root.find(&report.id).is_some()) {
+            // The order may be older than the list. Its id does not always lead to its whole group.
+            let root = self
+                .fetch_order(&report.id, Permit::Wait)
+                .await?
+                .ok_or_else(missing)?;
+            let is_in_group = order.is_exit_leg || order.has_exit_legs();
+            if root.main_order().awaits_parent()
+                || is_in_group && root.child_order_strategies.is_empty()
+            {
+                return Err(TicketError::GroupNotListed.into());
+            }
+            found = vec![root];
+        }
         let group = found
             .iter()
             .find_map(|found| find_group_to_replace(found, &report.id));
@@ -147,27 +163,23 @@ impl SchwabBroker {
             new_order_type,
             quantity: order.replacement_quantity(),
         };
-        let body = build_replacement_body(group, &change).map_err(BrokerError::Rejected)?;
-        let number = parse_order_id(group).ok_or_else(missing)?;
+        let body = build_replacement_body(group, &change)?;
+        let number = group.order_id.clone().ok_or_else(missing)?;
         let path = format!("{}/orders/{number}", self.resolve_account_path().await?);
-        self.wait_for_rate_limit().await;
-        let response = self.client.request(Method::PUT, &path, Some(&body)).await?;
+        let response = self
+            .client
+            .request(Method::PUT, &path, Some(&body), Permit::Wait)
+            .await?;
         let Some(new) = order_id_from_location_header(&response) else {
             return Ok(());
         };
-        self.seen_orders.record_replacement(
-            flatten_without_oco_containers(group)
-                .into_iter()
-                .filter_map(parse_order_id),
-            &new,
-        );
-        self.wait_for_rate_limit().await;
+        self.seen_orders.record_replacement(group.ids(), &new);
         // Schwab accepts any well-formed request and rejects the order afterwards.
-        let found = self.fetch_order_json(&new).await?;
+        let found = self.fetch_order(&new, Permit::Wait).await?;
         let rejected = found
             .iter()
-            .flat_map(flatten_without_oco_containers)
-            .filter_map(|it| parse_order_report(it).ok());
+            .flat_map(SchwabOrder::orders)
+            .filter_map(|it| it.to_report().ok());
         let mut rejected = rejected.filter(|it| it.status == BrokerOrderStatus::Rejected);
         match rejected.next() {
             Some(rejected) => Err(BrokerError::Rejected(rejected.raw_status)),

@@ -4,20 +4,13 @@
 //! header. An order that did not exist before the send therefore matches even outside the expected
 //! time window, unless another is inside it.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, ops::RangeInclusive};
 
 use rust_decimal::Decimal;
-use serde_json::{Value, json};
 
-use super::{
-    parse::{
-        from_schwab_symbol, is_oco_container, oco_legs, parse_order_id, parse_timestamp_ms,
-        take_profit_leg_or_self,
-    },
-    seen_orders::OrdersSeenBeforeSend,
-};
+use super::{orders::SchwabOrder, seen_orders::OrdersSeenBeforeSend};
 use crate::{
-    broker::{BrokerError, parse_decimal_or_zero},
+    broker::BrokerError,
     order::{MAX_REQUEST_IN_FLIGHT_MS, Order},
     order_types::{OrderType, TrailingStopOffset},
 };
@@ -37,14 +30,23 @@ pub(super) struct SentOrderSearch<'a> {
     pub(super) broker_now_ms: u64,
 }
 
+/// Result of a comparison. Several results combine to their minimum.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Match {
+    No,
+    /// A field is unreadable, and the others agree.
+    Unknown,
+    Yes,
+}
+
 impl SentOrderSearch<'_> {
     /// Finds the sent order among the broker's orders in `found`. Fails with `AmbiguousOrderMatch`
     /// if a person must decide.
     pub(super) fn find_sent_order<'a>(
         &self,
-        found: &'a [Value],
+        found: &'a [SchwabOrder],
         before: &OrdersSeenBeforeSend<'_>,
-    ) -> Result<Option<&'a Value>, BrokerError> {
+    ) -> Result<Option<&'a SchwabOrder>, BrokerError> {
         let is_candidate = |number: &String| {
             !self.other_orders_broker_ids.contains(number) && !before.was_listed_before_send(number)
         };
@@ -54,7 +56,7 @@ impl SentOrderSearch<'_> {
         let like = like.filter_map(|found| {
             Some((
                 found,
-                parse_order_id(take_profit_leg_or_self(found)).filter(&is_candidate)?,
+                found.main_order().order_id.clone().filter(&is_candidate)?,
             ))
         });
         let (in_window, mut out_of_window): (Vec<_>, Vec<_>) =
@@ -62,6 +64,15 @@ impl SentOrderSearch<'_> {
         // If the order was sent before a restart, it is unknown which orders existed then.
         let is_certain = before.is_send_time_known();
         out_of_window.retain(|(_, number)| !is_certain || before.was_unseen_before_send(number));
+        let may_be_sent_order = |found: &SchwabOrder| {
+            let id = found.main_order().order_id.as_ref();
+            compare_terms(found, self.sent_order) != Match::No
+                && id.is_none_or(is_candidate)
+                && self.was_created_during_send(found)
+        };
+        if in_window.is_empty() && found.iter().any(may_be_sent_order) {
+            return Err(unreadable_candidate_error());
+        }
         match (&in_window[..], &out_of_window[..]) {
             ([(one, _)], _) => Ok(Some(one)),
             ([], []) => Ok(None),
@@ -80,61 +91,118 @@ impl SentOrderSearch<'_> {
     }
 
     /// Returns whether an order was entered while the request was in flight.
-    fn was_created_during_send(&self, found: &Value) -> bool {
-        let entered = parse_timestamp_ms(&take_profit_leg_or_self(found)["enteredTime"]);
-        // Later orders cannot be this one, which had been given up by then.
-        let window = self.sent_at.saturating_sub(ORDER_CREATION_TOLERANCE_MS)
-            ..=self.sent_at + MAX_REQUEST_IN_FLIGHT_MS + ORDER_CREATION_TOLERANCE_MS;
-        entered.is_none_or(|at| window.contains(&at))
+    fn was_created_during_send(&self, found: &SchwabOrder) -> bool {
+        may_have_been_sent_within(found, &(self.sent_at..=self.sent_at))
     }
 }
 
-/// Returns whether a broker order has the same terms as the sent order.
-pub(super) fn matches_sent_order(found: &Value, order: &Order) -> bool {
-    let has_type_and_prices = |found: &Value, kind: OrderType| {
-        found["orderType"] == kind.name().to_uppercase()
-            && price_field_matches(found, "price", kind.limit_price())
-            && price_field_matches(found, "stopPrice", kind.stop_price())
-            && price_field_matches(
-                found,
-                "stopPriceOffset",
-                kind.trail_offset().map(TrailingStopOffset::value),
-            )
-    };
-    let is_bracket = found["orderStrategyType"] == json!("TRIGGER");
-    let stop = order.request.oco_stop;
-    has_same_symbol_side_and_quantity(found, order)
-        && is_bracket == order.request.bracket_exits.is_some()
-        && has_type_and_prices(take_profit_leg_or_self(found), order.request.order_type)
-        && stop.is_none_or(|stop| {
-            oco_legs(found)
-                .iter()
-                .any(|part| has_type_and_prices(part, stop))
-        })
+/// Returns the ids of the unclaimed orders that may be `order`, if that was sent within `period` by
+/// the broker's clock.
+pub(super) fn find_stored_order_candidates(
+    found: &[SchwabOrder],
+    order: &Order,
+    claimed: &HashSet<String>,
+    period: &RangeInclusive<u64>,
+) -> Result<Vec<String>, BrokerError> {
+    found
+        .iter()
+        .filter(|found| compare_terms(found, order) != Match::No)
+        .filter(|found| may_have_been_sent_within(found, period))
+        .map(|found| found.main_order().order_id.clone())
+        .filter(|id| id.as_ref().is_none_or(|id| !claimed.contains(id)))
+        .map(|id| id.ok_or_else(unreadable_candidate_error))
+        .collect()
 }
 
-/// Returns whether an order has `price` in field `name`. `None`, as for a market order, matches
-/// anything.
-pub(super) fn price_field_matches(found: &Value, name: &str, price: Option<Decimal>) -> bool {
-    price.is_none_or(|price| parse_decimal_or_zero(&found[name]) == price)
+pub(super) fn unreadable_candidate_error() -> BrokerError {
+    BrokerError::OutcomeUnknown("the broker lists an unreadable order that may be this one".into())
+}
+
+fn may_have_been_sent_within(found: &SchwabOrder, period: &RangeInclusive<u64>) -> bool {
+    let first = period.start().saturating_sub(ORDER_CREATION_TOLERANCE_MS);
+    // A request that has not arrived by then has been given up.
+    let last = period
+        .end()
+        .saturating_add(MAX_REQUEST_IN_FLIGHT_MS + ORDER_CREATION_TOLERANCE_MS);
+    found
+        .main_order()
+        .entered_time
+        .is_none_or(|at| (first..=last).contains(&at))
+}
+
+/// Returns whether a broker order has the same terms as the sent order.
+pub(super) fn matches_sent_order(found: &SchwabOrder, order: &Order) -> bool {
+    compare_terms(found, order) == Match::Yes
 }
 
 /// Returns whether an order has the same symbol, side, quantity and OCO structure.
-pub(super) fn has_same_symbol_side_and_quantity(found: &Value, order: &Order) -> bool {
-    let is_same_group = is_oco_container(found) == order.request.oco_stop.is_some();
-    let found = take_profit_leg_or_self(found);
-    let (request, leg) = (&order.request, &found["orderLegCollection"][0]);
-    let side = leg["instruction"].as_str().unwrap_or_default();
-    is_same_group
-        && leg["instrument"]["symbol"].as_str().map(from_schwab_symbol).as_ref() == Some(&request.symbol)
-        // Schwab may extend the instruction, as in `SELL_SHORT`.
-        && side.starts_with(&request.side.name().to_uppercase())
-        && parse_decimal_or_zero(&found["quantity"]) == order.quantity()
+pub(super) fn has_same_symbol_side_and_quantity(found: &SchwabOrder, order: &Order) -> bool {
+    compare_shares(found, order) == Match::Yes
+}
+
+fn compare_terms(found: &SchwabOrder, order: &Order) -> Match {
+    let request = &order.request;
+    let stop = request.oco_stop.map_or(Match::Yes, |stop| {
+        let legs = found.child_order_strategies.iter();
+        legs.map(|leg| compare_type_and_prices(leg, stop))
+            .max()
+            .unwrap_or(Match::Unknown)
+    });
+    compare_shares(found, order)
+        .min(compare_strategy(
+            found,
+            "TRIGGER",
+            request.bracket_exits.is_some(),
+        ))
+        .min(compare_type_and_prices(
+            found.main_order(),
+            request.order_type,
+        ))
+        .min(stop)
+}
+
+fn compare_shares(found: &SchwabOrder, order: &Order) -> Match {
+    let (request, main) = (&order.request, found.main_order());
+    // Schwab may extend the instruction, as in `SELL_SHORT`.
+    let side = main.instruction().and_then(|it| it.split('_').next());
+    compare_strategy(found, "OCO", request.oco_stop.is_some())
+        .min(compare(main.symbol().as_deref(), &request.symbol))
+        .min(compare(side, &request.side.name().to_uppercase()))
+        .min(compare(main.quantity, order.quantity()))
+}
+
+fn compare_strategy(found: &SchwabOrder, strategy: &str, is_expected: bool) -> Match {
+    match found.order_strategy_type.as_deref() {
+        None if !is_expected => Match::Yes,
+        found => compare(found.map(|it| it == strategy), is_expected),
+    }
+}
+
+fn compare_type_and_prices(found: &SchwabOrder, kind: OrderType) -> Match {
+    let price = |found, sent: Option<Decimal>| sent.map_or(Match::Yes, |sent| compare(found, sent));
+    let offset = kind.trail_offset().map(TrailingStopOffset::value);
+    compare(found.order_type.as_deref(), &kind.name().to_uppercase())
+        .min(price(found.price, kind.limit_price()))
+        .min(price(found.stop_price, kind.stop_price()))
+        .min(price(found.stop_price_offset, offset))
+}
+
+fn compare<T: Copy + PartialEq>(found: Option<T>, sent: T) -> Match {
+    match found {
+        None => Match::Unknown,
+        Some(found) if found == sent => Match::Yes,
+        Some(_) => Match::No,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::seen_orders::SeenOrders, *};
+    use serde_json::{Value, json};
+
+    use super::{
+        super::{parse::parse_or_blank, seen_orders::SeenOrders},
+        *,
+    };
     use crate::{
         order::OrderRequest,
         order_types::{Side, limit_order_with_price},
@@ -175,8 +243,9 @@ mod tests {
             sent_at: SENT_AT,
             broker_now_ms: SENT_AT + after * 1_000,
         };
-        let it = search.find_sent_order(all, &seen_orders.orders_seen_before_send("one"));
-        Ok(it?.and_then(|it| it["orderId"].as_u64()))
+        let all: Vec<_> = all.iter().cloned().map(parse_or_blank).collect();
+        let it = search.find_sent_order(&all, &seen_orders.orders_seen_before_send("one"));
+        Ok(it?.and_then(|it| it.order_id.as_ref()?.parse().ok()))
     }
 
     #[test]
@@ -255,7 +324,10 @@ mod tests {
     #[test]
     fn match_requires_identical_terms() {
         let in_window = build_broker_order_json(1, "15:12:14");
-        assert!(matches_sent_order(&in_window, &build_sent_order()));
+        assert!(matches_sent_order(
+            &parse_or_blank(in_window.clone()),
+            &build_sent_order()
+        ));
         for (name, value) in [
             ("orderType", json!("STOP")),
             ("price", json!(100.5)),
@@ -266,7 +338,10 @@ mod tests {
         ] {
             let mut other = in_window.clone();
             other[name] = value;
-            assert!(!matches_sent_order(&other, &build_sent_order()), "{name}");
+            assert!(
+                !matches_sent_order(&parse_or_blank(other), &build_sent_order()),
+                "{name}"
+            );
         }
     }
 }

@@ -1,12 +1,68 @@
 //! PURE: request bodies for Schwab's order endpoints.
 
+use rust_decimal::Decimal;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
+    broker::{BrokerError, response::ParseError},
     json_fields::decimal_to_json,
     order::{Order, OrderRequest},
     order_types::{OrderType, Side, TimeInForce, TrailingStopOffset},
 };
+
+/// The body of a new order or a replacement.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Ticket {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) order_strategy_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) order_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) session: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) duration: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) price: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stop_price: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stop_price_link_basis: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stop_price_link_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stop_price_offset: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stop_type: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) order_leg_collection: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) child_order_strategies: Vec<Ticket>,
+}
+
+/// The reason why an order or a replacement cannot be sent. Nothing has changed at the broker.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TicketError {
+    #[error("this broker trades whole shares only")]
+    FractionalQuantity,
+    #[error("the requested quantity is already filled")]
+    AlreadyFilled,
+    #[error("the order is partly filled")]
+    PartlyFilled,
+    #[error("linked order {id} is {status}")]
+    LinkedOrderEnded { id: String, status: String },
+    #[error("the broker does not list the orders that are linked to this one")]
+    GroupNotListed,
+    #[error("cannot read the broker's order: {0}")]
+    Unreadable(#[from] ParseError),
+}
+
+impl From<TicketError> for BrokerError {
+    fn from(error: TicketError) -> Self {
+        Self::Rejected(error.to_string())
+    }
+}
 
 /// Converts our symbol (`BRK.B`) to Schwab's (`BRK/B`), as several public clients of its API do.
 pub(super) fn to_schwab_symbol(symbol: &str) -> String {
@@ -14,65 +70,65 @@ pub(super) fn to_schwab_symbol(symbol: &str) -> String {
 }
 
 /// Builds the body for a new order. Fails if Schwab does not support such an order.
-pub(super) fn build_order_body(order: &Order) -> Result<Value, String> {
+pub(super) fn build_order_body(order: &Order) -> Result<Value, TicketError> {
     let request = &order.request;
-    let single = |side: Side, kind: OrderType| -> Result<Value, String> {
-        let quantity = order.quantity();
-        if !quantity.fract().is_zero() {
-            return Err("this broker trades whole shares only".into());
-        }
-        let leg = json!({
-            "instruction": buy_or_sell_instruction(request, side),
-            "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
-            "instrument": {"symbol": to_schwab_symbol(&request.symbol), "assetType": "EQUITY"},
-        });
-        let mut all = json!({
-            "orderType": kind.name().to_uppercase(),
-            "session": "NORMAL",
-            "duration": time_in_force_to_schwab(request.time_in_force),
-            "orderStrategyType": "SINGLE",
-            "orderLegCollection": [leg],
-        });
-        for (name, price) in [
-            ("price", kind.limit_price()),
-            ("stopPrice", kind.stop_price()),
-        ] {
-            if let Some(price) = price {
-                all[name] = json!(price.to_string());
-            }
-        }
-        if let Some(trail) = kind.trail_offset() {
-            let (kind, offset) = match trail {
-                TrailingStopOffset::Amount(amount) => ("VALUE", amount),
-                TrailingStopOffset::Percent(percent) => ("PERCENT", percent),
-            };
-            all["stopPriceLinkType"] = json!(kind);
-            all["stopPriceOffset"] = decimal_to_json(offset);
-            // Trail the price at which the order could execute, as in Schwab's example of a sale.
-            all["stopPriceLinkBasis"] = json!(match side {
-                Side::Sell => "BID",
-                Side::Buy => "ASK",
-            });
-        }
-        Ok(all)
-    };
-    let oco = |side, kinds: [OrderType; 2]| -> Result<Value, String> {
-        let [profit, loss] = kinds.map(|kind| single(side, kind));
-        Ok(json!({"orderStrategyType": "OCO", "childOrderStrategies": [profit?, loss?]}))
-    };
-    if let Some(stop) = request.oco_stop {
-        return oco(request.side, [request.order_type, stop]);
+    if !order.quantity().fract().is_zero() {
+        return Err(TicketError::FractionalQuantity);
     }
-    let mut all = single(request.side, request.order_type)?;
-    if let Some(exits) = request.bracket_exits {
-        let exits = oco(
-            request.side.opposite(),
-            [exits.take_profit, exits.stop_loss],
-        )?;
-        all["orderStrategyType"] = json!("TRIGGER");
-        all["childOrderStrategies"] = json!([exits]);
+    let oco = |side, kinds: [OrderType; 2]| Ticket {
+        order_strategy_type: Some("OCO".into()),
+        child_order_strategies: kinds.map(|kind| build_single(order, side, kind)).into(),
+        ..Ticket::default()
+    };
+    let ticket = match (request.oco_stop, request.bracket_exits) {
+        (Some(stop), _) => oco(request.side, [request.order_type, stop]),
+        (None, Some(exits)) => Ticket {
+            order_strategy_type: Some("TRIGGER".into()),
+            child_order_strategies: vec![oco(
+                request.side.opposite(),
+                [exits.take_profit, exits.stop_loss],
+            )],
+            ..build_single(order, request.side, request.order_type)
+        },
+        (None, None) => build_single(order, request.side, request.order_type),
+    };
+    Ok(json!(ticket))
+}
+
+fn build_single(order: &Order, side: Side, kind: OrderType) -> Ticket {
+    let (request, trail) = (&order.request, kind.trail_offset());
+    let instruction = buy_or_sell_instruction(request, side);
+    let symbol = to_schwab_symbol(&request.symbol);
+    Ticket {
+        order_strategy_type: Some("SINGLE".into()),
+        order_type: Some(kind.name().to_uppercase()),
+        session: Some("NORMAL".into()),
+        duration: Some(time_in_force_to_schwab(request.time_in_force).into()),
+        price: kind.limit_price().map(|price| price.to_string()),
+        stop_price: kind.stop_price().map(|price| price.to_string()),
+        // Trail the price at which the order could execute, as in Schwab's example of a sale.
+        stop_price_link_basis: trail.map(|_| match side {
+            Side::Sell => "BID".into(),
+            Side::Buy => "ASK".into(),
+        }),
+        stop_price_link_type: trail.map(|trail| match trail {
+            TrailingStopOffset::Amount(_) => "VALUE".into(),
+            TrailingStopOffset::Percent(_) => "PERCENT".into(),
+        }),
+        stop_price_offset: trail.map(|trail| decimal_to_json(trail.value())),
+        order_leg_collection: vec![build_leg(instruction, order.quantity(), &symbol)],
+        ..Ticket::default()
     }
-    Ok(all)
+}
+
+/// Builds an order's leg. An ETF is ordered as `EQUITY`, as in schwab-py, although Schwab lists it
+/// as `COLLECTIVE_INVESTMENT`.
+pub(super) fn build_leg(instruction: &str, quantity: Decimal, schwab_symbol: &str) -> Value {
+    json!({
+        "instruction": instruction,
+        "quantity": u64::try_from(quantity.trunc()).unwrap_or_default(),
+        "instrument": {"symbol": schwab_symbol, "assetType": "EQUITY"},
+    })
 }
 
 /// Returns the instruction for an order or its exit. `BUY` does not close a short position.
@@ -98,8 +154,6 @@ pub(crate) fn time_in_force_to_schwab(ticket_duration: TimeInForce) -> &'static 
 
 #[cfg(test)]
 mod tests {
-    use rust_decimal::Decimal;
-
     use super::*;
     use crate::order_types::{limit_order_with_price, stop_order_with_price};
 

@@ -1,11 +1,15 @@
 //! Deposits and withdrawals at Schwab.
 
 use rust_decimal::Decimal;
+use serde_json::Value;
 use time::Time;
 
-use super::{SchwabBroker, format_query_time};
+use super::{
+    SchwabBroker, format_query_time,
+    transactions::{Transaction, parse_transactions},
+};
 use crate::{
-    broker::{BrokerError, parse_decimal},
+    broker::{BrokerError, rate_limit::Permit},
     hours::to_new_york_time,
     timestamp,
 };
@@ -16,7 +20,6 @@ const TRANSFER_TYPES: &str = "ACH_RECEIPT,ACH_DISBURSEMENT,CASH_RECEIPT,CASH_DIS
 
 impl SchwabBroker {
     pub(super) async fn fetch_net_deposits(&self) -> Result<Decimal, BrokerError> {
-        self.client.rate_limiter.wait_for_permit().await;
         let account = self.resolve_account_path().await?;
         let now_ms = self.client.broker_clock.now_ms();
         let midnight =
@@ -27,15 +30,8 @@ impl SchwabBroker {
         );
         let path =
             format!("{account}/transactions?startDate={from}&endDate={to}&types={TRANSFER_TYPES}");
-        let found = self.client.get_json(&path).await?;
-        let net_amount = found.as_array().and_then(|rows| {
-            let valid = rows.iter().filter(|row| row["status"] != "INVALID");
-            valid.map(|row| parse_decimal(&row["netAmount"])).sum()
-        });
-        net_amount.ok_or_else(|| {
-            BrokerError::OutcomeUnknown(
-                "invalid broker response: expected a list of transfers".into(),
-            )
-        })
+        let rows: Vec<Value> = self.client.fetch(&path, Permit::Wait).await?;
+        let amounts = parse_transactions(&rows, Transaction::to_cash_change).require_all()?;
+        Ok(amounts.into_iter().sum())
     }
 }
