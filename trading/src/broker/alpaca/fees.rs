@@ -2,11 +2,13 @@
 //! after the close (docs.alpaca.markets/docs/regulatory-fees).
 
 use rust_decimal::Decimal;
-use serde_json::Value;
 
-use super::AlpacaBroker;
+use super::{AlpacaBroker, activities::ActivityRow};
 use crate::{
-    broker::{BrokerError, parse_decimal, parse_decimal_or_zero},
+    broker::{
+        BrokerError, RowKind,
+        response::{ParseError, Rows, required},
+    },
     fees::{BrokerCharge, ChargeKind},
     timestamp,
 };
@@ -19,7 +21,10 @@ impl AlpacaBroker {
             let (rows, next) = self
                 .fetch_activities("FEE,CFEE", since, page.as_deref())
                 .await?;
-            all.extend(rows.iter().filter_map(parse_charge));
+            let charges = Rows::parse(RowKind::Transaction, "/id", &rows, |row| {
+                parse_charge(row).map(Some)
+            });
+            all.extend(charges.report_to(&self.unreadable_rows));
             if next.is_none() {
                 return Ok(all);
             }
@@ -28,43 +33,45 @@ impl AlpacaBroker {
     }
 }
 
-fn parse_charge(row: &Value) -> Option<BrokerCharge> {
-    let text = |name: &str| row[name].as_str();
-    // Either a date or a timestamp at midnight.
-    let date = text("date").or_else(|| text("created_at"))?.get(..10)?;
-    let noon = timestamp::parse_rfc3339(&format!("{date}T12:00:00Z"))?;
-    let paid = -parse_decimal(&row["net_amount"])?;
-    let fee = match text("status") {
-        Some("canceled") => Decimal::ZERO,
+fn parse_charge(row: ActivityRow) -> Result<BrokerCharge, ParseError> {
+    let noon = row.booking_day()?;
+    let paid = -required(row.net_amount, "net_amount")?;
+    let is_in_kind =
+        row.activity_type.as_deref() == Some("CFEE") || row.qty.is_some_and(|it| !it.is_zero());
+    let fee = match &*row.status {
+        "canceled" => Decimal::ZERO,
         // Crypto fees are charged in the coin.
-        _ if paid.is_zero() => {
-            -parse_decimal_or_zero(&row["qty"]) * parse_decimal_or_zero(&row["price"])
+        _ if paid.is_zero() && is_in_kind => {
+            -required(row.qty, "qty")? * required(row.price, "price")?
         }
         _ => paid,
     };
     // Older rows name the fee type only in the description: "TAF fee for proceed of 56 shares (3
     // trades) on …".
-    let description = text("description").and_then(|description| description.split_once(" fee "));
-    let kind = text("activity_sub_type").or(description.map(|(kind, _)| kind));
-    Some(BrokerCharge {
-        id: text("id")?.to_owned(),
+    let described = row
+        .description
+        .split_once(" fee ")
+        .map(|(kind, _)| kind.to_owned());
+    let kind = row.activity_sub_type.or(described).or(row.activity_type);
+    Ok(BrokerCharge {
+        id: required(row.id, "id")?,
         charged_at: timestamp::to_unix_ms(noon),
         fee: Some(fee.normalize()),
         kind: ChargeKind::AccountLevel {
-            fee_type: kind.or(text("activity_type"))?.to_owned(),
-            symbol: text("symbol").map(str::to_owned),
+            fee_type: required(kind, "activity_type")?,
+            symbol: row.symbol,
         },
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, from_value, json};
 
     use super::*;
 
     fn parse_fee_date_type_and_amount(row: Value) -> (String, String, String) {
-        let charge = parse_charge(&row).unwrap();
+        let charge = parse_charge(from_value(row).unwrap()).unwrap();
         let ChargeKind::AccountLevel { fee_type, .. } = charge.kind else {
             panic!("expected an account-level charge");
         };
@@ -102,8 +109,8 @@ mod tests {
             );
         }
         assert_eq!(
-            parse_charge(&json!({"id": "5", "date": "2026-11-24"})),
-            None
+            parse_charge(from_value(json!({"id": "5", "date": "2026-11-24"})).unwrap()),
+            Err(ParseError::Field("net_amount"))
         );
     }
 }

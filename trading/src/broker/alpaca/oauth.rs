@@ -2,15 +2,34 @@
 //! documented expiry and no refresh token; users revoke it at Alpaca.
 
 use hyper::Method;
+use serde::Deserialize;
 
-use super::parse::parse_response;
+use super::{
+    account::AccountRow,
+    parse::{parse_response, require_found},
+};
 use crate::{
-    broker::{BrokerError, Credentials, TokenExchangeError},
+    broker::{
+        BrokerError, Credentials, TokenExchangeError,
+        response::{lenient, parse_body},
+    },
     client::HttpClient,
 };
 
 /// OAuth scopes: trading, and market data for the risk limits.
 pub(crate) const OAUTH_SCOPES: &str = "trading data";
+
+/// The response of the token endpoint.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenResponse {
+    #[serde(deserialize_with = "lenient")]
+    access_token: Option<String>,
+    #[serde(deserialize_with = "lenient")]
+    message: Option<String>,
+    #[serde(deserialize_with = "lenient")]
+    error: Option<String>,
+}
 
 /// Returns the login page for the API at `api_url`. The simulated exchange serves it from the same
 /// origin.
@@ -48,15 +67,15 @@ pub(crate) async fn exchange_code_for_token(
     ];
     let response = client.post_form(&token_url(api_url), &[], &form).await;
     let response = response.map_err(|error| TokenExchangeError::Other(error.into()))?;
-    let (status, body) = (response.status, response.json());
-    if let Some(token) = body["access_token"]
-        .as_str()
-        .filter(|_| status.is_success())
-    {
-        return Ok(token.to_owned());
+    let status = response.status;
+    let body: TokenResponse = parse_body(&response.body).unwrap_or_default();
+    if let Some(token) = body.access_token.filter(|_| status.is_success()) {
+        return Ok(token);
     }
-    let reason = ["message", "error"].iter().find_map(|it| body[it].as_str());
-    let reason = reason.map_or_else(|| status.to_string(), str::to_owned);
+    let reason = body
+        .message
+        .or(body.error)
+        .unwrap_or_else(|| status.to_string());
     Err(match status.is_client_error() {
         true => TokenExchangeError::Rejected(reason),
         false => TokenExchangeError::Other(BrokerError::OutcomeUnknown(reason)),
@@ -72,10 +91,7 @@ pub(crate) async fn fetch_account_number(
     let (url, bearer) = (format!("{api_url}/v2/account"), format!("Bearer {token}"));
     let headers = [("Authorization", &*bearer)];
     let account = parse_response(&client.send_json(Method::GET, &url, &headers, None).await?)?;
-    let number = account["account_number"].as_str().map(str::to_owned);
-    number.ok_or_else(|| {
-        BrokerError::OutcomeUnknown("invalid broker response: expected an account".into())
-    })
+    Ok(AccountRow::parse(&require_found(account)?)?.account_number)
 }
 
 #[cfg(test)]
