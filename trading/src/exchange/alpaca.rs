@@ -42,6 +42,8 @@ pub(super) use updates::accept_websocket;
 #[derive(Debug)]
 enum ApiError {
     Unauthorized,
+    /// The key is missing, or the token has been revoked (alpacahq/Alpaca-API#228).
+    UnknownKey,
     RouteNotFound,
     RateLimited,
     /// The request is malformed or invalid.
@@ -109,7 +111,7 @@ fn authenticate_and_rate_limit(
     let mut state = venue.lock();
     let (key, secret) = extract_credentials(request)
         .and_then(|it| state.resolve_alpaca_token(it))
-        .ok_or(ApiError::Unauthorized)?;
+        .ok_or(ApiError::UnknownKey)?;
     let (_, customer) = state
         .authenticate(&key, &secret)
         .ok_or(ApiError::Unauthorized)?;
@@ -145,7 +147,7 @@ fn route_request(venue: &SimulatedExchange, request: &HttpRequest) -> ApiResult 
     let (mut state, now) = (venue.lock(), SystemTime::now());
     let (key, secret) = extract_credentials(request)
         .and_then(|it| state.resolve_alpaca_token(it))
-        .ok_or(ApiError::Unauthorized)?;
+        .ok_or(ApiError::UnknownKey)?;
     let (market, customer) = state
         .authenticate(&key, &secret)
         .ok_or(ApiError::Unauthorized)?;
@@ -179,6 +181,10 @@ fn route_request(venue: &SimulatedExchange, request: &HttpRequest) -> ApiResult 
         ("GET", ["stocks", symbol, "quotes", "latest"]) => {
             let quote = render::quote_json(market.current_quote(symbol), now);
             Ok((StatusCode::OK, json!({"symbol": symbol, "quote": quote})))
+        }
+        ("GET", ["stocks", symbol, "trades", "latest"]) => {
+            let trade = render::trade_json(market.current_quote(symbol), now);
+            Ok((StatusCode::OK, json!({"symbol": symbol, "trade": trade})))
         }
         (method, ["positions", rest @ ..]) => handle_positions(method, rest, market, customer),
         (method, ["orders" | "orders:by_client_order_id", ..]) => {

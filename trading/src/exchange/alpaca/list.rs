@@ -84,8 +84,9 @@ impl OrderQuery {
         let is_leg =
             |part| matches!(part, OrderGroupRole::Exit { entry_id, .. } if entry_id != order.id);
         let is_nested_leg = self.nests_legs_under_parent && is_leg(order.group_role);
-        self.is_open_filter
-            .is_none_or(|is_open| is_open != order.status.is_final())
+        // A held order counts as closed (alpacahq/alpaca-trade-api-python#322).
+        let is_open = !order.status.is_final() && render::order_status_name(order) != "held";
+        self.is_open_filter.is_none_or(|wanted| wanted == is_open)
             && self
                 .created_after
                 .is_none_or(|after| order.created_at > after)

@@ -128,6 +128,12 @@ impl OrderBody {
             _ => return Err("qty or notional is required, and not both".into()),
         };
         let quantity = json_fields::parse_quantity("qty", quantity)?;
+        // docs.alpaca.markets/docs/fractional-trading
+        let is_simple_day_order =
+            time_in_force == TimeInForce::Day && brackets.is_none() && !is_oco;
+        if !quantity.fract().is_zero() && !is_simple_day_order {
+            return Err("fractional orders must be simple DAY orders".into());
+        }
         check_client_order_id(self.client_order_id.as_deref())?;
         Ok(OrderRequest {
             client_order_id: self.client_order_id.filter(|name| !name.is_empty()),
@@ -266,6 +272,7 @@ mod tests {
                 "less than current price",
             ),
             (json!({"limit_price": 100}), "market orders require no"),
+            (json!({"qty": 1.5, "time_in_force": "gtc"}), "fractional"),
             (json!({"qty": 0}), "invalid qty"),
             (json!({"qty": "many"}), "not a number"),
             (json!({"notional": 10}), "not both"),

@@ -175,6 +175,14 @@ pub(super) fn quote_json(quote: Quote, now: SystemTime) -> Value {
     })
 }
 
+/// Renders a trade at the midpoint of a quote.
+pub(super) fn trade_json(quote: Quote, now: SystemTime) -> Value {
+    json!({
+        "p": quote.mid_price().to_string().parse::<f64>().ok(), "s": 1, "x": "V", "i": 1,
+        "c": ["@"], "t": timestamp::format_rfc3339(now), "z": "C",
+    })
+}
+
 /// Renders an order update for the `trade_updates` stream.
 pub(super) fn order_update_json(order_update: &OrderUpdate) -> Value {
     let order = &order_update.order;
@@ -214,6 +222,7 @@ pub(super) fn error_status_and_body(api_error: &ApiError) -> (StatusCode, Value)
     };
     match api_error {
         ApiError::Unauthorized => plain(401, "request is not authorized"),
+        ApiError::UnknownKey => (StatusCode::FORBIDDEN, json!({"message": "forbidden."})),
         ApiError::RouteNotFound => plain(404, "endpoint not found"),
         ApiError::PositionNotFound => plain(404, "position does not exist"),
         ApiError::RateLimited => plain(429, "rate limit exceeded"),
@@ -261,7 +270,7 @@ pub(super) fn error_status_and_body(api_error: &ApiError) -> (StatusCode, Value)
     }
 }
 
-fn order_status_name(order: &Order) -> &'static str {
+pub(super) fn order_status_name(order: &Order) -> &'static str {
     let is_bracket_stop = matches!(order.group_role, OrderGroupRole::Exit { .. })
         && matches!(
             order.order_type,
