@@ -31,6 +31,8 @@ mod decide;
 mod plan;
 mod step;
 mod stops;
+mod survey;
+mod unreadable;
 
 /// Interval between the steps of a flatten job.
 const FLATTEN_STEP_INTERVAL: Duration = Duration::from_secs(2);

@@ -11,12 +11,13 @@ use rust_decimal::Decimal;
 use super::{
     FlattenJob, ORDER_SEND_TIMEOUT_MS,
     decide::{PositionCloseDecision, closing_order_id, decide_position_close},
-    plan::{PlannedPositionClose, plan_position_closes},
+    plan::PlannedPositionClose,
     stops::{SavedStopOrder, StopRestoreOutcome},
+    survey::AccountSurvey,
+    unreadable::UnreadablePositions,
 };
 use crate::{
     account_worker::{AccountWorker, OrderError, now_ms},
-    broker::{BrokerError, Position},
     instrument::Instrument,
     journal::JournalWriteError,
     order::{ListedOrder, Order, OrderRequest, OrderState},
@@ -26,8 +27,6 @@ use crate::{
 
 /// Interval between cancel attempts for an external order.
 const CANCEL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of failed symbol lookups after which a position is left open.
-const MAX_FAILED_SYMBOL_LOOKUPS: u32 = 5;
 /// Time for which an aborted flatten job waits for its cancels to take effect.
 const CANCEL_TIMEOUT_MS: u64 = 30_000;
 
@@ -36,7 +35,7 @@ const CANCEL_TIMEOUT_MS: u64 = 30_000;
 pub(super) struct FlattenProgress {
     last_quantity_by_symbol: BTreeMap<String, Decimal>,
     cancel_time_by_order_id: HashMap<String, Instant>,
-    failed_lookups_by_symbol: HashMap<String, u32>,
+    pub(super) failed_lookups_by_symbol: HashMap<String, u32>,
 }
 
 /// Result of one step of a flatten job.
@@ -59,19 +58,39 @@ impl AccountWorker {
                 self.cancel_order(&order.id).await?;
             }
         }
-        let (external, targets) = match self.fetch_orders_and_plan_closes(job, progress).await {
+        let AccountSurvey {
+            external,
+            targets,
+            unreadable,
+        } = match self.fetch_orders_and_plan_closes(job, progress).await {
             Ok(found) => found,
-            Err(reason) => return Ok(FlattenStepStatus::InProgress(reason)),
+            Err(error) => return Ok(FlattenStepStatus::InProgress(error.to_string())),
         };
-        let (retained, external): (Vec<_>, Vec<_>) = external.into_iter().partition(|order| {
+        // The side of an unreadable position is unknown, so all its stops stay, with the orders
+        // whose cancel would end them.
+        let kept_stops =
+            SavedStopOrder::from_external_orders(&external, self.groups_have_stops(), &|it| {
+                unreadable.may_include(&it.symbol)
+                    && !(job.is_cancel_only && it.instrument.is_tradable())
+            });
+        let (retained, external): (Vec<_>, Vec<_>) = external.iter().cloned().partition(|order| {
             let side = order.parsed_side();
             protects_retained_position(&targets, &order.symbol, &order.instrument, side)
+                || kept_stops
+                    .iter()
+                    .any(|stop| stop.ends_with_order(order, &external))
         });
         let own = self.open_non_flatten_orders(job).into_iter();
         let (retained_own, own): (Vec<_>, Vec<_>) = own.partition(|order| {
             let (request, stock) = (&order.request, Instrument::default());
             !order.is_cancel_requested
-                && protects_retained_position(&targets, &request.symbol, &stock, Some(request.side))
+                && (unreadable.may_include(&request.symbol)
+                    || protects_retained_position(
+                        &targets,
+                        &request.symbol,
+                        &stock,
+                        Some(request.side),
+                    ))
         });
         let Some(job) = &self.save_stop_orders(job, &targets, &own, &external) else {
             return Ok(FlattenStepStatus::InProgress(
@@ -101,6 +120,8 @@ impl AccountWorker {
                 )
             };
             left.extend(retained.iter().map(describe));
+        } else {
+            left.extend(unreadable.describe(job));
         }
         for target in targets.iter().filter(|_| !job.is_cancel_only) {
             let position = &target.position;
@@ -137,6 +158,9 @@ impl AccountWorker {
                 PositionCloseDecision::KeepOpen(what) => {
                     match self.restore_stop_orders(job, position, &retained).await? {
                         StopRestoreOutcome::NotNeeded => left.push(what),
+                        StopRestoreOutcome::Unprotected => {
+                            left.push(format!("{what} (they have no stop)"))
+                        }
                         StopRestoreOutcome::Pending => {
                             pending.push(format!("restoring the stop for {symbol}"))
                         }
@@ -178,7 +202,8 @@ impl AccountWorker {
         let external = self.order_book().filter_external_orders(listed);
         let is_overdue = now_ms() > job.ended_at.unwrap_or_default() + CANCEL_TIMEOUT_MS;
         let is_saved = |id: &str| job.saved_stops.iter().any(|stop| stop.order_id == id);
-        let (mut is_done, mut failed) = (true, Vec::new());
+        let unreadable = UnreadablePositions::new(self.broker.unreadable_rows(), &positions);
+        let (mut is_done, mut failed) = (true, Vec::from_iter(unreadable.unprotected_symbols(job)));
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
             let symbol = &position.symbol;
             // A closing order may yet be rejected, and a cancel may wait for the market to open.
@@ -196,7 +221,9 @@ impl AccountWorker {
                 continue;
             }
             match self.restore_stop_orders(job, position, &external).await? {
-                StopRestoreOutcome::NotNeeded | StopRestoreOutcome::Restored => {}
+                StopRestoreOutcome::NotNeeded
+                | StopRestoreOutcome::Unprotected
+                | StopRestoreOutcome::Restored => {}
                 StopRestoreOutcome::Pending => is_done = false,
                 StopRestoreOutcome::Failed => failed.push(symbol.clone()),
             }
@@ -204,82 +231,9 @@ impl AccountWorker {
         Ok(is_done.then_some(failed))
     }
 
-    /// Fetches the open external orders and the positions, and plans how much of each position to
-    /// close. A cancel-only job plans only the positions that the trader cannot trade.
-    async fn fetch_orders_and_plan_closes(
-        &self,
-        job: &FlattenJob,
-        progress: &mut FlattenProgress,
-    ) -> Result<(Vec<ListedOrder>, Vec<PlannedPositionClose>), String> {
-        let listed = self.broker.list_orders(true).await;
-        let listed = listed.map_err(|error| format!("failed to list orders: {error}"))?;
-        let mut external = self.order_book().filter_external_orders(listed);
-        for order in external.iter_mut().filter(|it| it.instrument.is_tradable()) {
-            match self.broker.fetch_instrument_id(&order.symbol).await {
-                Ok(id) => order.instrument.mark_if_different_listing(id.as_deref()),
-                Err(error) => {
-                    order.instrument.is_different_listing =
-                        matches!(error, BrokerError::Rejected(_))
-                }
-            }
-        }
-        if job.is_cancel_only && external.iter().all(|it| it.instrument.is_tradable()) {
-            return Ok((external, Vec::new()));
-        }
-        let funds = self.fetch_account_snapshot().await;
-        let funds = funds.map_err(|error| format!("failed to fetch positions: {error}"))?;
-        let mut positions = funds.positions;
-        let mut error = None;
-        for position in positions
-            .iter_mut()
-            .filter(|it| it.instrument.is_tradable())
-        {
-            error = error.or(self
-                .check_position_instrument(job, position, progress)
-                .await
-                .err());
-        }
-        if job.is_cancel_only {
-            positions.retain(|it| !it.instrument.is_tradable());
-        }
-        let lot = match self.account_settings.broker {
-            BrokerName::Alpaca => Decimal::new(1, 9),
-            BrokerName::Schwab | BrokerName::Ibkr => Decimal::ONE,
-        };
-        error.map_or_else(
-            || Ok((external, plan_position_closes(&positions, lot))),
-            Err,
-        )
-    }
-
-    /// Marks a position as a different listing if an order for its symbol would trade another
-    /// instrument. Fails if the symbol lookup should be retried.
-    async fn check_position_instrument(
-        &self,
-        job: &FlattenJob,
-        position: &mut Position,
-        progress: &mut FlattenProgress,
-    ) -> Result<(), String> {
-        let (symbol, instrument) = (&position.symbol, &mut position.instrument);
-        let failures = progress
-            .failed_lookups_by_symbol
-            .entry(symbol.clone())
-            .or_default();
-        if *failures < MAX_FAILED_SYMBOL_LOOKUPS {
-            match self.broker.fetch_instrument_id(symbol).await {
-                Ok(id) => instrument.mark_if_different_listing(id.as_deref()),
-                Err(BrokerError::Rejected(_)) => *failures = MAX_FAILED_SYMBOL_LOOKUPS,
-                Err(error) => {
-                    // Never give up on a position whose stops have already been canceled.
-                    let was_found = job.saved_stops.iter().any(|stop| stop.symbol == *symbol);
-                    *failures +=
-                        u32::from(matches!(error, BrokerError::OutcomeUnknown(_)) && !was_found);
-                    return Err(format!("{symbol}: {error}"));
-                }
-            }
-        }
-        instrument.is_different_listing |= *failures == MAX_FAILED_SYMBOL_LOOKUPS;
-        Ok(())
+    /// Returns whether the broker groups orders only if one of them is a stop.
+    fn groups_have_stops(&self) -> bool {
+        self.account_settings.broker == BrokerName::Alpaca
     }
 
     /// Returns the trader's own open orders that do not belong to the flatten job.
@@ -311,13 +265,14 @@ impl AccountWorker {
                     Some(it.request.side),
                 )
         });
-        let external = external.iter();
-        let external = external.filter(|it| reduces(&it.symbol, &it.instrument, it.parsed_side()));
+        let external =
+            SavedStopOrder::from_external_orders(external, self.groups_have_stops(), &|it| {
+                reduces(&it.symbol, &it.instrument, it.parsed_side())
+            });
         let stops: Vec<SavedStopOrder> = {
             let book = self.order_book();
             let own = own.filter_map(|order| SavedStopOrder::from_own_order(order, &book));
-            own.chain(external.filter_map(SavedStopOrder::from_external_order))
-                .collect()
+            own.chain(external).collect()
         };
         let saved = self.update_flatten_job(job, |stored| {
             for stop in stops {

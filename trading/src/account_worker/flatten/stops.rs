@@ -35,6 +35,8 @@ pub(super) struct SavedStopOrder {
 pub(super) enum StopRestoreOutcome {
     /// No stop had to be restored.
     NotNeeded,
+    /// The position has no stop, and there is none to restore.
+    Unprotected,
     Pending,
     Restored,
     Failed,
@@ -63,9 +65,59 @@ impl SavedStopOrder {
         })
     }
 
+    /// Captures the stops among the open external orders that `is_wanted` selects. If
+    /// `groups_have_stops`, a group that is listed without one yields a stop with unknown prices.
+    pub(super) fn from_external_orders(
+        open: &[ListedOrder],
+        groups_have_stops: bool,
+        is_wanted: &dyn Fn(&ListedOrder) -> bool,
+    ) -> Vec<Self> {
+        let capture = |order: &ListedOrder| {
+            let stop = Self::from_external_order(order);
+            let Some(group) = &order.oco_group_id else {
+                return stop;
+            };
+            let mut members = open
+                .iter()
+                .filter(|it| it.report.id == *group || it.oco_group_id.as_ref() == Some(group));
+            let hides_stop = groups_have_stops
+                && !order.report.raw_status.contains("cancel")
+                && members
+                    .clone()
+                    .all(|it| Self::from_external_order(it).is_none());
+            let mut stop = match hides_stop {
+                true => Self::with_order_type(order, None)?,
+                false => stop?,
+            };
+            // An exit protects only what its entry has filled.
+            let entry = members.find(|it| {
+                it.symbol == order.symbol && it.parsed_side() == Some(stop.side.opposite())
+            });
+            if let Some(entry) = entry.filter(|_| order.report.id != *group) {
+                stop.quantity = stop.quantity.min(entry.report.filled_quantity);
+            }
+            Some(stop)
+        };
+        open.iter()
+            .filter(|it| is_wanted(it))
+            .filter_map(capture)
+            .collect()
+    }
+
+    /// Returns whether this external stop protects shares, and canceling `order` would end it.
+    pub(super) fn ends_with_order(&self, order: &ListedOrder, open: &[ListedOrder]) -> bool {
+        let group = |it: &ListedOrder| {
+            it.oco_group_id
+                .clone()
+                .unwrap_or_else(|| it.report.id.clone())
+        };
+        let stop = open.iter().find(|it| it.report.id == self.order_id);
+        !self.quantity.is_zero() && stop.is_some_and(|stop| group(stop) == group(order))
+    }
+
     /// Captures the terms of an external order, if it is a stop. A trailing stop becomes a plain
     /// stop at its current price.
-    pub(super) fn from_external_order(order: &ListedOrder) -> Option<Self> {
+    fn from_external_order(order: &ListedOrder) -> Option<Self> {
         let has_word = |words: &[&str]| words.iter().any(|word| order.order_type.contains(word));
         if !has_word(&["stop", "stp", "trail"]) {
             return None;
@@ -84,6 +136,10 @@ impl SavedStopOrder {
             (None, Some(stop), false) if !has_word(&["trail"]) => Some(stop_order_with_price(stop)),
             (None, ..) => None,
         };
+        Self::with_order_type(order, order_type)
+    }
+
+    fn with_order_type(order: &ListedOrder, order_type: Option<OrderType>) -> Option<Self> {
         Some(Self {
             order_id: order.report.id.clone(),
             symbol: order.symbol.clone(),
@@ -134,23 +190,27 @@ impl AccountWorker {
         let is_for_position =
             |stop: &SavedStopOrder| stop.symbol == position.symbol && stop.side == side;
         let orders = self.orders_for_symbol(&position.symbol);
-        // The broker's positions may not include the closing fill yet.
-        if (orders.iter()).any(|it| job.is_closing_order(&it.id) && it.state == OrderState::Filled)
-        {
-            return Ok(StopRestoreOutcome::NotNeeded);
-        }
         let open: Vec<SavedStopOrder> = {
             let book = self.order_book();
             let own = orders
                 .iter()
                 .filter(|it| !it.state.is_final() && !it.id.starts_with(&job.order_id_prefix));
-            let external = external.iter().filter(|it| it.instrument.is_tradable());
+            let external = SavedStopOrder::from_external_orders(external, false, &|it| {
+                it.instrument.is_tradable()
+            });
             let own = own.filter_map(|it| SavedStopOrder::from_own_order(it, &book));
-            own.chain(external.filter_map(SavedStopOrder::from_external_order))
-                .filter(is_for_position)
-                .collect()
+            own.chain(external).filter(is_for_position).collect()
         };
         let protected: Decimal = open.iter().map(|stop| stop.quantity).sum();
+        let unchanged = match protected.is_zero() {
+            true => StopRestoreOutcome::Unprotected,
+            false => StopRestoreOutcome::NotNeeded,
+        };
+        // The broker's positions may not include the closing fill yet.
+        if (orders.iter()).any(|it| job.is_closing_order(&it.id) && it.state == OrderState::Filled)
+        {
+            return Ok(unchanged);
+        }
         let (mut unprotected, mut states) = (position.quantity.abs() - protected, Vec::new());
         let stops = job.saved_stops.iter().enumerate();
         let stops = stops.filter(|(_, stop)| {
@@ -203,7 +263,7 @@ impl AccountWorker {
         let is_pending =
             |state: &OrderState| matches!(state, OrderState::Queued | OrderState::SentUnconfirmed);
         Ok(match &states[..] {
-            [] => StopRestoreOutcome::NotNeeded,
+            [] => unchanged,
             states if states.iter().any(is_pending) => StopRestoreOutcome::Pending,
             states if states.iter().all(|it| *it == OrderState::Working) => {
                 StopRestoreOutcome::Restored
@@ -253,5 +313,40 @@ mod tests {
                 saved
             );
         }
+    }
+
+    #[test]
+    fn external_exit_protects_only_what_its_entry_has_filled() {
+        let order = |id: &str, side: &str, kind: &str| {
+            let mut order = ListedOrder {
+                oco_group_id: Some("entry".into()),
+                side: side.into(),
+                order_type: kind.into(),
+                quantity: 10.into(),
+                stop_price: Some(90.into()),
+                ..ListedOrder::default()
+            };
+            order.report.id = id.into();
+            order
+        };
+        let saved = |open: &[ListedOrder], groups_have_stops| -> Vec<_> {
+            let stops = SavedStopOrder::from_external_orders(open, groups_have_stops, &|_| true);
+            stops
+                .iter()
+                .map(|it| (it.quantity, it.order_type.is_some()))
+                .collect()
+        };
+        let mut open = [
+            order("entry", "buy", "limit"),
+            order("loss", "sell", "stop"),
+            order("profit", "sell", "limit"),
+        ];
+        assert_eq!(saved(&open, true), [(0.into(), true)]);
+        // At Interactive Brokers, only the exits name the group.
+        (open[0].oco_group_id, open[0].report.filled_quantity) = (None, 4.into());
+        assert_eq!(saved(&open, false), [(4.into(), true)]);
+        assert_eq!(saved(&open[1..], true), [(10.into(), true)]);
+        assert_eq!(saved(&open[2..], true), [(10.into(), false)]);
+        assert_eq!(saved(&open[2..], false), []);
     }
 }
