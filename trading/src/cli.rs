@@ -105,8 +105,8 @@ enum Command {
     Order(Box<api_client::OrderCommand>),
     /// Show an order's event history, with the evidence for each step
     Why {
-        /// Order id
-        order: String,
+        #[command(flatten)]
+        order: api_client::OrderSelector,
         #[command(flatten)]
         config: ConfigArg,
     },

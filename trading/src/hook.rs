@@ -11,7 +11,7 @@ use crate::{
     account_worker::AccountWorker,
     api::{
         Api, ApiError, ApiResult, CallerSuppliedId, bad_request_error, deserialize_json_object,
-        list_orders, not_found_error,
+        find_order_among, list_orders, not_found_error,
     },
     http::HttpRequest,
     order::Order,
@@ -99,10 +99,8 @@ impl Api {
                     id: CallerSuppliedId(id),
                     account,
                 } = deserialize_json_object(argument)?;
-                let (worker, _) = self.find_user_order_for_event(event, &id)?;
-                if account.is_some_and(|account| account != worker.account_name) {
-                    return Err(not_found_error("such order in that account"));
-                }
+                let (worker, _) =
+                    self.find_user_order_for_event(event, account.map(Value::from), &id)?;
                 let (_, order) = self.cancel_order(worker, &id).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
@@ -110,8 +108,9 @@ impl Api {
                 let id = take_field(&mut argument, "id");
                 let id = id.and_then(|id| serde_json::from_value(id).ok());
                 let id = id.map_or_else(String::new, |CallerSuppliedId(id)| id);
+                let named = take_field(&mut argument, "account");
                 let change = deserialize_json_object(argument)?;
-                let (worker, order) = self.find_user_order_for_event(event, &id)?;
+                let (worker, order) = self.find_user_order_for_event(event, named, &id)?;
                 let (_, order) = self.replace_order(worker, &order, &change).await?;
                 Ok(json!({"ok": true, "order": order}))
             }
@@ -160,14 +159,15 @@ impl Api {
     fn find_user_order_for_event(
         &self,
         event: &HookEvent,
+        named: Option<Value>,
         id: &str,
     ) -> Result<(&AccountWorker, Order), ApiError> {
-        let mut workers = self.account_workers.iter();
-        let found = workers.find_map(|worker| {
-            let order = worker.order_book().find_order(id)?.clone();
-            (worker.account_settings.gateway_user == event.user).then_some((&**worker, order))
-        });
-        found.ok_or_else(|| not_found_error("such order for this user"))
+        let missing = match named {
+            Some(_) => "such order in that account",
+            None => "such order for this user",
+        };
+        find_order_among(self.account_workers_for_event(event, named), id)?
+            .ok_or_else(|| not_found_error(missing))
     }
 }
 

@@ -6,9 +6,11 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
@@ -29,6 +31,8 @@ const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// Number of attempts after which a notice is dropped.
 const MAX_NOTICE_DELIVERY_ATTEMPTS: u32 = 20;
+/// Maximum length of an idempotency key that the gateway accepts.
+const MAX_IDEMPOTENCY_KEY_LEN: usize = 128;
 /// Time within which changes are combined into one portfolio update.
 const PORTFOLIO_UPDATE_DEBOUNCE: Duration = Duration::from_secs(1);
 
@@ -94,12 +98,13 @@ impl Notifier {
                 }
                 continue;
             }
-            let (route, body) = notification_route_and_body(&notification, &order);
+            let (route, body) =
+                notification_route_and_body(&worker.account_name, &notification, &order);
             self.discord_webhook
                 .enqueue_message(&format_discord_message(worker, &notification, &order));
             // Include the creation time, so that traders sharing a gateway do not share idempotency
             // keys.
-            let id = json!(format!("{}:{}", order.created_at, notification.id));
+            let id = format!("{}:{}", order.created_at, notification.id);
             self.send_with_retry(worker, route, &id, &body).await;
             traded.notify_one();
             if let Err(error) = worker.mark_notification_delivered(notification).await {
@@ -112,13 +117,13 @@ impl Notifier {
     async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
             let trade = worker.next_external_trade().await;
-            let body = external_trade_json(&trade);
+            let body = external_trade_json(&worker.account_name, &trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &worker.account_name;
             self.discord_webhook.enqueue_message(&format!(
                 "{name}: {side} {quantity} {symbol}, placed externally"
             ));
-            self.send_with_retry(worker, "trades/executed", &body["tradeId"], &body)
+            self.send_with_retry(worker, "trades/executed", &trade.trade_id(), &body)
                 .await;
             worker.mark_external_trade_notified();
             traded.notify_one();
@@ -152,9 +157,9 @@ impl Notifier {
     }
 
     /// Posts with exponential backoff until the gateway accepts the request.
-    async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &Value, body: &Value) {
+    async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &str, body: &Value) {
         let mut backoff = INITIAL_RETRY_BACKOFF;
-        while let Err(reason) = self.post_to_user(worker, route, id.as_str(), body).await {
+        while let Err(reason) = self.post_to_user(worker, route, Some(id), body).await {
             worker.set_notification_error(Some(reason.to_string()));
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
@@ -178,7 +183,12 @@ impl Notifier {
             }
             let is_synced = match worker.cached_account_snapshot(Duration::ZERO).await {
                 Ok(funds) => (self
-                    .post_to_user(worker, "portfolio", None, &portfolio_json(&funds))
+                    .post_to_user(
+                        worker,
+                        "portfolio",
+                        None,
+                        &portfolio_json(&worker.account_name, &funds),
+                    )
                     .await)
                     .is_ok(),
                 Err(_) => false,
@@ -202,7 +212,8 @@ impl Notifier {
     ) -> Result<(), GatewayError> {
         let user = utf8_percent_encode(&worker.account_settings.gateway_user, NON_ALPHANUMERIC);
         let path = format!("users/{user}/{route}");
-        self.send_gateway_request(Method::POST, &path, id, body)
+        let key = id.map(|id| idempotency_key(&worker.account_name, id));
+        self.send_gateway_request(Method::POST, &path, key.as_deref(), body)
             .await
             .map(drop)
     }
@@ -241,6 +252,16 @@ impl Notifier {
                 Err(GatewayError::ErrorStatus(response.status, body))
             }
         }
+    }
+}
+
+/// Returns an event's idempotency key. The gateway drops an event whose key it has seen for any
+/// user, so the key names the account. A key that the gateway would refuse is hashed.
+fn idempotency_key(account: &str, event_id: &str) -> String {
+    let key = format!("{account}:{event_id}");
+    match key.len() <= MAX_IDEMPOTENCY_KEY_LEN && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => key,
+        false => format!("{account:.64}:{}", STANDARD.encode(Sha256::digest(key))),
     }
 }
 
@@ -283,11 +304,13 @@ fn format_discord_message(
 
 /// Returns the gateway route and JSON body for a notification.
 fn notification_route_and_body(
+    account: &str,
     notification: &OrderNotification,
     order: &Order,
 ) -> (&'static str, Value) {
     let mut notification_body = json!({
         "tradeId": notification.id,
+        "account": account,
         "orderId": order.id,
         "symbol": order.request.symbol,
         "side": order.request.side.name(),
@@ -327,10 +350,11 @@ fn notification_route_and_body(
 }
 
 /// Returns the JSON body for an external trade.
-fn external_trade_json(trade: &ExternalTrade) -> Value {
+fn external_trade_json(account: &str, trade: &ExternalTrade) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
     let mut body = json!({
         "tradeId": trade.trade_id(),
+        "account": account,
         "orderId": trade.broker_order_id,
         "elsewhere": true,
         "symbol": trade.symbol,
@@ -345,7 +369,7 @@ fn external_trade_json(trade: &ExternalTrade) -> Value {
 }
 
 /// Renders an account's portfolio. Values that the broker did not report are `null`, not 0.
-pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
+pub(crate) fn portfolio_json(account: &str, funds: &AccountSnapshot) -> Value {
     let position = |held: &Position| {
         let mut position = json!({
             "symbol": held.symbol,
@@ -361,6 +385,7 @@ pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
         position
     };
     let mut portfolio_json = json!({
+        "account": account,
         "cash": funds.cash.map(decimal_to_json),
         "buyingPower": funds.buying_power.map(decimal_to_json),
         "total": funds.total_value.map(decimal_to_json),
@@ -371,4 +396,25 @@ pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
         portfolio_json["currency"] = json!(currency);
     }
     portfolio_json
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idempotency_keys_are_distinct_and_fit_the_gateway() {
+        let long = ["a", "b"].map(|end| "n".repeat(130) + end);
+        let mut keys = std::collections::HashSet::new();
+        for account in ["ann", "bob", &long[0], &long[1]] {
+            for id in ["7:trouble", "é\n", &long[0], &long[1]] {
+                let key = idempotency_key(account, id);
+                assert!(
+                    key.len() <= MAX_IDEMPOTENCY_KEY_LEN && key.is_ascii(),
+                    "{key}"
+                );
+                assert!(keys.insert(key));
+            }
+        }
+    }
 }

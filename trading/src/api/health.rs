@@ -18,6 +18,8 @@ use crate::{
 const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of accounts in a status report.
 const MAX_REPORTED_ACCOUNTS: usize = 200;
+/// Maximum size of the accounts in a status report. The gateway refuses reports above 256 KiB.
+const MAX_REPORTED_ACCOUNTS_BYTES: usize = 224 << 10;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before a broker login expires from which its user is reminded.
 const LOGIN_REMINDER_DAYS: u64 = 2;
@@ -42,7 +44,7 @@ impl Api {
     }
 
     /// Periodically sends the detailed health to the gateway for its admin page, and runs the admin
-    /// commands in the response. Unhealthy accounts come first, because the list is truncated.
+    /// commands in the response.
     pub(crate) async fn report_status_to_gateway(
         shared: &Reloadable<Self>,
         notifier: &Notifier,
@@ -55,8 +57,7 @@ impl Api {
             api.remind_of_login_expiry(&mut reminded);
             let (_, mut body) = api.detailed_health_response();
             if let Some(accounts) = body["accounts"].as_array_mut() {
-                accounts.sort_by_key(|it| it["state"] == "ok" && it["flattenResult"].is_null());
-                accounts.truncate(MAX_REPORTED_ACCOUNTS);
+                shorten_for_status_report(accounts);
             }
             body["accountsInAll"] = json!(api.account_workers.len());
             // A gateway that may place orders (it has the hook secret) may also flatten.
@@ -155,5 +156,40 @@ impl Api {
                 json!({"status": "trouble"}),
             ),
         }
+    }
+}
+
+/// Keeps the accounts that fit in a status report, unhealthy ones first, and the first unreadable
+/// row of each.
+fn shorten_for_status_report(accounts: &mut Vec<Value>) {
+    accounts.sort_by_key(|it| {
+        let is_healthy = it["state"] == "ok" && it["flattenResult"].is_null();
+        (is_healthy, it["unreadableRows"][0].is_null())
+    });
+    accounts.truncate(MAX_REPORTED_ACCOUNTS);
+    let mut size = 0;
+    accounts.retain_mut(|account| {
+        if let Some(rows) = account["unreadableRows"].as_array_mut() {
+            rows.truncate(1);
+        }
+        size += account.to_string().len();
+        size <= MAX_REPORTED_ACCOUNTS_BYTES
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_report_fits_despite_unreadable_rows() {
+        let mut accounts = vec![json!({"state": "ok", "unreadableRows": []})];
+        accounts.resize(
+            150,
+            json!({"state": "ok", "unreadableRows": ["x".repeat(2_000), "y"]}),
+        );
+        shorten_for_status_report(&mut accounts);
+        assert_eq!(accounts[0]["unreadableRows"].as_array().unwrap().len(), 1);
+        assert!(json!(accounts).to_string().len() < 256 << 10);
     }
 }

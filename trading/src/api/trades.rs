@@ -22,7 +22,7 @@ impl Api {
             .strip_prefix("api/v1/accounts/")?;
         let name = path
             .strip_suffix("/trades")
-            .filter(|_| request.method == "GET")?;
+            .filter(|name| request.method == "GET" && !name.contains('/'))?;
         let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
         Some(
             match self

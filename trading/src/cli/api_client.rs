@@ -35,8 +35,8 @@ pub(super) enum OrderCommand {
     /// Change an order's quantity or prices; if needed, it is canceled and the remainder is sent
     /// again
     Replace {
-        /// Order id
-        order: String,
+        #[command(flatten)]
+        order: OrderSelector,
         /// New total quantity, including shares already filled
         #[arg(long, value_name = "SHARES")]
         quantity: Option<Decimal>,
@@ -51,8 +51,8 @@ pub(super) enum OrderCommand {
     },
     /// Match an order with a broker order manually, when the trader cannot tell which one it is
     Settle {
-        /// Order id
-        order: String,
+        #[command(flatten)]
+        order: OrderSelector,
         /// The broker's id for the order; omit it if the broker does not have the order
         #[arg(long, value_name = "ID")]
         broker_id: Option<String>,
@@ -61,8 +61,8 @@ pub(super) enum OrderCommand {
     },
     /// Cancel an order
     Cancel {
-        /// Order id
-        order: String,
+        #[command(flatten)]
+        order: OrderSelector,
         #[command(flatten)]
         config: ConfigArg,
     },
@@ -77,6 +77,26 @@ pub(super) enum OrderCommand {
         #[command(flatten)]
         config: ConfigArg,
     },
+}
+
+/// Arguments that identify an order.
+#[derive(Args)]
+pub(super) struct OrderSelector {
+    /// Order id
+    order: String,
+    /// Account name; needed only if several accounts have an order with this id
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
+}
+
+impl OrderSelector {
+    fn api_path(&self) -> String {
+        let id = encode_path_segment(&self.order);
+        match &self.account {
+            Some(account) => format!("accounts/{}/orders/{id}", encode_path_segment(account)),
+            None => format!("orders/{id}"),
+        }
+    }
 }
 
 #[derive(Args)]
@@ -133,7 +153,7 @@ pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliErro
         OrderCommand::Buy(args) => place_order("buy", args).await,
         OrderCommand::Sell(args) => place_order("sell", args).await,
         OrderCommand::Cancel { order, config } => {
-            send_order_command(&config, Method::DELETE, &encode_path_segment(&order), None).await
+            send_order_command(&config, Method::DELETE, &order.api_path(), None).await
         }
         OrderCommand::Replace {
             order,
@@ -143,20 +163,14 @@ pub(super) async fn run_order_command(order: OrderCommand) -> Result<(), CliErro
             config,
         } => {
             let args = json!({"quantity": quantity, "limitPrice": limit, "stopPrice": stop});
-            send_order_command(
-                &config,
-                Method::PATCH,
-                &encode_path_segment(&order),
-                Some(args),
-            )
-            .await
+            send_order_command(&config, Method::PATCH, &order.api_path(), Some(args)).await
         }
         OrderCommand::Settle {
             order,
             broker_id,
             config,
         } => {
-            let path = format!("{}/settle", encode_path_segment(&order));
+            let path = format!("{}/settle", order.api_path());
             let settled = json!({ "brokerId": broker_id });
             send_order_command(&config, Method::POST, &path, Some(settled)).await
         }
@@ -190,7 +204,7 @@ async fn send_order_command(
     path: &str,
     body: Option<Value>,
 ) -> Result<(), CliError> {
-    let order = send_api_request(config, method, &format!("orders/{path}"), body).await?;
+    let order = send_api_request(config, method, path, body).await?;
     outln!("{}", format_order(&order));
     Ok(())
 }
@@ -225,7 +239,7 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
     let config = &args.config.config;
     let mut order = send_api_request(config, Method::POST, &path, Some(body)).await?;
     let path = format!(
-        "orders/{}",
+        "{path}/{}",
         encode_path_segment(order["id"].as_str().unwrap_or_default())
     );
     let until = Instant::now() + Duration::from_secs(args.wait.unwrap_or_default());
@@ -280,11 +294,14 @@ pub(super) async fn run_login_command(config: &Path, account: &str) -> Result<()
 }
 
 /// Prints an order's event history.
-pub(super) async fn print_order_history(config: &Path, order: &str) -> Result<(), CliError> {
+pub(super) async fn print_order_history(
+    config: &Path,
+    order: &OrderSelector,
+) -> Result<(), CliError> {
     let response = send_api_request(
         config,
         Method::GET,
-        &format!("orders/{}/story", encode_path_segment(order)),
+        &format!("{}/story", order.api_path()),
         None,
     )
     .await?;

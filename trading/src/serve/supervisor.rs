@@ -92,6 +92,7 @@ impl AccountSupervisor {
             metrics: Arc::default(),
             discord_webhook,
             account_workers: vec![],
+            order_ids: Arc::default(),
             data_dir: settings.data_dir.clone(),
             journal: journal.clone(),
             reload_sender,
@@ -210,15 +211,17 @@ impl AccountSupervisor {
             running.filter_map(|(name, it)| Some((name.clone(), it.oauth_account.clone()?)));
         let pending = self.pending_logins.clone();
         let oauth = OAuthFlow::new(self.client.clone(), logins.collect(), pending);
+        let running = self.running_accounts.values();
+        let account_workers: Vec<_> = running.map(|it| it.worker.clone()).collect();
+        self.api
+            .load()
+            .order_ids
+            .set_workers(account_workers.clone());
         self.api.replace(Api {
             api_keys: self.settings.api_keys.clone(),
             hook_secret: self.settings.hook_secret.clone(),
             oauth_flow: Arc::new(oauth),
-            account_workers: self
-                .running_accounts
-                .values()
-                .map(|it| it.worker.clone())
-                .collect(),
+            account_workers,
             ..Api::clone(&self.api.load())
         });
     }
