@@ -156,6 +156,7 @@ impl Api {
                 {
                     worker.on_broker_login();
                 }
+                self.wake_accounts_with_received_login();
                 return page;
             }
             let done = match self.try_handle_trades_export(&request).await {
@@ -229,6 +230,7 @@ impl Api {
                     .oauth_flow
                     .finish_login(&callback.state, callback.authorization_code(), number)
                     .await;
+                self.wake_accounts_with_received_login();
                 let outcome = outcome.map_err(login_error_to_api_error)?;
                 let worker = self.find_account_worker(&outcome.account_name)?;
                 worker.on_broker_login();
@@ -280,6 +282,15 @@ impl Api {
             },
         };
         Err((StatusCode::FORBIDDEN, "forbidden", message))
+    }
+
+    /// Wakes the workers of the accounts that share a new login.
+    pub(crate) fn wake_accounts_with_received_login(&self) {
+        for name in self.oauth_flow.take_accounts_with_received_login() {
+            if let Ok(worker) = self.find_account_worker(name) {
+                worker.on_broker_login();
+            }
+        }
     }
 
     pub(crate) fn find_account_worker(&self, name: &str) -> Result<&Arc<AccountWorker>, ApiError> {

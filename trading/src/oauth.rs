@@ -170,16 +170,20 @@ impl OAuthFlow {
             .clone()
             .or_else(|| oauth_account.login.account_number());
         let found = match grant.account_numbers {
-            // The accounts are fetched again before anything is traded.
-            Err(_) if known.is_none() => vec![],
+            // The accounts are fetched again before anything is traded. Sharing needs them now.
+            Err(_) if known.is_none() && !oauth_account.login.has_siblings() => vec![],
             found => found?,
         };
         if known.as_ref().is_some_and(|known| !found.contains(known)) {
+            // The login has revoked the tokens of the accounts that it does cover.
+            oauth_account
+                .login
+                .pass_on_new_token(&grant.token, &found, now_ms());
             return Err(LoginError::AccountMismatch(account_name));
         }
         oauth_account
             .login
-            .store_new_token(&grant.token, now_ms())?;
+            .store_new_token(&grant.token, &found, now_ms())?;
         if let Some(known) = known.as_deref() {
             oauth_account.login.select_account(known)?;
         }
@@ -227,6 +231,14 @@ impl OAuthFlow {
             account_number_choices,
         };
         pending.insert(state.to_owned(), new);
+    }
+
+    /// Returns the accounts that have received another account's login since the last call.
+    pub(crate) fn take_accounts_with_received_login(&self) -> impl Iterator<Item = &str> {
+        self.oauth_accounts
+            .iter()
+            .filter(|(_, account)| account.login.take_received_login_flag())
+            .map(|(name, _)| &**name)
     }
 
     /// Returns when an account's login expires or was revoked, in Unix ms.

@@ -3,19 +3,26 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    time::Instant,
 };
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedMutexGuard;
 
 use super::BrokerError;
 use crate::{cipher::Cipher, files, locks::lock, settings::Secret, timestamp::now_ms};
+
+mod sharing;
+
+pub(crate) use sharing::SharedLogins;
+use sharing::{LoginScope, Membership};
 
 /// Lifetime of a Schwab login. Refreshing tokens does not extend it.
 const SCHWAB_LOGIN_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Decrypted contents of a login file.
-#[derive(Clone, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 struct StoredLogin {
     token: String,
     /// Time of the login, in Unix ms.
@@ -25,6 +32,25 @@ struct StoredLogin {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "account")]
     selected_account_number: Option<String>,
+    /// Accounts that may share the login. Absent at Alpaca, and in files of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    scope: Option<LoginScope>,
+    /// Number of times that the token was rotated, which identifies the latest of several copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rotations: Option<u64>,
+}
+
+/// An access token, and the time at which to refresh it.
+type AccessToken = (String, Instant);
+
+/// In-memory state of a login, common to all accounts that share it.
+#[derive(Default)]
+struct LoginSession {
+    access_token: Arc<tokio::sync::Mutex<Option<AccessToken>>>,
+    /// Lock held by the account that runs the login's stream.
+    stream: Arc<tokio::sync::Mutex<()>>,
+    /// Time at which the broker first rejected the token, in Unix ms.
+    revoked_at: Mutex<Option<u64>>,
 }
 
 /// Returns the broker account number bound to an account name, once confirmed.
@@ -61,8 +87,10 @@ pub(crate) struct BrokerLogin {
     /// Time from login to expiry, if logins expire.
     pub(crate) lifetime_ms: Option<u64>,
     stored_login: Mutex<Option<StoredLogin>>,
-    /// Time at which the broker first rejected the token, in Unix ms.
-    revoked_at: Mutex<Option<u64>>,
+    /// State of the current login. A new login replaces it.
+    session: Mutex<Arc<LoginSession>>,
+    /// Link to the user's other Schwab accounts.
+    membership: OnceLock<Membership>,
     /// Whether writes are disabled. Locked during each write.
     are_writes_disabled: Mutex<bool>,
 }
@@ -76,7 +104,8 @@ impl BrokerLogin {
             cipher: key.map(Cipher::new),
             lifetime_ms: Some(SCHWAB_LOGIN_LIFETIME_MS),
             stored_login: Mutex::default(),
-            revoked_at: Mutex::default(),
+            session: Mutex::default(),
+            membership: OnceLock::new(),
             are_writes_disabled: Mutex::default(),
         };
         let stored = login.read_login_file();
@@ -89,7 +118,7 @@ impl BrokerLogin {
         let stored = StoredLogin {
             token: token.to_owned(),
             logged_in_at: 0,
-            selected_account_number: None,
+            ..StoredLogin::default()
         };
         Self {
             account_name: String::new(),
@@ -97,7 +126,8 @@ impl BrokerLogin {
             cipher: None,
             lifetime_ms: None,
             stored_login: Mutex::new(Some(stored)),
-            revoked_at: Mutex::default(),
+            session: Mutex::default(),
+            membership: OnceLock::new(),
             are_writes_disabled: Mutex::default(),
         }
     }
@@ -117,9 +147,35 @@ impl BrokerLogin {
         })
     }
 
+    /// Locks the cached access token, so that the accounts of a login refresh it only once.
+    pub(crate) async fn lock_access_token(&self) -> OwnedMutexGuard<Option<AccessToken>> {
+        self.lock_in_current_session(|session| &session.access_token)
+            .await
+    }
+
+    /// Waits until no other account runs the login's stream. Schwab allows one for each login.
+    pub(crate) async fn lock_stream(&self) -> OwnedMutexGuard<()> {
+        self.lock_in_current_session(|session| &session.stream)
+            .await
+    }
+
+    async fn lock_in_current_session<T>(
+        &self,
+        field: fn(&LoginSession) -> &Arc<tokio::sync::Mutex<T>>,
+    ) -> OwnedMutexGuard<T> {
+        loop {
+            let session = self.session();
+            let guard = field(&session).clone().lock_owned().await;
+            // The user may have logged in again during the wait.
+            if Arc::ptr_eq(&session, &self.session()) {
+                return guard;
+            }
+        }
+    }
+
     /// Records that the broker rejected the token, and returns the error to report.
     pub(crate) fn mark_token_revoked(&self, reason: &str) -> BrokerError {
-        lock(&self.revoked_at).get_or_insert_with(now_ms);
+        lock(&self.session().revoked_at).get_or_insert_with(now_ms);
         BrokerError::ManualActionRequired {
             problem: "the login at the broker has ended, log in again".into(),
             remedy: format!("{} ({reason})", self.login_instructions()),
@@ -137,43 +193,62 @@ impl BrokerLogin {
     pub(crate) fn expires_at(&self) -> Option<u64> {
         let logged_in_at = self.stored_login().as_ref()?.logged_in_at;
         let expiry = self.lifetime_ms.map(|lifetime| logged_in_at + lifetime);
-        expiry.into_iter().chain(*lock(&self.revoked_at)).min()
+        expiry
+            .into_iter()
+            .chain(*lock(&self.session().revoked_at))
+            .min()
     }
 
     /// Records that the broker accepted the token.
     pub(crate) fn mark_token_valid(&self) {
-        *lock(&self.revoked_at) = None;
+        *lock(&self.session().revoked_at) = None;
     }
 
-    /// Stores the token of a new login.
-    pub(crate) fn store_new_token(&self, token: &str, now: u64) -> io::Result<()> {
-        self.persist(StoredLogin {
-            token: token.to_owned(),
-            logged_in_at: now,
-            selected_account_number: None,
-        })?;
-        self.mark_token_valid();
-        Ok(())
+    /// Stores the token of a new login that gives access to `account_numbers`, and shares it.
+    pub(crate) fn store_new_token(
+        &self,
+        token: &str,
+        account_numbers: &[String],
+        now: u64,
+    ) -> io::Result<()> {
+        let (new, session) = (
+            self.describe_login(token, account_numbers, now),
+            Arc::default(),
+        );
+        self.share_new_login(&new, &session);
+        self.update(|_| {
+            *lock(&self.session) = session;
+            Some(new)
+        })
     }
 
     /// Stores the selected broker account number.
     pub(crate) fn select_account(&self, number: &str) -> io::Result<()> {
-        let stored = self.stored_login().clone();
-        let stored = stored.ok_or_else(|| io::Error::other("not logged in"))?;
+        if self.stored_login().is_none() {
+            return Err(io::Error::other("not logged in"));
+        }
         let selected_account_number = Some(number.to_owned());
-        self.persist(StoredLogin {
-            selected_account_number,
-            ..stored
+        self.update(|stored| {
+            Some(StoredLogin {
+                selected_account_number,
+                ..stored?
+            })
         })
     }
 
-    /// Stores a rotated refresh token, unless a new login has replaced `old` meanwhile.
+    /// Stores a rotated refresh token in each account whose token is still `old`.
     pub(crate) fn store_rotated_refresh_token(&self, old: &str, new: &str) {
-        let stored = self.stored_login().clone();
-        if let Some(stored) = stored.filter(|stored| stored.token == old) {
-            let token = new.to_owned();
-            if let Err(error) = self.persist(StoredLogin { token, ..stored }) {
-                tracing::error!("failed to store the refreshed broker login: {error}");
+        for login in self.siblings().iter().map(Arc::as_ref).chain([self]) {
+            let written = login.update(|stored| {
+                let stored = stored.filter(|stored| stored.token == old)?;
+                Some(StoredLogin {
+                    token: new.to_owned(),
+                    rotations: Some(stored.rotations.unwrap_or(0) + 1),
+                    ..stored
+                })
+            });
+            if let Err(error) = written {
+                tracing::error!(account = %login.account_name, "failed to store the refreshed broker login: {error}");
             }
         }
     }
@@ -200,15 +275,24 @@ impl BrokerLogin {
         *lock(&self.are_writes_disabled) = true;
     }
 
-    fn persist(&self, stored: StoredLogin) -> io::Result<()> {
+    /// Atomically replaces the login with the result of `change`, if there is one.
+    fn update(
+        &self,
+        change: impl FnOnce(Option<StoredLogin>) -> Option<StoredLogin>,
+    ) -> io::Result<()> {
         let is_closed = lock(&self.are_writes_disabled);
         if *is_closed {
             return Err(io::Error::other(
                 "the account was changed or removed during the login",
             ));
         }
+        let mut current = self.stored_login();
+        let Some(stored) = change(current.clone()) else {
+            return Ok(());
+        };
         // Update memory even if the write fails, since the old token may already be invalid.
-        *self.stored_login() = Some(stored.clone());
+        *current = Some(stored.clone());
+        drop(current);
         let cipher = self.cipher.as_ref();
         let cipher = cipher.ok_or_else(|| io::Error::other("token_key is not set"))?;
         files::write_atomic(&self.path, &cipher.encrypt(&self.account_name, &stored)?)
@@ -217,6 +301,10 @@ impl BrokerLogin {
     fn read_login_file(&self) -> Option<StoredLogin> {
         let text = fs::read(&self.path).ok()?;
         self.cipher.as_ref()?.decrypt(&self.account_name, &text)
+    }
+
+    fn session(&self) -> Arc<LoginSession> {
+        lock(&self.session).clone()
     }
 
     fn stored_login(&self) -> MutexGuard<'_, Option<StoredLogin>> {
@@ -238,7 +326,7 @@ mod tests {
         let login = open("ann", Some("key"));
         let reason = |login: &BrokerLogin| login.token().unwrap_err().to_string();
         assert!(reason(&login).contains("login ann"));
-        login.store_new_token("shown nowhere", 7).unwrap();
+        login.store_new_token("shown nowhere", &[], 7).unwrap();
         login.store_rotated_refresh_token("other", "nor that");
         login.store_rotated_refresh_token("shown nowhere", "nor this, ever");
         login.select_account("22222222").unwrap();
@@ -249,7 +337,7 @@ mod tests {
         assert_eq!(reopened.expires_at(), Some(SCHWAB_LOGIN_LIFETIME_MS + 7));
         assert_eq!(reopened.account_number().as_deref(), Some("22222222"));
         // The broker may revoke a login early.
-        reopened.store_new_token("new", now_ms()).unwrap();
+        reopened.store_new_token("new", &[], now_ms()).unwrap();
         reopened.mark_token_revoked("why");
         assert!(reopened.expires_at().unwrap() <= now_ms());
         assert!(open("ann", Some("other")).token().is_err());
@@ -260,7 +348,7 @@ mod tests {
         reopened.disable_writes();
         mark_disconnected(dir.path(), "ann").unwrap();
         reopened.store_rotated_refresh_token("new", "renewed late");
-        assert!(reopened.store_new_token("redeemed late", 8).is_err());
+        assert!(reopened.store_new_token("redeemed late", &[], 8).is_err());
         assert!(is_disconnected(dir.path(), "ann"));
     }
 }

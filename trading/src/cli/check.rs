@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{CliError, api_client::send_api_request};
 use crate::{
     account_store::AccountStore,
-    broker::Broker,
+    broker::{Broker, logins::SharedLogins},
     client::HttpClient,
     serve::build_broker,
     settings::{AccountSettings, GatewaySettings, Settings, SettingsError, TradingEnvironment},
@@ -29,6 +29,8 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         return Err(SettingsError::DuplicateAccount(name.clone()).into());
     }
     stored.retain(|_, account| !account.is_disconnected);
+    let running = send_api_request(config, Method::GET, "accounts", None).await;
+    let mut shared_logins = SharedLogins::default();
     let checks = settings
         .accounts
         .iter()
@@ -36,6 +38,10 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         .map(|(name, account)| {
             let (dir, key) = (&*settings.data_dir, settings.token_encryption_key.as_ref());
             let (broker, oauth_account) = build_broker(&client, name, account, dir, key);
+            // Joining may write login files, which a running trader owns.
+            if let (Some(oauth), Err(_)) = (&oauth_account, &running) {
+                shared_logins.join(account, &oauth.login);
+            }
             async move {
                 // Prefer the running trader: refreshing the token here would invalidate its token.
                 let running = match oauth_account {
@@ -48,6 +54,8 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
                 }
             }
         });
+    // All accounts join before the first token is refreshed.
+    let checks: Vec<_> = checks.collect();
     let mut results = stream::iter(checks).buffered(MAX_CONCURRENT_ACCOUNT_CHECKS);
     while let Some((name, found)) = results.next().await {
         // A bad key in an account added through the API must not block a deployment.
@@ -63,7 +71,6 @@ pub(super) async fn run_check_command(config: &Path) -> Result<(), CliError> {
         "gateway: {}",
         gateway.map_or_else(|reason| format!("NOT GOOD: {reason}"), |()| "good".into())
     );
-    let running = send_api_request(config, Method::GET, "accounts", None).await;
     let running = running.unwrap_or_default();
     let accounts = running.as_array().into_iter().flatten();
     let halted = accounts.filter(|it| it["state"] == "halted");

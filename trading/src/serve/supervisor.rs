@@ -19,6 +19,7 @@ use crate::{
     account_worker::AccountWorker,
     api::{AccountChangeRequest, Api, ReloadReplySender},
     book::JournalRecord,
+    broker::logins::SharedLogins,
     client::HttpClient,
     discord::DiscordWebhook,
     files,
@@ -39,6 +40,7 @@ pub(super) struct AccountSupervisor {
     account_names_in_journal: HashSet<String>,
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
+    shared_logins: SharedLogins,
     pub(super) running_accounts: BTreeMap<String, RunningAccount>,
     /// API state that new requests use.
     pub(super) api: Reloadable<Api>,
@@ -106,6 +108,7 @@ impl AccountSupervisor {
             account_names_in_journal: by_account.keys().cloned().collect(),
             notifier: Arc::new(notifier),
             pending_logins,
+            shared_logins: SharedLogins::default(),
             running_accounts: BTreeMap::new(),
             api: Reloadable::new(api),
             account_tasks: JoinSet::new(),
@@ -158,6 +161,9 @@ impl AccountSupervisor {
             files::write_atomic(&user_file, user)?;
         }
         let (broker, oauth_account) = build_broker(&self.client, name, &account, dir, key);
+        if let Some(oauth) = &oauth_account {
+            self.shared_logins.join(&account, &oauth.login);
+        }
         let (journal, metrics) = (self.journal.clone(), self.api.load().metrics.clone());
         let worker = AccountWorker::new(name, account, broker, journal, records, dir, metrics)?;
         let (worker, notifier) = (Arc::new(worker), self.notifier.clone());
@@ -224,5 +230,6 @@ impl AccountSupervisor {
             account_workers,
             ..Api::clone(&self.api.load())
         });
+        self.api.load().wake_accounts_with_received_login();
     }
 }
