@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     account_worker::{AccountVerification, AccountWorker, OrderError},
-    discord::DiscordWebhook,
+    discord::DiscordChannels,
     http::{self, ConnectionAborted, HttpRequest, HttpResponse},
     journal::{self, Journal},
     metrics::Metrics,
@@ -44,7 +44,7 @@ pub(crate) struct Api {
     pub(crate) hook_secret: Option<Secret>,
     pub(crate) oauth_flow: Arc<OAuthFlow>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) discord_webhook: Arc<DiscordWebhook>,
+    pub(crate) discord: Arc<DiscordChannels>,
     pub(crate) account_workers: Vec<Arc<AccountWorker>>,
     /// Reservations of order ids, which outlive this snapshot of the accounts.
     pub(crate) order_ids: Arc<OrderIds>,

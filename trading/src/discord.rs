@@ -1,7 +1,7 @@
-//! Best-effort notifications to a Discord webhook. Nothing blocks on them.
+//! Best-effort notifications to Discord webhooks. Nothing blocks on them.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     fs,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard},
@@ -17,8 +17,10 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::{client::HttpClient, locks::lock, settings::Secret};
 
+mod channels;
 mod response;
 
+pub(crate) use channels::DiscordChannels;
 use response::PostOutcome;
 
 /// Maximum number of messages waiting to be posted. The oldest is dropped first.
@@ -30,6 +32,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Length to which messages are truncated.
 const MAX_MESSAGE_CHARS: usize = 1_900;
 
+struct Message {
+    /// Account that the message is about.
+    account_name: String,
+    text: String,
+}
+
 #[derive(Default)]
 struct WebhookState {
     /// Webhook URL. It is secret, since it alone grants write access.
@@ -37,8 +45,10 @@ struct WebhookState {
     /// Whether the webhook was deleted. It is then never called again, because Discord blocks
     /// clients that keep trying.
     is_deleted: bool,
-    queued_messages: VecDeque<String>,
+    queued_messages: VecDeque<Message>,
     sent_count: u64,
+    /// Number of messages posted about each account.
+    sent_count_by_account: HashMap<String, u64>,
     dropped_count: u64,
     /// Error from the last post, if it failed.
     last_error: Option<String>,
@@ -46,6 +56,8 @@ struct WebhookState {
 
 pub(crate) struct DiscordWebhook {
     client: HttpClient,
+    /// Account that owns the webhook, or `None` for the operator's.
+    owner: Option<String>,
     state: Mutex<WebhookState>,
     /// File that stores the fingerprint of a deleted webhook.
     deleted_webhook_marker_path: PathBuf,
@@ -55,11 +67,16 @@ pub(crate) struct DiscordWebhook {
 }
 
 impl DiscordWebhook {
-    pub(crate) fn new(client: HttpClient, url: Option<Secret>, dir: &Path) -> Self {
+    fn new(client: HttpClient, url: Option<Secret>, dir: &Path, owner: Option<&str>) -> Self {
+        let marker = match owner {
+            Some(account) => format!("discord-gone-{account}"),
+            None => "discord-gone".to_owned(),
+        };
         let discord = Self {
             client,
+            owner: owner.map(str::to_owned),
             state: Mutex::default(),
-            deleted_webhook_marker_path: dir.join("discord-gone"),
+            deleted_webhook_marker_path: dir.join(marker),
             message_queued_signal: Notify::new(),
             url_changed_signal: Notify::new(),
         };
@@ -85,8 +102,8 @@ impl DiscordWebhook {
         has_changed
     }
 
-    /// Queues a message.
-    pub(crate) fn enqueue_message(&self, text: &str) {
+    /// Queues a message about an account.
+    pub(crate) fn enqueue_message(&self, account: &str, text: &str) {
         let mut state = self.state();
         if state.url.is_none() {
             return;
@@ -100,9 +117,10 @@ impl DiscordWebhook {
             state.dropped_count += 1;
         }
         let text = escape_markdown(text);
-        state
-            .queued_messages
-            .push_back(text.chars().take(MAX_MESSAGE_CHARS).collect());
+        state.queued_messages.push_back(Message {
+            account_name: account.to_owned(),
+            text: text.chars().take(MAX_MESSAGE_CHARS).collect(),
+        });
         drop(state);
         self.message_queued_signal.notify_one();
     }
@@ -127,23 +145,32 @@ impl DiscordWebhook {
                 let next = state.queued_messages.pop_front();
                 next.zip(state.url.clone())
             };
-            let Some((text, url)) = next else {
+            let Some((message, url)) = next else {
                 self.message_queued_signal.notified().await;
                 continue;
             };
-            let outcome = self.post_message(&url, &text).await;
-            let delay = self.record_post_outcome(&url, text, outcome);
+            let outcome = self.post_message(&url, &message.text).await;
+            let delay = self.record_post_outcome(&url, message, outcome);
             let _ = timeout(delay, self.url_changed_signal.notified()).await;
         }
     }
 
     /// Records the outcome of a post. Returns the delay before the next one.
-    fn record_post_outcome(&self, url: &Secret, text: String, outcome: PostOutcome) -> Duration {
+    fn record_post_outcome(
+        &self,
+        url: &Secret,
+        message: Message,
+        outcome: PostOutcome,
+    ) -> Duration {
         let mut state = self.state();
         let is_current_url = state.url.as_ref().map(Secret::expose) == Some(url.expose());
         match outcome {
             PostOutcome::Delivered(delay) => {
                 state.sent_count += 1;
+                *state
+                    .sent_count_by_account
+                    .entry(message.account_name)
+                    .or_default() += 1;
                 state.last_error = None;
                 delay.max(MIN_SEND_INTERVAL)
             }
@@ -158,7 +185,11 @@ impl DiscordWebhook {
                 (state.is_deleted, state.last_error) =
                     (true, Some(response::webhook_deleted_message()));
                 drop(state);
-                tracing::warn!("{}", response::webhook_deleted_message());
+                tracing::warn!(
+                    account = self.owner.as_deref(),
+                    "{}",
+                    response::webhook_deleted_message()
+                );
                 if let Err(error) =
                     fs::write(&self.deleted_webhook_marker_path, url_fingerprint(url))
                 {
@@ -168,12 +199,12 @@ impl DiscordWebhook {
             }
             PostOutcome::RetryAfter(reason, delay) => {
                 state.last_error = Some(reason);
-                requeue_message_at_front(&mut state, text);
+                requeue_message_at_front(&mut state, message);
                 delay.max(MIN_SEND_INTERVAL)
             }
             // The URL changed meanwhile, so retry with the new webhook.
             PostOutcome::WebhookDeleted => {
-                requeue_message_at_front(&mut state, text);
+                requeue_message_at_front(&mut state, message);
                 MIN_SEND_INTERVAL
             }
         }
@@ -200,9 +231,9 @@ impl DiscordWebhook {
     }
 }
 
-fn requeue_message_at_front(state: &mut WebhookState, text: String) {
+fn requeue_message_at_front(state: &mut WebhookState, message: Message) {
     match state.queued_messages.len() < MAX_QUEUED_MESSAGES {
-        true => state.queued_messages.push_front(text),
+        true => state.queued_messages.push_front(message),
         false => state.dropped_count += 1,
     }
 }
@@ -229,10 +260,11 @@ fn escape_markdown(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn build_webhook(dir: &Path, url: &str) -> DiscordWebhook {
-        DiscordWebhook::new(HttpClient::new(), Some(Secret::new(url)), dir)
+        DiscordWebhook::new(HttpClient::new(), Some(Secret::new(url)), dir, None)
     }
 
     #[test]
@@ -247,13 +279,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let discord = build_webhook(dir.path(), "http://127.0.0.1:1");
         (0..MAX_QUEUED_MESSAGES + 3)
-            .for_each(|number| discord.enqueue_message(&number.to_string()));
+            .for_each(|number| discord.enqueue_message("ann", &number.to_string()));
         let state = discord.state();
         assert_eq!(
             (state.queued_messages.len(), state.dropped_count),
             (MAX_QUEUED_MESSAGES, 3)
         );
-        assert_eq!(state.queued_messages.front().map(String::as_str), Some("3"));
+        assert_eq!(
+            state.queued_messages.front().map(|message| &*message.text),
+            Some("3")
+        );
     }
 
     #[test]
@@ -261,18 +296,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (old, new) = ("http://127.0.0.1:1/old", "http://127.0.0.1:1/new");
         let first = build_webhook(dir.path(), old);
-        first.enqueue_message("one");
-        first.record_post_outcome(&Secret::new(old), "two".into(), PostOutcome::WebhookDeleted);
-        first.enqueue_message("three");
+        first.enqueue_message("ann", "one");
+        let message = Message {
+            account_name: "ann".into(),
+            text: "two".into(),
+        };
+        first.record_post_outcome(&Secret::new(old), message, PostOutcome::WebhookDeleted);
+        first.enqueue_message("ann", "three");
         assert!(first.state().queued_messages.is_empty());
         assert_eq!(first.status_json()["dropped"], 3);
         // The deletion is remembered across a restart.
         let again = build_webhook(dir.path(), old);
-        again.enqueue_message("four");
+        again.enqueue_message("ann", "four");
         assert!(again.state().queued_messages.is_empty());
         assert!(!again.set_url(Some(Secret::new(old))));
         assert!(again.set_url(Some(Secret::new(new))));
-        again.enqueue_message("five");
+        again.enqueue_message("ann", "five");
         assert_eq!(again.state().queued_messages.len(), 1);
         assert!(again.status_json()["trouble"].is_null());
     }

@@ -52,7 +52,9 @@ pub(crate) async fn run_reminder_loop(api: &Reloadable<Api>) -> Infallible {
                 && reminded.insert(worker.account_name.clone(), this) != Some(this)
             {
                 tracing::warn!("{text}");
-                api.discord_webhook.enqueue_message(&text);
+                api.discord
+                    .operator
+                    .enqueue_message(&worker.account_name, &text);
             }
         }
         tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;

@@ -17,7 +17,7 @@ use crate::{
     account_worker::{AccountVerification, AccountWorker, ExternalTrade},
     broker::{AccountSnapshot, Position, held_stock_quantity},
     client::{HttpClient, TransportError},
-    discord::DiscordWebhook,
+    discord::DiscordChannels,
     journal::JournalWriteError,
     json_fields::decimal_to_json,
     order::{Execution, NotificationKind, Order, OrderNotification},
@@ -49,19 +49,19 @@ pub(crate) enum GatewayError {
 pub(crate) struct Notifier {
     client: HttpClient,
     gateway_settings: GatewaySettings,
-    discord_webhook: Arc<DiscordWebhook>,
+    discord: Arc<DiscordChannels>,
 }
 
 impl Notifier {
     pub(crate) fn new(
         client: HttpClient,
         gateway_settings: GatewaySettings,
-        discord_webhook: Arc<DiscordWebhook>,
+        discord: Arc<DiscordChannels>,
     ) -> Self {
         Self {
             client,
             gateway_settings,
-            discord_webhook,
+            discord,
         }
     }
 
@@ -100,8 +100,10 @@ impl Notifier {
             }
             let (route, body) =
                 notification_route_and_body(&worker.account_name, &notification, &order);
-            self.discord_webhook
-                .enqueue_message(&format_discord_message(worker, &notification, &order));
+            self.discord.notify_operator_and_user(
+                &worker.account_name,
+                &format_discord_message(worker, &notification, &order),
+            );
             // Include the creation time, so that traders sharing a gateway do not share idempotency
             // keys.
             let id = format!("{}:{}", order.created_at, notification.id);
@@ -120,9 +122,10 @@ impl Notifier {
             let body = external_trade_json(&worker.account_name, &trade);
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &worker.account_name;
-            self.discord_webhook.enqueue_message(&format!(
-                "{name}: {side} {quantity} {symbol}, placed externally"
-            ));
+            self.discord.notify_operator_and_user(
+                name,
+                &format!("{name}: {side} {quantity} {symbol}, placed externally"),
+            );
             self.send_with_retry(worker, "trades/executed", &trade.trade_id(), &body)
                 .await;
             worker.mark_external_trade_notified();
@@ -273,7 +276,7 @@ async fn may_hold_position(worker: &AccountWorker, order: &Order) -> bool {
     })
 }
 
-/// Formats a notification for operators on Discord.
+/// Formats a notification for Discord.
 fn format_discord_message(
     worker: &AccountWorker,
     notification: &OrderNotification,

@@ -139,11 +139,11 @@ struct BackgroundTasks {
 impl BackgroundTasks {
     /// Runs the tasks until a journal write fails. `name` is the API's address.
     async fn run(&self, name: &str) -> JournalWriteError {
-        let discord = self.api.load().discord_webhook.clone();
+        let discord = self.api.load().discord.clone();
         tokio::select! {
             error = self.compact_journal() => error,
             never = login_reminder::run_reminder_loop(&self.api) => match never {},
-            () = discord.run_delivery_loop() => JournalWriteError,
+            () = discord.operator.run_delivery_loop() => JournalWriteError,
             never = Api::report_status_to_gateway(&self.api, &self.notifier, name) => match never {},
         }
     }

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use tidings_common::{shell_syntax, text_file};
 
 mod account;
+mod discord;
 mod keys;
 mod secret;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 
 use account::AccountFileSection;
 pub(crate) use account::{AccountRequest, AccountSettings, BrokerName, TradingEnvironment};
+use discord::{DiscordHosts, resolve_discord_url};
 pub(crate) use keys::{ApiKeyScope, ApiKeys, AuthorizationResult};
 use keys::{MIN_KEY_LEN, ScopedKeyFileSection};
 pub(crate) use secret::Secret;
@@ -98,6 +100,8 @@ struct SettingsFile {
     discord_url: Option<SecretSource>,
     discord_url_file: Option<PathBuf>,
     #[serde(default)]
+    discord_hosts: Vec<String>,
+    #[serde(default)]
     gateway: GatewayFileSection,
     #[serde(default)]
     accounts: BTreeMap<String, AccountFileSection>,
@@ -124,6 +128,7 @@ pub(crate) struct Settings {
     pub(crate) token_encryption_key: Option<Secret>,
     /// Discord webhook for operator notifications.
     pub(crate) discord_url: Option<Secret>,
+    pub(crate) discord_hosts: DiscordHosts,
     pub(crate) gateway: GatewaySettings,
     pub(crate) accounts: BTreeMap<String, AccountSettings>,
 }
@@ -156,6 +161,12 @@ impl Settings {
         Ok((file.listen, key))
     }
 
+    /// Returns whether the account's webhook, if it has one, may be used.
+    pub(crate) fn allows_webhook_of(&self, account: &AccountSettings) -> bool {
+        let url = account.discord_url.as_ref();
+        !account.is_from_api || url.is_none_or(|url| self.discord_hosts.allows(url))
+    }
+
     fn parse(path: &Path, text: &str) -> Result<Self, SettingsError> {
         let file = SettingsFile::parse(path, text)?;
         report_unexpanded_shell_syntax(
@@ -166,18 +177,7 @@ impl Settings {
         let hook_secret =
             resolve_optional_secret("hook_secret", file.hook_secret, file.hook_secret_file)?;
         let discord_url =
-            resolve_optional_secret("discord_url", file.discord_url, file.discord_url_file)?;
-        let is_url = |url: &Secret| {
-            let uri = url.expose().parse::<hyper::Uri>();
-            uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")))
-        };
-        if !discord_url.as_ref().is_none_or(is_url) {
-            let (name, reason) = (
-                "discord_url".into(),
-                "must be a URL that begins with https://".into(),
-            );
-            return Err(SettingsError::InvalidSetting { name, why: reason });
-        }
+            resolve_discord_url("discord_url", file.discord_url, file.discord_url_file)?;
         let token_encryption_key =
             resolve_optional_secret("token_key", file.token_key, file.token_key_file)?;
         let url = file
@@ -229,6 +229,7 @@ impl Settings {
                     hook_secret,
                     token_encryption_key,
                     discord_url,
+                    discord_hosts: DiscordHosts::parse(file.discord_hosts)?,
                     gateway: GatewaySettings {
                         url: url.trim_end_matches('/').to_owned(),
                         api_key: key,

@@ -43,6 +43,7 @@ impl Api {
         let mut body = account_summary_json(worker);
         let ends = self.oauth_flow.login_expires_at(&worker.account_name);
         body["loginEnds"] = json!(ends.map(order_json::format_timestamp));
+        body["discord"] = self.discord.account_status_json(&worker.account_name);
         body
     }
 }

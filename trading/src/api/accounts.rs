@@ -10,7 +10,7 @@ use crate::{account_store::AccountJsonFields, http::HttpRequest};
 const MAX_ACCOUNT_NAME_LENGTH: usize = 64;
 /// Account fields that an update may change. `url` is excluded because a new one would receive the
 /// stored secret, and `user` and `broker` because new ones would inherit the orders.
-const UPDATABLE_ACCOUNT_FIELDS: [&str; 11] = [
+const UPDATABLE_ACCOUNT_FIELDS: [&str; 12] = [
     "key",
     "secret",
     "keyId",
@@ -22,6 +22,7 @@ const UPDATABLE_ACCOUNT_FIELDS: [&str; 11] = [
     "requestsPerMinute",
     "portfolioSeconds",
     "limits",
+    "discordUrl",
 ];
 
 pub(crate) enum AccountChange {
@@ -61,7 +62,8 @@ impl Api {
                     "field `{field}` cannot be changed; these can: {changeable}"
                 )));
             }
-            if value.is_null() {
+            // `null` removes the webhook.
+            if value.is_null() && field != "discordUrl" {
                 return Err(bad_request_error(format!("field `{field}` is null")));
             }
         }

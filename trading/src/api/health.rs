@@ -34,7 +34,7 @@ impl Api {
         for (name, value) in self.metrics.to_json().as_object().into_iter().flatten() {
             body[name] = value.clone();
         }
-        body["discord"] = self.discord_webhook.status_json();
+        body["discord"] = self.discord.operator.status_json();
         body["accounts"] = self
             .account_workers
             .iter()
@@ -102,7 +102,7 @@ impl Api {
                 continue;
             }
             let when = order_json::format_timestamp(expires_at);
-            worker.queue_notice(UserNotice {
+            let notice = UserNotice {
                 id: format!(
                     "login:{expires_at}:{}{}",
                     now / DAY_MS,
@@ -117,7 +117,11 @@ impl Api {
                     true => "your broker login has ended: log in again".into(),
                 },
                 created_at: now,
-            });
+            };
+            let name = &worker.account_name;
+            self.discord
+                .notify_user(name, &format!("{name}: {}", notice.text));
+            worker.queue_notice(notice);
         }
     }
 

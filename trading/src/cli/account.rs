@@ -31,6 +31,17 @@ pub(super) enum AccountCommand {
         #[command(flatten)]
         key: BrokerKeyArgs,
     },
+    /// Set or remove an account's own Discord webhook
+    Discord {
+        #[command(flatten)]
+        account: AccountArgs,
+        /// File that contains the webhook's URL, or - for standard input
+        #[arg(long, value_name = "FILE", required_unless_present = "remove")]
+        url_file: Option<PathBuf>,
+        /// Remove the webhook
+        #[arg(long, conflicts_with = "url_file")]
+        remove: bool,
+    },
     /// Delete the account's key or login but keep the account; open orders stay at the broker
     Disconnect(AccountArgs),
     /// Remove an account; open orders stay at the broker
@@ -94,6 +105,9 @@ pub(super) struct AddAccountArgs {
     /// Risk limits as JSON, such as '{"orderValue": 20000}'
     #[arg(long, value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
     limits: Option<Value>,
+    /// File that contains the URL of the user's Discord webhook, or - for standard input
+    #[arg(long, value_name = "FILE")]
+    discord_url_file: Option<PathBuf>,
 }
 
 pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), CliError> {
@@ -119,6 +133,19 @@ pub(super) async fn run_account_command(command: AccountCommand) -> Result<(), C
                     .await?,
             );
         }
+        AccountCommand::Discord {
+            account,
+            url_file,
+            remove,
+        } => {
+            let url = read_secret_option("--url-file", url_file.as_deref())?;
+            let fields = json!({ "discordUrl": url });
+            account
+                .send_account_request(Method::PATCH, "", Some(fields))
+                .await?;
+            let verb = if remove { "removed" } else { "set" };
+            outln!("{verb} the Discord webhook of {}", account.name);
+        }
         AccountCommand::Disconnect(account) => {
             let response = account
                 .send_account_request(Method::POST, "/disconnect", None)
@@ -141,6 +168,8 @@ async fn add_account(options: AddAccountArgs) -> Result<(), CliError> {
     let AccountArgs { name, config } = &options.account;
     let needs_login = options.oauth || options.broker == "schwab";
     let mut fields = options.key.to_request_fields()?;
+    let discord_url =
+        read_secret_option("--discord-url-file", options.discord_url_file.as_deref())?;
     for (field, value) in [
         ("name", json!(name)),
         ("broker", json!(options.broker)),
@@ -150,6 +179,7 @@ async fn add_account(options: AddAccountArgs) -> Result<(), CliError> {
         ("oauth", json!(options.oauth)),
         ("redirect", json!(options.redirect)),
         ("limits", json!(options.limits)),
+        ("discordUrl", json!(discord_url)),
     ] {
         fields[field] = value;
     }
@@ -180,21 +210,7 @@ impl AccountArgs {
 
 impl BrokerKeyArgs {
     fn to_request_fields(&self) -> Result<Value, CliError> {
-        let read = |path: &Path| {
-            let mut bytes = Vec::new();
-            let file = match path == Path::new("-") {
-                true => {
-                    (io::stdin().read_to_end(&mut bytes)).and_then(|_| SecretFile::decode(&bytes))
-                }
-                false => SecretFile::read(path),
-            };
-            let file =
-                file.map_err(|error| format!("--secret-file {}: {error}", redact_path(path)))?;
-            secret::copy_paste_mistake_warning(&file.text)
-                .inspect(|what| outln!("warning: --secret-file: {what}"));
-            Ok::<_, String>(file.text)
-        };
-        let secret = self.secret_file.as_deref().map(read).transpose()?;
+        let secret = read_secret_option("--secret-file", self.secret_file.as_deref())?;
         Ok(json!({
             "key": self.key,
             "secret": secret,
@@ -203,6 +219,22 @@ impl BrokerKeyArgs {
             "number": self.number, "ip": self.ip,
         }))
     }
+}
+
+/// Reads the secret from the file that an option names, if the option is given.
+fn read_secret_option(option: &str, path: Option<&Path>) -> Result<Option<String>, CliError> {
+    let Some(path) = path else {
+        return Ok(None);
+    };
+    let mut bytes = Vec::new();
+    let file = match path == Path::new("-") {
+        true => (io::stdin().read_to_end(&mut bytes)).and_then(|_| SecretFile::decode(&bytes)),
+        false => SecretFile::read(path),
+    };
+    let file = file.map_err(|error| format!("{option} {}: {error}", redact_path(path)))?;
+    secret::copy_paste_mistake_warning(&file.text)
+        .inspect(|what| outln!("warning: {option}: {what}"));
+    Ok(Some(file.text))
 }
 
 fn remove_null_fields(mut object: Value) -> Value {

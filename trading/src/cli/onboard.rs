@@ -22,7 +22,6 @@ pub(super) async fn print_onboarding_checklist(config: &Path, user: &str) -> Res
         )
         .into());
     }
-    let health = send_api_request(config, Method::GET, "health", None).await?;
     let mut is_done = true;
     let mut step = |is_complete: bool, what: &str, next: &str| {
         is_done &= is_complete;
@@ -48,17 +47,17 @@ pub(super) async fn print_onboarding_checklist(config: &Path, user: &str) -> Res
         step(account["hasTraded"] == true, "first trade", &order);
         let wait = "it is sent within a minute, if the node accepts it";
         step(account["isShown"] == true, "portfolio in sync", wait);
-    }
-    let discord = &health["discord"];
-    let last_error = discord["trouble"]
-        .as_str()
-        .unwrap_or("no message has been sent yet");
-    match discord["configured"] == true {
-        true => {
-            let works = discord["sent"].as_u64() > Some(0) && discord["trouble"].is_null();
-            step(works, "Discord", last_error);
+        let discord = &account["discord"];
+        let last_error = discord["trouble"]
+            .as_str()
+            .unwrap_or("no message has been sent yet");
+        match discord["configured"] == true {
+            true => {
+                let works = discord["sent"].as_u64() > Some(0) && discord["trouble"].is_null();
+                step(works, "Discord", last_error);
+            }
+            false => outln!("  – Discord: discord_url is not set"),
         }
-        false => outln!("  – Discord: discord_url is not set"),
     }
     match is_done {
         true => Ok(()),

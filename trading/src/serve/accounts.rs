@@ -54,6 +54,7 @@ impl AccountSupervisor {
         let account = stored
             .to_account_settings(name)
             .map_err(invalid_settings_error)?;
+        self.ensure_webhook_is_allowed(&account)?;
         if self.settings.token_encryption_key.is_none() {
             let message = "set token_key first: accounts are stored encrypted with it";
             return Err(conflict_error("no_token_key", message));
@@ -93,10 +94,15 @@ impl AccountSupervisor {
             ));
         }
         stored.is_disconnected &= !fields.contains_key("key");
+        let sets_webhook = fields.contains_key("discordUrl");
         stored.request_fields.extend(fields);
+        stored.request_fields.retain(|_, value| !value.is_null());
         let account = stored
             .to_account_settings(name)
             .map_err(invalid_settings_error)?;
+        if sets_webhook {
+            self.ensure_webhook_is_allowed(&account)?;
+        }
         if account != *self.running_account_settings(name)? {
             self.account_store()
                 .save(name, &stored)
@@ -214,6 +220,15 @@ impl AccountSupervisor {
     fn load_stored_account(&self, name: &str) -> Result<StoredAccount, ApiError> {
         self.ensure_account_is_api_managed(name)?;
         self.account_store().load(name).map_err(storage_error)
+    }
+
+    fn ensure_webhook_is_allowed(&self, account: &AccountSettings) -> Result<(), ApiError> {
+        let message = "discordUrl must be a webhook such as https://discord.com/api/webhooks/ID/TOKEN, \
+                       or its host and port must be listed in discord_hosts";
+        match self.settings.allows_webhook_of(account) {
+            true => Ok(()),
+            false => Err(bad_request_error(message.into())),
+        }
     }
 
     fn ensure_account_is_api_managed(&self, name: &str) -> Result<(), ApiError> {

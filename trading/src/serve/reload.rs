@@ -58,12 +58,14 @@ impl AccountSupervisor {
         }
         self.api
             .load()
-            .discord_webhook
+            .discord
+            .operator
             .set_url(new.discord_url.clone());
         let old = &mut self.settings;
         old.api_keys = new.api_keys;
         old.hook_secret = new.hook_secret;
         old.discord_url = new.discord_url;
+        old.discord_hosts = new.discord_hosts;
         // A first `token_key` can be adopted, since nothing is encrypted yet.
         old.token_encryption_key = old.token_encryption_key.take().or(new.token_encryption_key);
         let mut errors = Vec::new();
@@ -74,6 +76,9 @@ impl AccountSupervisor {
             {
                 errors.push(format!("accounts.{name} is stopped: {error}"));
             }
+        }
+        for running in self.running_accounts.values() {
+            self.configure_webhook(&running.worker);
         }
         self.publish_api_state();
         match errors.is_empty() {
@@ -116,6 +121,11 @@ fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>)
         ("api_key or api_keys", old.api_keys != new.api_keys, true),
         ("hook_secret", old.hook_secret != new.hook_secret, true),
         ("discord_url", old.discord_url != new.discord_url, true),
+        (
+            "discord_hosts",
+            old.discord_hosts != new.discord_hosts,
+            true,
+        ),
         (
             "token_key",
             old.token_encryption_key != new.token_encryption_key,

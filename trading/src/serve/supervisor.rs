@@ -21,7 +21,7 @@ use crate::{
     book::JournalRecord,
     broker::logins::SharedLogins,
     client::HttpClient,
-    discord::DiscordWebhook,
+    discord::DiscordChannels,
     files,
     journal::{Journal, JournalWriteError},
     notifier::Notifier,
@@ -78,12 +78,15 @@ impl AccountSupervisor {
         }
         let client = HttpClient::new();
         let url = settings.discord_url.clone();
-        let discord_webhook =
-            Arc::new(DiscordWebhook::new(client.clone(), url, &settings.data_dir));
+        let discord = Arc::new(DiscordChannels::new(
+            client.clone(),
+            url,
+            &settings.data_dir,
+        ));
         let notifier = Notifier::new(
             HttpClient::direct(),
             settings.gateway.clone(),
-            discord_webhook.clone(),
+            discord.clone(),
         );
         let pending_logins = PendingLogins::default();
         let oauth = OAuthFlow::new(client.clone(), BTreeMap::new(), pending_logins.clone());
@@ -92,7 +95,7 @@ impl AccountSupervisor {
             hook_secret: settings.hook_secret.clone(),
             oauth_flow: Arc::new(oauth),
             metrics: Arc::default(),
-            discord_webhook,
+            discord,
             account_workers: vec![],
             order_ids: Arc::default(),
             data_dir: settings.data_dir.clone(),
@@ -166,6 +169,7 @@ impl AccountSupervisor {
         }
         let (journal, metrics) = (self.journal.clone(), self.api.load().metrics.clone());
         let worker = AccountWorker::new(name, account, broker, journal, records, dir, metrics)?;
+        self.configure_webhook(&worker);
         let (worker, notifier) = (Arc::new(worker), self.notifier.clone());
         let (alive, task_stopped_receiver) = oneshot::channel();
         let task_worker = worker.clone();
@@ -186,6 +190,17 @@ impl AccountSupervisor {
         };
         self.running_accounts.insert(name.to_owned(), running);
         Ok(())
+    }
+
+    /// Applies an account's `discord_url`, unless its host has been removed from `discord_hosts`.
+    pub(super) fn configure_webhook(&self, worker: &AccountWorker) {
+        let (name, account) = (&worker.account_name, &worker.account_settings);
+        let is_allowed = self.settings.allows_webhook_of(account);
+        if !is_allowed {
+            tracing::warn!(account = %name, "the webhook is not used: its host is not in discord_hosts");
+        }
+        let url = account.discord_url.as_ref().filter(|_| is_allowed);
+        self.api.load().discord.set_account_url(name, url);
     }
 
     /// Returns the path of the file that records which user owns the data stored under an account
@@ -223,6 +238,8 @@ impl AccountSupervisor {
             .load()
             .order_ids
             .set_workers(account_workers.clone());
+        let exists = |name: &str| self.running_accounts.contains_key(name);
+        self.api.load().discord.retain_accounts(exists);
         self.api.replace(Api {
             api_keys: self.settings.api_keys.clone(),
             hook_secret: self.settings.hook_secret.clone(),

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tidings_common::shell_syntax;
 
 use super::{
-    SettingsError,
+    SettingsError, resolve_discord_url,
     secret::{Secret, SecretSource, resolve_optional_secret},
     validate_url,
 };
@@ -29,6 +29,8 @@ pub(super) struct AccountFileSection {
     key_file: Option<PathBuf>,
     secret: Option<SecretSource>,
     secret_file: Option<PathBuf>,
+    discord_url: Option<SecretSource>,
+    discord_url_file: Option<PathBuf>,
     #[serde(default)]
     oauth: bool,
     redirect: Option<String>,
@@ -54,6 +56,7 @@ pub(crate) struct AccountRequest {
     url: Option<String>,
     key: Option<String>,
     secret: Option<String>,
+    discord_url: Option<String>,
     #[serde(default)]
     oauth: bool,
     redirect: Option<String>,
@@ -162,6 +165,10 @@ pub(crate) struct AccountSettings {
     pub(crate) portfolio_update_interval: Duration,
     /// Pre-trade risk limits.
     pub(crate) risk_limits: RiskLimits,
+    /// The user's own Discord webhook.
+    pub(crate) discord_url: Option<Secret>,
+    /// Whether the settings came through the API, which restricts the webhook's host.
+    pub(crate) is_from_api: bool,
 }
 
 impl AccountSettings {
@@ -190,6 +197,8 @@ impl AccountRequest {
             key_file: None,
             secret: secret(self.secret),
             secret_file: None,
+            discord_url: secret(self.discord_url),
+            discord_url_file: None,
             oauth: self.oauth,
             redirect: self.redirect,
             key_id: self.key_id,
@@ -200,7 +209,10 @@ impl AccountRequest {
             portfolio_seconds: self.portfolio_seconds,
             limits: self.limits,
         };
-        file.into_account_settings(name, is_disconnected)
+        Ok(AccountSettings {
+            is_from_api: true,
+            ..file.into_account_settings(name, is_disconnected)?
+        })
     }
 }
 
@@ -271,6 +283,12 @@ impl AccountFileSection {
                 .unwrap_or_else(|| self.broker.default_requests_per_minute()),
             portfolio_update_interval: Duration::from_secs(portfolio_seconds.into()),
             risk_limits: self.limits,
+            discord_url: resolve_discord_url(
+                &field("discord_url"),
+                self.discord_url,
+                self.discord_url_file,
+            )?,
+            is_from_api: false,
         })
     }
 }

@@ -64,6 +64,11 @@ function figures(report) {
 // A step on the way to a first trade: done, or still to come.
 const step = (done) => make('span', { className: done ? 'pill good' : 'pill' }, done ? 'yes' : 'not yet');
 
+function discordStep(discord) {
+  if (!discord?.configured) return 'not used';
+  return discord.trouble ? pill('failing', false) : step(discord.sent > 0);
+}
+
 function login(ends) {
   if (!ends) return 'never';
   const left = Date.parse(ends) - Date.now();
@@ -100,5 +105,6 @@ const COLUMNS = [
     [reason, flattenResult, ...unreadableRows].filter(Boolean).join('; ')) },
   { title: 'First trade', show: ({ hasTraded }) => step(hasTraded) },
   { title: 'Portfolio', show: ({ isShown }) => step(isShown) },
+  { title: 'Discord', show: ({ discord }) => discordStep(discord) },
   { title: 'Login expires', show: ({ loginEnds }) => login(loginEnds) },
 ];
